@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import io
 import subprocess
-import tarfile
+import zipfile
 from pathlib import Path
 
 import griffe
@@ -20,13 +20,12 @@ PACKAGES = ("zkfence_receivers", "zkfence")
 
 def sources_of(release: str, folder: Path) -> Path:
     """The packages as they were."""
-    archive = subprocess.run(
-        ["git", "archive", RELEASES[release], "zkfence", "receivers"], cwd=TOP, capture_output=True, check=False
-    )
+    command = ["git", "archive", "--format=zip", RELEASES[release], "zkfence", "receivers"]
+    archive = subprocess.run(command, cwd=TOP, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip(f"not a clone with commit {RELEASES[release]} in it: {archive.stderr.decode().strip()}")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(folder, filter="data")
+    with zipfile.ZipFile(io.BytesIO(archive.stdout)) as files:
+        files.extractall(folder)
     return folder
 
 
