@@ -170,3 +170,15 @@ def test_a_crowd_that_has_left_tells_those_behind() -> None:
     with pytest.raises(StopIteration):
         steps.send(landed(None, None, NoNode()))
     assert session.woken == [path(number) for number in range(3)]
+
+
+def test_a_follower_that_arrives_while_the_node_is_being_deleted_is_woken():
+    """The node's watch may have fired before the follower subscribed, so the release cannot rely on it."""
+    session = Busy()
+    session.is_awaited = lambda path: False
+    steps = leave(attempt(3), session)
+    next(steps)
+    session.is_awaited = lambda path: True
+    with pytest.raises(StopIteration):
+        steps.send(landed(None))
+    assert session.woken == [path(3)]
