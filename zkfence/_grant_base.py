@@ -87,7 +87,7 @@ class GrantBase:
         )
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a grant belongs to its session and cannot be pickled; send grant.stamp(resource) instead")
+        raise TypeError("a grant belongs to its session and cannot be pickled; send grant.delegate() instead")
 
     def _release_later(self) -> None:
         """Give the lock back in the background. May be called again, and after a release that was interrupted."""
@@ -156,6 +156,19 @@ class GrantBase:
         """
         stamps = self.stamps(resource)
         return stamps.reading() if (mode or self.mode) is Mode.READ else stamps.take()
+
+    def delegate(self) -> Stamp:
+        """A picklable stand-in for this grant, for tasks in other processes: ``store.claim(resource, delegate)``.
+
+        Any number of tasks may use it concurrently, on any resource, while the holder also writes. A store rejects it
+        once a newer holder has claimed the resource. It does not know when the lock is lost, released or downgraded,
+        so wait for the tasks first. A reader's delegate can only read.
+
+        It is a `Stamp` without a request number: changes are applied in order of arrival and are never deduplicated
+        or resent. A task that is retried applies its changes again. Raises what `check` raises.
+        """
+        self.check()
+        return Stamp(self.token, f"{self._holding.granted.namespace_id}/{self.lock_name}", self.holder, self.mode)
 
     def stamps(self, resource: str) -> Stamps:
         """The one counter of this grant's requests on ``resource``; what a receiver asks for."""

@@ -7,7 +7,8 @@ import logging
 import os
 import secrets
 import threading
-from typing import Final, Self
+from dataclasses import replace
+from typing import Final, NoReturn, Self
 
 from zkfence_receivers.words import Mode, Refused, StaleToken, Stamp, Stamps, Token, TokenRegressed, check_name
 
@@ -111,6 +112,9 @@ class EtcdGrant:
         state = "released" if self._is_released else "lost" if self.lost.is_set() else "held"
         return f"<EtcdGrant of {self.lock_name!r}, token {self.token.dotted}, {state}>"
 
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a grant belongs to its lease and cannot be pickled; send grant.delegate() instead")
+
     @property
     def token(self) -> Token:
         """The fencing token: larger than that of every earlier grant of the same lock."""
@@ -157,6 +161,11 @@ class EtcdGrant:
         one request at a time. Raises what `check` raises."""
         stamps = self.stamps(resource)
         return stamps.reading() if mode is Mode.READ else stamps.take()
+
+    def delegate(self) -> Stamp:
+        """A picklable stand-in for this grant, for tasks in other processes: see `zkfence.Grant.delegate`."""
+        self.check()
+        return replace(self._stamp, op=None)
 
     def stamps(self, resource: str) -> Stamps:
         """The one counter of this grant's requests on ``resource``; what a receiver asks for."""

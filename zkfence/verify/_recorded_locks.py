@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, NoReturn, Self, TypeVar
 
 from zkfence_receivers.words import Mode, Refused, StaleToken, Stamp, Stamps
 
@@ -33,12 +33,19 @@ class _Grant:
     def __repr__(self) -> str:
         return f"<recorded {self._grant!r}>"
 
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a recorded grant cannot be pickled; send grant.delegate() instead")
+
     def check(self) -> None:
         self._guarded("check", self._grant.check)
 
     def stamp(self, resource: str, *, mode: Mode | None = None) -> Stamp:
         stamp: Stamp = self._guarded("stamp", lambda: self._grant.stamp(resource, mode=mode))
         return stamp
+
+    def delegate(self) -> Stamp:
+        delegate: Stamp = self._guarded("stamp", self._grant.delegate)
+        return delegate
 
     # Receivers look for these two before they ask.
 
