@@ -10,7 +10,7 @@ set -eu
 export DEBIAN_FRONTEND=noninteractive
 
 # Each service, behind the package that it comes with.
-services='redis-server=redis-server postgresql=postgresql pgbouncer=pgbouncer etcd-server=etcd'
+services='redis-server=redis-server postgresql=postgresql pgbouncer=pgbouncer etcd-server=etcd mariadb-server=mariadb'
 root=${ZKFENCE_TEST_ROOT:-} # tests have files of their own here
 policy=$root/usr/sbin/policy-rc.d
 no_database=$root/etc/postgresql-common/createcluster.d/zkfence.conf
@@ -36,7 +36,7 @@ clear_away() {
 # A policy that the machine already has (container images forbid every start) is left alone.
 if [ ! -e "$policy" ] || grep -qxF "$note" "$policy"; then
     # shellcheck disable=SC2016  # "$*" is for the policy: the service and the action
-    printf '#!/bin/sh\n%s\ncase "$*" in *redis-server*|*postgresql*|*pgbouncer*|*etcd*) exit 101 ;; esac\n' "$note" >"$policy"
+    printf '#!/bin/sh\n%s\ncase "$*" in *redis-server*|*postgresql*|*pgbouncer*|*etcd*|*mariadb*) exit 101 ;; esac\n' "$note" >"$policy"
     chmod 755 "$policy"
 fi
 mkdir -p "$(dirname "$no_database")"

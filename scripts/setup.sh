@@ -2,8 +2,8 @@
 # Sets up everything that the Makefile's targets need: system packages that are missing, and .venv with exactly the
 # packages of constraints.txt. A second run finds all of it in place, changes nothing and needs no network.
 #
-# `setup.sh test` adds what only the tests need: PostgreSQL, PgBouncer, MariaDB and etcd; for the campaign's faults a C
-# compiler and nftables; for the documents' examples curl and openssl.
+# `setup.sh test` adds what only the tests need: PostgreSQL, PgBouncer, MariaDB with Galera, etcd and mysqlclient; for the
+# campaign's faults a C compiler and nftables; for the documents' examples curl and openssl.
 # `setup.sh bench` adds these and what the benchmarks alone need: a Java compiler and Curator.
 set -eu
 
@@ -106,6 +106,26 @@ have_mariadb() {
         have mariadb-install-db && have my_print_defaults
 }
 
+have_galera() {
+    [ -e "${GALERA_PROVIDER:-/usr/lib/galera/libgalera_smm.so}" ]
+}
+
+have_mysql_headers() {
+    pkg-config --exists libmariadb 2>/dev/null || pkg-config --exists mysqlclient 2>/dev/null
+}
+
+# Prints the package with the C headers of the Python that .venv has or will have, if they are missing.
+missing_python_headers() {
+    if is_venv_whole; then
+        python=$venv/bin/python
+    else
+        python=$(find_python) || return 0
+    fi
+    "$python" -c 'import os, sysconfig
+if not os.path.exists(sysconfig.get_path("include") + "/Python.h"):
+    print(f"libpython{sysconfig.get_python_version()}-dev", end=" ")'
+}
+
 # With the headers, which are a package of their own.
 have_cc() {
     echo '#include <dlfcn.h>' | cc -E - >/dev/null 2>&1
@@ -129,11 +149,9 @@ missing_packages() {
         # Ubuntu 22.04 and what is made from it: python3 is 3.10, and 3.11 has a name of its own.
         # shellcheck source=/dev/null
         codename=$(. /etc/os-release 2>/dev/null && printf %s "${UBUNTU_CODENAME:-}") || codename=
-        if [ "$codename" = jammy ]; then
-            printf 'python3.11 python3.11-venv '
-        else
-            printf 'python3 python3-venv '
-        fi
+        python=python3
+        [ "$codename" != jammy ] || python=python3.11
+        printf '%s ' "$python" "$python-venv" ${purpose:+"lib$python-dev"}
     fi
     have_java || printf 'default-jre-headless '
     have_zookeeper || printf 'libzookeeper-java '
@@ -143,6 +161,12 @@ missing_packages() {
         have_pgbouncer || printf 'pgbouncer '
         have_etcd || printf 'etcd-server '
         have_mariadb || printf 'mariadb-server-core mariadb-client-core '
+        if have apt-get; then # other systems package Galera differently, or not at all
+            have_galera || printf 'galera-4 '
+            have wsrep_sst_mysqldump || printf 'mariadb-server ' # a node joins a cluster through this script
+        fi
+        have_mysql_headers || printf 'libmariadb-dev pkg-config '
+        missing_python_headers
         have_cc || printf 'gcc libc6-dev '
         have_nft || printf 'nftables '
         have curl || printf 'curl '
@@ -157,14 +181,15 @@ missing_packages() {
 ask_for_other_systems() {
     say 'this set-up can install Debian packages only. Please install what is missing, and run this again:'
     if [ "$(uname)" = Darwin ]; then
-        say '  brew install python@3.13 openjdk zookeeper redis postgresql pgbouncer mariadb etcd     (and put openjdk and postgresql' \
+        say '  brew install python@3.13 openjdk zookeeper redis postgresql pgbouncer mariadb etcd pkgconf     (and put openjdk and postgresql' \
             'on PATH, as brew tells)'
         # shellcheck disable=SC2016  # the $(…) is for the reader's shell
         say '  export ZOOKEEPER_HOME="$(brew --prefix zookeeper)/libexec"'
     else
         say '  Python 3.11 to 3.14 with its venv module; Java 11 or later; redis-server 6.2 or later;' \
             'an Apache ZooKeeper release from 3.6 on, unpacked, with ZOOKEEPER_HOME set to its folder; for the tests' \
-            'PostgreSQL 13 or later (ZKFENCE_POSTGRES_BIN names the folder of its programs), PgBouncer, MariaDB and etcd 3.4 or later'
+            'PostgreSQL 13 or later (ZKFENCE_POSTGRES_BIN names the folder of its programs), PgBouncer, etcd 3.4 or later,' \
+            'MariaDB with its client headers, pkg-config and the C headers of Python'
     fi
     die "(missing, by their Debian names: $*)"
 }
@@ -189,6 +214,7 @@ install_packages() {
 #   made-from/place             its own path and Python's version: a copied, moved or half-made .venv is of no use
 #   made-from/constraints.txt   the packages
 #   made-from/pyproject.toml    zkfence itself, installed editable: version, entry points, extras
+#   made-from/mysqlclient       (empty) the one package that is compiled here, for the tests only
 
 venv_place() {
     "$venv/bin/python" -c 'import sys; print(sys.prefix, *sys.version_info[:2])'
@@ -201,6 +227,15 @@ is_venv_whole() {
 
 is_project_installed() {
     cmp -s pyproject.toml "$venv/made-from/pyproject.toml"
+}
+
+needs_mysqlclient() {
+    [ "$purpose" ] && [ ! -e "$venv/made-from/mysqlclient" ]
+}
+
+# pins only|except NAME: prints these entries of constraints.txt, with their hashes.
+pins() {
+    awk -F == -v mode="$1" -v name="$2" '/^[a-z0-9]/ { wanted = ($1 == name) == (mode == "only") } wanted' constraints.txt
 }
 
 pip() {
@@ -216,12 +251,21 @@ make_venv() {
     quietly "making .venv with $("$python" -V)" "$python" -m venv "$venv"
     # Wheels only: nothing is built from source here, by tools of a version that no one chose. They are kept, so that
     # the tests can install zkfence's own wheel with its dependencies into further environments without a network.
+    pins except mysqlclient >build/wheels.txt
     quietly 'downloading the packages of constraints.txt' \
-        pip download --no-deps --only-binary :all: --require-hashes -r constraints.txt -d "$venv/wheelhouse"
+        pip download --no-deps --only-binary :all: --require-hashes -r build/wheels.txt -d "$venv/wheelhouse"
     quietly 'installing them' \
-        pip install --no-deps --no-index --find-links "$venv/wheelhouse" --require-hashes -r constraints.txt
+        pip install --no-deps --no-index --find-links "$venv/wheelhouse" --require-hashes -r build/wheels.txt
     venv_place >"$venv/made-from/place"
     cp constraints.txt "$venv/made-from/"
+}
+
+# It has no wheels for Linux or macOS. Without build isolation, the pinned setuptools builds it.
+install_mysqlclient() {
+    pins only mysqlclient >build/mysqlclient.txt
+    quietly 'compiling mysqlclient' \
+        pip install --no-deps --no-build-isolation --no-cache-dir --require-hashes -r build/mysqlclient.txt
+    : >"$venv/made-from/mysqlclient"
 }
 
 install_project() {
@@ -237,7 +281,7 @@ if [ -e "$venv" ] && [ ! -d "$venv/made-from" ]; then
     die 'Please move it away (mv .venv ../venv), or delete it, and run this again'
 fi
 missing=$(missing_packages)
-if [ -z "$missing" ] && is_venv_whole && is_project_installed; then
+if [ -z "$missing" ] && is_venv_whole && is_project_installed && ! needs_mysqlclient; then
     exit 0
 fi
 
@@ -262,4 +306,7 @@ if [ -n "$missing" ]; then
 fi
 is_venv_whole || make_venv
 is_project_installed || install_project
+if needs_mysqlclient; then
+    install_mysqlclient
+fi
 say 'done'
