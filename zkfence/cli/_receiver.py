@@ -59,7 +59,8 @@ def check(store: Store, as_json: options.Json = False) -> None:
     output.tell(found.where)
     for name, fact in found.facts.items():
         output.tell(f"  {name:<{width}}  {fact}")
-    for word, texts in (("UNSAFE", found.problems), ("UNKNOWN", found.unknown), ("HINT", found.hints)):
+    kinds = {"UNSAFE": found.problems, "UNKNOWN": found.unknown, "WARNING": found.warnings, "HINT": found.hints}
+    for word, texts in kinds.items():
         for text in texts:
             output.tell(f"  {word}: {text}")
     if not safe:
@@ -68,7 +69,7 @@ def check(store: Store, as_json: options.Json = False) -> None:
     if found.unknown:
         output.tell("Whether it keeps what it acknowledges could not be found out in full.")
         raise typer.Exit(_NOTHING)
-    output.tell("It keeps what it acknowledges.")
+    output.tell("Its settings are safe, but see the warnings." if found.warnings else "It keeps what it acknowledges.")
 
 
 def adopt(

@@ -12,10 +12,10 @@ from redis.exceptions import ResponseError
 
 from ..words import StoreFailed
 from ._connections import ClusterConnections, Connections
-from ._library import REVISION, ask_revision, load_library
+from ._library import OUTDATED, REVISION, ask_revision, load_library
 from ._protocol import Question
 from ._server import Server
-from ._settings import DurabilityOptions, Findings, Info, ask_info, ask_settings
+from ._settings import DurabilityOptions, Findings, Info, ask_info, ask_settings, failover_risk
 from ._wire import Ask, Steps, pack
 
 # What removes marks past the receiver; a worker's user needs none of it.
@@ -39,6 +39,14 @@ class Survey:
     findings: Findings
     library: int | None
     hints: Sequence[str]
+
+    @property
+    def warnings(self) -> Iterator[str]:
+        """Risks that depend on how clients use the server."""
+        if risk := failover_risk(self.info):
+            yield risk
+        if self.library and self.library < REVISION:
+            yield OUTDATED
 
 
 def deploy(client: Redis | RedisCluster) -> Iterator[tuple[str, Deployed]]:
@@ -94,11 +102,11 @@ class _LookAround(Question[Survey]):
             revision = yield from ask_revision("")
         except ResponseError:
             revision = None
-        hints = yield from _hints(info)
+        hints = yield from _hints()
         return Survey(info, findings, revision, hints)
 
 
-def _hints(info: Info) -> Steps[Sequence[str]]:
+def _hints() -> Steps[Sequence[str]]:
     hints = []
     [who] = yield Ask(pack(b"ACL", b"WHOAMI"))
     name = who if isinstance(who, bytes) else b""
@@ -109,6 +117,4 @@ def _hints(info: Info) -> Steps[Sequence[str]]:
             permitted.append(b" ".join(command[:2]).decode())
     if permitted:
         hints.append(f"the user {name.decode(errors='replace')!r} may {', '.join(permitted)}: a worker's should not")
-    if int(info.get("connected_slaves", "0")):
-        hints.append("it has replicas, which follow later: a failover can lose acknowledged marks; see replicas=")
     return hints

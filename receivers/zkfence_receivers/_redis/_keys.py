@@ -7,7 +7,7 @@ from functools import lru_cache
 
 from redis.crc import key_slot
 
-from ..words import InvalidName, encode_component
+from ..words import InvalidName, decode_component, encode_component
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +34,15 @@ def further_key(prefix: str, resource: str, name: str) -> str:
         return f"{_stem(prefix, resource)}key:{encode_component(name)}"
     except UnicodeEncodeError as error:
         raise InvalidName(f"a key's name must be valid Unicode, not {name!r}") from error
+
+
+def unencoded_mark(prefix: str, resource: str) -> bytes | None:
+    """The mark key of a client that does not encode names; ``None`` if that is the regular key of some resource."""
+    try:
+        decode_component(resource)
+    except InvalidName:
+        return f"{prefix}:{{{resource}}}:mark".encode()
+    return None
 
 
 def check_prefix(prefix: str) -> str:

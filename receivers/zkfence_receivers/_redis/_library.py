@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+import warnings
 from collections.abc import Iterator
 from dataclasses import dataclass
 from importlib.resources import files
@@ -12,13 +13,17 @@ from typing import Final
 
 from redis.exceptions import NoPermissionError, ResponseError
 
-from ..words import StoreFailed
+from ..words import StoreFailed, UnverifiedStore
 from ._errors import may_not_ask
 from ._wire import Ask, Steps, pack
 
 PROTOCOL: Final = 1
-REVISION: Final = 5  # raise it with every change of the Lua code: a server's older revision gives way to a newer one
+REVISION: Final = 6  # raise it with every change of the Lua code: a server's older revision gives way to a newer one
 NAME: Final = f"zkfence_{PROTOCOL}"  # of the library, and the beginning of its functions' names
+OUTDATED: Final = (
+    f"the function library {NAME} is outdated: it may admit stale writes from clients that do not percent-encode "
+    "resource names. Run `zkfence receiver redis deploy URL` as a user who may load functions"
+)
 
 # What each file makes calls of; core.lua is the rule, which all of them need.
 _CALLS: Final = {
@@ -64,6 +69,8 @@ def load_functions(resource: str, *, missing: bool = False) -> Steps[bool]:
     if not isinstance(loaded, Exception) or "already exists" in str(loaded):
         return True
     if isinstance(loaded, NoPermissionError):
+        if there:
+            warnings.warn(OUTDATED, UnverifiedStore, stacklevel=2)
         return not missing  # an older revision does; and where we may not ask either, the first call will show
     if "unknown command" in str(loaded).lower():
         return False

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Generic, NoReturn, TypeVar
 
-from redis.exceptions import ConnectionError, RedisError, ResponseError
+from redis.exceptions import ConnectionError, NoPermissionError, RedisError, ResponseError
 
 from .._receiver import EXISTED, Reply, Request, Reset
 from ..words import (
@@ -23,7 +23,7 @@ from ..words import (
     Verdict,
 )
 from ._errors import ANSWERS, refusing_master, translate
-from ._keys import Keys
+from ._keys import Keys, unencoded_mark
 from ._server import Server
 from ._settings import DurabilityOptions, ask_largest_value
 from ._wire import Answer, Answers, Ask, Steps, arguments, can_answer, pack, read_answer, read_mark, texts, write_mark
@@ -63,9 +63,9 @@ class Exchange(ABC, Generic[T]):
             raise error
         raise outcome from error
 
-    def _ask(self, packed: bytes, count: int = 1) -> Steps[Answers]:
+    def _ask(self, packed: bytes, count: int = 1, *, checked: bool = False) -> Steps[Answers]:
         try:
-            received = yield Ask(packed, count, checked=True)
+            received = yield Ask(packed, count, checked=checked)
         except BaseException as error:
             if not isinstance(error, ANSWERS) and refusing_master(error) is None:
                 self.unclear = True
@@ -113,12 +113,12 @@ class Call(Exchange[T]):
     def _send(self, command: Sequence[bytes], waits_for_files: bool) -> Steps[Answers]:
         packed = pack(*command, *self._words)
         if not self._waits:
-            return self._ask(packed)
+            return self._ask(packed, checked=True)
         # Behind the call on the same connection: the server waits for what that one has changed.
         replicas = b"%d" % self._options.replicas
         timeout = b"%d" % max(1, round(self._options.replicas_timeout * 1000))
         wait = pack(b"WAITAOF", b"1", replicas, timeout) if waits_for_files else pack(b"WAIT", replicas, timeout)
-        return self._ask(packed + wait, 2)
+        return self._ask(packed + wait, 2, checked=True)
 
     def _unconfirmed(self) -> str | None:
         """What is missing where too few replicas have it."""
@@ -276,6 +276,34 @@ class ReadMark(Question[Mark | None]):
         if isinstance(text, Exception):
             raise text
         return read_mark(self.resource, text) if isinstance(text, bytes) else None
+
+
+class CheckSpelling(Question[None]):
+    """Rejects a resource that has a mark under its unencoded name. Only a cluster needs it: there the function cannot
+    read that key, which is in another slot. It does not create such marks either, so the check has no race."""
+
+    def __init__(self, prefix: str, resource: str, key: bytes) -> None:
+        super().__init__(resource, key)
+        self._encoded = Keys.of(prefix, resource).mark
+
+    @classmethod
+    def before(cls, prefix: str, request: Request) -> CheckSpelling | None:
+        """The check that ``request`` needs, if any."""
+        key = None if request.claimed else unencoded_mark(prefix, request.resource)
+        return None if key is None else cls(prefix, request.resource, key)
+
+    def steps(self, server: Server, *, new_connection: bool) -> Steps[None]:
+        [found] = yield from self._ask(pack(b"EXISTS", self.key))
+        if isinstance(found, NoPermissionError):  # a user who is restricted to the encoded keys
+            return
+        if isinstance(found, Exception):
+            raise found
+        if found:
+            raise StoreFailed(
+                self.resource,
+                f"{self.resource!r}: another client stored its mark in {self.key.decode()}. Move that key to "
+                f"{self._encoded.decode()}, and the data key likewise (zkfence docs redis). Nothing was changed",
+            )
 
 
 class ReadSize(Question[int | None]):

@@ -14,7 +14,7 @@ from ._connections import ClusterConnections, Connections
 from ._keys import AllowedKeys, check_prefix, further_key
 from ._pipelines._pipeline import DEFAULT_UNDO_LIMIT, Pipeline
 from ._pipelines._recorder import Encoder, encoder_of
-from ._protocol import CheckServer, Exchange, Perform, PutReset, ReadMark, ReadSize
+from ._protocol import CheckServer, CheckSpelling, Exchange, Perform, PutReset, ReadMark, ReadSize
 from ._settings import Durability, DurabilityOptions
 
 T = TypeVar("T")
@@ -54,7 +54,8 @@ class RedisReceiver(Receiver):
     seconds (``WAITAOF``, in their append-only files, on Redis 7.2 and Valkey; ``WAIT``, in their memory, before, and
     where the master has no such file); `OutcomeUnknown` where they do not confirm it: it is done on the master, and a
     failover may lose it. Set the client's ``socket_timeout`` above it. It makes a lost mark unlikely, and not
-    impossible: a failover may choose a replica that has not confirmed, unless ``replicas`` is all of them.
+    impossible: a failover may choose a replica that has not confirmed, unless ``replicas`` is all of them. A master
+    with more connected replicas than ``replicas`` causes an `UnverifiedStore` warning, unless durability is asserted.
 
     Guaranteed by the server's settings, not by this class: that marks survive. Not guaranteed: anything about those
     who write the keys past the function, and acknowledged marks over a failover to a replica (replication is
@@ -124,6 +125,8 @@ class RedisReceiver(Receiver):
         return self._carry_out(ReadSize(self._prefix, check_name(resource, "resource")))
 
     def perform(self, request: Request) -> Reply:
+        if isinstance(self._connections, ClusterConnections) and (check := CheckSpelling.before(self._prefix, request)):
+            self._carry_out(check)
         return self._carry_out(Perform(self._options, self._prefix, request))
 
     def put_reset(self, reset: Reset) -> None:

@@ -17,7 +17,7 @@ from ._keys import AllowedKeys, check_prefix, further_key
 from ._pipelines._pipeline import DEFAULT_UNDO_LIMIT
 from ._pipelines._pipeline_async import Pipeline
 from ._pipelines._recorder import Encoder, encoder_of
-from ._protocol import CheckServer, Exchange, Perform, PutReset, ReadMark, ReadSize
+from ._protocol import CheckServer, CheckSpelling, Exchange, Perform, PutReset, ReadMark, ReadSize
 from ._settings import Durability, DurabilityOptions
 
 T = TypeVar("T")
@@ -86,6 +86,8 @@ class RedisReceiver(Receiver):
         return await self._carry_out(ReadSize(self._prefix, check_name(resource, "resource")))
 
     async def perform(self, request: Request) -> Reply:
+        if isinstance(self._connections, ClusterConnections) and (check := CheckSpelling.before(self._prefix, request)):
+            await self._carry_out(check)
         return await self._carry_out(Perform(self._options, self._prefix, request))
 
     async def put_reset(self, reset: Reset) -> None:

@@ -56,11 +56,17 @@ class DurabilityOptions:
             raise ValueError(f"replicas_timeout is in seconds, more than 0, not {replicas_timeout!r}")
         return cls("asserted" if durability == "asserted" else "unverified", replicas, replicas_timeout)
 
+    def warn_once(self, message: str) -> None:
+        if message not in self.warned:
+            self.warned.add(message)
+            warnings.warn(message, UnverifiedStore, stacklevel=2)
+
 
 def check_durability(resource: str, info: Info, options: DurabilityOptions) -> Steps[None]:
     """Look at the server's settings, and put into ``options`` what is known of them.
 
-    Raises `UnsafeStore` where one is known to be wrong; warns where one cannot be found out.
+    Raises `UnsafeStore` where one is known to be wrong; warns where one cannot be found out, and about replicas that
+    are not waited for.
     """
     findings = yield from ask_settings(info)
     if findings.problems:
@@ -71,15 +77,24 @@ def check_durability(resource: str, info: Info, options: DurabilityOptions) -> S
             + _KNOW_BETTER,
         )
     options.durability = "unverified" if findings.unknown else "verified"
-    unknown = ", ".join(findings.unknown)
-    if unknown and unknown not in options.warned:
-        options.warned.add(unknown)
-        warnings.warn(
-            f"this Redis server does not let its {unknown} be read: whether it keeps what it acknowledges is "
-            f"unverified. {_KNOW_BETTER}",
-            UnverifiedStore,
-            stacklevel=2,
+    if findings.unknown:
+        options.warn_once(
+            f"this Redis server does not let its {', '.join(findings.unknown)} be read: whether it keeps what it "
+            f"acknowledges is unverified. {_KNOW_BETTER}"
         )
+    if risk := failover_risk(info, options.replicas):
+        options.warn_once(risk)
+
+
+def failover_risk(info: Info, awaited: int = 0) -> str | None:
+    """A warning if a failover can promote a replica that is not among the ``awaited`` ones."""
+    connected = int(info.get("connected_slaves", "0"))
+    if connected <= awaited:
+        return None
+    return (
+        "this Redis master has replicas: a failover, even a planned one, can lose acknowledged writes and admit stale "
+        f"ones unless every writer waits for all replicas. Use RedisReceiver(…, replicas={connected})"
+    )
 
 
 class Findings:

@@ -10,6 +10,9 @@
 --   FCALL zkfence_1_<action> 2 <prefix>:{<resource>}:mark <prefix>:{<resource>}:data <mode> <sender> <number> [<payload>]
 --
 --   action    claim, adopt, read, write or delete
+--   resource  its name, percent-encoded: every UTF-8 byte except A-Z a-z 0-9 _ ~ . - becomes %XX in upper case, and so
+--             does a leading dot. user:42 is user%3A42. An unencoded name is rejected (invalid-request) on a cluster,
+--             and on any server once a client has used the encoded name
 --   mode      write or read; write+ or read+ if this token's claim was acknowledged: with neither data nor a mark of at
 --             least that token the server has forgotten it, and answers mark-corrupt
 --   sender    '<token> <bytes of lock> <bytes of holder> <lock> <holder>'
@@ -40,7 +43,8 @@
 --   FCALL zkfence_1_write 2 zkfence:{report-7}:mark zkfence:{report-7}:data write+
 --     "4294967303 10 6 ns/reports guid-a" "1 6ff6cb77a58c6dc268c5c9c8bf5029b3d94f36b6ea95e366a3cb3d59c290db35" "the text"
 --
---   const keys = ["zkfence:{report-7}:mark", "zkfence:{report-7}:data"];
+--   const name = encodeURIComponent(resource).replace(/^\.|[!'()*]/g, c => "%" + c.charCodeAt(0).toString(16).toUpperCase());
+--   const keys = [`zkfence:{${name}}:mark`, `zkfence:{${name}}:data`];
 --   const sender = [token, Buffer.byteLength(lock), Buffer.byteLength(holder), lock, holder].join(" ");  // a BigInt token
 --   const digest = createHash("sha256").update("write\0" + text).digest("hex");
 --   const answer = await client.fCall("zkfence_1_write", {
@@ -304,12 +308,81 @@ local function read_request(action, keys, argv)
   return {action = action, mode = MODES[argv[1]], token = token, lock = lock, holder = holder, op = op, digest = digest}
 end
 
-local function judge_in_full(action, keys, argv)
+-- Clients in other languages may have stored a mark under the unencoded name. They can keep using it until the first
+-- request with the encoded name is admitted, which moves the mark. A resource never has two marks in use.
+
+local function encode(name)
+  local encoded = name:gsub('[^A-Za-z0-9_~.-]', function(byte) return string.format('%%%02X', byte:byte()) end)
+  return (encoded:gsub('^%.', '%%2E'))
+end
+
+local function decode(name)
+  return (name:gsub('%%(%x%x)', function(hex) return string.char(tonumber(hex, 16)) end))
+end
+
+-- Whether a key that the call did not declare exists; nil if it cannot be read. Every failed attempt would count in the
+-- server's error statistics, so a cluster is remembered.
+local clustered = false
+local function exists(key)
+  if clustered or redis.acl_check_cmd and not redis.acl_check_cmd('EXISTS', key) then
+    return nil
+  end
+  local found = redis.pcall('EXISTS', key)
+  if error_of(found) then
+    clustered = found.err:find('same slot', 1, true) or found.err:find('non local key', 1, true)
+    return nil
+  end
+  return found == 1
+end
+
+-- The key of a mark under the unencoded name that this call has to respect, if any; or nil and why the call is rejected.
+local function check_spelling(key)
+  local prefix, name = key:match('^([^{]*:{)(.+)}:mark$')
+  if not name or name:find('^[A-Za-z0-9_~-][A-Za-z0-9_~.-]*$') then
+    return nil
+  end
+  local plain = decode(name)
+  local encoded = encode(plain)
+  local right, unencoded = prefix .. encoded .. '}:', prefix .. plain .. '}:'
+  if name ~= encoded then
+    if name ~= plain or exists(right .. 'mark') ~= false then
+      return nil, 'the resource name must be percent-encoded: use ' .. right .. 'mark and ' .. right
+        .. 'data. If the keys of this call exist, move them first (zkfence docs redis)'
+    end
+  elseif exists(unencoded .. 'mark') and encode(decode(plain)) ~= plain then -- otherwise it is another resource's mark
+    if exists(unencoded .. 'data') ~= false then
+      return nil, 'another client stores this resource in ' .. unencoded .. 'data. Stop it, rename that key to ' .. right
+        .. 'data, and make it use the encoded name (zkfence docs redis)'
+    end
+    return unencoded .. 'mark'
+  end
+end
+
+-- The mark that rejects every token which `mark` or the mark in `key` rejects; or nil and why there is none.
+local function merged(mark, key)
+  local other, corrupt = load(key)
+  if not (mark and other) then
+    return other, corrupt and key .. ': ' .. corrupt
+  elseif mark.lock ~= other.lock then
+    return nil, 'the resource has a second mark from a different lock in ' .. key .. ' (zkfence docs redis)'
+  elseif older(mark.token, other.token) then
+    mark, other = other, mark
+  end
+  if other.written ~= '' and older(mark.written, other.written) then
+    mark.written = other.written
+  end
+  return checked(mark)
+end
+
+local function judge_in_full(action, keys, argv, unencoded)
   local request, refused = read_request(action, keys, argv)
   if refused then
     return nil, refused
   end
   local mark, corrupt = load(keys[1])
+  if unencoded and not corrupt then
+    mark, corrupt = merged(mark, unencoded)
+  end
   if corrupt then
     return nil, {'mark-corrupt', corrupt}
   end
@@ -325,6 +398,11 @@ local function judge_in_full(action, keys, argv)
   end
   if verdict ~= 'admitted' then
     return nil, {verdict, mark and mark.text}
+  end
+  if unencoded then
+    redis.call('PERSIST', keys[1]) -- lets a script continue at maxmemory, as in a claim
+    redis.call('SET', keys[1], mark.text)
+    redis.call('DEL', unencoded)
   end
   return after and render(after) or mark and mark.text or false
 end
@@ -346,6 +424,12 @@ local function next_mark(text, head, number)
 end
 
 local function judge(action, keys, argv)
+  local unencoded, misspelled = check_spelling(keys[1] or '')
+  if misspelled then
+    return nil, {'invalid-request', misspelled}
+  elseif unencoded then
+    return judge_in_full(action, keys, argv, unencoded)
+  end
   local head = CHANGES[action] and PLAIN_WRITES[argv[1]] and argv[3] and belong_together(keys) and head_of(argv[2])
   local text = head and redis.pcall('GET', keys[1])
   local after = type(text) == 'string' and next_mark(text, head, argv[3])

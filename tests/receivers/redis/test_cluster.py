@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Iterator
 
 import pytest
 import redis
+import redis.asyncio
 from redis.backoff import NoBackoff
 from redis.cluster import RedisCluster
 from redis.crc import key_slot
 from redis.retry import Retry
 
-from zkfence_receivers import OutcomeUnknown, RedisReceiver, StaleToken, StoreFailed, UnsafeStore
+from zkfence_receivers import OutcomeUnknown, RedisReceiver, StaleToken, StoreFailed, UnsafeStore, aio
 from zkfence_receivers._redis import _connections
 from zkfence_receivers.conformance import stamp
 from zkfence_receivers.testing import LocalRedis, LocalRedisCluster, LocalRedisSentinel
@@ -64,6 +66,35 @@ def test_resources_are_on_every_node_and_each_has_its_keys_in_one_slot(
     assert store.check() == "verified"
     with pytest.raises(StaleToken):
         store.claim("r{3", stamp(6))
+
+
+def test_a_mark_under_an_unencoded_name_blocks_the_resource_until_it_is_moved(cluster, client, prefix):
+    store = RedisReceiver(client, prefix=prefix)
+    store.check()
+    store.claim("template", stamp(7))
+    old, new = f"{prefix}:{{user:42}}:", f"{prefix}:{{user%3A42}}:"
+    for _ in range(2):  # the second call finds the cluster remembered
+        response = client.fcall("zkfence_1_claim", 2, old + "mark", old + "data", "write", "7 4 1 ns/r a", "")
+        assert response[0] == b"invalid-request"
+    client.set(old + "mark", client.get(f"{prefix}:{{template}}:mark"))
+
+    async def claim():
+        async with redis.asyncio.RedisCluster(host="127.0.0.1", port=cluster.nodes[0].port) as other:
+            await aio.RedisReceiver(other, prefix=prefix).claim("user:42", stamp(6))
+
+    with pytest.raises(StoreFailed, match="Move that key"):
+        store.claim("user:42", stamp(6))
+    with pytest.raises(StoreFailed, match="Move that key"):
+        asyncio.run(claim())
+    client.restore(new + "mark", 0, client.dump(old + "mark"))
+    client.delete(old + "mark")
+    with pytest.raises(StaleToken):
+        store.claim("user:42", stamp(6))
+    handle = store.claim("user:42", stamp(8))
+    with node_of(cluster, client, new).client() as node:
+        errors = node.info("errorstats")
+        handle.write(b"data")
+        assert node.info("errorstats") == errors
 
 
 def test_a_slot_that_moves_is_followed(cluster: LocalRedisCluster, client: RedisCluster, prefix: str) -> None:
@@ -238,6 +269,7 @@ def watched() -> Iterator[LocalRedisSentinel]:
         yield watched
 
 
+@pytest.mark.filterwarnings("ignore:this Redis master has replicas")
 def test_a_failover_is_followed_and_the_new_master_is_looked_at(watched: LocalRedisSentinel) -> None:
     with watched.client(socket_timeout=5, retry=Retry(NoBackoff(), 3)) as client:
         store = RedisReceiver(client, replicas=1, replicas_timeout=5)

@@ -177,7 +177,7 @@ def test_replicas_are_waited_for_and_their_absence_is_an_unknown_outcome(executa
         replica.execute_command("REPLICAOF", master.host, master.port)
         client.execute_command("SET", "there", "1")
         assert client.execute_command("WAIT", 1, 10_000) == 1
-        RedisReceiver(client).check()
+        RedisReceiver(client, replicas=1).check()
         make_worker(client)
         store = RedisReceiver(worker, replicas=1, replicas_timeout=10)
         handle = store.claim("r", stamp(7))
@@ -252,7 +252,7 @@ def test_a_reset_is_one_step_with_its_record(client: redis.Redis) -> None:
 
 def test_a_reset_of_a_mark_that_has_just_changed_changes_nothing(client: redis.Redis) -> None:
     class Overtaken(RedisReceiver):
-        def mark(self, resource: str):  # type: ignore[no-untyped-def]  # noqa: ANN202
+        def mark(self, resource: str):
             found = super().mark(resource)
             RedisReceiver(client).claim(resource, stamp(11, holder="guid-c"))
             return found

@@ -297,6 +297,7 @@ def test_a_receiver_goes_on_in_the_next_event_loop(kind: str, prefix: str, reque
 
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)  # nobody can close what an event loop has left behind
+        warnings.filterwarnings("ignore", "this Redis master has replicas")
         jobs()
         gc.collect()
 
@@ -350,6 +351,7 @@ def test_a_cluster_is_followed_with_an_older_client(
     asyncio.run(run())
 
 
+@pytest.mark.filterwarnings("ignore:this Redis master has replicas")
 def test_a_failover_is_followed(watched: LocalRedisSentinel) -> None:
     async def run() -> None:
         sentinel = Sentinel([("127.0.0.1", watched.port)])  # type: ignore[no-untyped-call]

@@ -130,6 +130,7 @@ def _of_store(checking: Future[Findings], deadline: float) -> Iterator[Finding]:
         for status, texts in (
             (Status.WRONG, found.problems),
             (Status.WARNING, found.unknown),
+            (Status.WARNING, found.warnings),
             (Status.WARNING, found.hints),
         ):
             yield from (Finding("store", status, text) for text in texts)

@@ -69,7 +69,7 @@ def deploy(
 class RedisStore(Store):
     summary = "RedisReceiver: Redis, Valkey, and clusters of them."
     example = "redis://redis.example:6379"
-    adopts = "the string <prefix>:{RESOURCE}:data"
+    adopts = "the string <prefix>:{RESOURCE}:data (name percent-encoded)"
     commands = (deploy,)
 
     def __init__(self, url: Url, prefix: Prefix = "zkfence") -> None:
@@ -101,6 +101,7 @@ class RedisStore(Store):
                 found.problems.extend(f"{name}: {text}" for text in survey.findings.problems)
                 found.unknown.extend(f"{name}: {text}" for text in survey.findings.unknown)
                 found.hints.extend(f"{name}: {text}" for text in survey.hints)
+                found.warnings.extend(f"{name}: {text}" for text in survey.warnings)
         return found
 
 

@@ -31,13 +31,14 @@ class Opened(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class Findings:
     """What `Store.check` has found out. ``problems`` make a store unsafe; ``unknown`` is what it did not let itself be
-    asked; ``hints`` are worth a thought."""
+    asked; ``hints`` are worth a thought; ``warnings`` are ways to lose data that depend on how clients use it."""
 
     where: str
     facts: dict[str, str]
     problems: list[str] = field(default_factory=list)
     unknown: list[str] = field(default_factory=list)
     hints: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
 
 
 class Store(ABC):

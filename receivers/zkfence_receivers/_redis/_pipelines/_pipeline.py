@@ -52,16 +52,24 @@ class PipelineBase(Recorder):
         return bool(self._recorded)
 
     def _request(self, stamp: Stamp) -> Change:
-        self._sent = to_request(self._recorded, self._allowed, self._undo_limit, stamp)
+        unique = self._stamps._may_collide
+        self._sent = to_request(self._recorded, self._allowed, self._undo_limit, stamp, unique=unique)
         return self._sent
 
     def _sent_before(self) -> Change:
         if self._sent is None:
             self._refuse("a pipeline that was not sent yet cannot be sent again")
+        if self._sent.stamp.op is None:
+            self._refuse(
+                "a pipeline without a request number, such as a delegate's, cannot be resent because it could be "
+                "applied twice. Read the keys to find out whether it was applied"
+            )
         return self._sent
 
     def _take(self, reply: Reply) -> list[Any]:
         assert reply.data is not None
+        if reply.duplicate:
+            self._stamps._note_duplicate(self._allowed.resource)
         self._results = read_results(reply.data, self._recorded, self._encoder)
         return self._results
 

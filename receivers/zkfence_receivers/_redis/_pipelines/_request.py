@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, Final, cast
 
@@ -23,7 +24,20 @@ _EXACT: Final = frozenset({"INCR", "INCRBY", "DECR", "DECRBY", "HINCRBY"})
 _NO_OPTIONS: Final = frozenset({"keys", "NEVER_DECODE", "EMPTY_RESPONSE"})
 
 
-def to_request(recorded: Sequence[RecordedCommand], allowed: AllowedKeys, undo_limit: int, stamp: Stamp) -> Change:
+@dataclass(frozen=True, slots=True)
+class UniqueChange(Change):
+    """A pipeline that is never a duplicate of another one, even with the same commands and number."""
+
+    nonce: str = field(default_factory=lambda: secrets.token_hex(32))
+
+    @property
+    def digest(self) -> str:
+        return self.nonce
+
+
+def to_request(
+    recorded: Sequence[RecordedCommand], allowed: AllowedKeys, undo_limit: int, stamp: Stamp, *, unique: bool = False
+) -> Change:
     """All commands as one request; change.lua says what its payload is."""
     plan = _plan(recorded)
     keys = tuple(key for key in plan.keys if key != allowed.data)
@@ -38,7 +52,8 @@ def to_request(recorded: Sequence[RecordedCommand], allowed: AllowedKeys, undo_l
         ]
     )
     names = tuple(each.parser for each in recorded)
-    return Change(allowed.resource, Action.CHANGE, stamp, payload, True, keys, names)
+    kind = UniqueChange if unique else Change
+    return kind(allowed.resource, Action.CHANGE, stamp, payload, True, keys, names)
 
 
 @dataclass(frozen=True, slots=True)

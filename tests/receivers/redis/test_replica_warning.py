@@ -1,0 +1,61 @@
+"""Receivers and both check commands warn about replicas that writes do not wait for."""
+
+import asyncio
+import json
+
+import pytest
+import redis.asyncio
+from typer.testing import CliRunner
+
+from tests.cli.tools.receiver_command import run
+from tests.tools.waiting import eventually
+from zkfence.cli._app import app
+from zkfence.testing import MemoryZooKeeper
+from zkfence_receivers import RedisReceiver, UnverifiedStore, aio
+from zkfence_receivers.conformance import stamp
+from zkfence_receivers.testing import LocalRedis
+
+
+@pytest.fixture(scope="module", autouse=True)
+def client(server):
+    with LocalRedis(config={"replicaof": f"{server.host} {server.port}"}), server.client() as client:
+        eventually(lambda: client.info("replication")["connected_slaves"] == 1, "the replica is connected")
+        yield client
+
+
+@pytest.mark.parametrize("first", ["check", "mark", "size"])
+def test_the_receiver_warns_once_whatever_its_first_call_is(client, first):
+    store = RedisReceiver(client)
+
+    def work():
+        getattr(store, first)(*([] if first == "check" else ["r"]))
+        store.claim(first, stamp(7))
+
+    with pytest.warns(UnverifiedStore, match="replicas=1"):
+        work()
+    store.check()
+
+
+def test_the_async_receiver_warns(server):
+    async def work():
+        async with redis.asyncio.Redis.from_url(server.url) as client:
+            await aio.RedisReceiver(client).claim("r", stamp(7))
+
+    with pytest.warns(UnverifiedStore, match="replicas=1"):
+        asyncio.run(work())
+
+
+@pytest.mark.parametrize("options", [{"replicas": 1}, {"durability": "asserted"}])
+def test_waiting_or_asserting_avoids_the_warning(client, options):
+    RedisReceiver(client, **options).check()
+
+
+def test_both_check_commands_warn(server):
+    result = run("redis", "check", server.url)
+    assert result.status == 0
+    assert "WARNING" in result.stdout
+    assert "It keeps what it acknowledges" not in result.stdout
+    assert "replicas=1" in json.loads(run("redis", "check", server.url, "--json").stdout)["warnings"][0]
+    with MemoryZooKeeper() as zookeeper:
+        output = CliRunner().invoke(app, ["check", "--zk", zookeeper.hosts, server.url]).output
+    assert any("replicas=1" in line and "warning" in line.lower() for line in output.splitlines()), output
