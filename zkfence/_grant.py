@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Callable
 from types import TracebackType
@@ -12,10 +11,11 @@ from ._core._downgrade import downgrade
 from ._core._operations import SessionLost
 from ._errors import LockLost
 from ._grant_base import GrantBase
+from ._logging import get_logger
 from ._session._driver import DeadlinePassed, Driver, leave_later, leave_now
 from ._session._holding import SILENCE, State
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 
 
 class Event(Protocol):

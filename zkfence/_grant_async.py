@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
-import logging
 import os
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,11 +15,12 @@ from ._core._downgrade import downgrade
 from ._core._operations import SessionLost
 from ._errors import LockLost
 from ._grant_base import GrantBase
+from ._logging import get_logger
 from ._session._driver import DeadlinePassed, leave_later
 from ._session._driver_async import Driver, leave_now
 from ._session._holding import SILENCE, Holding, State
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 _callbacks: Final[set[asyncio.Task[None]]] = set()  # an event loop alone does not keep a task alive
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
 
@@ -10,8 +9,9 @@ from zkfence_receivers.words import StaleToken
 
 from ._errors import LockLost
 from ._grant_base import GrantBase
+from ._logging import get_logger
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 _RESERVE: Final = 0.2  # of what the deadline leaves at the start of a term: about a tenth of the session timeout
 
 TICK: Final = 0.1  # seconds between two looks: no one event tells of a stop, a loss and a deadline that comes near

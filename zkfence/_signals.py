@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import atexit
 import contextlib
-import logging
 import os
 import signal
 import threading
@@ -19,9 +18,10 @@ from typing import Any, Final
 from kazoo.client import KazooClient
 
 from ._client._client import Client
+from ._logging import get_logger
 from ._session._session import Session
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 _GRACE_OF_SERVER: Final = 0.5  # seconds that a server has to confirm the end of a session
 _CLOSING: Final = 1.0  # seconds for all sessions to be closed
 _UNWINDING: Final = 1.0  # seconds for the last `finally` blocks

@@ -29,6 +29,7 @@ from kazoo.protocol.connection import _CONNECTION_DROP
 from kazoo.protocol.serialization import SASL, Auth, CloseInstance, Connect, Create, Create2, Sync
 from kazoo.protocol.states import KazooState, KeeperState
 
+from .._logging import flush_log, get_logger, in_background
 from ._compat import incompatibilities
 from ._connection import Connection, StoppableConnection
 from ._handler import Handler
@@ -36,7 +37,7 @@ from ._hosts import read_hosts
 from ._result import Result
 from ._session_timeout import Negotiation, follow
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 
 _GRACE: Final = 2.0  # seconds that a server has to confirm the end of a session
 _MARGIN: Final = 1.0  # and the client's own thread to notice
@@ -75,7 +76,7 @@ class Client(KazooClient):
             hosts=hosts,
             timeout=timeout,
             handler=Handler(tls),
-            logger=RedactingLogger(logger or logging.getLogger("kazoo.client")),
+            logger=RedactingLogger(in_background(logger or logging.getLogger("kazoo.client"))),
             use_ssl=tls is not None,
             **options,
         )
@@ -201,6 +202,11 @@ class Client(KazooClient):
         session and its locks then last until the servers find out.
         """
         self._end(_GRACE)
+
+    def close(self) -> None:
+        """Free the resources of a stopped client, and wait up to a second for queued log records."""
+        super().close()
+        flush_log()  # a multiprocessing child exits without running atexit hooks
 
     def _end(self, grace: float) -> None:
         if self.ask_to_end(grace):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import atexit
-import logging
 import math
 import select
 import socket
@@ -17,12 +16,13 @@ from typing import Any, Final, TypeVar
 from kazoo.handlers.threading import SequentialThreadingHandler
 from kazoo.protocol.states import Callback
 
+from .._logging import get_logger
 from ._result import Result
 from ._socket import STOP_CHECK_INTERVAL, BufferedSocket, ShutdownDeadline, connect_socket, new_poller
 
 F = TypeVar("F", bound=Callable[..., object])
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 _CONNECT_TIMEOUT: Final = 2.0  # where kazoo names none: when it looks for a server that can write
 _JOIN_TIMEOUT: Final = 1.0  # a callback that blocks does not keep a client from being stopped
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import time
 from contextlib import suppress
@@ -13,9 +12,10 @@ from kazoo.exceptions import ConnectionDropped, SessionExpiredError
 from kazoo.protocol.connection import PING_XID, ConnectionHandler
 from kazoo.protocol.serialization import CloseInstance, Connect, PingInstance
 
+from .._logging import get_logger
 from ._session_timeout import session_timeout_of
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 _REMINDER: Final = 60.0  # seconds from one line of the log to the next
 _UNREST: Final = 5.0  # seconds after an outage in which the next one is no news
 PATIENCE: Final = 4 / 3  # session timeouts without a connection; as Java's client has it

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from _thread import allocate_lock
 from collections import deque
 from collections.abc import Callable
@@ -13,7 +12,9 @@ from typing import Any, Final, Protocol
 
 from kazoo.handlers.threading import KazooTimeoutError
 
-_log: Final = logging.getLogger("zkfence")
+from .._logging import get_logger
+
+_log: Final = get_logger()
 
 
 class Completions(Protocol):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections.abc import Callable
 from types import FrameType
@@ -13,7 +12,9 @@ from kazoo.client import KazooClient
 from kazoo.protocol.connection import ConnectionHandler
 from kazoo.protocol.serialization import Connect
 
-_log: Final = logging.getLogger("zkfence")
+from .._logging import get_logger
+
+_log: Final = get_logger()
 _READ_SHARE: Final = 2.0 / 3.0  # kazoo's read timeout, as a share of the negotiated one
 
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from typing import Final
 
 from .._errors import EpochExhausted, MissingChroot, NamespaceDamaged
+from .._logging import get_logger
 from ._attempt import Attempt
 from ._layout import EPOCHS, Layout, counter_path, dump, load_epoch, load_lock_epoch
 from ._operations import (
@@ -33,7 +33,7 @@ from ._operations import (
     unwrap,
 )
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 _WARN_AT: Final = EPOCHS // 2
 _SPREAD: Final = 2  # every opening of the namespace is a rival, and each of their tries takes two round trips
 

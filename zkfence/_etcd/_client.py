@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
-import logging
 import os
 import ssl
 import time
@@ -21,9 +20,10 @@ from urllib3.exceptions import ClosedPoolError, HTTPError
 from zkfence_receivers._http_connections import open_connections
 
 from .._errors import AccessDenied, LockError, NotConnected
+from .._logging import get_logger
 from .._session._lease import now
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 _PORT: Final = 2379
 _SILENCE: Final = 5.0  # seconds; a server that says nothing for so long is left for the next one
 _PAUSE: Final = 0.2  # seconds, after all servers were tried

@@ -20,6 +20,7 @@ from kazoo.security import ACL, Permissions
 from .._core import _operations as core
 from .._core._layout import Layout
 from .._errors import AccessDenied
+from .._logging import get_logger
 
 
 def check_acl(acl: Sequence[ACL] | None) -> None:
@@ -94,7 +95,7 @@ def _parent(path: str) -> str:
 # A logger of its own, so that whoever knows can silence this one warning. Not Python's warnings: this is for the people
 # who run the workers, it comes in the background, where a warning that is an error has nobody to reach, and it has to
 # be told for each namespace.
-_log: Final = logging.getLogger("zkfence.exposure")
+_log: Final = get_logger("zkfence.exposure")
 
 _CHANGES: Final = {
     "write": Permissions.WRITE,

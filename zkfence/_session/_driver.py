@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import random
 import threading
 from collections import deque
@@ -37,6 +36,7 @@ from .._core._operations import (
 )
 from .._core._release import leave, leave_all
 from .._errors import LockError, NotConnected
+from .._logging import get_logger
 from ._kazoo import Answers, AutoResetEvent, is_from_leader
 from ._session import Session
 
@@ -117,7 +117,7 @@ def prove(session: Session, session_id: int | None, batch: Batch, replies: Repli
             return
 
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 # kazoo can lose a request for good, if it is queued in the very moment in which the session ends: once the connection
 # has changed, an answer is not waited for much longer.
 PATIENCE: Final = 1.0  # seconds

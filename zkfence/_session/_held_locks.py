@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from kazoo.protocol.states import Callback
+
+from .._client._client import Client
 from .._core._attempt import Attempt
 from .._core._operations import BATCH, Get, NoNode, SessionLost, read, unwrap
 from .._errors import LockError, NotConnected
+from .._logging import get_logger
 from ._driver import Driver, leave_later
 from ._held_since import write_down_long
-from ._holding import Holding, State
+from ._holding import Holding, State, lose
 from ._node_quota import ContenderKey
 from ._revived import remove_revived
 from ._session import Holders, Session
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
+_POLLS: Final = 6  # per session timeout, at most
 
 
 class HeldLocks(Holders):
@@ -29,6 +33,8 @@ class HeldLocks(Holders):
         self._by_owner: dict[object, dict[str, tuple[Holding, ...]]] = {}  # tuples are small
         self._unwatched: list[Holding] = []  # granted since the last glance
         self._unwatched_before: list[Holding] = []  # and before that
+        self._poll_at = 0.0
+        self._probed: int | None = None  # the connection during which a probe was queued that has not run yet
 
     @classmethod
     def of(cls, session: Session) -> HeldLocks:
@@ -75,9 +81,9 @@ class HeldLocks(Holders):
         for attempt in attempts:
             session.unsettled.pop(id(attempt), None)
         if not alive:
-            holding.session_over()
+            lose([holding], Holding.session_over)
         elif session.remaining() <= 0:  # the process stood still since the session was proved
-            holding.lease_over()
+            lose([holding], Holding.lease_over)
         else:
             session.keep_alive()
             if any(attempt.connection != session.connection for attempt in attempts):
@@ -127,8 +133,7 @@ class HeldLocks(Holders):
             held = list(dict.fromkeys(self._by_path.values()))
             self._by_path.clear()
             self._by_owner.clear()
-        for holding in held:
-            holding.session_over()
+        lose(held, Holding.session_over)
 
     def reconnected(self) -> None:
         held = self.all()
@@ -139,8 +144,7 @@ class HeldLocks(Holders):
     def lease_over(self, is_over: Callable[[], bool]) -> None:
         held = self.all()
         if is_over():
-            for holding in held:
-                holding.lease_over()
+            lose(held, Holding.lease_over)
 
     def watch(self) -> bool:
         before, self._unwatched_before, self._unwatched = self._unwatched_before, self._unwatched, []
@@ -153,6 +157,22 @@ class HeldLocks(Holders):
         write_down_long(self.session, self.all())
 
     # --- are the nodes still there? -----------------------------------------------------------------------------
+
+    def poll_if_watches_stall(self) -> None:
+        """A plain KazooClient runs all watchers on one thread, so a user's watcher that blocks would hide the deletion
+        of a held node indefinitely. A probe in the same queue detects that."""
+        session = self.session
+        if isinstance(session.client, Client) or not self.any or not session.ready or session.now() < self._poll_at:
+            return
+        self._poll_at = session.now() + session.session_timeout / _POLLS
+        if self._probed == session.connection:
+            self._verify_first(self.all())
+        else:
+            self._probed = session.connection
+            session.client.handler.dispatch_callback(Callback("watch", self._probe_ran, ()))
+
+    def _probe_ran(self) -> None:
+        self._probed = None
 
     def verify_soon(self, holding: Holding) -> None:
         """Look in the background whether the nodes are still there."""
@@ -183,5 +203,5 @@ class HeldLocks(Holders):
     def _lose(self, holding: Holding, path: str) -> None:
         """One of the holding's nodes is gone; what is left of it keeps nobody out any longer."""
         self.drop(holding)
-        holding.node_deleted(path)
+        lose([holding], lambda each: each.node_deleted(path))
         leave_later(self.session, holding.attempts)

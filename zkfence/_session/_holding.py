@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -16,10 +15,11 @@ from zkfence_receivers.words import Mode, Stamp, Stamps, Token, check_name
 from .._core._attempt import Attempt
 from .._core._queue import Granted
 from .._errors import ForkedError, GrantReleased, LockLost
+from .._logging import get_logger
 from ._session import Session
 from ._story import Story
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 _STOPPED: Final = "its client was stopped"
 SILENCE: Final = "ZooKeeper has not answered in time, and may have ended the session"
 
@@ -110,7 +110,7 @@ class Holding:
     def look(self) -> State:
         """The state, as far as this process can know at this moment."""
         if self.state is State.HELD and self.session.remaining() <= 0:
-            self.lease_over()  # a process that was paused comes here before its heartbeat does
+            lose([self], Holding.lease_over)  # a process that was paused comes here before its heartbeat does
         return self.state
 
     def check(self) -> None:
@@ -141,39 +141,44 @@ class Holding:
         if lost:
             listener()
 
-    def node_deleted(self, path: str) -> None:
+    def node_deleted(self, path: str) -> bool:
         """One of the nodes is gone, and what may be at its path by now is somebody else's."""
         for attempt in self.attempts:
             if attempt.path == path:
                 attempt.gone()
-        self._lose("its node was deleted")
+        return self._lose("its node was deleted")
 
-    def session_over(self) -> None:
+    def session_over(self) -> bool:
         for attempt in self.attempts:
             attempt.session_lost()
-        self._lose(_STOPPED if self.session.client._stopped.is_set() else "the ZooKeeper session is over")
+        return self._lose(_STOPPED if self.session.client._stopped.is_set() else "the ZooKeeper session is over")
 
-    def lease_over(self) -> None:
+    def lease_over(self) -> bool:
         """ZooKeeper may have ended the session by now. If it has not, the nodes are still there until the release, or
         until the owner acquires again."""
         self._held.watch_no_more(self)
         for attempt in self.attempts:
             attempt.connection = None  # no more told of its node's deletion, so that the release has to look first
-        self._lose(SILENCE)
+        return self._lose(SILENCE)
 
-    def _lose(self, reason: str) -> None:
+    def _lose(self, reason: str) -> bool:
+        """Notify the holder. Returns whether the lock was held until now."""
         with self.session.changing:
             if self.state is not State.HELD:
-                return
+                return False
             self.state, self.reason = State.LOST, reason
             listeners, self._listeners = self._listeners or (), None
+        for listener in listeners:
+            self._tell(listener)
+        return True
+
+    def report_loss(self) -> None:
+        reason = self.reason
         if reason is _STOPPED:  # to hold a lock for as long as the program runs is a right use
             told = "lock %r, token %s was still held when its client was stopped; a release gives it back before that"
             _log.info(told, self.lock_name, self.token.dotted)
         else:
             _log.warning("lock %r, token %s is lost: %s", self.lock_name, self.token.dotted, reason)
-        for listener in listeners:
-            self._tell(listener)
         if self._story is not None:
             self._story.lost(reason)
 
@@ -268,3 +273,9 @@ class Holding:
                 first = Stamp(granted.token, lock_id, granted.attempt.guid, self.mode, op)
                 stamps = self._stamps[resource] = Stamps(first, self.check)
             return stamps
+
+
+def lose(holdings: Iterable[Holding], cause: Callable[[Holding], bool]) -> None:
+    """Notify all holders before reporting any loss: thousands of log records would use up the deadline's margin."""
+    for holding in [holding for holding in holdings if cause(holding)]:
+        holding.report_loss()

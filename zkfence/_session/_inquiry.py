@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import logging
 from typing import Final
 
 from .._contender import Contender
 from .._core._contenders import find_holder
 from .._core._layout import Layout
 from .._errors import LockTimeout, NoAnswer
+from .._logging import get_logger
 from ._driver import DeadlinePassed, Driver
 from ._session import Session
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 _BEFORE: Final = 1.0  # seconds before the deadline: an older answer may be about an earlier holder
 _SILENCE: Final = 0.9  # seconds without an answer; the connection to a server that hangs breaks much later
 

@@ -7,7 +7,6 @@ batch wakes its waiter once and not once per request, and no answer takes the wa
 from __future__ import annotations
 
 import fcntl
-import logging
 import termios
 import threading
 from array import array
@@ -28,9 +27,10 @@ from .._client._client import Client
 from .._core import _operations as core
 from .._core._operations import ConnectionLost, Failure, SessionLost
 from .._errors import AccessDenied, LockError, NotConnected, ZooKeeperFailed
+from .._logging import get_logger
 from ._acl import refusal
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 _CONTENDER: Final = 3  # ZooKeeper's flags: ephemeral and sequential
 _EPHEMERAL: Final = 1
 _PERSISTENT: Final = 0

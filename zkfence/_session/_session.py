@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import threading
 from collections import defaultdict, deque
@@ -20,12 +19,13 @@ from .._client._session_timeout import session_timeout_of
 from .._core._attempt import Attempt
 from .._core._operations import MOMENT, Check, Multi, PastHolder, Seal, Throttled
 from .._errors import ForkedError, NotConnected
+from .._logging import get_logger
 from . import _lease
 from ._kazoo import Answers, AutoResetEvent, Kazoo, is_closed, is_from_leader, is_ready
 from ._lease import Lease
 from ._node_quota import ContenderKey, NodeQuota
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 
 
 class Waker(Protocol):
@@ -66,6 +66,9 @@ class Holders:
         """Watch the nodes of those who have held since the last call and are not told of them yet. Whether there are
         younger ones. Must not block."""
         return False
+
+    def poll_if_watches_stall(self) -> None:
+        """Check the held nodes in the background while watch events are not delivered. Must not block."""
 
     def write_down(self) -> None:
         """Let those who have held for a while tell others since when. Must not block."""
@@ -448,6 +451,7 @@ class Heartbeat:
             try:
                 session.go_on_errands()
                 self._watch(now)
+                session.holders.poll_if_watches_stall()
                 session.holders.write_down()
             except Exception:  # no thread to be had: the heart has to beat on
                 _log.exception("those who hold locks cannot be looked after")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Callable
 from typing import Final
@@ -11,9 +10,10 @@ from zkfence_receivers import _listeners
 from zkfence_receivers.events import GaveUp, Granted, LockEvent, Lost, Released, Waiting
 from zkfence_receivers.words import Token
 
+from .._logging import get_logger
 from ._lease import now
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 _LONG: Final = 5.0  # seconds; a longer wait is worth a line in the log
 
 

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import os
+import select
 import signal
 import sys
-import traceback
 from collections.abc import Callable, Set
 from typing import Final
 
+from ..._logging import flush_log, get_logger
 from ._processes import adopt_orphans, descendants, reap, signal_each
 
 ENDING: Final = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT})
 _PASSED_ON: Final = ENDING | {signal.SIGUSR1, signal.SIGUSR2, signal.SIGCONT, signal.SIGTSTP}
 FAILED: Final = 125
+_OUTPUT_TIMEOUT: Final = 1.0  # seconds
 
 
 class Front:
@@ -75,6 +77,11 @@ class Front:
 
 
 def tell(what: str) -> None:
+    """Print a message of the front, or drop it if stderr stays full: the front must keep handling signals, and cannot
+    use the logging thread because it forks."""
+    with contextlib.suppress(OSError):  # a stream without a file descriptor
+        if not select.select([], [sys.stderr], [], _OUTPUT_TIMEOUT)[1]:
+            return
     with contextlib.suppress(OSError):  # a terminal or a pipe that nobody has open any more
         sys.stderr.write(f"zkfence: {what}\n")
 
@@ -85,6 +92,7 @@ def _leave_with(status: Callable[[], int]) -> None:
     try:
         left = status()
     except BaseException:
-        traceback.print_exc()
+        get_logger().exception("the process that holds the lock failed")
     finally:
+        flush_log(_OUTPUT_TIMEOUT)
         os._exit(left)

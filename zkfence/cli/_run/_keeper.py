@@ -12,11 +12,14 @@ from queue import Empty, SimpleQueue
 from typing import Final
 
 from ..._errors import LockTimeout, NotConnected
+from ..._logging import get_logger
 from ..._signals import Closer
-from ._front import ENDING, FAILED, tell
+from ._front import ENDING, FAILED
 from ._hold import Hold, Wish
 from ._processes import Command, adopt_orphans, descendants, reap, rename
 from ._terminal import Terminal
+
+_log: Final = get_logger()  # never write to stderr here: the command may have filled the pipe
 
 LOST: Final = 123
 NOT_GRANTED: Final = 124
@@ -65,8 +68,10 @@ class Keeper:
         except _Ended as ended:
             Closer().close_sessions(within=_CLOSING)
             return int(ended.args[0])
-        status = self._attend(hold)
-        self._end_everybody(hold)
+        try:
+            status = self._attend(hold)
+        finally:  # also before an unexpected error is reported
+            self._end_everybody(hold)
         self._terminal.take_back()
         hold.close(answered=status != LOST)
         return status
@@ -114,10 +119,10 @@ class Keeper:
             raise _Ended(128 + event)
         if isinstance(event, LockTimeout) and not isinstance(event, NotConnected):
             if event.timeout:  # who does not wait takes it as it comes, and cron would send a mail
-                tell(str(event))
+                _log.error("%s", event)
             raise _Ended(NOT_GRANTED)
         if isinstance(event, BaseException):
-            tell(f"{type(event).__name__}: {event}")
+            _log.error("%s: %s", type(event).__name__, event)
             raise _Ended(FAILED)
 
     # --- with the lock --------------------------------------------------------------------------------------------
@@ -141,7 +146,7 @@ class Keeper:
                 self._terminal.go_on()
             elif isinstance(event, int) and event != signal.SIGCHLD:
                 self._command.send(event)
-        tell(f"lock {hold.grant.lock_name!r} is lost, or about to be: the command is ended")
+        _log.error("lock %r is lost, or about to be: the command is ended", hold.grant.lock_name)
         return LOST
 
     def _end_everybody(self, hold: Hold) -> None:
@@ -158,5 +163,5 @@ class Keeper:
                 return
             killed += left <= 0
             if killed == _STUBBORN:
-                tell(f"processes that do not end, perhaps those of another user: {sorted(descendants())}")
+                _log.error("processes that do not end, perhaps those of another user: %s", sorted(descendants()))
             self._next(left if left > 0 else _AGAIN)
