@@ -37,7 +37,7 @@ autodoc_typehints_format = "short"
 
 # A page that is missing here fails the build.
 NAVIGATION = {
-    "The locks": ["locks", "asyncio", "run", "containers", "leaving-kazoo"],
+    "The locks": ["locks", "asyncio", "delegates", "run", "containers", "leaving-kazoo"],
     "The stores": ["receivers", "files", "redis", "postgres", "mysql", "sqlite", "s3", "own-receiver", "tokens"],
     "Services": ["gateway", "endpoints", "outbox"],
     "In operation": ["deploy", "errors", "security", "monitoring", "operations", "repair"],

@@ -12,7 +12,7 @@ from celery import Celery
 from celery.signals import worker_process_shutdown
 
 import zkfence
-from zkfence_receivers import RedisReceiver, StaleToken
+from zkfence_receivers import RedisReceiver, StaleToken, Stamp
 
 app = Celery("tasks", broker=os.environ["REDIS_URL"])
 
@@ -37,3 +37,12 @@ def import_catalog(feed: str) -> None:
     with zkfence.FencedLock(zk, "catalog").acquire(timeout=10.0) as grant:
         catalog = store.claim("catalog", grant)
         catalog.write(Path(feed).read_bytes())
+
+
+@app.task(acks_late=True, throws=(StaleToken,))  # idempotent, so it may be delivered twice
+def import_part(delegate: str, part: str, feed: str) -> None:
+    """Writes under the sender's lock: ``import_part.delay(grant.delegate().to_json(), "toys", feed)``."""
+    _, store = connect()
+    catalog = store.claim("catalog", Stamp.from_json(delegate))
+    with catalog.pipeline() as pipe:
+        pipe.hset(catalog.key("parts"), part, Path(feed).read_bytes())

@@ -87,7 +87,9 @@ class GrantBase:
         )
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a grant belongs to its session and cannot be pickled; send grant.delegate() instead")
+        raise TypeError(
+            "a grant belongs to its session and cannot be pickled; send grant.delegate(), a stamp that tasks can share"
+        )
 
     def _release_later(self) -> None:
         """Give the lock back in the background. May be called again, and after a release that was interrupted."""
@@ -151,11 +153,11 @@ class GrantBase:
         """A stamp for one request on ``resource``, to be sent to a service that has the receiver.
 
         ``mode`` is the grant's own where it is not given. Each write stamp has a number of its own. Send one request
-        at a time per resource: a later one that overtakes makes the receiver refuse the earlier one. Raises what
-        `check` raises.
+        at a time per resource: a later one that overtakes makes the receiver refuse the earlier one. For
+        concurrent tasks, use `delegate`. Raises what `check` raises.
         """
         stamps = self.stamps(resource)
-        return stamps.reading() if (mode or self.mode) is Mode.READ else stamps.take()
+        return stamps.reading() if (mode or self.mode) is Mode.READ else stamps._reserve()
 
     def delegate(self) -> Stamp:
         """A picklable stand-in for this grant, for tasks in other processes: ``store.claim(resource, delegate)``.

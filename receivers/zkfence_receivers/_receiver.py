@@ -34,8 +34,8 @@ from .words import (
     check_name,
     digest_of,
     refusal,
-    stamps_of,
 )
+from .words._stamp_counter import stamps_at
 
 
 class Receiver(ABC):
@@ -65,7 +65,7 @@ class Receiver(ABC):
         """Tell the store of the new holder, durably, and get a handle that reads and writes.
 
         From here on no older token can write ``resource``. Claim before you read: what you read afterwards cannot
-        change under you. A `Stamp` from elsewhere may stand for the grant; one stamp claims once.
+        change under you. In another process, pass ``grant.delegate()`` as the grant. A numbered `Stamp` claims once.
 
         Raises `StaleToken` where a newer holder was here first, `TokenRegressed` where there was none and the token is
         too low all the same, `WrongLock` where the resource belongs to another lock, `Unfenced` where there is data
@@ -143,7 +143,7 @@ class Receiver(ABC):
 
     def _take(self, action: Action, resource: str, grant: Claimant | Stamp) -> Stamps:
         """Claim or adopt; returns what the handle needs."""
-        stamps = stamps_of(grant, check_name(resource, "resource"))
+        stamps = stamps_at(self, grant, check_name(resource, "resource"))
         stamps.check()
         if not _listeners.listeners:
             self._announce(action, resource, grant, stamps)
@@ -192,7 +192,10 @@ class Handle:
         self._stamps.check()  # before the turn too: in a forked child it may never come
         with self._stamps.turn:
             request = Request(self.resource, action, self._stamps.take(), payload, claimed=True)
-            return self._receiver._perform_told(request)
+            reply = self._receiver._perform_told(request)
+            if reply.duplicate:
+                self._stamps._note_duplicate(self.resource)
+            return reply
 
 
 EXISTED: Final = b"1"  # a deletion's reply, as the mark keeps it

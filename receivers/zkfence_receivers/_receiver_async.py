@@ -28,15 +28,15 @@ from .words import (
     Stamps,
     Token,
     check_name,
-    stamps_of,
 )
+from .words._stamp_counter import stamps_at
 
 
 class Receiver(ABC):
     """`zkfence_receivers.Receiver` for asyncio: the same guarantees and errors, with coroutines.
 
     A request that is cancelled may have been applied. The next one of the same grant is judged after it, or instead of
-    it: it has a higher number.
+    it: it has a higher number. Requests of a delegate have no number, and may be applied in either order.
     """
 
     async def __aenter__(self) -> Self:
@@ -107,7 +107,7 @@ class Receiver(ABC):
             return await self.perform(request)
 
     async def _take(self, action: Action, resource: str, grant: Claimant | Stamp) -> Stamps:
-        stamps = stamps_of(grant, check_name(resource, "resource"))
+        stamps = stamps_at(self, grant, check_name(resource, "resource"))
         stamps.check()
         if not _listeners.listeners:
             await self._announce(action, resource, grant, stamps)
@@ -152,7 +152,10 @@ class Handle:
         self._stamps.check()  # before the turn too: in a forked child it may never come
         async with turn_of(self._stamps):
             request = Request(self.resource, action, self._stamps.take(), payload, claimed=True)
-            return await self._receiver._perform_told(request)
+            reply = await self._receiver._perform_told(request)
+            if reply.duplicate:
+                self._stamps._note_duplicate(self.resource)
+            return reply
 
 
 _FIRST_DELAY: Final = 0.001  # seconds between two looks whether a thread or another loop's task is done: doubles …

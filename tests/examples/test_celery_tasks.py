@@ -54,6 +54,12 @@ def test_the_late_twin_changes_nothing(
         slow.write_text("old")
         eventually(lambda: "raised expected: " in log.read_text(), "the first one's end")
 
+        with zkfence.FencedLock(zk, "catalog") as grant:
+            parts = store.claim("catalog", grant).key("parts")
+            for part in "abcd":
+                broker.send_task("celery_tasks.import_part", [grant.delegate().to_json(), part, str(quick)])
+            eventually(lambda: client.hlen(parts) == 4, "the delegates' parts")
+
         worker.terminate()
         assert worker.wait(PATIENCE) == 0, log.read_text()
         with zkfence.FencedLock(zk, "catalog").acquire(timeout=0) as grant:

@@ -160,7 +160,7 @@ class EtcdGrant:
         """A stamp for one request on ``resource``, to be sent to a service that has the receiver. As `zkfence.Grant`'s:
         one request at a time. Raises what `check` raises."""
         stamps = self.stamps(resource)
-        return stamps.reading() if mode is Mode.READ else stamps.take()
+        return stamps.reading() if mode is Mode.READ else stamps._reserve()
 
     def delegate(self) -> Stamp:
         """A picklable stand-in for this grant, for tasks in other processes: see `zkfence.Grant.delegate`."""

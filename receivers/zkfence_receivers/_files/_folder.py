@@ -82,7 +82,10 @@ class Folder:
         self._stamps.check()  # before the turn too: in a forked child it may never come
         with self._stamps.turn:
             stamp = self._stamps.take()
-            return self._receiver._perform_told(Request(self.resource, Action.CHANGE, stamp, payload, claimed=True))
+            reply = self._receiver._perform_told(Request(self.resource, Action.CHANGE, stamp, payload, claimed=True))
+            if reply.duplicate:
+                self._stamps._note_duplicate(self.resource)
+            return reply
 
 
 class Batch:

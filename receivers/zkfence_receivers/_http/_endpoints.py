@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 def caller(headers: Mapping[str, str], *, is_current: Callable[[Stamp], bool] | None = None) -> Claimant:
     """Who claims, in a call with these headers: ``store.claim("report-7", caller(request.headers))``.
 
-    The stamp's number goes to the first change of the call, and the claim has none. So a call that is repeated changes
-    nothing a second time, unless its stamp has no number. Several changes in one call need gaps in the worker's
-    numbers: make them in one ``transaction()``.
+    Call it once per request. The stamp's number goes to the first change that succeeds, so the endpoint may retry a
+    failed change, and a retried call changes nothing a second time (unless its stamp has no number). Several changes
+    in one call are not atomic: make them in one ``transaction()``.
 
     ``is_current``: asked first whether the worker still has its lock, ``functools.partial(zkfence.is_current, zk)``. It
     may take up to twice the session timeout: from an event loop, call this with `asyncio.to_thread`.

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import itertools
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import replace
-from typing import Final, Protocol, runtime_checkable
+from typing import Final, NoReturn, Protocol, runtime_checkable
 
+from ._numbering import Call, Counter
 from ._refusals import Refused, StaleToken, TurnHeld
 from ._stamp import Mode, Stamp
 from ._token import Token
@@ -24,14 +24,18 @@ class Stamps:
     def __init__(self, first: Stamp, check: Callable[[], None] = lambda: None, *, of_call: bool = False) -> None:
         """``first`` is the stamp of the first request; ``check`` raises where the grant is known to be over.
 
-        ``of_call``: for one call of a web service. A claim leaves the number to the change that follows. The framework
-        may run the call's parts in several threads, one after another."""
+        ``of_call``: for one call of a web service. The claim has no number, and a change that fails leaves its number
+        to the next attempt. The framework may run the call's parts in several threads, one after another."""
         self._first = first
-        self._of_call = of_call
-        self._numbers = itertools.count()  # threads get different ones
+        self._counter = Counter(first)
+        self._call = Call(first) if of_call else None
         # A lock that knows its owner, so that who waits for himself is told so; nobody ever takes it twice.
-        self._turn = threading.Lock() if of_call else threading.RLock()
+        self._turn = self._call or threading.RLock()
+        self._may_collide = False  # another process may be counting from the same stamp
         self.check = check
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a handle cannot be pickled; send grant.delegate() and claim with it in the other process")
 
     @property
     def token(self) -> Token:
@@ -39,11 +43,11 @@ class Stamps:
         return self._first.token
 
     @property
-    def turn(self) -> threading.Lock | threading.RLock:
+    def turn(self) -> threading.RLock | Call:
         """The request lock: hold it while a request is under way (``with stamps.turn:``), and take the stamp under it.
         A later request that overtook an earlier one would make the store refuse the earlier one.
 
-        A plain lock of Python's, so that ``with`` has no gap for a signal. Ask for it each time: it raises `TurnHeld`
+        A grant's is a plain lock, so ``with`` has no gap for a signal. Ask for it each time: it raises `TurnHeld`
         for who has it already, as `check_turn` does. Tasks take it with ``_receiver_async.turn_of``.
         """
         self.check_turn()
@@ -56,7 +60,7 @@ class Stamps:
         """
         self.check_task()
         # threading.Condition asks an RLock so, too.
-        if self._turn.locked() if self._of_call else self._turn._is_owned():  # type: ignore[union-attr]
+        if self._call.locked() if self._call else self._turn._is_owned():  # type: ignore[union-attr]
             raise TurnHeld(self._first.token)
 
     def check_task(self) -> None:
@@ -74,6 +78,8 @@ class Stamps:
         _turns_of_tasks.set((*before, turn))
         try:
             yield
+            if self._call:
+                self._call.succeed()
         finally:
             turn.stamps = None  # tasks that were started meanwhile have a copy of the context, for as long as they live
             _turns_of_tasks.set(before)
@@ -81,14 +87,24 @@ class Stamps:
     def take(self) -> Stamp:
         """The stamp of the next request. Raises what the grant's check raises."""
         self.check()
-        return self._first.later(next(self._numbers))
+        return (self._call or self._counter).take()
+
+    def _reserve(self) -> Stamp:
+        """A stamp for another process, which may number further requests from it."""
+        self.check()
+        return self._counter.reserve()
+
+    def _note_duplicate(self, resource: str) -> None:
+        """Record that the store had already applied the last change."""
+        if self._call:
+            self._call.replayed_on = resource
 
     def claiming(self) -> Stamp:
         """The stamp of a claim or an adoption. Raises what the grant's check raises."""
-        if not self._of_call:
+        if not self._call:
             return self.take()
         self.check()
-        return replace(self._first, op=None)
+        return self._call.claiming()
 
     def reading(self) -> Stamp:
         """A stamp for a read; reads are not counted."""
@@ -130,9 +146,21 @@ class StampedClaimant:
         """``of_call``: see `Stamps`."""
         self._stamp = stamp
         self._of_call = of_call
+        self._claims: dict[tuple[int, str], tuple[object, Stamps]] = {}
 
     def stamps(self, resource: str) -> Stamps:
-        return Stamps(self._stamp, of_call=self._of_call)
+        stamps = Stamps(self._stamp, of_call=self._of_call)
+        stamps._may_collide = not self._of_call
+        return stamps
+
+
+def stamps_at(store: object, grant: Claimant | Stamp, resource: str) -> Stamps:
+    """`stamps_of`, except that a call that claims twice at one store continues its numbering."""
+    stamps = stamps_of(grant, resource)
+    if isinstance(grant, StampedClaimant) and grant._of_call:
+        # The entry references the store so that its id is not reused.
+        _, stamps = grant._claims.setdefault((id(store), resource), (store, stamps))
+    return stamps
 
 
 def stamps_of(grant: Claimant | Stamp, resource: str) -> Stamps:

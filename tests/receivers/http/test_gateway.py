@@ -242,3 +242,17 @@ def test_a_stamp_that_lacks_what_the_others_had_is_told_so(send: Send) -> None:
         assert refused.status == 412
         assert "whole stamp" in refused.problem["detail"]
         assert "zkfence namespace" not in refused.problem["detail"]
+
+
+def test_every_encoding_of_a_name_has_the_same_mark(send, store):
+    spellings = {
+        "user:42": ["user:42", "user%3A42", "%75ser%3a42"],
+        "a//b/../": ["a//b/../", "a%2F%2fb%2F%2E%2E%2F"],
+        "a+b c;d=?": ["a%2Bb%20c;d=?", "a%2bb%20c%3Bd%3D%3F"],
+        "é": ["%C3%A9", "%c3%a9"],
+        "%41": ["%2541"],
+    }
+    for name, encodings in spellings.items():
+        store.claim(name, Stamp(Token(8), "n/l", "guid-8"))
+        for encoded in encodings:
+            assert send("PUT", f"/data?resource={encoded}", b"late").problem["title"] == "StaleToken"

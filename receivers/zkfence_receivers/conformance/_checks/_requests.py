@@ -138,6 +138,23 @@ class RequestChecks(Checks):
             assert bench.data() == data
         bench.refused([lambda: bench.store.apply_stamped("r", b"late", stamp(6, None))], StaleToken)
 
+    def test_delegates_and_their_holder_write_concurrently(self, bench: Bench) -> None:
+        delegate = stamp(7, None)
+        handles = [bench.store.claim("r", Grant(7)), *(bench.open().claim("r", delegate) for _ in range(2))]
+
+        def write(handle: Handle) -> None:
+            for data in (b"one", b"two"):
+                handle.write(data)
+
+        with ThreadPoolExecutor(3) as pool:
+            list(pool.map(write, handles))
+        assert bench.mark().op == 3, "delegates leave the holder's number alone"
+        for number, handle in enumerate(handles):
+            handle.write(b"%d" % number)
+            assert {each.read() for each in handles} == {b"%d" % number}
+        bench.store.claim("r", Grant(8))
+        bench.refused([handle.delete for handle in handles], StaleToken)
+
     def test_a_change_that_fails_is_no_duplicate_when_it_is_sent_again(self, bench: Bench) -> None:
         bench.need("failing")
         bench.store.claim("r", Grant(7)).write(LARGE)

@@ -1,0 +1,103 @@
+"""Which number a request gets, so that processes that share a token never use each other's numbers."""
+
+from __future__ import annotations
+
+import threading
+from dataclasses import replace
+from typing import Final
+
+from ._errors import InvalidStamp, ReceiverError
+from ._stamp import Stamp
+
+# The stamp format has no field for a range, so the number itself identifies one: a multiple of RANGE that is too high
+# for a client that counts 1, 2, 3 to reach.
+RANGE: Final = 10**6
+_FIRST_RANGE: Final = 10**12
+
+
+def _starts_range(stamp: Stamp) -> bool:
+    return stamp.op is not None and stamp.op >= _FIRST_RANGE and stamp.op % RANGE == 0
+
+
+def _later(first: Stamp, requests: int) -> Stamp:
+    if requests >= RANGE and _starts_range(first):
+        raise InvalidStamp(
+            f"a stamp from grant.stamp() covers {RANGE:,} requests, and this one is used up. Nothing was sent. "
+            "Use grant.delegate(), which has no limit"
+        )
+    return first.later(requests)
+
+
+class Counter:
+    """Gives every attempt a new number, so that a late copy of a failed request cannot overwrite the next one."""
+
+    def __init__(self, first: Stamp) -> None:
+        self._first = first
+        self._taken = 0
+        self._lock = threading.RLock()  # a signal handler may ask for a stamp
+
+    def take(self) -> Stamp:
+        with self._lock:
+            offset = self._taken
+            self._taken = offset + 1
+        return _later(self._first, offset)
+
+    def reserve(self) -> Stamp:
+        """The first stamp of a range that this counter skips."""
+        if self._first.op is None:
+            return self._first
+        with self._lock:
+            start = max(self._first.op + self._taken, _FIRST_RANGE)
+            offset = start + -start % RANGE - self._first.op
+            self._taken = offset + RANGE
+        return _later(self._first, offset)
+
+
+class Call:
+    """The numbers and the request lock of one call to an endpoint.
+
+    A number is used until a change succeeds with it. Every attempt at a change, in this call or in a retry of the call,
+    therefore has the same number, and the store applies at most one. A change has succeeded if it leaves the request
+    lock without an exception.
+    """
+
+    def __init__(self, first: Stamp) -> None:
+        self._first = first
+        self._succeeded = 0
+        self._is_changing = False
+        self.replayed_on: str | None = None  # the resource, once the store has reported a duplicate
+        # Not an RLock: a framework may enter a block in one thread and leave it in another.
+        lock = threading.Lock()
+        self.acquire, self.release, self.locked = lock.acquire, lock.release, lock.locked
+
+    def __enter__(self) -> bool:
+        return self.acquire()
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is None:
+            self.succeed()
+        self.release()
+
+    def succeed(self) -> None:
+        if self._is_changing:
+            self._succeeded += 1
+        self._is_changing = False
+
+    def claiming(self) -> Stamp:
+        """A claim has no number: a retry of the call must be able to claim again."""
+        self._is_changing = False
+        return replace(self._first, op=None)
+
+    def take(self) -> Stamp:
+        self._is_changing = True
+        if self._succeeded == 0 or _starts_range(self._first):
+            return _later(self._first, self._succeeded)
+        # The next number may belong to the client's next call, so only the first change can detect a retry.
+        if self.replayed_on is not None:
+            raise ReceiverError(
+                self.replayed_on,
+                f"{self.replayed_on!r}: an earlier attempt at call {self._first.op} applied its first change. Whether "
+                "it applied the others is unknown, so they were not sent again. Read the resource, and make one "
+                "change per call",
+            )
+        return replace(self._first, op=None)

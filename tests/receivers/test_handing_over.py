@@ -1,0 +1,202 @@
+"""Delegates, stamps and endpoint calls: processes that share a token never lose each other's changes."""
+
+import asyncio
+import pickle
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
+
+import pytest
+
+import zkfence
+from zkfence.testing import LocalRedis, MemoryZooKeeper
+from zkfence_receivers import (
+    AlreadyApplied,
+    FileReceiver,
+    InvalidStamp,
+    MemoryReceiver,
+    OutOfOrder,
+    ReadOnlyStamp,
+    ReceiverError,
+    RedisReceiver,
+    SqliteReceiver,
+    StaleToken,
+    Stamp,
+    StoreFailed,
+    aio,
+)
+from zkfence_receivers.endpoints import caller
+
+
+@pytest.fixture(scope="module")
+def zk():
+    with MemoryZooKeeper() as server, zkfence.connect(server.hosts, session_timeout=30) as client:
+        yield client
+
+
+@pytest.fixture
+def grant(zk):
+    with zkfence.FencedLock(zk, "job") as grant:
+        yield grant
+
+
+@pytest.fixture(scope="module")
+def server():
+    with LocalRedis() as server:
+        yield server
+
+
+@pytest.fixture
+def redis_store(server):
+    with server.client() as client, RedisReceiver(client) as store:
+        client.flushall()
+        yield store
+
+
+@pytest.fixture
+def database(tmp_path):
+    with SqliteReceiver(tmp_path / "store.db") as store:
+        yield store
+
+
+@pytest.fixture(params=["grant", "foreign"])
+def calls(request, grant):
+    """The headers of three consecutive calls."""
+    return [(grant.stamp("r") if request.param == "grant" else Stamp(7, op=op)).to_headers() for op in (1, 2, 3)]
+
+
+def increment(handle):
+    with handle.pipeline() as pipe:
+        pipe.incr(handle.key("count"))
+    return pipe.results[0]
+
+
+def insert(handle, *, fail=False):
+    with handle.transaction() as connection:
+        connection.execute("CREATE TABLE IF NOT EXISTS lines (line)")
+        row = connection.execute("INSERT INTO lines VALUES ('')").lastrowid
+        if fail:
+            raise TimeoutError
+    return row
+
+
+def write_part(root, delegate, name):
+    with FileReceiver(root) as store:
+        store.claim_folder("r", delegate).write(name, b"rows")
+
+
+def test_pool_tasks_and_the_holder_write_concurrently_until_a_successor_claims(zk, grant, tmp_path):
+    delegate = grant.delegate()
+    with FileReceiver(tmp_path) as store, ProcessPoolExecutor(2, get_context("spawn")) as pool:
+        folder = store.claim_folder("r", grant)
+        tasks = [pool.submit(write_part, tmp_path, delegate, f"task-{number}") for number in range(8)]
+        for number, task in enumerate(tasks):
+            folder.write(f"holder-{number}", b"rows")
+            task.result()
+        grant.release()
+        with zkfence.FencedLock(zk, "job") as successor:
+            folder = store.claim_folder("r", successor)
+            assert isinstance(pool.submit(write_part, tmp_path, delegate, "late").exception(), StaleToken)
+            assert len(folder.names()) == 16
+
+
+def test_equal_changes_of_delegates_and_the_holder_all_count(grant, redis_store):
+    delegate = Stamp.from_json(grant.delegate().to_json())
+    handles = [redis_store.claim("r", each) for each in (delegate, grant, delegate)]
+    assert [increment(handle) for handle in handles * 2] == [1, 2, 3, 4, 5, 6]
+
+
+def test_a_downgraded_grant_delegates_only_reads(grant):
+    with grant.downgrade() as reader:
+        with pytest.raises(zkfence.GrantReleased):
+            grant.delegate()
+        handle = MemoryReceiver().claim("r", reader.delegate())
+        assert handle.read() is None
+        with pytest.raises(ReadOnlyStamp):
+            handle.write(b"")
+
+
+def test_pickling_errors_point_to_delegate(grant):
+    for value in (grant, grant.stamps("r")):
+        with pytest.raises(TypeError, match=r"grant\.delegate\(\)"):
+            pickle.dumps(value)
+
+
+def test_an_unnumbered_pipeline_is_not_resent(redis_store):
+    handle = redis_store.claim("r", Stamp(7))
+    with handle.pipeline() as pipe:
+        pipe.incr(handle.key("count"))
+    with pytest.raises(ReceiverError, match="applied twice"):
+        pipe.resend()
+    assert increment(handle) == 2
+
+
+def test_the_holder_continues_after_a_task_that_claimed_with_a_stamp(grant, redis_store):
+    holder, task = redis_store.claim("r", grant), redis_store.claim("r", grant.stamp("r"))
+    assert [increment(task), increment(holder)] == [1, 2]
+    with pytest.raises(OutOfOrder):
+        increment(task)
+
+
+def test_tasks_that_share_a_stamp_are_not_duplicates_of_each_other(grant, redis_store):
+    stamp = grant.stamp("r")
+    first, second = redis_store.claim("r", stamp), redis_store.claim("r", stamp)
+    increment(first)
+    with pytest.raises(OutOfOrder):
+        increment(second)
+
+
+def test_an_exhausted_stamp_is_rejected(grant, monkeypatch):
+    monkeypatch.setattr("zkfence_receivers.words._numbering.RANGE", 2)
+    store = MemoryReceiver()
+    task = store.claim("r", grant.stamp("r"))
+    task.write(b"last")
+    with pytest.raises(InvalidStamp, match="delegate"):
+        task.write(b"too many")
+    assert store.claim("r", grant).read() == b"last"
+
+
+def test_an_endpoint_that_retries_a_transaction_serves_the_next_call(calls, database):
+    for row, headers in enumerate(calls, 1):
+        handle = database.claim("r", caller(headers))
+        with pytest.raises(TimeoutError):
+            insert(handle, fail=True)
+        assert insert(handle) == row
+
+
+def test_overlapping_copies_of_a_call_commit_once_even_if_one_retries(calls, database):
+    first, second = (database.claim("r", caller(calls[0])) for _ in range(2))
+    with pytest.raises(TimeoutError):
+        insert(first, fail=True)
+    insert(second)
+    with pytest.raises((AlreadyApplied, OutOfOrder)):
+        insert(first)
+
+
+def test_several_changes_per_call_all_count_and_a_retried_call_adds_none(calls, redis_store):
+    def serve(headers):
+        who = caller(headers)
+        return [increment(redis_store.claim("r", who)) for _ in range(2)]
+
+    for headers, counts in zip(calls, ([1, 2], [3, 4], [5, 6]), strict=True):
+        assert serve(headers) == counts
+        with pytest.raises(ReceiverError):
+            serve(headers)
+
+
+def test_an_async_endpoint_retries_and_makes_several_changes(calls):
+    class Failing(MemoryReceiver):
+        def perform(self, request):
+            if request.payload == b"fails":
+                raise StoreFailed("r", "full")
+            return super().perform(request)
+
+    async def serve(store):
+        for headers in calls:
+            handle = await store.claim("r", caller(headers))
+            with pytest.raises(StoreFailed):
+                await handle.write(b"fails")
+            await handle.write(b"one")
+            await handle.write(b"two")
+            assert await handle.read() == b"two"
+
+    asyncio.run(serve(aio.in_threads(Failing())))
