@@ -18,6 +18,7 @@ from ._grant import Grant
 from ._lock_base import NO_ANSWER, LockBase, PlainBase, SemaphoreBase, current_owner
 from ._session._driver import DeadlinePassed, Driver, T, leave_later, leave_now
 from ._session._holding import State
+from ._session._inherited_acl import with_acl
 from ._session._inquiry import Inquiry
 from ._session._session import Session
 
@@ -122,7 +123,7 @@ class _Lock(LockBase):
             with Driver(session, deadline, self._acl, in_line=inquiry) as driver:
                 try:
                     _acquiring[driver] = self
-                    granted = driver.run(procedure.run())
+                    granted = driver.run(with_acl(self._acl, procedure.run()))
                 except DeadlinePassed:
                     if inquiry is None or timeout is None:
                         raise NotConnected(NO_ANSWER) from None

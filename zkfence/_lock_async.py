@@ -23,6 +23,7 @@ from ._pending import Pending
 from ._session._driver import DeadlinePassed, leave_later
 from ._session._driver_async import Driver, leave_now
 from ._session._holding import State
+from ._session._inherited_acl import with_acl
 from ._session._inquiry import Inquiry
 from ._session._session import Session
 
@@ -128,7 +129,7 @@ class _Lock(LockBase):
         try:
             with driver:
                 try:
-                    granted = await driver.run(procedure.run())
+                    granted = await driver.run(with_acl(self._acl, procedure.run()))
                 except DeadlinePassed:
                     if inquiry is None or timeout is None:
                         raise NotConnected(NO_ANSWER) from None

@@ -32,6 +32,7 @@ from ._session._acl import check_acl, tell_if_exposed
 from ._session._driver import leave_later
 from ._session._held_locks import HeldLocks
 from ._session._holding import Holding, State
+from ._session._inherited_acl import AclSource, InheritedAcl
 from ._session._inquiry import Inquiry
 from ._session._session import Session
 from ._session._story import Story
@@ -90,7 +91,7 @@ class LockBase:
         self._held = HeldLocks.of(Session.of(client))
         self._layout = _layout_of(namespace)
         self._kind = kind
-        self._acl = acl
+        self._acl: AclSource = acl or self._session.inherited_acl(self._layout)
         self._raises_if_lost = raise_if_lost
         self._reentrant = reentrant
         self._memory: LockMemory | None = None
@@ -155,7 +156,8 @@ class LockBase:
     def _learn(self, memory: LockMemory | None) -> None:
         known = self._memory
         if known is None and memory is not None:
-            tell_if_exposed(self._session.client, self._layout, self._acl)
+            explicit = None if isinstance(self._acl, InheritedAcl) else self._acl
+            tell_if_exposed(self._session.client, self._layout, explicit)
         if known is not memory and (known is None or memory is None or not known.covers(memory, self._session)):
             self._memory = memory
 
@@ -233,8 +235,9 @@ class PlainBase(LockBase):
         session_timeout: float | None = None,
     ) -> None:
         """``name``: any text up to 255 bytes of UTF-8. ``namespace``: an absolute path; made when it is first needed.
-        ``info``: a short text for people, shown with the contender. ``acl``: for everything that is created; kazoo's
-        default where it is not given. ``reentrant``: a thread (or task) that holds the lock gets a further grant with
+        ``info``: a short text for people, shown with the contender. ``acl``: for all new nodes; defaults to the
+        client's ``default_acl``, or else to the namespace's ACL.
+        ``reentrant``: a thread (or task) that holds the lock gets a further grant with
         the *same* token, and the last release gives the lock back; otherwise it is told by `WouldDeadlock`.
         ``raise_if_lost``: the end of a ``with`` block raises `LockLost` where the lock was lost within it, as far as
         this process can know, and where the block has raised nothing itself.

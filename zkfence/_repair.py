@@ -35,6 +35,7 @@ from ._core._repair import (
 from ._errors import LockError, NotConnected, RepairRefused
 from ._lock_base import fresh_id
 from ._session._driver import DeadlinePassed, Driver, leave_later, leave_now
+from ._session._inherited_acl import AclSource, with_acl
 from ._session._session import Session
 
 _log: Final = logging.getLogger("zkfence")
@@ -112,7 +113,9 @@ def repair(
     """
     layout, session = Layout(namespace), _session_of(client, namespace_id)
     before = _run(session, lambda: survey(layout))
-    after = _run(session, lambda: raise_floor(layout, above.epoch, namespace_id, force=force))
+    after = _run(
+        session, lambda: raise_floor(layout, above.epoch, namespace_id, force=force), session.inherited_acl(layout)
+    )
     floor = after.identity.floor
     locks = _run(session, lambda: list_locks(layout))
     retired = 0
@@ -187,12 +190,12 @@ def _report(
     )
 
 
-def _run(session: Session, steps: Callable[[], Steps[T]]) -> T:
+def _run(session: Session, steps: Callable[[], Steps[T]], acl: AclSource = None) -> T:
     """Run steps that may be begun anew, over the ends of sessions."""
     while True:
         try:
-            with Driver(session, None) as driver:
-                return driver.run(steps())
+            with Driver(session, None, acl) as driver:
+                return driver.run(with_acl(acl, steps()))
         except SessionLost:
             continue
 
@@ -212,17 +215,18 @@ def _retire_as_holder(
 ) -> Finding | Remaining:
     """Stand in line for the lock, and retire it while it is held. ``busy`` again where that takes too long."""
     guid = fresh_id()
-    # Everybody may read this node, because whoever stands behind it has to. Only an administrator is shown the ACL with
-    # which it could be as private as the others: so it does not say who repairs.
+    # An operator's default_acl may not include the workers, which must be able to read this node.
+    acl = session.inherited_acl(layout) or READ_ACL_UNSAFE
+    # The node can be world-readable (see `InheritedAcl.entries`), so it does not identify the operator.
     info = {"host": "", "pid": 0, "info": "zkfence repair", "since": round(time.time(), 3)}
     attempt = Attempt(layout, busy.lock_name, guid, dump(guid=guid, **info), reserve=session.reserve)
     lock = attempt.lock_path
     found: Finding | Remaining | None = busy
     try:
         try:
-            with Driver(session, deadline, READ_ACL_UNSAFE) as driver:
+            with Driver(session, deadline, acl) as driver:
                 acquisition = Acquisition(attempt, session, None, fresh_id=fresh_id)
-                granted = driver.run(only_contend(acquisition.run()))
+                granted = driver.run(with_acl(acl, only_contend(acquisition.run())))
                 found = driver.run(retire(lock, floor, attempt)) if granted else None
         except NotConnected:
             raise

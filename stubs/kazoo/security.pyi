@@ -1,8 +1,10 @@
-class Id:
+from typing import NamedTuple
+
+class Id(NamedTuple):
     scheme: str
     id: str
 
-class ACL:
+class ACL(NamedTuple):
     perms: int
     id: Id
 

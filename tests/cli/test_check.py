@@ -223,3 +223,15 @@ def test_what_cannot_be_meant_is_a_wrong_argument(zkfence_ensemble: LocalEnsembl
     hosts = zkfence_ensemble.hosts
     for wrong in (["--zk", f"{hosts}0000"], ["--zk", hosts, "--namespace", "zkfence"], ["--zk", hosts, "--timeout=-1"]):
         assert CliRunner().invoke(app, ["check", *wrong]).exit_code == 2
+
+
+@pytest.mark.parametrize("node", ["epoch", "locks/report-7", "locks/report-7/1"])
+@pytest.mark.parametrize("extra", [make_acl("world", "anyone", all=True), make_digest_acl("guest", "pw", read=True)])
+def test_a_node_more_open_than_its_namespace_is_reported(zkfence_ensemble, zkfence_zk, guard, node, extra):
+    namespace = guard()
+    zkfence_zk.set_acls(f"{namespace}/{node}", [WORKERS, extra])
+    told = check("--zk", zkfence_ensemble.hosts, "--namespace", namespace, "--zk-auth", "digest:worker:s3cret")
+    assert told.findings["access"]["status"] == "warning"
+    assert f"{namespace}/{node} ({extra.id.scheme}:" in told.says("access")
+    assert f"setAcl -R {namespace} digest:worker:HASH:cdrwa" in told.says("access")
+    assert WORKERS.id.id not in told.text

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 from kazoo.client import KazooClient
+from kazoo.security import make_digest_acl
 from typer.testing import CliRunner
 
 from zkfence import FencedLock
@@ -115,6 +116,8 @@ def test_the_command_is_told_its_token_and_its_status_is_passed_on(
         (["--no-wait", "--", "nice", "sleep", "6"], 2, "the lock's name is missing before `--`"),
         (["--", "-nightly", "no-such-command"], 127, "there is no command 'no-such-command'"),
         (["report-7", "--store", "nowhere", "--", "true"], 2, "no store's address"),
+        (["a", "--acl", "world:anyone", "--", "true"], 2, "SCHEME:ID:PERMISSIONS"),
+        (["a", "--acl", "digest:worker:password:cdrw", "--", "true"], 2, "digest:USER:HASH"),
         (["", "--", "true"], 2, "a lock name must not be empty"),
     ],
 )
@@ -293,3 +296,28 @@ def test_the_command_ends_with_whoever_looks_after_it_and_no_file_is_left(
             assert run.family() == []
         assert run.end()[0] == (-signal.SIGKILL if killed == "front" else 125)
         assert list(tmp_path.iterdir()) == []
+
+
+def test_a_full_stderr_pipe_delays_neither_the_kill_nor_the_restart(zkfence_ensemble, zkfence_zk, zkfence_namespace):
+    program = (
+        "import os, select, time\n"
+        "while select.select([], [2], [], 0)[1]: os.write(2, b'x' * 4096)\n"
+        "print(os.getpid(), flush=True)\n"
+        "time.sleep(1000)"
+    )
+    options = ("--namespace", zkfence_namespace, "--restart")
+    with running(zkfence_ensemble.hosts, "a", *options, command=(sys.executable, "-c", program)) as run:
+        first = Path("/proc", run.line().strip())
+        zkfence_zk.delete(FencedLock(zkfence_zk, "a", namespace=zkfence_namespace).contenders()[0].path)
+        eventually(lambda: not first.exists(), "the command is killed")
+        eventually(run.family, "the command is restarted", every=0.1)
+
+
+def test_new_nodes_get_the_given_acl_or_inherit_it(zkfence_ensemble, zkfence_zk, zkfence_namespace):
+    entry = make_digest_acl("worker", "pw", all=True)
+    zkfence_zk.add_auth("digest", "worker:pw")
+    options = ("--namespace", zkfence_namespace, "--zk-auth", "digest:worker:pw")
+    for name, more in [("given", ("--acl", f"digest:{entry.id.id}:cdrwa")), ("inherited", ())]:
+        with running(zkfence_ensemble.hosts, name, *options, *more, command=("true",)) as run:
+            assert run.end() == (0, "", "")
+        assert zkfence_zk.get_acls(f"{zkfence_namespace}/locks/{name}")[0] == [entry]

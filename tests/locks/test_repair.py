@@ -317,7 +317,7 @@ def test_a_repair_needs_no_admin_permission_and_tells_strangers_nothing(
         assert (waiting.info, waiting.host, waiting.pid) == ("zkfence repair", "", 0)
         assert waiting.described.startswith("zkfence repair, token ")
         assert zk.get(waiting.path), "whoever is next has to see it"
-        assert zk.get_acls(waiting.path)[0] == READ_ACL_UNSAFE, "and nobody may change it"
+        assert zk.get_acls(waiting.path)[0][1:] == READ_ACL_UNSAFE, "and only its creator may change it"
     assert (repairing.result().retired, repairing.result().remaining) == (1, ())
     assert behind.result() > HIGH
 

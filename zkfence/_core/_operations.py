@@ -91,6 +91,12 @@ class Get(NamedTuple):
     seal: Seal | None = None
 
 
+class GetAcl(NamedTuple):
+    """Returns the node's ACL entries, which are opaque to the protocol."""
+
+    path: str
+
+
 class Exists(NamedTuple):
     """Answered with a `Stat`, or `NoNode`."""
 
@@ -143,7 +149,7 @@ class Sync(NamedTuple):
     path: str
 
 
-Read = Get | Exists | Children | Sync
+Read = Get | GetAcl | Exists | Children | Sync
 Write = Create | Delete | Multi
 Operation = Read | Write
 
@@ -258,6 +264,15 @@ Steps = Generator[Effect, Any, T]
 def send(*operations: Operation, leaving: PastHolder | None = None) -> Steps[Replies]:
     """One `Batch`, and its answers."""
     return cast(Replies, (yield Batch(operations, leaving)))
+
+
+def creates_persistent(batch: Batch) -> bool:
+    """Whether the batch creates a node that outlives the session."""
+    return any(
+        isinstance(part, Create) and not (part.contender or part.ephemeral)
+        for operation in batch.operations
+        for part in (operation.operations if isinstance(operation, Multi) else (operation,))
+    )
 
 
 def unwrap(result: object) -> Any:

@@ -35,18 +35,17 @@ from ._operations import (
     Batch,
     Children,
     ConnectionLost,
-    Create,
     Delete,
     Get,
     Multi,
     Node,
     NoNode,
     NotEmpty,
-    Operation,
     SetData,
     Steps,
     Sync,
     ask,
+    creates_persistent,
     read,
     unwrap,
 )
@@ -213,7 +212,7 @@ def only_contend(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
     try:
         while True:
             effect = acquisition.send(answer)
-            if isinstance(effect, Batch) and any(_stays(operation) for operation in effect.operations):
+            if isinstance(effect, Batch) and creates_persistent(effect):
                 return None
             answer = yield effect
     except StopIteration as stop:
@@ -221,11 +220,6 @@ def only_contend(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
         return granted
     finally:
         acquisition.close()
-
-
-def _stays(operation: Operation) -> bool:
-    parts = operation.operations if isinstance(operation, Multi) else (operation,)
-    return any(isinstance(part, Create) and not part.contender for part in parts)
 
 
 def retire(lock: str, floor: int, own: Attempt | None = None, *, look_only: bool = False) -> Steps[Finding]:

@@ -48,7 +48,7 @@ class Requirement:
 def requirement_of(operation: object) -> Requirement | None:
     """What one operation of the protocol needs; ``None`` for what needs nothing."""
     match operation:
-        case core.Get(path) | core.Check(path):
+        case core.Get(path) | core.GetAcl(path) | core.Check(path):
             return Requirement("read", path, "READ", path)
         case core.Children(path):
             return Requirement("list", path, "READ", path)

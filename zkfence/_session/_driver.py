@@ -12,7 +12,6 @@ from types import TracebackType
 from typing import Final, Protocol, Self, TypeVar
 
 from kazoo.protocol.states import Callback
-from kazoo.security import ACL
 
 from .._core._attempt import Attempt
 from .._core._operations import (
@@ -37,6 +36,7 @@ from .._core._operations import (
 from .._core._release import leave, leave_all
 from .._errors import LockError, NotConnected
 from .._logging import get_logger
+from ._inherited_acl import AclSource
 from ._kazoo import Answers, AutoResetEvent, is_from_leader
 from ._session import Session
 
@@ -78,7 +78,7 @@ def lost(session: Session, batch: Batch) -> Replies:
 _WRITES: Final = (Create, Delete, Multi)  # a tuple: asked for with each answer, and a union is slower
 
 
-def send(session: Session, batch: Batch, acl: Sequence[ACL] | None, arrived: Callable[[Answers], object]) -> Answers:
+def send(session: Session, batch: Batch, acl: AclSource, arrived: Callable[[Answers], object]) -> Answers:
     """Send a batch; does not wait. See `Kazoo.send`."""
     if batch.operations and isinstance(batch.operations[0], _WRITES):
         session.writing_since = session.now()
@@ -135,7 +135,7 @@ class Driver:
         self,
         session: Session,
         deadline: float | None,
-        acl: Sequence[ACL] | None = None,
+        acl: AclSource = None,
         *,
         in_line: Pausing | None = None,
     ) -> None:

@@ -10,8 +10,6 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
-from kazoo.security import ACL
-
 from .._core._attempt import Attempt
 from .._core._operations import (
     MOMENT,
@@ -42,6 +40,7 @@ from ._driver import (
     send,
     shorter,
 )
+from ._inherited_acl import AclSource
 from ._kazoo import Answers, backlog
 from ._request_limit import RequestLimit, Reservation
 from ._session import Session
@@ -123,7 +122,7 @@ class Driver:
         self,
         session: Session,
         deadline: float | None,
-        acl: Sequence[ACL] | None = None,
+        acl: AclSource = None,
         *,
         in_line: Pausing | None = None,
         leave: Callable[[], object] = lambda: None,

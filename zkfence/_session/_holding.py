@@ -8,14 +8,13 @@ from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, auto
 from typing import Final, Protocol
 
-from kazoo.security import ACL
-
 from zkfence_receivers.words import Mode, Stamp, Stamps, Token, check_name
 
 from .._core._attempt import Attempt
 from .._core._queue import Granted
 from .._errors import ForkedError, GrantReleased, LockLost
 from .._logging import get_logger
+from ._inherited_acl import AclSource
 from ._session import Session
 from ._story import Story
 
@@ -60,7 +59,7 @@ class Holding:
         granted: Granted,
         others: tuple[Attempt, ...] = (),
         story: Story | None = None,
-        acl: Sequence[ACL] | None = None,
+        acl: AclSource = None,
     ) -> None:
         """``others``: what is held, and is to be left, behind the node that has the token. ``acl``: of its nodes."""
         self._held = held

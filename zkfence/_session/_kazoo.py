@@ -29,6 +29,7 @@ from .._core._operations import ConnectionLost, Failure, SessionLost
 from .._errors import AccessDenied, LockError, NotConnected, ZooKeeperFailed
 from .._logging import get_logger
 from ._acl import refusal
+from ._inherited_acl import AclSource, InheritedAcl
 
 _log: Final = get_logger()
 _CONTENDER: Final = 3  # ZooKeeper's flags: ephemeral and sequential
@@ -184,9 +185,7 @@ class Kazoo:
         """kazoo takes a watch off when it reads of a change, and before it reads any later answer."""
         return seal in self._client._data_watchers.get(self._rooted(seal.path), ())
 
-    def send(
-        self, operations: Sequence[core.Operation], acl: Sequence[ACL] | None, done: Callable[[Answers], object]
-    ) -> Answers:
+    def send(self, operations: Sequence[core.Operation], acl: AclSource, done: Callable[[Answers], object]) -> Answers:
         """Put the operations into the client's queue; does not wait. Only while connected: the queue of a client that
         is not stalls at some 270 requests, and would still be sent long after they were given up."""
         client, under_way = self._client, self._under_way
@@ -213,13 +212,13 @@ class Kazoo:
             under_way.update(shared)
         return answers
 
-    def _request(self, operation: core.Operation, acl: Sequence[ACL] | None) -> object:
+    def _request(self, operation: core.Operation, acl: AclSource) -> object:
         if isinstance(operation, core.Multi):
             return wire.Transaction([self._part(part, acl) for part in operation.operations])
         path = self._rooted(operation.path)
         if isinstance(operation, core.Create):
             flags = _CONTENDER if operation.contender else _PERSISTENT
-            return wire.Create2(path, operation.data, self._acl(acl), flags)
+            return wire.Create2(path, operation.data, self._acl(acl, flags), flags)
         if isinstance(operation, core.Delete):
             return wire.Delete(path, -1)
         if isinstance(operation, core.Get):
@@ -228,15 +227,15 @@ class Kazoo:
             return wire.Exists(path, None)
         if isinstance(operation, core.Children):
             return wire.GetChildren2(path, None)
+        if isinstance(operation, core.GetAcl):
+            return wire.GetACL(path)
         return wire.Sync(path)
 
-    def _part(
-        self, operation: core.Create | core.Delete | core.SetData | core.Check, acl: Sequence[ACL] | None
-    ) -> object:
+    def _part(self, operation: core.Create | core.Delete | core.SetData | core.Check, acl: AclSource) -> object:
         match operation:
             case core.Create(path, data, _, ephemeral):
                 flags = _EPHEMERAL if ephemeral else _PERSISTENT
-                return wire.Create(self._rooted(path), data, self._acl(acl), flags)
+                return wire.Create(self._rooted(path), data, self._acl(acl, flags), flags)
             case core.Delete(path):
                 return wire.Delete(self._rooted(path), -1)
             case core.SetData(path, data, version):
@@ -250,7 +249,9 @@ class Kazoo:
             return path
         return chroot if path == "/" else chroot + path
 
-    def _acl(self, acl: Sequence[ACL] | None) -> Sequence[ACL]:
+    def _acl(self, acl: AclSource, flags: int) -> Sequence[ACL]:
+        if isinstance(acl, InheritedAcl):
+            return self._client.default_acl or acl.entries(ephemeral=flags != _PERSISTENT)
         return acl or self._client.default_acl or OPEN_ACL_UNSAFE
 
     def results(self, operations: Sequence[core.Operation], answers: Answers) -> tuple[object, ...]:
@@ -276,6 +277,9 @@ class Kazoo:
                 return core.NoNode() if answer is None else answer
             if isinstance(operation, core.Multi):
                 return self._first_failure(operation.operations, answer)
+            if isinstance(operation, core.GetAcl):
+                acl, _ = answer
+                return acl
         except (TypeError, ValueError) as error:  # a KazooClient gives the answer to add_auth() to another request
             return self._failure(operation, error)
         return None

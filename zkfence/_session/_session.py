@@ -17,10 +17,12 @@ from .._client._handler import never_blocks
 from .._client._outage import PATIENCE
 from .._client._session_timeout import session_timeout_of
 from .._core._attempt import Attempt
+from .._core._layout import Layout
 from .._core._operations import MOMENT, Check, Multi, PastHolder, Seal, Throttled
 from .._errors import ForkedError, NotConnected
 from .._logging import get_logger
 from . import _lease
+from ._inherited_acl import InheritedAcl
 from ._kazoo import Answers, AutoResetEvent, Kazoo, is_closed, is_from_leader, is_ready
 from ._lease import Lease
 from ._node_quota import ContenderKey, NodeQuota
@@ -97,6 +99,7 @@ class Session:
         self.lock = threading.Lock()  # for who waits and who holds: for moments, too
         self.epoch_versions: dict[str, int] = {}
         self.seals: dict[str, Seal] = {}
+        self._acls: dict[str, InheritedAcl] = {}
         self._wakers: dict[str, set[Waker]] = defaultdict(set)
         self._leaving: set[str] = set()  # nodes that holders delete at this moment, and others wait for
         self._errands: deque[Callable[[], None]] = deque()
@@ -138,6 +141,13 @@ class Session:
         cls._registry = threading.Lock()
         for session in list(cls._of_client.values()):
             session.changing, session.lock = threading.Lock(), threading.Lock()
+
+    def inherited_acl(self, layout: Layout) -> InheritedAcl | None:
+        """For nodes that are created without an explicit ACL; ``None`` if the client has a ``default_acl``."""
+        if self.client.default_acl:
+            return None
+        known = self._acls.get(layout.namespace)
+        return known or self._acls.setdefault(layout.namespace, InheritedAcl(self.client, layout))
 
     # --- what the protocol may know (SessionView), beside the attributes ------------------------------------------
 

@@ -57,6 +57,9 @@ class Exists(NamedTuple):
     path: str
     watcher: Watcher | None
 
+class GetACL(NamedTuple):
+    path: str
+
 class GetData(NamedTuple):
     path: str
     watcher: Watcher | None

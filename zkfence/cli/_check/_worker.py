@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from kazoo.exceptions import KazooException, NoAuthError
 from kazoo.handlers.threading import KazooTimeoutError
+from kazoo.security import ACL, Id
 
 from ..._client._client import Client
 from ..._connect import connect
@@ -18,13 +19,14 @@ from ..._core._layout import EPOCHS, Layout
 from ..._core._operations import BadVersion, Check, Create, Exists, Multi, NoNode, SetData, Steps, ask, read
 from ..._core._repair import survey
 from ..._errors import AccessDenied, LockError, MissingChroot
-from ..._session._acl import open_permissions
 from ..._session._driver import DeadlinePassed, Driver
 from ..._session._session import Session
+from ._access import judge_access
 from ._finding import FORBIDDEN, Finding, Status
 from ._servers import Server
 
 _APART: Final = 1.0  # seconds between two clocks that people notice
+_NO_ACCESS: Final = [ACL(0, Id("world", "anyone"))]
 _NO_VERSION: Final = 2**31 - 1  # of a node: no change has it
 
 
@@ -54,7 +56,7 @@ def look_as_worker(
                 advice = "More than half of all: use lock names again (`zkfence docs locks`)"
                 many = situation.issued >= EPOCHS // 2
                 yield Finding("namespace", Status.WARNING if many else Status.OK, found, advice if many else "")
-                yield _judge_access(client, layout, left)
+                yield judge_access(session, layout, left() / 2)
             yield _compare_clocks(client, parent, left)
             yield _judge_versions(client)
     except AccessDenied as error:
@@ -135,26 +137,12 @@ def _lowest_of(*paths: str) -> Steps[str]:
     return there[-1]
 
 
-def _judge_access(client: Client, layout: Layout, left: Callable[[], float]) -> Finding:
-    for path in (layout.namespace, layout.locks, layout.epoch):
-        with suppress(NoAuthError):
-            acls, _ = client.get_acls_async(path).get(timeout=left())
-            if allowed := open_permissions(acls):
-                return Finding(
-                    "access",
-                    Status.WARNING,
-                    f"everybody who reaches ZooKeeper may {', '.join(allowed)} at {path}, and so break locks",
-                    "Make locks with acl=, and change the nodes that are there: `zkfence docs security`",
-                )
-    return Finding("access", Status.OK, "this client may make locks, and not everybody may")
-
-
 def _compare_clocks(client: Client, parent: str, left: Callable[[], float]) -> Finding:
     """By a node that goes with the session."""
     begun = time.time()
     try:
         _, stat = client.create_async(
-            _inside(parent, f"zkfence-check-{uuid.uuid4().hex}"), ephemeral=True, include_data=True
+            _inside(parent, f"zkfence-check-{uuid.uuid4().hex}"), acl=_NO_ACCESS, ephemeral=True, include_data=True
         ).get(timeout=left())
     except NoAuthError:
         return Finding("clocks", Status.UNKNOWN, f"not known: that takes the permission CREATE on {parent}")

@@ -14,6 +14,7 @@ from typing import Annotated, Any, Final
 import typer
 import typer.core
 
+from .._acl_text import parse_acl
 from .._options import Auth, Namespace, Zk, read_credentials
 from ._front import FAILED, Front, tell
 from ._hold import Wish
@@ -74,6 +75,16 @@ Resource = Annotated[
         help="With --store: what is claimed. {slot} is the slot of a semaphore.",
     ),
 ]
+Acl = Annotated[
+    str | None,
+    typer.Option(
+        "--acl",
+        metavar="ACL",
+        envvar="ZKFENCE_ACL",
+        show_default="the namespace's",
+        help="ACL of new nodes, as in zkCli.sh: digest:worker:HASH:cdrw,digest:admin:HASH:cdrwa.",
+    ),
+]
 Restart = Annotated[
     bool, typer.Option("--restart", help="When the command has ended, wait for the lock and start it again.")
 ]
@@ -106,6 +117,7 @@ def run(
     session_timeout: SessionTimeout = 10.0,
     path: Namespace = "/zkfence",
     auth: Auth = None,
+    acl: Acl = None,
 ) -> None:
     """Run a command while a lock is held: zkfence run report-7 -- ./report.sh 7
 
@@ -133,6 +145,7 @@ def run(
         lock=lock,
         zk=zk,
         auth=read_credentials(auth),
+        acl=None if acl is None else parse_acl(acl),
         namespace=path,
         info=Path(words[0]).name if info is None else info,
         permits=permits,

@@ -10,6 +10,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+from kazoo.security import ACL
+
 from zkfence_receivers import Receiver
 from zkfence_receivers.words import Stamp, check_name
 
@@ -29,6 +31,7 @@ class Wish:
     lock: str
     zk: str
     auth: list[tuple[str, str]]
+    acl: list[ACL] | None
     namespace: str
     info: str
     permits: int | None
@@ -63,10 +66,15 @@ class Hold:
             self._client = ends.enter_context(connect(wish.zk, session_timeout=wish.session_timeout, auth=wish.auth))
             self.session_timeout = self._client.negotiated_timeout or wish.session_timeout
             lock = (
-                FencedLock(self._client, wish.lock, namespace=wish.namespace, info=wish.info)
+                FencedLock(self._client, wish.lock, namespace=wish.namespace, info=wish.info, acl=wish.acl)
                 if wish.permits is None
                 else FencedSemaphore(
-                    self._client, wish.lock, permits=wish.permits, namespace=wish.namespace, info=wish.info
+                    self._client,
+                    wish.lock,
+                    permits=wish.permits,
+                    namespace=wish.namespace,
+                    info=wish.info,
+                    acl=wish.acl,
                 )
             )
             self.grant = ends.enter_context(lock.acquire(timeout=wish.timeout))

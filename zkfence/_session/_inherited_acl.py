@@ -1,0 +1,174 @@
+"""The ACL that new nodes inherit from their namespace. ZooKeeper itself has no inheritance."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple, TypeVar
+
+from kazoo.client import KazooClient
+from kazoo.security import ACL, OPEN_ACL_UNSAFE, READ_ACL_UNSAFE, Id, Permissions
+
+from .._core._layout import Layout
+from .._core._operations import (
+    Batch,
+    ConnectionLost,
+    Get,
+    GetAcl,
+    NoNode,
+    Replies,
+    SessionLost,
+    Steps,
+    creates_persistent,
+    read,
+    unwrap,
+)
+from .._errors import AccessDenied
+from .._logging import get_logger
+
+T = TypeVar("T")
+
+_log: Final = get_logger()
+_CHANGE: Final = Permissions.WRITE | Permissions.CREATE | Permissions.DELETE
+_WORKER: Final = Permissions.READ | _CHANGE
+_WORLD: Final = Id("world", "anyone")
+_CREATOR: Final = Id("auth", "")  # the server substitutes the client's identities
+_ADVICE: Final = "Pass the complete ACL with acl= (`zkfence run`: --acl), or use credentials with ADMIN permission"
+
+
+def masked(identity: Id) -> Id:
+    """The identity as ZooKeeper shows it to a client without ADMIN permission: a digest loses its hash."""
+    return Id("digest", f"{_user(identity.id)}:x") if identity.scheme == "digest" else identity
+
+
+def permissions_of(identity: Id, acl: Sequence[ACL]) -> int:
+    """What ``acl`` grants to ``identity``. Digests are compared by user name if either hash is hidden."""
+    granted = 0
+    for entry in acl:
+        if entry.id in (_WORLD, identity, masked(identity)) or masked(entry.id) == identity:
+            granted |= entry.perms
+    return granted
+
+
+def inheritable(namespace: Sequence[ACL], epoch: Sequence[ACL]) -> list[ACL]:
+    """The ACL for new nodes, given those of the namespace node and of ``/epoch``.
+
+    In a hardened namespace workers can only read the namespace node, and a plain copy would make new locks unusable.
+    Identities that may issue epochs create locks, so they get a worker's permissions. The fully open default does not
+    count: earlier versions left it behind by accident.
+    """
+    acl = list(namespace)
+    for entry in epoch:
+        is_worker = entry.perms & Permissions.WRITE and entry not in OPEN_ACL_UNSAFE
+        if is_worker and _WORKER & ~permissions_of(entry.id, namespace):
+            if entry.id in (each.id for each in acl):
+                acl = [ACL(each.perms | _WORKER, each.id) if each.id == entry.id else each for each in acl]
+            else:
+                acl.append(ACL(_WORKER, entry.id))
+    return acl
+
+
+class _Copy(NamedTuple):
+    """``hidden``: the entries that this client cannot reproduce."""
+
+    entries: Sequence[ACL]
+    hidden: Sequence[ACL] = ()
+
+
+class InheritedAcl:
+    """One client's cached copy of one namespace's ACL.
+
+    The protocol reads ``/epoch`` before it creates a persistent node, and before a lock object's first contender in a
+    session. `track` adds the ACL reads to that batch, so they need no round trip, and a warm acquire sends nothing.
+    """
+
+    def __init__(self, client: KazooClient, layout: Layout) -> None:
+        self._client = client
+        self._namespace = layout.namespace
+        self._trigger = Get(layout.epoch)
+        self._reads = (GetAcl(layout.namespace), GetAcl(layout.epoch))
+        self._copy = _Copy(OPEN_ACL_UNSAFE)  # until the namespace exists
+        self._has_warned = False
+
+    def entries(self, *, ephemeral: bool) -> Sequence[ACL]:
+        """The ACL of a new node."""
+        entries, hidden = self._copy
+        if ephemeral and hidden:  # those users could not queue behind a contender that they cannot read
+            return [*entries, *READ_ACL_UNSAFE]
+        return entries
+
+    def track(self, steps: Steps[T]) -> Steps[T]:
+        """Run ``steps``, and refresh the copy whenever they read ``/epoch``."""
+        response: Any = None
+        try:
+            while True:
+                effect = steps.send(response)
+                if type(effect) is Batch:
+                    if self._trigger in effect.operations:
+                        response = yield from self._refresh(effect)
+                        continue
+                    if self._copy.hidden and creates_persistent(effect):
+                        self._check_hidden()
+                response = yield effect
+        except StopIteration as stop:
+            result: T = stop.value
+            return result
+        finally:
+            steps.close()
+
+    def _refresh(self, batch: Batch) -> Steps[Replies]:
+        # The ACL reads come last: if the steps see a namespace that was just created, so do they.
+        replies: Replies = yield Batch((*batch.operations, *self._reads))
+        results, acls = replies.results[:-2], replies.results[-2:]
+        try:
+            if any(isinstance(acl, SessionLost) for acl in acls):
+                raise SessionLost
+            if any(isinstance(acl, ConnectionLost) for acl in acls):
+                acls = yield from read(*self._reads)
+        except SessionLost as error:
+            return Replies(replies.sent_at, (error,) * len(results))
+        namespace, epoch = acls
+        if not isinstance(namespace, NoNode):
+            acl = inheritable(unwrap(namespace), () if isinstance(epoch, NoNode) else unwrap(epoch))
+            self._copy = self._reproduce(acl)
+        return Replies(replies.sent_at, results)
+
+    def _reproduce(self, acl: Sequence[ACL]) -> _Copy:
+        """A masked digest matches no password, so it must not be copied. The client can restore only its own."""
+        own = Counter(_user(secret) for scheme, secret in list(self._client.auth_data) if scheme == "digest")
+        entries, hidden = [], []
+        for entry in acl:
+            if entry.id.scheme != "digest" or entry.id != masked(entry.id):
+                entries.append(entry)
+            elif own[_user(entry.id.id)]:
+                own[_user(entry.id.id)] -= 1  # another entry for this user may have another password
+                entries.append(ACL(entry.perms, _CREATOR))
+            elif entry.perms & ~permissions_of(_WORLD, acl):
+                hidden.append(entry)
+        return _Copy(entries, hidden)
+
+    def _check_hidden(self) -> None:
+        """Reject a persistent node that would lock other workers out. Warn if it excludes administrators or readers."""
+        entries, hidden = self._copy
+        problem = (
+            f"new nodes cannot inherit the entries for {', '.join(_user(entry.id.id) for entry in hidden)} in the ACL "
+            f"of {self._namespace}, because ZooKeeper shows password hashes only to clients with ADMIN permission"
+        )
+        if not entries or any(entry.perms & _CHANGE and not entry.perms & Permissions.ADMIN for entry in hidden):
+            raise AccessDenied(f"{problem}. {_ADVICE}", path=self._namespace, permission="ADMIN")
+        if not self._has_warned:
+            self._has_warned = True
+            _log.warning("%s. These users have no access to the new nodes. %s", problem, _ADVICE)
+
+
+AclSource = Sequence[ACL] | InheritedAcl | None
+"""Where new nodes get their ACL. ``None``: the client's default."""
+
+
+def with_acl(source: AclSource, steps: Steps[T]) -> Steps[T]:
+    """Wrap steps that create nodes with an ACL from ``source``."""
+    return source.track(steps) if isinstance(source, InheritedAcl) else steps
+
+
+def _user(digest: str) -> str:
+    return digest.partition(":")[0]

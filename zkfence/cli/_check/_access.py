@@ -1,0 +1,97 @@
+"""Finds nodes that any client can change, or that are more open than their namespace."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from kazoo.security import ACL
+
+from ..._core._layout import Layout
+from ..._core._operations import BATCH, Children, GetAcl, NoNode, SessionLost, Steps, read, unwrap
+from ..._errors import AccessDenied
+from ..._session._acl import open_permissions
+from ..._session._driver import DeadlinePassed, Driver
+from ..._session._inherited_acl import inheritable, masked, permissions_of
+from ..._session._session import Session
+from .._acl_text import format_acl
+from ._finding import Finding, Status
+
+_EXAMPLES: Final = 3
+
+
+def judge_access(session: Session, layout: Layout, seconds: float) -> Finding:
+    """Inspect as much of the namespace as is possible within ``seconds``."""
+    scan = _Scan(layout)
+    with suppress(DeadlinePassed, SessionLost), Driver(session, session.now() + seconds) as driver:
+        driver.run(scan.run())
+    return scan.finding()
+
+
+class _Scan:
+    """A breadth-first walk whose partial result is usable."""
+
+    def __init__(self, layout: Layout) -> None:
+        self._layout = layout
+        self._expected: Sequence[ACL] = ()
+        self._world_permissions: list[str] = []
+        self._too_open: list[str] = []
+        self._denied: list[str] = []
+        self._is_complete = False
+
+    def run(self) -> Steps[None]:
+        namespace, epoch = yield from read(GetAcl(self._layout.namespace), GetAcl(self._layout.epoch))
+        if isinstance(namespace, NoNode) or isinstance(epoch, NoNode):
+            return
+        self._expected = inheritable(unwrap(namespace), unwrap(epoch))
+        self._world_permissions = open_permissions(self._expected)
+        pending = deque([self._layout.namespace])
+        while pending and not self._world_permissions:
+            paths = [pending.popleft() for _ in range(min(len(pending), BATCH // 2))]
+            results = yield from read(*map(GetAcl, paths), *map(Children, paths))
+            for path, acl, listing in zip(paths, results, results[len(paths) :], strict=False):
+                if not isinstance(acl, NoNode | AccessDenied):
+                    self._compare(path, unwrap(acl))
+                if isinstance(listing, AccessDenied):
+                    self._denied.append(path)
+                elif not isinstance(listing, NoNode):
+                    # Other children of the namespace node are not ours: a nested namespace, for example.
+                    children = [f"{path}/{name}" for name in sorted(unwrap(listing).names)]
+                    pending += [self._layout.epoch, self._layout.locks] if path == self._layout.namespace else children
+        self._is_complete = True
+
+    def _compare(self, path: str, acl: Sequence[ACL]) -> None:
+        if excess := [entry for entry in acl if entry.perms & ~permissions_of(entry.id, self._expected)]:
+            self._too_open.append(f"{path} ({_shown(excess)})")
+
+    def finding(self) -> Finding:
+        namespace = self._layout.namespace
+        if self._world_permissions:
+            return Finding(
+                "access",
+                Status.WARNING,
+                f"any client of ZooKeeper may {', '.join(self._world_permissions)} in {namespace}, and so break locks",
+                f"Run `setAcl -R {namespace} ACL` in zkCli.sh; create namespaces with acl=: `zkfence docs security`",
+            )
+        if self._too_open:
+            count = f"{'' if self._is_complete else 'at least '}{len(self._too_open)}"
+            return Finding(
+                "access",
+                Status.WARNING,
+                f"nodes more open than {namespace}: {count}, including {', '.join(self._too_open[:_EXAMPLES])}",
+                f"As an administrator, run `setAcl -R {namespace} {_shown(self._expected)}` in zkCli.sh (`getAcl "
+                f"{namespace}` shows the hashes). If they reappear, pass that ACL to the workers with acl= or --acl",
+            )
+        if self._denied:
+            found = f"not all ACLs were checked: this client has no READ permission on {self._denied[0]}"
+            return Finding("access", Status.UNKNOWN, found, "Pass credentials that have it with --zk-auth")
+        if not self._is_complete:
+            return Finding("access", Status.UNKNOWN, "not all ACLs were checked in time", "Increase --timeout")
+        return Finding("access", Status.OK, f"this client may create locks, and no node is more open than {namespace}")
+
+
+def _shown(acl: Sequence[ACL]) -> str:
+    """Without password hashes, which are unsalted."""
+    return format_acl([ACL(entry.perms, masked(entry.id)) for entry in acl]).replace(":x:", ":HASH:")
