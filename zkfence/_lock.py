@@ -130,7 +130,7 @@ class _Lock(LockBase):
                     raise inquiry.timed_out(timeout) from None
                 finally:
                     _acquiring.pop(driver, None)
-                    self._remember(procedure)
+                    self._finish(procedure)
                 if granted is not None:
                     holding = self._hold(procedure, granted, owner, story)
                     if driver.woken:  # something changed before the grant was being told

@@ -135,7 +135,7 @@ class _Lock(LockBase):
                         raise NotConnected(NO_ANSWER) from None
                     raise inquiry.timed_out(timeout) from None
                 finally:
-                    self._remember(procedure)
+                    self._finish(procedure)
                 if granted is not None:  # from here to the caller there is no await, and so no cancellation
                     holding = self._hold(procedure, granted, owner, story)
                     if driver.woken:  # something changed before the grant was being told

@@ -22,9 +22,9 @@ from zkfence_receivers.words import Mode, check_name
 
 from ._arguments import OF_OTHER_LOCKS, arguments_of, check_arguments, check_number
 from ._core._acquire import Acquisition, Procedure
-from ._core._attempt import Attempt, LockMemory
+from ._core._attempt import Attempt
 from ._core._kinds import EXCLUSIVE, Kind, semaphore
-from ._core._layout import CEILING, FORMAT, MAX_CONTENDER_BYTES, MAX_PERMITS, Layout, slot_name
+from ._core._layout import CEILING, FORMAT, HANDOFF, MAX_CONTENDER_BYTES, MAX_PERMITS, Layout, slot_name
 from ._core._queue import Granted
 from ._core._semaphore import SlotAcquisition
 from ._errors import WouldDeadlock
@@ -32,7 +32,7 @@ from ._session._acl import check_acl, tell_if_exposed
 from ._session._driver import leave_later
 from ._session._held_locks import HeldLocks
 from ._session._holding import Holding, State
-from ._session._inherited_acl import AclSource, InheritedAcl
+from ._session._inherited_acl import AclSource, InheritedAcl, may_write_own
 from ._session._inquiry import Inquiry
 from ._session._session import Session
 from ._session._story import Story
@@ -40,6 +40,7 @@ from ._session._story import Story
 _log: Final = logging.getLogger("zkfence")
 _HOST: Final = socket.gethostname()
 _RUNNER: Final = os.environ.get("ZKFENCE_HOLDER", "")
+_HANDOFF: Final = b'"%s":1,' % HANDOFF.encode()
 _layout_of: Final = lru_cache(maxsize=64)(Layout)
 
 NO_ANSWER: Final = "ZooKeeper did not answer within the session timeout; is the ensemble up?"
@@ -58,11 +59,11 @@ def fresh_id() -> str:
 
 
 class LockBase:
-    """One lock: its name, where it lives, and what is remembered of it between acquisitions."""
+    """One lock: its name, namespace and options. What is known about it is in the session's cache."""
 
     __slots__ = (
         "_about", "_acl", "_entered", "_held", "_kind", "_layout",
-        "_lock_path", "_memory", "_raises_if_lost", "_reentrant", "name",
+        "_lock_path", "_raises_if_lost", "_reentrant", "name",
     )  # fmt: skip
 
     _ceiling: int = CEILING  # lower in tests of the roll
@@ -94,7 +95,6 @@ class LockBase:
         self._acl: AclSource = acl or self._session.inherited_acl(self._layout)
         self._raises_if_lost = raise_if_lost
         self._reentrant = reentrant
-        self._memory: LockMemory | None = None
         self._entered: dict[object, list[object]] | None = None  # a `with` releases what its owner was granted
         self.name: Final[str] = check_name(name, "lock")
         self._lock_path = self._layout.lock(name)
@@ -126,22 +126,24 @@ class LockBase:
         begun_at = self._session.now() if inquiry is None else inquiry.begun_at
         return begun_at + min(timeout, threading.TIMEOUT_MAX)
 
-    def _contender(self, guid: str) -> bytes:
+    def _contender(self, guid: str, flags: bytes = b"") -> bytes:
         """The data of a contender's node, JSON."""
-        return b'{"v":%d,"guid":"%s","since":%.3f,%s}' % (FORMAT, guid.encode(), time.time(), self._about)
+        return b'{"v":%d,"guid":"%s","since":%.3f,%s%s}' % (FORMAT, guid.encode(), time.time(), flags, self._about)
 
     def _attempt(self, name: str, kind: Kind, guid: str) -> Attempt:
         path = self._lock_path if name is self.name else ""
-        return Attempt(
-            self._layout, name, guid, self._contender(guid), kind, self._session.reserve, path, runner=_RUNNER
-        )
+        # A downgrade keeps the promise by writing to the node.
+        data = self._contender(guid, _HANDOFF if may_write_own(self._session.client, self._acl) else b"")
+        return Attempt(self._layout, name, guid, data, kind, self._session.reserve, path, runner=_RUNNER)
 
-    def _acquisition(self, attempt: Attempt, memory: LockMemory | None, *, wait: bool) -> Acquisition:
-        return Acquisition(attempt, self._session, memory, fresh_id=fresh_id, wait=wait, ceiling=self._ceiling)
+    def _acquisition(self, attempt: Attempt, *, wait: bool) -> Acquisition:
+        if isinstance(self._acl, InheritedAcl) and not self._acl.is_loaded:
+            self._session.cache.forget_lock(attempt.lock_path)  # cached through acl=; the lookup reads the ACL
+        return Acquisition(attempt, self._session, fresh_id=fresh_id, wait=wait, ceiling=self._ceiling)
 
     def _begin(self, *, wait: bool) -> Procedure:
-        """A new acquisition; `_remember` what it has learned."""
-        return self._acquisition(self._attempt(self.name, self._kind, fresh_id()), self._memory, wait=wait)
+        """A new acquisition."""
+        return self._acquisition(self._attempt(self.name, self._kind, fresh_id()), wait=wait)
 
     def _story(self, procedure: Procedure) -> Story | None:
         """``None`` where nobody listens, and so nothing is to cost anything."""
@@ -149,17 +151,11 @@ class LockBase:
             return Story(self.name, procedure.attempts[0].guid)
         return None
 
-    def _remember(self, procedure: Procedure) -> None:
-        assert isinstance(procedure, Acquisition)
-        self._learn(procedure.memory)
-
-    def _learn(self, memory: LockMemory | None) -> None:
-        known = self._memory
-        if known is None and memory is not None:
+    def _finish(self, procedure: Procedure) -> None:
+        """Called after every acquisition, whatever its result."""
+        if self._session.cache.namespace(self._layout.namespace) is not None:
             explicit = None if isinstance(self._acl, InheritedAcl) else self._acl
             tell_if_exposed(self._session.client, self._layout, explicit)
-        if known is not memory and (known is None or memory is None or not known.covers(memory, self._session)):
-            self._memory = memory
 
     def _again(self, owner: object, *, wait: bool) -> Holding | None:
         """What the owner holds already, if the lock is reentrant. Raises `WouldDeadlock` where it would wait for
@@ -291,26 +287,25 @@ class SemaphoreBase(LockBase):
         )
         check_name(slot_name(name, permits - 1), "lock")
         self.permits = permits
-        self._slots: dict[int, LockMemory] = {}
         self._last_slot: int | None = None
 
     __init__.__qualname__ = "FencedSemaphore"
 
     def _begin(self, *, wait: bool) -> SlotAcquisition:
         guid = fresh_id()
-        queue = self._acquisition(self._attempt(self.name, self._kind, guid), self._memory, wait=wait)
+        queue = self._acquisition(self._attempt(self.name, self._kind, guid), wait=wait)
         slots = random.sample(range(self.permits), self.permits)  # so that rivals do not try the same one
         if self._last_slot is not None:
             slots.sort(key=lambda slot: slot != self._last_slot)
-        return SlotAcquisition(queue, self._session, slots, partial(self._enter_slot, guid), self._slots, wait=wait)
+        return SlotAcquisition(queue, self._session, slots, partial(self._enter_slot, guid), wait=wait)
 
     def _enter_slot(self, guid: str, slot: int) -> Acquisition:
         attempt = self._attempt(slot_name(self.name, slot), EXCLUSIVE, guid)
-        return self._acquisition(attempt, self._slots.get(slot), wait=False)
+        return self._acquisition(attempt, wait=False)
 
-    def _remember(self, procedure: Procedure) -> None:
+    def _finish(self, procedure: Procedure) -> None:
         assert isinstance(procedure, SlotAcquisition)
-        self._learn(procedure.queue.memory)
+        super()._finish(procedure)
         self._last_slot = procedure.slot
 
     def _waits_for(self, held: Sequence[Holding]) -> bool:

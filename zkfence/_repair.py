@@ -225,7 +225,7 @@ def _retire_as_holder(
     try:
         try:
             with Driver(session, deadline, acl) as driver:
-                acquisition = Acquisition(attempt, session, None, fresh_id=fresh_id)
+                acquisition = Acquisition(attempt, session, fresh_id=fresh_id)
                 granted = driver.run(with_acl(acl, only_contend(acquisition.run())))
                 found = driver.run(retire(lock, floor, attempt)) if granted else None
         except NotConnected:

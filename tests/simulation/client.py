@@ -7,10 +7,11 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from zkfence._core import _operations as core
-from zkfence._core._attempt import Attempt, LockMemory
+from zkfence._core._attempt import Attempt
+from zkfence._core._cache import Cache
 
 from .task import Batch, Steps, Task
-from .zookeeper import LOCAL, Connection, Request
+from .zookeeper import LOCAL, Connection, Deletion, Request
 
 if TYPE_CHECKING:
     from .world import World
@@ -23,17 +24,17 @@ class Client:
         self.world = world
         self.name = f"c{number}"
         self.session_id: int | None = None
+        self.is_legacy = number < world.weather.legacy
         self.connection = 0
         self.session_timeout = 10.0
         self.epoch_versions: dict[str, int] = {}
-        self.seals: dict[str, core.Seal] = {}
+        self.cache = Cache(self)
+        self._under: dict[str, list[core.Seal]] = {}  # by watched path
         self._unbroken: set[core.Seal] = set()
         self.link: Connection | None = None
         self.tasks: list[Task] = []
         self.parked: list[tuple[Task, core.Replies | None]] = []  # until there is a connection
         self.held: dict[str, tuple[Attempt, Task]] = {}
-        self.memories: dict[str, LockMemory | None] = {}
-        self.slots: dict[str, dict[int, LockMemory]] = {}
         self.listings: dict[str, tuple[Batch, int]] = {}  # the last ones that others may share
         self._leaving: set[str] = set()  # nodes that holders delete at this moment
         self.latency, self.lag = world.weather.links[number]
@@ -47,9 +48,6 @@ class Client:
 
     def is_awaited(self, path: str) -> bool:
         return any(task.awaits(path) for task in self.tasks)
-
-    def wake(self, path: str) -> None:
-        self._tell(path)
 
     def is_unbroken(self, seal: core.Seal) -> bool:
         return seal in self._unbroken
@@ -145,6 +143,8 @@ class Client:
                 operation = request[0]
                 if isinstance(operation, core.Get) and operation.seal and not isinstance(result, Exception):
                     self._unbroken.add(operation.seal)
+                if isinstance(operation, core.Get) and operation.under and not isinstance(result, Exception):
+                    self._under.setdefault(operation.path, []).append(operation.under)
                 request[1].answer(request[2], result)
             if link.out and world.chance.happens(world.weather.split):
                 world.timeline.after(self._delay(), self._deliver, link)
@@ -154,18 +154,21 @@ class Client:
     def _fired(self, path: str) -> None:
         self._unbroken = {seal for seal in self._unbroken if seal.path != path}
         held = self.held.get(path)
-        if held is not None:
+        if held is not None and isinstance(path, Deletion):
             self._lose(*held)
+        elif held is not None:
+            self._verify([held])
+        seals = self._under.pop(path, None)
         if path not in self._leaving:  # otherwise `left` follows
-            self._tell(path)
+            self._tell(path, core.Deleted(path, seals[-1]) if seals and isinstance(path, Deletion) else None)
 
     def left(self, holder: core.PastHolder, *, deleted: bool) -> None:
         self._leaving.discard(holder.path)
         self._tell(holder.path, holder if deleted else None)
 
-    def _tell(self, path: str, past_holder: core.PastHolder | None = None) -> None:
+    def _tell(self, path: str, departure: core.Departure | None = None) -> None:
         for task in self.tasks:
-            task.told(path, past_holder)
+            task.told(path, departure)
 
     # --- what is held -------------------------------------------------------------------------------------------
 
@@ -273,6 +276,7 @@ class Client:
         self.link = None
         self.listings.clear()
         self._unbroken.clear()
+        self._under.clear()
         self.connection += 1
         for attempt, _ in self.held.values():
             attempt.connection = None

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from zkfence._core import _operations as core
+from zkfence._core._layout import load_identity
 from zkfence._core._repair import list_locks
 from zkfence._core._tidy import remove_idle
 from zkfence._errors import NamespaceDamaged
@@ -92,6 +94,15 @@ class Faults:
             contenders = contenders[-1:]  # which has only just come
         self._delete(contenders)
 
+    def touch_contender(self, task: Task) -> None:
+        """A contender's data is written, as when a holder records since when it holds."""
+        leader = self._world.leader
+        contenders = [path for path, entry in leader.tree.items() if entry.ephemeralOwner]
+        if contenders:
+            path = self._chance.choice(contenders)
+            leader.write(core.SetData(path, leader.tree[path].data), 0)
+            self._world.follow()
+
     def delete_counter(self, task: Task) -> None:
         tree = self._world.leader.tree
         self._delete([path for path in tree if path.startswith(f"{LAYOUT.locks}/") and path.count("/") == 4])
@@ -108,8 +119,10 @@ class Faults:
         leader = self._world.leader
         epoch = leader.tree.get(LAYOUT.epoch)
         if epoch is not None:
-            name = core.SetData(LAYOUT.namespace, leader.tree[LAYOUT.namespace].data)
-            leader.write(core.Multi((name, core.SetData(LAYOUT.epoch, b"%d" % (int(epoch.data) + 100)))), 0)
+            floor = int(epoch.data) + 100
+            identity = replace(load_identity(LAYOUT.namespace, leader.tree[LAYOUT.namespace].data), floor=floor)
+            name = core.SetData(LAYOUT.namespace, identity.to_data())
+            leader.write(core.Multi((name, core.SetData(LAYOUT.epoch, b"%d" % floor))), 0)
             self._world.follow()
 
     def tidy(self, task: Task) -> None:
@@ -137,6 +150,7 @@ class Faults:
         """Somebody's own node in a counter path."""
         leader = self._world.leader
         counters = [path for path in leader.tree if path.startswith(f"{LAYOUT.locks}/") and path.count("/") == 4]
+        counters = [path for path in counters if not leader.tree[path].ephemeralOwner]
         if counters:
             leader.write(core.Create(f"{self._chance.choice(counters)}/stranger"), 0)
             self._world.follow()

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from types import CodeType
 from typing import Any, Final, NamedTuple
 
-from zkfence._core import _acquire, _attempt, _downgrade, _epochs, _queue, _release
+from zkfence._core import _acquire, _attempt, _cache, _downgrade, _epochs, _queue, _release, _shared_epoch
 from zkfence_receivers.words import _admit, _stamp_counter
 
 from .store import Store
@@ -71,7 +71,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "waits for the one in front of its predecessor",
-        {_queue.Queue._blockers_in: {"_last(ahead, kind.places, kind.beside)": "_last(ahead, 2, kind.beside)[:-1]"}},
+        {_queue.Queue._blockers_in: {"nearest[-kind.places :]": "nearest[:-1]"}},
     ),
     Mutant(
         "takes the predecessor's leaving for its turn",
@@ -80,14 +80,6 @@ MUTANTS: Final = (
                 "was_there = yield from self._wait_behind(blockers)": (
                     "yield from self._wait_behind(blockers); return (yield from self._grant())"
                 )
-            }
-        },
-    ),
-    Mutant(
-        "waits for a predecessor that was gone before it came",
-        {
-            _acquire.Acquisition._enter: {
-                "if ahead and isinstance(other, Node) and other.stat.ephemeralOwner": "if ahead"
             }
         },
     ),
@@ -103,31 +95,23 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a reader leaves a watermark",
-        {_queue.grant: {"attempt.kind.last and memory.contenders_seen > _CROWD": "memory.contenders_seen > _CROWD"}},
+        {_queue.Queue._grant: {"self._attempt.kind.last and ": ""}},
     ),
     Mutant(
         "takes a lock that is not free",
-        {_acquire.Acquisition._is_alone: {"and look.stat.numChildren == 1": ""}},
+        {_acquire.Acquisition._is_first: {"and look.stat.numChildren == 1": ""}},
     ),
     Mutant(
         "expects nobody, and does not mind a number between",
-        {_attempt.LockMemory.is_next: {"self.left == number - 1": "self.left >= 0"}},
-    ),
-    Mutant(
-        "takes the lock as soon as the one in front should have left",
-        {_acquire.Acquisition._follow: {"if memory.is_next(number) or any(": "if True or any("}},
+        {_acquire.Acquisition._is_first: {"self._released == number - 1": "self._released >= 0"}},
     ),
     Mutant(
         "goes on with the numbers of an earlier namespace",
-        {_attempt.LockMemory.is_sealed: {"session.is_unbroken(self.seal)": "True"}},
+        {_cache.LockFacts.is_sealed: {"session.is_unbroken(self.namespace.seal)": "True"}},
     ),
     Mutant(
         "follows one who never had the lock",
-        {_queue.Queue._wait_for: {"past_holder in fired": "True"}},
-    ),
-    Mutant(
-        "follows whoever has left the path, in an earlier namespace too",
-        {_queue.Queue._wait_for: {"past_holder in fired": "path in [getattr(each, 'path', None) for each in fired]"}},
+        {_queue.Queue._is_handed_over: {"PastHolder(path, blocker.czxid, namespace.id) in fired": "path in fired"}},
     ),
     Mutant(
         "takes a place in line that it has lost",
@@ -139,7 +123,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "takes any only child for its own node",
-        {_queue.Queue.run: {"is_confirmed = self._is_watched": "is_confirmed = True"}},
+        {_queue.Queue.run: {"is_confirmed = False": "is_confirmed = True"}},
     ),
     Mutant(
         "a lock that is made again begins with epoch 1",
@@ -160,21 +144,17 @@ MUTANTS: Final = (
     ),
     Mutant(
         "does not look at older epochs",
-        {_queue.Queue._look: {"() if memory.older_epochs_empty else": "() if True else"}},
+        {_queue.Queue._look: {"() if facts.older_epochs_empty else": "() if True else"}},
     ),
     Mutant(
         "a namespace that is made again has its old id",
-        {_epochs.find_epoch: {"dump(id=fresh_id())": 'dump(id="id0")'}},
-    ),
-    Mutant(
-        "remembers the old counter path of a namespace that was made again",
-        {_queue.Queue._look: {"memory.czxid and unwrap(look).stat.czxid != memory.czxid": "False"}},
+        {_epochs.find_namespace: {"dump(id=fresh_id())": 'dump(id="id0")'}},
     ),
     Mutant(
         "becomes a reader in two steps",
         {
             _downgrade.downgrade: {
-                "yield from ask(change)": "yield from ask(Delete(writer)); yield from ask(Multi(change.operations[1:]))"
+                "yield from ask(change)": "yield from ask(Delete(writer)); yield from ask(Multi(change.operations[-1:]))"
             }
         },
     ),
@@ -189,6 +169,123 @@ MUTANTS: Final = (
     Mutant(
         "forgets a create without an answer",
         {_release.leave: {"attempt.state is State.CREATING or attempt.lost_creates": "False"}},
+    ),
+    Mutant(
+        "follows whoever has left the path, in an earlier namespace too",
+        {
+            _queue.Queue._is_handed_over: {
+                "PastHolder(path, blocker.czxid, namespace.id) in fired": (
+                    "any(type(each) is PastHolder and each.path == path for each in fired)"
+                )
+            }
+        },
+    ),
+    Mutant(
+        "cache: an only child is taken for the own node without pzxid",
+        {_acquire.Acquisition._is_first: {" and look.stat.pzxid == self._attempt.czxid": ""}},
+    ),
+    Mutant(
+        "cache: the seal is not checked after the create",
+        {_acquire.Acquisition._once: {"if facts.is_sealed(session):": "if True:"}},
+    ),
+    Mutant(
+        "cache: a listing is trusted after the seal broke",
+        {_queue.Queue._look: {"elif not facts.is_sealed(self._session):": "elif False:"}},
+    ),
+    Mutant(
+        "cache: a reader's release frees the lock",
+        {_release._has_left: {" and attempt.kind.last": ""}},
+    ),
+    Mutant(
+        "cache: a lock is assumed to have one counter path",
+        {_epochs.facts_of: {"node.stat.numChildren == 1": "True"}},
+    ),
+    Mutant(
+        "handoff: from a contender that was not first",
+        {_queue.Queue._is_handed_over: {" and self._is_next": ""}},
+    ),
+    Mutant(
+        "handoff: on any event",
+        {_queue.Queue._is_handed_over: {"Deleted(path, namespace.seal) in fired": "path in fired"}},
+    ),
+    Mutant(
+        "handoff: on an event from an earlier namespace",
+        {
+            _queue.Queue._is_handed_over: {
+                "Deleted(path, namespace.seal) in fired": (
+                    "any(type(each) is Deleted and each.path == path for each in fired)"
+                )
+            }
+        },
+    ),
+    Mutant(
+        "handoff: from an earlier release",
+        {_queue.Queue._watch: {" and allows_handoff(node.data)": ""}},
+    ),
+    Mutant(
+        "handoff: from a closing session to itself",
+        {_queue.Queue._watch: {" and owner != self._attempt.session_id": ""}},
+    ),
+    Mutant(
+        "handoff: counts a predecessor that may have left",
+        {_queue.Queue._blockers_in: {" and front not in self._watched": ""}},
+    ),
+    Mutant(
+        "handoff: to a deleted node",
+        {vars(_queue.Queue)["_inherits"].fget: {" and self._is_watched": ""}},
+    ),
+    Mutant(
+        "handoff: a downgrade looks like a release",
+        {_downgrade.downgrade: {"if allows_handoff(own.data)": "if False"}},
+    ),
+    Mutant(
+        "shared epoch: deletions are ignored",
+        {_shared_epoch.reserve_name: {"deletions(locks) == shared.deletions and ": ""}},
+    ),
+    Mutant(
+        "shared epoch: deletions are counted too early",
+        {
+            _shared_epoch.reserve_name: {
+                "placeholder, Exists(attempt.layout.locks)": "Exists(attempt.layout.locks), placeholder",
+                "created, locks =": "locks, created =",
+            }
+        },
+    ),
+    Mutant(
+        "shared epoch: /epoch is read before the deletions",
+        {
+            _shared_epoch.share_epoch: {
+                "locks, node, opened": "node, locks, opened",
+                "Exists(layout.locks), Get(layout.epoch)": "Get(layout.epoch), Exists(layout.locks)",
+            }
+        },
+    ),
+    Mutant(
+        "shared epoch: it is not issued",
+        {_shared_epoch.share_epoch: {"str(epoch).encode()": "node.data"}},
+    ),
+    Mutant(
+        "shared epoch: a repair is ignored",
+        {_shared_epoch.opening: {"facts.namespace.version": "-1"}},
+    ),
+    Mutant(
+        "shared epoch: a placeholder that was rolled is opened",
+        {_shared_epoch.opening: {"facts.epoch), 0)": "facts.epoch), -1)"}},
+    ),
+    Mutant(
+        "shared epoch: the marker stays behind",
+        {_release.leave: {"yield from remove_marker(attempt)": "pass"}},
+    ),
+    Mutant(
+        "shared epoch: slots use it",
+        {_epochs.find_epoch: {"not may_be_slot(attempt.lock_name)": "True"}},
+    ),
+    Mutant(
+        "shared epoch: a recreated lock is opened",
+        {
+            _shared_epoch.opening: {"Delete(attempt.marker),": ""},
+            _acquire.Acquisition._open: {'attempt.marker = ""': "yield from remove_marker(attempt)"},
+        },
     ),
     Mutant(
         "tokens are compared as floats",

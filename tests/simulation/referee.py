@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from zkfence._core._attempt import Attempt
-from zkfence._core._layout import contenders_in, counter_path, epochs_in, load_namespace_id
+from zkfence._core._layout import contenders_in, counter_path, epochs_in, load_identity, load_namespace_id
 from zkfence._core._queue import Granted
 from zkfence_receivers._receiver import Request
 from zkfence_receivers.words import CLAIMS, Action, Mark, MarkCorrupt, StaleToken, Token, WrongNamespace, digest_of
@@ -40,7 +40,7 @@ class Holding:
     nodes: Sequence[tuple[str, int]]  # path and czxid, which the attempts forget
 
 
-def is_blocked(tree: Tree, attempt: Attempt, number: int, ceiling: int) -> bool:
+def is_blocked(tree: Tree, attempt: Attempt, number: int, ceiling: int, gone: Sequence[str] = ()) -> bool:
     """Whether somebody stands in front whom a contender of this kind has to wait for, as the docs tell it."""
     lock = attempt.lock_path
     ahead = 0
@@ -49,6 +49,8 @@ def is_blocked(tree: Tree, attempt: Attempt, number: int, ceiling: int) -> bool:
             break
         before = number if epoch == attempt.epoch else ceiling
         for each in contenders_in(tree[counter_path(lock, epoch)].children):
+            if gone and f"{counter_path(lock, epoch)}/{each.name}" in gone:
+                continue
             if 0 <= each.number < before and not (attempt.kind.prefix == each.prefix == "r-"):
                 ahead += attempt.kind.prefix != "r-" or each.prefix == "x-"
     return ahead >= max(attempt.kind.permits, 1)
@@ -100,11 +102,13 @@ class Referee:
         self.downgrades += before is not None
         name, token, namespace = granted.attempt.lock_name, granted.token, granted.namespace_id
         holding = Holding(worker, granted, attempts, [(each.path, each.czxid) for each in attempts])
-        if before is None and (namespace, name, token) in self._tokens:
+        family = name.partition("#")[0]  # an eviction tells the slots of a semaphore apart by token
+        if before is None and (namespace, family, token) in self._tokens:
             raise Violation("tokens are unique", f"{worker} has {token.dotted}, which was granted before")
-        self._tokens.add((namespace, name, token))
+        self._tokens.add((namespace, family, token))
         for attempt in attempts:
             self._check_turn(worker, attempt)
+            self._check_opening(worker, attempt)
             entry = self._leader.tree.get(attempt.path)
             if entry is not None and entry.czxid == attempt.czxid and entry.ephemeralOwner != session_id:
                 raise Violation(
@@ -133,13 +137,34 @@ class Referee:
     def _check_turn(self, worker: str, attempt: Attempt) -> None:
         """The node was there, with nobody in front, at one moment at least."""
         number = int(attempt.path[-10:])
-        for state in reversed(self._leader.states[attempt.czxid :]):
+        for zxid in range(self._leader.zxid, attempt.czxid - 1, -1):
+            state = self._leader.states[zxid]
             entry = state.get(attempt.path)
             if entry is not None and entry.czxid == attempt.czxid:
-                if is_blocked(state, attempt, number, self._ceiling):
+                if is_blocked(state, attempt, number, self._ceiling) and not self._is_freed(zxid, attempt, number):
                     break
                 return
         raise Violation("a grant waits for its turn", f"it was never {worker}'s, with {attempt.path}")
+
+    def _is_freed(self, zxid: int, attempt: Attempt, number: int) -> bool:
+        """The next transaction is a manual recursive deletion that removes the blockers before this contender.
+
+        It counts as single deletions in that order, which is how most tools send it.
+        """
+        changes = self._leader.changes[zxid + 1] if zxid < self._leader.zxid else []
+        if attempt.counter not in changes:
+            return False
+        return not is_blocked(
+            self._leader.states[zxid], attempt, number, self._ceiling, changes[: changes.index(attempt.path)]
+        )
+
+    def _check_opening(self, worker: str, attempt: Attempt) -> None:
+        """A counter path is created with an epoch that was issued, and above the floor of the last repair."""
+        states = self._leader.states
+        tree = states[states[attempt.czxid][attempt.counter].czxid]
+        floor = load_identity("/z", tree["/z"].data).floor
+        if not floor < attempt.epoch <= int(tree["/z/epoch"].data):
+            raise Violation("a lock opens between the floor and /epoch", f"{worker} has {attempt.path}")
 
     def released(self, holding: Holding) -> None:
         if holding in self.holdings:

@@ -44,11 +44,10 @@ class Task:
         self.steps: Steps
         self.is_done = False
         self.is_waiting = False
-        self._waits = 0  # so many times it has waited for a moment
         self.frozen_until = 0.0
         self.batch: Batch | None = None
         self.is_acquiring = False
-        self._fired: set[str | core.PastHolder] = set()
+        self._fired: set[str | core.Departure] = set()
         self._subscribed = {""}
 
     @property
@@ -60,21 +59,15 @@ class Task:
         """It acquires, and is told of this node."""
         return self.is_acquiring and path in self._subscribed
 
-    def told(self, path: str, past_holder: core.PastHolder | None = None) -> None:
+    def told(self, path: str, departure: core.Departure | None = None) -> None:
         """A watch has fired; with an empty path, the connection has changed."""
         if path in self._subscribed:
             self._fired.add(path)
-            if past_holder is not None:
-                self._fired.add(past_holder)
+            if departure is not None:
+                self._fired.add(departure)
             if self.is_waiting:
                 self.is_waiting = False
                 self.wake(_CHANGED)
-
-    def _go_on_waiting(self, wait: int) -> None:
-        """The moment of a `WaitLeft` is over."""
-        if self.is_waiting and wait == self._waits:
-            self.is_waiting = False
-            self.wake(_CHANGED)
 
     def interrupt(self) -> None:
         """The acquisition is given up, as by a timeout or a Ctrl-C; what is under way stays under way."""
@@ -122,13 +115,6 @@ class Task:
                 if not self._fired:
                     self.is_waiting = True
                     return None
-                answer = _CHANGED
-            elif kind is core.WaitLeft:
-                self._subscribed.add(effect.path)
-                if not self._fired and not effect.has_left():
-                    self.is_waiting = True
-                    self._waits += 1
-                    return world.timeline.after(1.0, self._go_on_waiting, self._waits)
                 answer = _CHANGED
             elif kind is core.WaitConnected:
                 if client.link is None:

@@ -68,12 +68,16 @@ class Weather:
     losses: float
     doubles: float
     faults: Sequence[Fault]
+    legacy: int = 0  # so many clients write contenders and downgrade as earlier releases do
+    shares: bool = False  # the others open locks in shared epochs from the start
+    names: str = ""  # each acquisition picks one of these locks
 
 
 def draw(random: Random) -> Weather:
-    """Half of the seeds have a theme, the others whatever comes."""
+    """Most seeds have a theme, the others whatever comes."""
     weather = _anything(random)
-    theme = random.choice((None, None, None, None, _rolls, _pairs, _turns, _anew, _openings, _tidied, _zombies))
+    themes = (_rolls, _pairs, _turns, _anew, _openings, _tidied, _zombies, _sharing, _handoffs)
+    theme = random.choice((None, None, None, None, *themes))
     return weather if theme is None else replace(weather, **theme(random))
 
 
@@ -107,6 +111,8 @@ def _anything(random: Random) -> Weather:
         losses=pick((0.0, 0.0, 0.1, 0.3)),
         doubles=pick((0.0, 0.0, 0.5)),
         faults=_faults(random, kinds, moments, pick((0, 1, 2, 4, 8)), pick((6, 12, 30))),
+        legacy=pick((0, 0, 1)),
+        shares=pick((False, False, True)),
     )
 
 
@@ -157,7 +163,7 @@ def _pairs(random: Random) -> dict[str, Any]:
 
 
 def _turns(random: Random) -> dict[str, Any]:
-    """Some who come back again and again, so that each can tell its next number, and who will be in front."""
+    """Some who come back again and again, with long epochs."""
     workers = random.choice((2, 3, 4))
     clients = random.choice((1, workers, workers))
     return {
@@ -218,6 +224,46 @@ def _openings(random: Random) -> dict[str, Any]:
             *_faults(random, ["repair_namespace"], _REQUESTS, 3, 8),
             *_faults(random, ["delete_lock"], ["grant"], 2, 6),
         ],
+    }
+
+
+def _sharing(random: Random) -> dict[str, Any]:
+    """Clients of very different speeds open locks in shared epochs, while locks are deleted and repaired."""
+    trouble = ("freeze", random.choice(("repair_namespace", "delete_namespace", "interrupt", "cut", "delete_lock")))
+    return {
+        "clients": 3,
+        "workers": 3,
+        "rounds": 3,
+        "shares": True,
+        "names": random.choice(("a", "ab")),
+        "kinds": random.choice(([EXCLUSIVE], [EXCLUSIVE], [EXCLUSIVE], [semaphore(2)])),
+        "patience": 0.0,
+        "ceiling": 5,
+        "uses_store": False,
+        "links": [(random.choice((0.1, 1.0, 10.0)), 0.0) for _ in range(3)],
+        "split": 1.0,
+        "faults": [
+            *_faults(random, ("delete_lock", "delete_lock", "tidy"), ("grant", "delete"), 6, 8),
+            *_faults(random, trouble, ["multi"], 3, 12),
+        ],
+    }
+
+
+def _handoffs(random: Random) -> dict[str, Any]:
+    """A queue of separate clients, in which waiters disappear and holders downgrade."""
+    kinds = random.sample(("interrupt", "expire", "delete_contender", "delete_namespace", "touch_contender"), 2)
+    return {
+        "clients": 4,
+        "workers": 4,
+        "rounds": 2,
+        "locks": 1,
+        "kinds": [EXCLUSIVE],
+        "waits": 1.0,
+        "end": 32,
+        "ceiling": 30,
+        "uses_store": False,
+        "links": [(1.0, random.choice((0.0, 0.0, 10.0))) for _ in range(4)],
+        "faults": _faults(random, kinds, ("create", "delete", "grant"), 5, 8),
     }
 
 

@@ -31,12 +31,14 @@ def say(thing: Any) -> str:
             return f"{list(names)} ({say(stat)})"
         case core.Created(path, stat):
             return f"{path} ({say(stat)})"
+        case core.Deleted(path):
+            return f"deleted {path}"
         case Entry():
             return f"since {thing.czxid}, version {thing.version}, {thing.numChildren} children"
         case core.Failure():
             return type(thing).__name__
         case set():
-            return f"told of {sorted(thing)}"
+            return f"told of {sorted(map(say, thing))}"
         case None:
             return "done"
     return str(thing)

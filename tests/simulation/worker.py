@@ -8,13 +8,15 @@ from typing import TYPE_CHECKING, Final
 
 from zkfence._core import _operations as core
 from zkfence._core._acquire import Acquisition, Procedure
-from zkfence._core._attempt import Attempt, LockMemory
+from zkfence._core._attempt import Attempt
 from zkfence._core._downgrade import downgrade
+from zkfence._core._epochs import find_namespace
 from zkfence._core._kinds import EXCLUSIVE, READ, Kind
 from zkfence._core._layout import Layout, dump, slot_name
 from zkfence._core._queue import Granted
 from zkfence._core._release import leave, leave_all
 from zkfence._core._semaphore import SlotAcquisition
+from zkfence._core._shared_epoch import share_epoch
 from zkfence._errors import LockLost
 from zkfence_receivers._receiver import Reply, Request
 from zkfence_receivers.words import Action, MarkCorrupt, Mode, Refused, Stamp, Stamps
@@ -46,9 +48,10 @@ class Worker:
     def work(self) -> Steps:
         world, client = self._world, self._client
         for _ in range(world.weather.rounds):
+            if world.weather.shares and not client.is_legacy:
+                yield from self._share()
             self.procedure = procedure = self._begin()
             granted: Granted | None = yield from self._until_interrupted(procedure.run())
-            self._remember(procedure)
             attempts = procedure.attempts
             if granted is not None:
                 if world.trace is not None:
@@ -66,40 +69,34 @@ class Worker:
 
     # --- the lock -----------------------------------------------------------------------------------------------
 
+    def _share(self) -> Steps:
+        """Obtain a shared epoch, as after losing the compare-and-set for some other name."""
+        with suppress(core.SessionLost):
+            namespace = yield from find_namespace(LAYOUT, self._client, self._world.fresh_id)
+            if namespace.shared is None:
+                yield from share_epoch(LAYOUT, LAYOUT.lock("other"), namespace)
+
     def _begin(self) -> Procedure:
         world, client, kind = self._world, self._client, self._kind
         guid = world.fresh_id()
+        if world.weather.names:
+            self._lock_name = world.chance.choice(world.weather.names)
         wait = world.chance.happens(world.weather.waits)
-        queue = self._acquisition(
-            Attempt(LAYOUT, self._lock_name, guid, dump(guid=guid), kind), client.memories.get(self._memory), wait=wait
-        )
+        data = dump(guid=guid) if client.is_legacy else dump(guid=guid, handoff=1)
+        queue = self._acquisition(Attempt(LAYOUT, self._lock_name, guid, data, kind), wait=wait)
         if not kind.permits:
             return queue
-        memories = client.slots.setdefault(self._lock_name, {})
 
         def enter(slot: int) -> Acquisition:
-            attempt = Attempt(LAYOUT, slot_name(self._lock_name, slot), guid, dump(guid=guid), EXCLUSIVE)
-            return self._acquisition(attempt, memories.get(slot), wait=False)
+            attempt = Attempt(LAYOUT, slot_name(self._lock_name, slot), guid, data, EXCLUSIVE)
+            return self._acquisition(attempt, wait=False)
 
         slots = world.chance.sample(range(kind.permits), kind.permits)
-        return SlotAcquisition(queue, client, slots, enter, memories, wait=wait)
+        return SlotAcquisition(queue, client, slots, enter, wait=wait)
 
-    def _acquisition(self, attempt: Attempt, memory: LockMemory | None, *, wait: bool) -> Acquisition:
+    def _acquisition(self, attempt: Attempt, *, wait: bool) -> Acquisition:
         world = self._world
-        return Acquisition(
-            attempt, self._client, memory, fresh_id=world.fresh_id, wait=wait, ceiling=world.weather.ceiling
-        )
-
-    @property
-    def _memory(self) -> str:
-        return self._kind.prefix + self._lock_name
-
-    def _remember(self, procedure: Procedure) -> None:
-        queue = procedure.queue if isinstance(procedure, SlotAcquisition) else procedure
-        assert isinstance(queue, Acquisition)
-        known, memory = self._client.memories.get(self._memory), queue.memory
-        if known is None or memory is None or not known.covers(memory, self._client):  # as a lock does
-            self._client.memories[self._memory] = memory
+        return Acquisition(attempt, self._client, fresh_id=world.fresh_id, wait=wait, ceiling=world.weather.ceiling)
 
     def _until_interrupted(self, steps: Steps) -> Steps:
         """The steps' result; ``None`` where they are given up half way, as by a timeout or a Ctrl-C."""

@@ -28,6 +28,7 @@ class Entry(NamedTuple):
     pzxid: int = 0
     sequence: int = 0
     children: tuple[str, ...] = ()
+    cversion: int = 0
 
     @property
     def numChildren(self) -> int:  # noqa: N802
@@ -37,6 +38,12 @@ class Entry(NamedTuple):
 LOCAL: Final = frozenset({core.Get, core.Exists, core.Children})  # answered by any server, whatever its leader says
 
 Tree = Mapping[str, Entry]
+
+
+class Deletion(str):
+    """The path in a deletion event. A plain string is a change of data."""
+
+    __slots__ = ()
 
 
 class Draft:
@@ -89,9 +96,16 @@ class Draft:
         if path in self.tree:
             raise core.NodeExists
         entry = self.tree[path] = Entry(create.data, self._zxid, 0, owner, self._zxid)
-        data, czxid, version, parent_owner, _, sequence, children = parent
+        data, czxid, version, parent_owner, _, sequence, children, cversion = parent
         self.tree[parent_path] = Entry(
-            data, czxid, version, parent_owner, self._zxid, min(sequence + 1, self._end), (*children, name)
+            data,
+            czxid,
+            version,
+            parent_owner,
+            self._zxid,
+            min(sequence + 1, self._end),
+            (*children, name),
+            cversion + 1,
         )
         return core.Created(path, entry)
 
@@ -104,12 +118,12 @@ class Draft:
         if self._entry(path).children:
             raise core.NotEmpty
         del self.tree[path]
-        self.changed.append(path)
+        self.changed.append(Deletion(path))
         parent_path, _, name = path.rpartition("/")
         parent_path = parent_path or "/"
         parent = self.tree[parent_path]
         left = tuple([each for each in parent.children if each != name])
-        self.tree[parent_path] = parent._replace(pzxid=self._zxid, children=left)
+        self.tree[parent_path] = parent._replace(pzxid=self._zxid, children=left, cversion=parent.cversion + 1)
 
     def delete_all(self, path: str) -> None:
         for child in self._entry(path).children:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence, Set
-from typing import Any, Protocol, cast
+from collections.abc import Callable, Sequence
+from typing import Protocol, cast
 
 from .._errors import ForeignNode
-from ._attempt import Attempt, LockMemory
-from ._epochs import find_epoch
+from ._attempt import Attempt
+from ._cache import LockFacts
+from ._epochs import find_epoch, find_namespace
 from ._layout import CEILING, contender_name, contenders_in, counter_path, sequence_of
 from ._operations import (
     Backoff,
+    BadVersion,
     Children,
     ConnectionLost,
     Create,
@@ -20,21 +22,19 @@ from ._operations import (
     Node,
     NodeExists,
     NoNode,
-    PastHolder,
-    Read,
     SessionLost,
     SessionView,
     Steps,
     Throttled,
     WaitChanged,
     WaitConnected,
-    WaitLeft,
     read,
     send,
     unwrap,
 )
 from ._queue import Granted, Queue, StartOver, WouldWait, grant, is_proved
-from ._release import delete_surely, guid_of, own_nodes
+from ._release import delete_surely, guid_of, own_nodes, remove_marker
+from ._shared_epoch import opening
 
 
 class Procedure(Protocol):
@@ -52,27 +52,23 @@ class Procedure(Protocol):
 
 
 class Acquisition:
-    """One run of the recipe. ``memory`` is what the lock remembers, and afterwards what it should."""
+    """One run of the recipe."""
 
     def __init__(
         self,
         attempt: Attempt,
         session: SessionView,
-        memory: LockMemory | None,
         *,
         fresh_id: Callable[[], str],
         wait: bool = True,
         ceiling: int = CEILING,
     ) -> None:
-        self.memory = memory
         self._attempt = attempt
         self._session = session
         self._fresh_id = fresh_id
         self._wait = wait
         self._ceiling = ceiling
-        self._ahead: Created | None = None  # who is right in front, if it is watched already
-        self._foreseen: int | None = None  # the own number, as it was guessed
-        self._is_bare = False  # the own node was made and nothing looked at, since only its own session was expected
+        self._released = -1  # `LockFacts.released` before the create: a later release may follow the node's deletion
 
     @property
     def attempts(self) -> Sequence[Attempt]:
@@ -80,165 +76,106 @@ class Acquisition:
 
     def run(self) -> Steps[Granted | None]:
         """See `Procedure`."""
-        granted: Granted | None = None
         tries = 0
-        try:
-            while True:
-                try:
-                    granted = yield from self._once()
-                    return granted
-                except SessionLost:
-                    self._attempt.session_lost()
-                    self.memory = None
-                except StartOver:
-                    self._attempt.gone()
-                    self.memory = None
-                except WouldWait:
-                    return None
-                yield Backoff(tries)
-                tries += 1
-        finally:
-            if granted is None and self.memory is not None:
-                self.memory.gives_up()
-
-    def _once(self) -> Steps[Granted | None]:
-        attempt = self._attempt
-        if self.memory is not None and self.memory.session_id != self._session.session_id:
-            self.memory = None
-        if self.memory is not None and self.memory.seal is not None and not self.memory.is_sealed(self._session):
-            self.memory = LockMemory(self.memory.epoch, self.memory.session_id)
-        epoch = self.memory.epoch if self.memory else (yield from find_epoch(attempt, self._session, self._fresh_id))
         while True:
-            look = yield from self._enter(epoch)
+            try:
+                return (yield from self._once())
+            except SessionLost:
+                self._attempt.session_lost()
+            except StartOver:
+                self._attempt.gone()
+            except WouldWait:
+                return None
+            self._session.cache.forget_lock(self._attempt.lock_path)
+            yield Backoff(tries)
+            tries += 1
+
+    def _once(self) -> Steps[Granted]:
+        attempt, session = self._attempt, self._session
+        facts = session.cache.lock(attempt.lock_path) or (yield from find_epoch(attempt, session, self._fresh_id))
+        while True:
+            look = yield from (self._open(facts) if attempt.marker else self._enter(facts))
             number = sequence_of(attempt.path) if attempt.path else -1
             if 0 <= number < self._ceiling:
                 break
-            self.memory = None
-            epoch = yield from find_epoch(
-                attempt, self._session, self._fresh_id, closed=epoch, missing=not attempt.path
+            session.cache.forget_lock(attempt.lock_path)
+            facts = yield from find_epoch(
+                attempt, session, self._fresh_id, closed=facts.epoch, missing=not attempt.path
             )
             if attempt.path:  # somebody else has rolled the lock: the node in the closed path is of no use
                 yield from delete_surely(attempt.path, attempt.czxid)
                 attempt.gone()
-        if self.memory is None or (look is not None and look.stat.czxid != self.memory.czxid):
-            self.memory = LockMemory(epoch, attempt.session_id)
-            if look is not None:
-                self.memory.contenders_seen = look.stat.numChildren
-        follows = self.memory.came(number, self._foreseen)
-        is_next = (yield from self._follow(self.memory, number, follows)) and self._is_certain(self.memory)
-        if is_next or self._is_alone(self.memory, look):
-            self.memory.contenders_seen = 1 + self.memory.behind(number)
-            return grant(attempt, self._session, self.memory, number)
-        queue = Queue(
-            attempt, self._session, self.memory, number, ahead=self._ahead, wait=self._wait, ceiling=self._ceiling
-        )
-        try:
-            return (yield from queue.run(look))
-        finally:
-            self.memory = queue.memory
+        if facts.is_sealed(session):
+            facts = session.cache.add_lock(attempt.lock_path, facts)
+        else:  # not cached: the node may be from an earlier namespace, which the queue finds out
+            facts = LockFacts((yield from find_namespace(attempt.layout, session, self._fresh_id)), facts.epoch)
+        facts.prediction.record(number)
+        if self._is_first(facts, number, look) and is_proved(session):
+            return grant(attempt, session, facts, number)
+        return (yield from Queue(attempt, session, facts, number, wait=self._wait, ceiling=self._ceiling).run(look))
 
-    def _follow(self, memory: LockMemory, number: int, follows_own: bool) -> Steps[bool]:
-        """The shortest way: the one in front is of this session, had the lock, and has left, or will in a moment. Then
-        there is nothing to look at. Tells whether that is so."""
-        if memory.is_next(number):
-            return True
-        if not (follows_own and self._is_bare and self._may_follow):
-            return False
-        ahead = f"{self._attempt.counter}/{contender_name(self._attempt.kind.prefix, number - 1)}"
-        fired: Set[str | PastHolder] = yield WaitLeft(ahead, lambda: memory.is_next(number))
-        if memory.is_next(number) or any(
-            isinstance(each, PastHolder) and (each.path, each.namespace_id) == (ahead, memory.namespace_id)
-            for each in fired
-        ):
-            return True
-        memory.contenders_seen = max(memory.contenders_seen, 2)
-        return False
-
-    @property
-    def _may_follow(self) -> bool:
-        return self._wait and self._attempt.kind.last
-
-    def _is_certain(self, memory: LockMemory) -> bool:
-        """What is remembered of the lock still holds, and the session lives."""
-        return memory.older_epochs_empty and memory.is_sealed(self._session) and is_proved(self._session)
-
-    def _is_alone(self, memory: LockMemory, look: Node | None) -> bool:
-        """The short way: the lock was free, as it was last time, and the own node was foreseen, so that it is watched
-        already. Then one flight is all, and there is no queue."""
-        return (
-            look is not None
-            and look.stat.numChildren == 1
-            and memory.older_epochs_empty
-            and self._attempt.connection == self._session.connection
-            and is_proved(self._session)
-        )
+    def _is_first(self, facts: LockFacts, number: int, look: Node | None) -> bool:
+        """Whether the lock was free. An only child is the own node if its creation was the last change."""
+        is_alone = look is not None and look.stat.numChildren == 1 and look.stat.pzxid == self._attempt.czxid
+        return facts.older_epochs_empty and (is_alone or self._released == number - 1)
 
     # --- entering -----------------------------------------------------------------------------------------------
 
-    def _enter(self, epoch: int) -> Steps[Node | None]:
-        """Make the own node, and in the same batch what follows from its name, where that can be guessed: watch it, and
-        who is right in front if somebody will be; otherwise look at the counter path.
+    def _enter(self, facts: LockFacts) -> Steps[Node | None]:
+        """Create the own node, and read the counter path in the same batch unless no other client is expected.
 
-        Returns the look, ``None`` if there is none. No own node afterwards: there is no such counter path.
+        Returns that read, if any. No own node afterwards means that the counter path does not exist.
         """
-        attempt, memory = self._attempt, self.memory
-        counter, prefix = counter_path(attempt.lock_path, epoch), attempt.kind.prefix
-        create = Create(f"{counter}/{prefix}", attempt.data, contender=True)
-        in_company = memory is not None and self._wait and memory.contenders_seen > 1
-        self._is_bare = memory is not None and memory.expects_own(wait=self._may_follow)
-        reads: list[Read] = [] if in_company or self._is_bare else [Get(counter)]
-        guess = ahead = ""
-        self._ahead = None
-        foreseen = self._foreseen = None if memory is None else memory.foresee()
-        if memory is not None and foreseen is not None and not self._is_bare:
-            knows_ahead = in_company and memory.knows_numbers and memory.expects_company(attempt.kind)
-            if knows_ahead:
-                ahead = f"{counter}/{contender_name(prefix, foreseen - 1)}"
-                reads.append(Get(ahead, watch=True))
-            if knows_ahead or not in_company:
-                guess = f"{counter}/{contender_name(prefix, foreseen)}"
-                reads.append(Get(guess, watch=True))
+        attempt, epoch = self._attempt, facts.epoch
+        counter = counter_path(attempt.lock_path, epoch)
+        create = Create(f"{counter}/{attempt.kind.prefix}", attempt.data, contender=True)
+        reads = [] if facts.prediction.expects_free(facts.released) else [Get(counter)]
         tries = 0
         while True:
             yield WaitConnected()  # what is not sent need not be looked for afterwards
-            connection = self._session.connection
             attempt.creating(epoch)
+            self._released = facts.released
             replies = yield from send(create, *reads)
-            outcome: Any = replies.results[0]
-            look: Any = None if in_company or self._is_bare else replies.results[1]
+            outcome, look = replies.results[0], replies.results[1] if reads else None
             if isinstance(outcome, NoNode):
                 attempt.gone()
                 return None
             if isinstance(outcome, NodeExists):
-                found = yield from self._after_node_exists(epoch, counter)
-                if not found:
+                outcome, look = (yield from self._after_node_exists(epoch, counter)), None
+                if not outcome:
                     yield Backoff(tries)
                     tries += 1
                     continue
-                outcome, look = found, None
             elif isinstance(outcome, Throttled):
                 attempt.gone()
                 continue
             elif isinstance(outcome, ConnectionLost):
                 attempt.lost_creates = True
-                found = yield from self._own_node()
-                if not found:
+                outcome, look = (yield from self._own_node()), None
+                if not outcome:
                     continue
-                outcome, look = found, None
-            created: Created = unwrap(outcome)
-            attempt.queued(created, self._session.session_id)
-            if guess == created.path and outcome is replies.results[0]:
-                own, other = replies.results[-1], replies.results[-2]
-                if isinstance(own, NoNode):
-                    raise StartOver
-                if isinstance(own, Node) and own.stat.czxid == attempt.czxid:
-                    attempt.connection = connection
-                    attempt.path = guess  # kazoo keeps this very text with the watch: one copy will do
-                    if ahead and isinstance(other, Node) and other.stat.ephemeralOwner:
-                        self._ahead = Created(ahead, other.stat)
+            attempt.queued(unwrap(outcome), self._session.session_id)
             if look is None or isinstance(look, Failure):
                 return None
             return cast(Node, unwrap(look))
+
+    def _open(self, facts: LockFacts) -> Steps[None]:
+        """Open a reserved lock in a shared epoch, as its first contender. Raises `StartOver` if that fails."""
+        attempt = self._attempt
+        attempt.creating(facts.epoch)
+        self._released = facts.released
+        path = f"{attempt.counter}/{contender_name(attempt.kind.prefix, 0)}"
+        opened, own = (yield from send(opening(attempt, facts, path), Get(path))).results
+        if isinstance(opened, BadVersion | NoNode | NodeExists | ConnectionLost):
+            yield from remove_marker(attempt)  # after this, a delayed transaction cannot succeed
+        else:
+            unwrap(opened)
+            attempt.marker = ""
+        is_own = opened is None and isinstance(own, Node) and guid_of(own.data) == attempt.guid
+        created = Created(path, own.stat) if is_own else (yield from self._own_node())
+        if created is None:
+            raise StartOver
+        attempt.queued(created, self._session.session_id)
 
     def _own_node(self) -> Steps[Created | None]:
         """The own node that a create without an answer may have made; of two, the lower one stays."""
@@ -257,7 +194,8 @@ class Acquisition:
         if found:
             return found
         current = yield from find_epoch(attempt, self._session, self._fresh_id)
-        if current != epoch:
+        if current.epoch != epoch or attempt.marker:
+            yield from remove_marker(attempt)
             raise StartOver
         (listing,) = yield from read(Children(counter))
         if isinstance(listing, NoNode):

@@ -7,7 +7,7 @@ from typing import Final
 from .._errors import ForeignNode, LockLost
 from ._attempt import Attempt
 from ._kinds import READ
-from ._layout import contender_name, sequence_of
+from ._layout import allows_handoff, contender_name, sequence_of
 from ._operations import (
     ConnectionLost,
     Create,
@@ -19,6 +19,7 @@ from ._operations import (
     NoNode,
     SessionLost,
     SessionView,
+    SetData,
     Steps,
     ask,
     read,
@@ -40,7 +41,9 @@ def downgrade(attempt: Attempt, session: SessionView) -> Steps[None]:
     if isinstance(own, NoNode) or unwrap(own).stat.czxid != attempt.czxid:
         raise LockLost(attempt.lock_name, NODE_DELETED)
     reader = f"{attempt.counter}/{contender_name(READ.prefix, sequence_of(writer))}"
-    change = Multi((Delete(writer), Create(reader, own.data, ephemeral=True)))
+    # Watches then report a change. The next waiter would take a deletion for a release.
+    notice = [SetData(writer, own.data)] if allows_handoff(own.data) else []
+    change = Multi((*notice, Delete(writer), Create(reader, own.data, ephemeral=True)))
     had_lost_creates, attempt.lost_creates = attempt.lost_creates, True
     while True:
         try:

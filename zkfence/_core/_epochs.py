@@ -8,7 +8,18 @@ from typing import Final
 from .._errors import EpochExhausted, MissingChroot, NamespaceDamaged
 from .._logging import get_logger
 from ._attempt import Attempt
-from ._layout import EPOCHS, Layout, counter_path, dump, load_epoch, load_lock_epoch
+from ._cache import LockFacts, Namespace, Prediction
+from ._layout import (
+    EPOCHS,
+    PLACEHOLDER,
+    Layout,
+    counter_path,
+    dump,
+    load_epoch,
+    load_lock_epoch,
+    load_namespace_id,
+    may_be_slot,
+)
 from ._operations import (
     Backoff,
     BadVersion,
@@ -24,6 +35,7 @@ from ._operations import (
     NodeExists,
     NoNode,
     NotEmpty,
+    Seal,
     SessionView,
     SetData,
     Steps,
@@ -32,10 +44,33 @@ from ._operations import (
     send,
     unwrap,
 )
+from ._shared_epoch import reserve_name, share_epoch
 
 _log: Final = get_logger()
 _WARN_AT: Final = EPOCHS // 2
 _SPREAD: Final = 2  # every opening of the namespace is a rival, and each of their tries takes two round trips
+
+
+def find_namespace(layout: Layout, session: SessionView, fresh_id: Callable[[], str]) -> Steps[Namespace]:
+    """Read and seal the namespace, unless it is cached; create it if it does not exist.
+
+    ``fresh_id`` returns another id each time: a namespace that was deleted meanwhile may have issued tokens.
+    """
+    while (known := session.cache.namespace(layout.namespace)) is None:
+        seal = Seal(layout.namespace)
+        epoch, node = yield from read(Get(layout.epoch), Get(layout.namespace, seal=seal))
+        if isinstance(node, NoNode) or isinstance(epoch, NoNode):
+            yield from make_namespace(layout, dump(id=fresh_id()))
+            continue
+        unwrap(epoch)
+        namespace_id = load_namespace_id(layout.namespace, unwrap(node).data)
+        return session.cache.add_namespace(Namespace(seal, namespace_id, node.stat.version))
+    return known
+
+
+def facts_of(namespace: Namespace, lock: str, node: Node) -> LockFacts:
+    """From the lock's node. If its current counter path turns out to exist, an only child was that path."""
+    return LockFacts(namespace, load_lock_epoch(lock, node.data), older_epochs_empty=node.stat.numChildren == 1)
 
 
 def find_epoch(
@@ -45,20 +80,21 @@ def find_epoch(
     *,
     closed: int | None = None,
     missing: bool = False,
-) -> Steps[int]:
+) -> Steps[LockFacts]:
     """The lock's current epoch; makes the namespace and opens the lock where they are not there yet.
 
     ``closed`` is an epoch whose counter path cannot be used: because the attempt's own node in it has a closing number
     (the node is deleted, in the same transaction that rolls the lock), or, with ``missing``, because the path was not
     there. The lock is rolled only if that epoch is still its current one.
 
-    ``fresh_id`` gives the id of the namespace if it has to be made: another one each time, because one that was deleted
-    meanwhile may have issued tokens under its id. Raises `SessionLost`.
+    If ``attempt.marker`` is set afterwards, the caller must send `_shared_epoch.opening`. Raises `SessionLost`.
     """
     layout, lock = attempt.layout, attempt.lock_path
     tries = 0
     taken = 0  # a stranger's node stands where this epoch's counter path would
+    may_share = not may_be_slot(attempt.lock_name)  # an eviction identifies a semaphore's holder by its token
     while True:
+        namespace = yield from find_namespace(layout, session, fresh_id)
         # /epoch first and the lock after it: a roll based on an older view of the lock then loses on the version.
         reads = [Get(layout.epoch), Get(lock)]
         if attempt.path:
@@ -79,15 +115,20 @@ def find_epoch(
         if not isinstance(found_lock, NoNode):
             lock_node = unwrap(found_lock)
             assert lock_node is not None
-            current = load_lock_epoch(lock, lock_node.data)
-            if current > issued:
+            facts = facts_of(namespace, lock, lock_node)
+            current = facts.epoch
+            if current > issued and lock_node.data != PLACEHOLDER:
                 yield from _check_issued(attempt, current)
                 continue
             is_there_again = missing and found and not isinstance(found[0], NoNode)
             if current != closed or (is_there_again and not attempt.path):
-                return current
+                return facts
             if attempt.path:
                 changes.append(Delete(attempt.path))
+        elif may_share and not attempt.path and (shared := namespace.shared) is not None:
+            if (yield from reserve_name(attempt, session, namespace, shared)):
+                return LockFacts(namespace, shared.epoch, older_epochs_empty=True)
+            continue
         version = epoch_node.stat.version
         if lock_node is None and session.epoch_versions.get(layout.epoch, 0) > version:
             behind = yield from _behind_others(layout, session)
@@ -117,6 +158,10 @@ def find_epoch(
                 taken = coming  # the version of /epoch was right, so this epoch was never issued
             if isinstance(failure, NoNode) and lock_node is None:
                 yield from _check_locks(layout, epoch_node)
+            if isinstance(failure, BadVersion) and lock_node is None and may_share:
+                yield from share_epoch(layout, lock, namespace)
+                if namespace.shared is not None:
+                    continue
             yield Backoff(_SPREAD + tries)
             tries += 1
         except ConnectionLost:
@@ -124,7 +169,7 @@ def find_epoch(
         else:
             if attempt.path:
                 attempt.gone()
-            return coming
+            return LockFacts(namespace, coming, lock_node is None, prediction=Prediction.for_new_lock())
 
 
 def _check_locks(layout: Layout, epoch_node: Node) -> Steps[None]:
@@ -157,7 +202,7 @@ def _check_issued(attempt: Attempt, current: int) -> Steps[None]:
     before, found, after = yield from read(Get(attempt.lock_path), Get(layout.epoch), Get(attempt.lock_path))
     if any(isinstance(each, NoNode) for each in (before, found, after)):
         return
-    is_same = unwrap(before).stat.czxid == unwrap(after).stat.czxid
+    is_same = unwrap(before).stat.czxid == unwrap(after).stat.czxid and before.data != PLACEHOLDER
     if is_same and load_epoch(layout.epoch, unwrap(found).data) < load_lock_epoch(
         attempt.lock_path, unwrap(before).data
     ):

@@ -6,7 +6,7 @@ import json
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
-from sys import intern
+from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
 from zkfence_receivers.words import InvalidName, encode_component
@@ -96,6 +96,19 @@ def counter_path(lock: str, epoch: int) -> str:
     return f"{lock}/{epoch}"
 
 
+def marker_path(lock: str, guid: str) -> str:
+    """A child of the lock that identifies one opening, and is no longer than a contender's path.
+
+    In every release a repair deletes children with decimal names, and a name with a leading zero is not an epoch.
+    """
+    return f"{lock}/0{int.from_bytes(sha256(guid.encode()).digest()) % 10**13}"
+
+
+def may_be_slot(lock_name: str) -> bool:
+    _, separator, slot = lock_name.rpartition("#")
+    return bool(separator) and slot.isdecimal() and int(slot) < MAX_PERMITS
+
+
 def slot_name(lock_name: str, slot: int) -> str:
     """The name of the exclusive lock that is one slot of a semaphore."""
     return f"{lock_name}#{slot}"
@@ -104,6 +117,15 @@ def slot_name(lock_name: str, slot: int) -> str:
 def dump(**fields: object) -> bytes:
     """A small versioned JSON object."""
     return json.dumps({"v": FORMAT, **fields}, ensure_ascii=False, separators=(",", ":")).encode()
+
+
+PLACEHOLDER: Final = dump(epoch=1, placeholder=True)  # the data of a lock that has no counter path yet
+HANDOFF: Final = "handoff"  # in a contender's data: see `allows_handoff`
+
+
+def allows_handoff(data: bytes) -> bool:
+    """The contender promises that a deletion event for its node is neither a downgrade nor a repair."""
+    return fields_of(data).get(HANDOFF) == 1
 
 
 def fields_of(data: bytes) -> dict[str, Any]:
@@ -128,7 +150,7 @@ def load_namespace_id(path: str, data: bytes) -> str:
     value = _load(path, data, "id")
     if not isinstance(value, str) or not value or "/" in value:
         raise NamespaceDamaged(path, "its id cannot be read")
-    return intern(value)  # every lock remembers it
+    return value
 
 
 def load_lock_epoch(path: str, data: bytes) -> int:

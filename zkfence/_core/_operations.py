@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, MutableMapping, Sequence
-from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
+from collections.abc import Generator, MutableMapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar, cast
 
 from ._line import Line
+
+if TYPE_CHECKING:
+    from ._cache import Cache
 
 
 class Stat(Protocol):
@@ -21,6 +24,8 @@ class Stat(Protocol):
     def mtime(self) -> int: ...
     @property
     def version(self) -> int: ...
+    @property
+    def cversion(self) -> int: ...
     @property
     def ephemeralOwner(self) -> int: ...  # noqa: N802
     @property
@@ -89,6 +94,7 @@ class Get(NamedTuple):
     path: str
     watch: bool = False
     seal: Seal | None = None
+    under: Seal | None = None  # with ``watch``: report a deletion as `Deleted`, with this seal
 
 
 class GetAcl(NamedTuple):
@@ -205,6 +211,16 @@ class PastHolder(NamedTuple):
     namespace_id: str
 
 
+class Deleted(NamedTuple):
+    """A deletion event from a watch that was set after ``seal``. While that is unbroken, the path is unambiguous."""
+
+    path: str
+    seal: Seal
+
+
+Departure = PastHolder | Deleted
+
+
 class Batch(NamedTuple):
     """Operations sent back to back, without waiting for each other's answer. ZooKeeper keeps their order.
 
@@ -223,7 +239,7 @@ class Replies(NamedTuple):
     and so does the `LockError` for an answer that no step can handle."""
 
     sent_at: float
-    results: tuple[object, ...]
+    results: tuple[Any, ...]
 
 
 class WaitConnected(NamedTuple):
@@ -232,17 +248,8 @@ class WaitConnected(NamedTuple):
 
 class WaitChanged(NamedTuple):
     """Wait until a watched node changes or the connection does. Answered with the paths of the nodes whose watches
-    have fired, and with the `PastHolder` of those that were left by one of this session. Whatever came before is in the
+    have fired, and with a `Departure` for each one whose cause is known. Whatever came before is in the
     same answer. May end early: look again."""
-
-
-class WaitLeft(NamedTuple):
-    """Wait for a contender of this session to leave. It tells by itself, so that no watch is needed; but only for a
-    moment (`MOMENT`), since it may vanish in other ways. At once if it ``has_left`` by the time that it would tell.
-    Answered as a `WaitChanged` is."""
-
-    path: str
-    has_left: Callable[[], bool]
 
 
 class Backoff(NamedTuple):
@@ -251,9 +258,9 @@ class Backoff(NamedTuple):
     attempt: int
 
 
-Effect = Batch | WaitConnected | WaitChanged | WaitLeft | Backoff
+Effect = Batch | WaitConnected | WaitChanged | Backoff
 
-MOMENT: Final = 0.05  # seconds; who holds or waits for longer is watched
+MOMENT: Final = 0.05  # seconds; the node of a longer grant is watched
 BATCH: Final = 100  # requests at a time; kazoo's queue stalls above some 270 while the connection is away
 
 T = TypeVar("T")
@@ -329,12 +336,8 @@ class SessionView(Protocol):
     def is_awaited(self, path: str) -> bool:
         """Somebody of this very session waits for a change of this node."""
 
-    def wake(self, path: str) -> None:
-        """Tell them that it has changed."""
-
     @property
-    def seals(self) -> MutableMapping[str, Seal]:
-        """For each namespace's node the last seal that was put on it."""
+    def cache(self) -> Cache: ...
 
     def is_unbroken(self, seal: Seal) -> bool:
         """The seal is on its node, on the present connection."""

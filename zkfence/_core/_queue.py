@@ -9,12 +9,13 @@ from typing import Final, NamedTuple
 from zkfence_receivers.words import Token
 
 from .._errors import ForeignNode, MixedKinds, WouldDeadlock
-from ._attempt import Attempt, LockMemory
+from ._attempt import Attempt
+from ._cache import LockFacts
 from ._layout import (
+    allows_handoff,
     contender_name,
     counter_path,
     epochs_in,
-    load_namespace_id,
     load_watermark,
     sequence_of,
 )
@@ -24,8 +25,8 @@ from ._operations import (
     Check,
     Children,
     ConnectionLost,
-    Created,
-    Exists,
+    Deleted,
+    Departure,
     Get,
     Listing,
     Multi,
@@ -33,7 +34,6 @@ from ._operations import (
     NoNode,
     PastHolder,
     Read,
-    Seal,
     SessionLost,
     SessionView,
     Steps,
@@ -84,8 +84,15 @@ class Front(Enum):
     UNKNOWN = auto()  # only a listing can tell
 
 
+class Watched(NamedTuple):
+    """A contender ahead. ``hands_off``: its deletion event can be acted on without a read."""
+
+    czxid: int
+    hands_off: bool
+
+
 class Queue:
-    """One contender in one counter path. ``ahead``: who was seen right in front, and is watched as the own node is.
+    """One contender in one counter path.
 
     A *look* is a listing of the counter path, or for an exclusive contender its data and stat alone, which stay small
     however many wait: an only child has nobody in front, a watermark says who is gone, and the predecessor's name is
@@ -99,16 +106,15 @@ class Queue:
         self,
         attempt: Attempt,
         session: SessionView,
-        memory: LockMemory,
+        facts: LockFacts,
         number: int,
         *,
-        ahead: Created | None = None,
         wait: bool,
         ceiling: int,
     ) -> None:
         self._attempt = attempt
         self._session = session
-        self.memory = memory
+        self._facts = facts
         self._number = number
         self._wait = wait
         self._ceiling = ceiling
@@ -116,28 +122,26 @@ class Queue:
         self._front = Front.NAMED
         self._front_number = number - 1  # between it and the own number there is nobody
         self._older: Sequence[Stretch] = ()  # where somebody stands
-        # Of those in front, with their creation ids; on the connection with this number.
-        self._watched = {} if ahead is None else {ahead.path: ahead.stat.czxid}
+        self._watched: dict[str, Watched] = {}
         self._watched_on = attempt.connection
+        self._length = 0  # of the queue at the last look
+        self._is_next = False  # the last look showed that only one contender can block
+        self._second = ""  # otherwise the one ahead of it, if any: its departure is the time to look again
         self._is_heir = False
+        # A predecessor in this session reports its release directly.
+        self._expects_handoff = attempt.kind.places == 1 and not facts.prediction.streak
 
     def run(self, first_look: Node | None) -> Steps[Granted]:
-        """Wait until nobody blocks, and prove that the session is alive. ``first_look``: what was seen behind the
-        create.
+        """Wait until no contender blocks, and prove that the session is alive. ``first_look``: the read that followed
+        the create.
 
-        1. Guess who is right in front, the contender with the number before ours, and wait for it to leave. If it had
-           the lock, in this very session, that is all.
-        2. Where the guess is wrong, or others may stand further in front, list the counter path.
-        3. Be granted only on a confirmed look: one after which the own node was still there, and watched.
+        1. Presume that the predecessor has the previous number, and wait for it. If that is wrong, list the queue.
+        2. Grant on a confirmed look, after which the own node still existed, or on a handoff (`_inherits`).
 
         Raises `StartOver`, `WouldWait`, `SessionLost`.
         """
-        look: Node | Listing | None = first_look if self.memory.older_epochs_empty else None
-        if first_look is None and self._wait and self.memory.expects_company(self._attempt.kind):
-            yield from self._wait_behind([self._presumed()])
-            if self._inherits:
-                return (yield from self._grant())
-        is_confirmed = self._is_watched
+        look: Node | Listing | None = first_look if self._facts.older_epochs_empty else None
+        is_confirmed = False
         while True:
             if look is None:
                 look = yield from self._look()
@@ -165,20 +169,20 @@ class Queue:
         """Wait for a change, if those who block are all still there; tells whether they were."""
         self._is_heir = False
         are_there = yield from self._watch(blockers)
-        self._front = Front.GONE
         if are_there:
-            yield from self._wait_for(blockers)
+            second = self._second if self._watched[blockers[-1]].hands_off else ""
+            if not second or second in self._watched or self._length > _CROWD:  # otherwise the look is outdated
+                yield from self._wait_for(blockers, second)
+        self._front = Front.NAMED if blockers[-1] in self._watched else Front.GONE
         return are_there
 
     @property
     def _inherits(self) -> bool:
-        """The only one who blocked had the lock, in this very session: whoever had stood in front of it was gone by
-        then. So there is no need to look."""
-        return self._is_heir and self._is_watched and self.memory.older_epochs_empty
+        """The only contender that blocked has left, and the own node was not deleted before it."""
+        return self._is_heir and self._is_watched and self._facts.older_epochs_empty
 
-    def _presumed(self) -> str:
-        """The predecessor's path, if nobody is between."""
-        return f"{self._counter}/{contender_name(self._attempt.kind.prefix, self._front_number)}"
+    def _presumed(self, number: int) -> str:
+        return f"{self._counter}/{contender_name(self._attempt.kind.prefix, number)}"
 
     # --- looking ------------------------------------------------------------------------------------------------
 
@@ -188,52 +192,27 @@ class Queue:
 
     def _look(self) -> Steps[Node | Listing]:
         """Look at the counter path, and at the own node behind it."""
-        attempt, memory = self._attempt, self.memory
-        self._older = () if memory.older_epochs_empty else (yield from self._in_older_epochs())
-        lists = (  # whoever was alone need not, and a crowd would be long
+        attempt, facts = self._attempt, self._facts
+        self._older = () if facts.older_epochs_empty else (yield from self._in_older_epochs())
+        lists = (
             not attempt.kind.last
-            or (memory.contenders_seen <= _CROWD and memory.contenders_seen != 1)
-            or not memory.older_epochs_empty
+            or self._length <= _CROWD
+            or not facts.older_epochs_empty
             or self._front is Front.UNKNOWN
         )
         reads: list[Read] = [Children(self._counter, shared=True) if lists else Get(self._counter)]
         connection = self._session.connection
-        watched = self._is_watched
-        if not watched:
+        if not (self._is_watched and lists and facts.is_sealed(self._session)):
             reads.append(Get(attempt.path, watch=True))
-        elif not lists:
-            reads.append(Exists(attempt.path))
         look, *own = yield from read(*reads)
         if isinstance(look, NoNode):
             raise StartOver
-        if memory.czxid and unwrap(look).stat.czxid != memory.czxid:
-            # Made anew, before the own node was or after: look at both again, and forget what was known of the old one.
-            self.memory = LockMemory(memory.epoch, attempt.session_id)
-            attempt.connection = None
-            return (yield from self._look())
-        if not memory.czxid:
-            yield from self._learn(unwrap(look))
-        if not watched:
+        unwrap(look)
+        if own:
             self._check_own(own[0], connection)
-        elif not lists and isinstance(own[0], NoNode):
-            raise StartOver
+        elif not facts.is_sealed(self._session):  # the own name in the listing may be another client's node
+            return (yield from self._look())
         return look  # type: ignore[no-any-return]
-
-    def _learn(self, look: Node | Listing) -> Steps[None]:
-        """Remember this counter path, and the namespace that it is in."""
-        memory, session = self.memory, self._session
-        layout = self._attempt.layout
-        seal = session.seals.get(layout.namespace)
-        if seal is not None and session.is_unbroken(seal):
-            (namespace,) = yield from read(Get(layout.namespace))
-        else:
-            seal = Seal(layout.namespace)
-            (namespace,) = yield from read(Get(layout.namespace, seal=seal))
-            session.seals[layout.namespace] = seal
-        if isinstance(namespace, NoNode) or unwrap(namespace).stat.czxid > look.stat.czxid:
-            raise StartOver  # made anew since the counter path was read
-        memory.namespace_id = load_namespace_id(layout.namespace, unwrap(namespace).data)
-        memory.czxid, memory.seal = look.stat.czxid, seal
 
     def _check_own(self, node: object, connection: int) -> None:
         """The own node was read, and is watched since."""
@@ -247,7 +226,7 @@ class Queue:
         (found,) = yield from read(Children(lock))
         if isinstance(found, NoNode):
             raise StartOver
-        epochs = [epoch for epoch in epochs_in(unwrap(found).names) if epoch < self.memory.epoch]
+        epochs = [epoch for epoch in epochs_in(unwrap(found).names) if epoch < self._facts.epoch]
         counters = [counter_path(lock, epoch) for epoch in epochs]
         listings = yield from read_many([Children(counter, shared=True) for counter in counters])
         older = [
@@ -255,7 +234,7 @@ class Queue:
             for counter, listing in zip(counters, listings, strict=True)
             if not isinstance(listing, NoNode) and unwrap(listing).line.ahead(self._ceiling, 1)
         ]
-        self.memory.older_epochs_empty = not older
+        self._facts.older_epochs_empty = not older
         return older
 
     # --- deciding -----------------------------------------------------------------------------------------------
@@ -263,15 +242,20 @@ class Queue:
     def _blockers_in(self, look: Node | Listing) -> Sequence[str] | None:
         """The paths of those of whom one has to leave before it is our turn; without names, who is presumed to.
         ``None``: only a listing tells."""
-        attempt, memory = self._attempt, self.memory
+        attempt = self._attempt
         kind = attempt.kind
-        memory.contenders_seen = look.stat.numChildren  # and may be another number at once: threads share the memory
+        self._length = look.stat.numChildren
         if isinstance(look, Node):
-            if look.stat.numChildren == 1 or load_watermark(look.data) >= self._front_number:
+            gone = load_watermark(look.data)
+            if self._length == 1 or gone >= self._front_number:
                 return ()
             if self._front is not Front.NAMED or not kind.last:
                 return None
-            return [self._presumed()]
+            front = self._presumed(self._front_number)
+            # The other one of two children is the predecessor only if that is found after this look.
+            self._is_next = gone == self._front_number - 1 or (self._length == 2 and front not in self._watched)
+            self._second = "" if self._is_next else self._presumed(self._front_number - 1)
+            return [front]
         self._front = Front.NAMED
         if not look.line.has(attempt.path.rpartition("/")[2], self._number):
             raise StartOver
@@ -280,7 +264,10 @@ class Queue:
         ahead = (*self._older, Stretch(self._counter, look.line, self._number))
         for stranger in _last(ahead, 1, kind.family):
             raise MixedKinds(attempt.lock_name, stranger)
-        blockers = _last(ahead, kind.places, kind.beside)
+        nearest = _last(ahead, kind.places + 1, kind.beside)
+        blockers = nearest[-kind.places :]
+        self._is_next = len(nearest) == 1
+        self._second = nearest[0] if kind.last and len(nearest) == 2 else ""
         return blockers if len(blockers) == kind.places else ()
 
     def _watch(self, blockers: Sequence[str]) -> Steps[bool]:
@@ -291,53 +278,63 @@ class Queue:
         connection, own_watched = self._session.connection, self._is_watched
         if self._watched_on != connection:
             self._watched, self._watched_on = {}, connection
-        paths = [path for path in blockers if path not in self._watched]
-        reads = [Get(path, watch=True) for path in paths]
+        seal = self._facts.namespace.seal if self._expects_handoff else None
+        ahead = [*blockers, self._second] if seal and self._second else blockers
+        paths = [path for path in ahead if path not in self._watched]
+        reads = [Get(path, watch=True, under=seal) for path in paths]
         if not own_watched:
             reads.append(Get(self._attempt.path, watch=True))
         nodes = yield from read_many(reads)
         if not own_watched:
             self._check_own(nodes.pop(), connection)
-        there = {}
         for path, node in zip(paths, nodes, strict=True):
-            if not isinstance(node, NoNode):
-                if not unwrap(node).stat.ephemeralOwner:
-                    raise ForeignNode(path)  # no contender: it would never leave
-                runner = self._attempt.runner
-                if runner and self._attempt.kind.places == 1 and guid_of(unwrap(node).data) == runner:
-                    raise self._waits_for_itself(path)
-                there[path] = unwrap(node).stat.czxid
-        self._watched.update(there)
-        return len(there) == len(paths)
+            if isinstance(node, NoNode):
+                continue
+            owner = unwrap(node).stat.ephemeralOwner
+            if not owner:
+                raise ForeignNode(path)  # no contender: it would never leave
+            runner = self._attempt.runner
+            if runner and self._attempt.kind.places == 1 and guid_of(node.data) == runner:
+                raise self._waits_for_itself(path)
+            # When the own session closes, all its nodes are deleted together.
+            hands_off = seal is not None and owner != self._attempt.session_id and allows_handoff(node.data)
+            self._watched[path] = Watched(node.stat.czxid, hands_off)
+        return all(path in self._watched for path in blockers)
 
     def _waits_for_itself(self, path: str) -> WouldDeadlock:
         """Who blocks ends after this program."""
-        token = Token.of(self.memory.epoch, sequence_of(path)).dotted
+        token = Token.of(self._facts.epoch, sequence_of(path)).dotted
         advice = "take the lock in one of the two, the program or `zkfence run`"
         return WouldDeadlock(self._attempt.lock_name, f"token {token}, by `zkfence run`,", advice)
 
-    def _wait_for(self, blockers: Sequence[str]) -> Steps[None]:
-        """Wait for a change of a blocker, the own node or the connection.
-
-        A wrong guess of the own node's name has left a watch too: a crowd that arrives at once guesses the same name,
-        and all of it would look when that one node goes.
-        """
-        awaited = {"", self._attempt.path, *blockers}
-        fired: Set[str | PastHolder] = yield WaitChanged()
+    def _wait_for(self, blockers: Sequence[str], second: str) -> Steps[None]:
+        """Wait for a change of a blocker, ``second``, the own node or the connection. Ignores other watches."""
+        awaited = {"", self._attempt.path, second, *blockers}
+        fired: Set[str | Departure] = yield WaitChanged()
         while fired and awaited.isdisjoint(fired):
-            self._watched = {path: czxid for path, czxid in self._watched.items() if path not in fired}
+            self._watched = {path: each for path, each in self._watched.items() if path not in fired}
             fired = yield WaitChanged()
-        for path in self._watched.keys() & fired:  # a watch fires once
-            past_holder = PastHolder(path, self._watched.pop(path), self.memory.namespace_id)
-            self._is_heir = blockers == [path] and past_holder in fired
+        self._is_heir = len(blockers) == 1 and self._is_handed_over(blockers[0], fired)
+        self._watched = {path: each for path, each in self._watched.items() if path not in fired}  # a watch fires once
         if self._attempt.path in fired:
             self._attempt.connection = None
+
+    def _is_handed_over(self, path: str, fired: Set[str | Departure]) -> bool:
+        """Whether the events prove that the blocker at ``path`` has left, and that it was the last one."""
+        blocker, namespace = self._watched[path], self._facts.namespace
+        if PastHolder(path, blocker.czxid, namespace.id) in fired:
+            return True
+        has_left = blocker.hands_off and Deleted(path, namespace.seal) in fired
+        return has_left and self._is_next and self._facts.is_sealed(self._session)
 
     # --- being granted ------------------------------------------------------------------------------------------
 
     def _grant(self) -> Steps[Granted]:
         yield from self._prove()
-        return grant(self._attempt, self._session, self.memory, self._number)
+        granted = grant(self._attempt, self._session, self._facts, self._number)
+        if self._attempt.kind.last and self._length > _CROWD:
+            self._attempt.watermark = self._number
+        return granted
 
     def _prove(self) -> Steps[None]:
         """See to it that a quorum write of this session is young enough to build a grant on.
@@ -357,14 +354,12 @@ class Queue:
                 unwrap(result)
 
 
-def grant(attempt: Attempt, session: SessionView, memory: LockMemory, number: int) -> Granted:
+def grant(attempt: Attempt, session: SessionView, facts: LockFacts, number: int) -> Granted:
     """Once nobody blocks and the session is proved. Raises `SessionLost`."""
     if attempt.session_id != session.session_id:
         raise SessionLost  # a server that lags may still show the node
-    attempt.memory = memory
-    if attempt.kind.last and memory.contenders_seen > _CROWD:
-        attempt.watermark = number
-    return Granted(Token.of(memory.epoch, number), attempt, memory.namespace_id)
+    attempt.facts = facts
+    return Granted(Token.of(facts.epoch, number), attempt, facts.namespace.id)
 
 
 def is_proved(session: SessionView) -> bool:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence, Set
+from contextlib import suppress
 
 from .._errors import LockError
-from ._attempt import Attempt, LockMemory, State
+from ._attempt import Attempt, State
 from ._layout import contenders_in, dump_watermark, fields_of, sequence_of
 from ._operations import (
     BATCH,
@@ -110,20 +111,26 @@ def delete_surely(
             return
 
 
+def remove_marker(attempt: Attempt) -> Steps[None]:
+    """Its name is unique, so it is deleted without a check. Raises `SessionLost`."""
+    while attempt.marker:
+        with suppress(ConnectionLost):
+            with suppress(NoNode):
+                yield from ask(Delete(attempt.marker))
+            attempt.marker = ""
+
+
 def leave(attempt: Attempt, session: SessionView) -> Steps[None]:
     """Remove every node of the attempt. Raises `SessionLost` where the session was over first: they go with it."""
-    memory, path, leaving = attempt.memory, attempt.path, None
+    yield from remove_marker(attempt)
     if attempt.state is State.QUEUED and attempt.session_id == session.session_id:
         is_own = attempt.is_surely_own(session)
-        leaving = _past_holder(attempt) if is_own and session.is_awaited(path) else None
-        along = None if leaving else _watermark(attempt)  # who follows in the same session needs none
-        yield from delete_surely(attempt.path, attempt.czxid, is_own=is_own, along=along, leaving=leaving)
+        leaving = _past_holder(attempt) if is_own and session.is_awaited(attempt.path) else None
+        yield from delete_surely(attempt.path, attempt.czxid, is_own=is_own, along=_watermark(attempt), leaving=leaving)
     if attempt.state is State.CREATING or attempt.lost_creates:
         for created in (yield from own_nodes(attempt, session)):
             yield from delete_surely(created.path, created.stat.czxid)
-    attempt.gone()
-    attempt.lost_creates = False
-    _has_left(attempt, path, memory, session, is_told=leaving is not None)
+    _has_left(attempt)
 
 
 def leave_all(attempts: Sequence[Attempt], session: SessionView) -> Steps[None]:
@@ -159,20 +166,16 @@ def leave_all(attempts: Sequence[Attempt], session: SessionView) -> Steps[None]:
     for each in attempts:
         if id(each) in failed:
             yield from leave(each, session)
-        path, memory = each.path, each.memory
-        each.gone()
-        each.lost_creates = False
-        _has_left(each, path, memory, session)
+        yield from remove_marker(each)
+        _has_left(each)
 
 
-def _has_left(
-    attempt: Attempt, path: str, memory: LockMemory | None, session: SessionView, *, is_told: bool = False
-) -> None:
-    """It had this node, and if it was granted the lock, this memory. ``is_told``: who waits for it knows already."""
-    if memory is not None and path:
-        memory.has_left(sequence_of(path))
-    if path and not is_told and attempt.kind.last and session.is_awaited(path):  # behind other kinds one has a watch
-        session.wake(path)
+def _has_left(attempt: Attempt) -> None:
+    facts, path = attempt.facts, attempt.path
+    attempt.gone()
+    attempt.lost_creates = False
+    if facts is not None and path and attempt.kind.last:
+        facts.released = sequence_of(path)
 
 
 def _deletion(path: str, along: SetData | None) -> Delete | Multi:
@@ -181,8 +184,8 @@ def _deletion(path: str, along: SetData | None) -> Delete | Multi:
 
 def _past_holder(attempt: Attempt) -> PastHolder | None:
     """``None`` for whoever has not held the lock alone."""
-    if attempt.memory is not None and attempt.kind.last:
-        return PastHolder(attempt.path, attempt.czxid, attempt.memory.namespace_id)
+    if attempt.facts is not None and attempt.kind.last:
+        return PastHolder(attempt.path, attempt.czxid, attempt.facts.namespace.id)
     return None
 
 

@@ -5,13 +5,14 @@ So no two holders have the same lock at the same time, and the tokens of one do 
 
 from __future__ import annotations
 
-from collections.abc import Callable, MutableMapping, Sequence
+from collections.abc import Callable, Sequence
 from itertools import count
 from typing import Final
 
 from ._acquire import Acquisition
-from ._attempt import Attempt, LockMemory
-from ._layout import contenders_in, counter_path, load_lock_epoch, slot_name
+from ._attempt import Attempt
+from ._epochs import facts_of
+from ._layout import contenders_in, counter_path, slot_name
 from ._operations import (
     Backoff,
     Children,
@@ -34,7 +35,7 @@ _TRIES: Final = 5  # of one that does not wait: others that look for a slot may 
 
 
 class SlotAcquisition:
-    """Queue for a permit, then take a free slot. ``memories`` is what is known of each slot's lock."""
+    """Queue for a permit, then take a free slot."""
 
     def __init__(
         self,
@@ -42,7 +43,6 @@ class SlotAcquisition:
         session: SessionView,
         slots: Sequence[int],
         enter: Callable[[int], Acquisition],
-        memories: MutableMapping[int, LockMemory],
         *,
         wait: bool,
     ) -> None:
@@ -53,7 +53,6 @@ class SlotAcquisition:
         self._session = session
         self._slots = slots
         self._enter = enter
-        self._memories = memories
         self._wait = wait
         self._taking: Acquisition | None = None
 
@@ -91,7 +90,6 @@ class SlotAcquisition:
                 for slot in (yield from self._free_among(among, will_do=tries == 0)):
                     self._taking = self._enter(slot)
                     granted = yield from self._taking.run()
-                    self._remember(slot, self._taking.memory)
                     if granted is not None:
                         if granted.attempt.session_id != permit.session_id:
                             raise SessionLost
@@ -109,12 +107,6 @@ class SlotAcquisition:
             yield from leave(self._taking.attempts[0], self._session)
             self._taking = None
 
-    def _remember(self, slot: int, memory: LockMemory | None) -> None:
-        if memory is None:
-            self._memories.pop(slot, None)
-        else:
-            self._memories[slot] = memory
-
     def _free_among(self, slots: Sequence[int], *, will_do: bool) -> Steps[Sequence[int]]:
         """Those that seem to be free: where nobody was seen a moment ago. With ``will_do``, some of them will do.
 
@@ -127,9 +119,9 @@ class SlotAcquisition:
         locks = {slot: permit.layout.lock(slot_name(permit.lock_name, slot)) for slot in slots}
         counters: dict[int, str] = {}
         for slot in slots:
-            memory = self._memories.get(slot)
-            if memory is not None and memory.session_id == session_id:
-                counters[slot] = counter_path(locks[slot], memory.epoch)
+            facts = self._session.cache.lock(locks[slot])
+            if facts is not None:
+                counters[slot] = counter_path(locks[slot], facts.epoch)
         unknown = [slot for slot in slots if slot not in counters]
         own, *found = yield from read(
             Exists(permit.path),
@@ -146,9 +138,10 @@ class SlotAcquisition:
             if isinstance(node, NoNode):
                 free.append(slot)  # nobody has used it yet
             else:
-                epoch = load_lock_epoch(locks[slot], unwrap(node).data)
-                self._memories[slot] = LockMemory(epoch, permit.session_id)
-                learned[slot] = counter_path(locks[slot], epoch)
+                assert permit.facts is not None
+                facts = facts_of(permit.facts.namespace, locks[slot], unwrap(node))
+                self._session.cache.add_lock(locks[slot], facts)
+                learned[slot] = counter_path(locks[slot], facts.epoch)
         listings = yield from read_many([Children(counter) for counter in learned.values()])
         return free + [slot for slot, listing in zip(learned, listings, strict=True) if not _is_taken(listing)]
 

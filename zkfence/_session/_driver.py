@@ -15,23 +15,21 @@ from kazoo.protocol.states import Callback
 
 from .._core._attempt import Attempt
 from .._core._operations import (
-    MOMENT,
     Backoff,
     Batch,
     ConnectionLost,
     Create,
     Delete,
+    Departure,
     Effect,
     Get,
     Multi,
-    PastHolder,
     Replies,
     SessionLost,
     Steps,
     Throttled,
     WaitChanged,
     WaitConnected,
-    WaitLeft,
 )
 from .._core._release import leave, leave_all
 from .._errors import LockError, NotConnected
@@ -147,7 +145,7 @@ class Driver:
         self._acl = acl
         self._in_line = in_line
         self._woken = AutoResetEvent(session.client.handler)  # by whatever happens: look what it was
-        self._fired: deque[str | PastHolder] = deque()
+        self._fired: deque[str | Departure] = deque()
         self._watched: set[str] = set()  # what it is told of; "" is the connection, since no node has an empty path
         self._connection = session.connection  # compared with the present one, as long as it is not told of changes
         self._throttled = 0  # so many times in a row
@@ -165,8 +163,8 @@ class Driver:
                 self._session.unsubscribe(self._watched, self)
                 raise
 
-    def changed(self, path: str, past_holder: PastHolder | None = None) -> None:
-        self._fired.extend((path,) if past_holder is None else (past_holder, path))
+    def changed(self, path: str, departure: Departure | None = None) -> None:
+        self._fired.extend((path,) if departure is None else (departure, path))
         self._woken.set()
 
     def cancel(self, error: Exception) -> None:
@@ -183,7 +181,7 @@ class Driver:
     def run(self, steps: Steps[T], *, patience: float | None = None) -> T:
         """Run the steps to their end. Raises `DeadlinePassed`, what it was cancelled with, and whatever the steps
         raise. With ``patience``, in seconds, each step has a deadline of its own, however many there are."""
-        answer: Replies | set[str | PastHolder] | None = None
+        answer: Replies | set[str | Departure] | None = None
         try:
             while True:
                 if patience is not None:
@@ -195,7 +193,7 @@ class Driver:
         finally:
             steps.close()
 
-    def _do(self, effect: Effect) -> Replies | set[str | PastHolder] | None:
+    def _do(self, effect: Effect) -> Replies | set[str | Departure] | None:
         match effect:
             case Batch():
                 return self._send(effect)
@@ -205,13 +203,6 @@ class Driver:
                 self._follow_connection()
                 while not self._fired:
                     self._wait(self._pause_in_line)
-                return {self._fired.popleft() for _ in range(len(self._fired))}
-            case WaitLeft(path, has_left):
-                if path not in self._watched:
-                    self._follow(path)
-                until = self._session.now() + MOMENT
-                while not self._fired and not has_left() and (left := until - self._session.now()) > 0:
-                    self._woken.wait(shorter(self._pause_in_line(), left))
                 return {self._fired.popleft() for _ in range(len(self._fired))}
             case Backoff(attempt):
                 longest, remaining = pause(attempt), self._pause_in_line()

@@ -12,18 +12,16 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from .._core._attempt import Attempt
 from .._core._operations import (
-    MOMENT,
     Backoff,
     Batch,
+    Departure,
     Effect,
     Get,
-    PastHolder,
     Replies,
     SessionLost,
     Steps,
     WaitChanged,
     WaitConnected,
-    WaitLeft,
 )
 from .._core._release import leave
 from .._errors import NotConnected
@@ -140,7 +138,7 @@ class Driver:
         self._answered = AutoResetEvent(loop)  # or: the connection has changed
         self._cleared = AutoResetEvent(loop)  # there is room for the next batch
         self._changed = AutoResetEvent(loop)
-        self._fired: deque[str | PastHolder] = deque()
+        self._fired: deque[str | Departure] = deque()
         self._watched = {""}  # no node has an empty path: changes of the connection
         self._limit = RequestLimit.of(session)
         self._reservation: Reservation | None = None  # for the next batch
@@ -159,8 +157,8 @@ class Driver:
         self._session.unsubscribe(self._watched, self)
         self._give_way()
 
-    def changed(self, path: str, past_holder: PastHolder | None = None) -> None:
-        self._fired.extend((path,) if past_holder is None else (past_holder, path))
+    def changed(self, path: str, departure: Departure | None = None) -> None:
+        self._fired.extend((path,) if departure is None else (departure, path))
         self._notify(self._changed)
         if not path:
             self._notify(self._answered)
@@ -174,7 +172,7 @@ class Driver:
         """Run the steps to their end. Raises `DeadlinePassed`, `CancelledError`, and whatever the steps raise; then
         `abandon` them. With ``patience``, in seconds, each step has a deadline of its own, however many there are."""
         self._steps = steps
-        answer: Replies | set[str | PastHolder] | None = None
+        answer: Replies | set[str | Departure] | None = None
         try:
             while True:
                 if patience is not None:
@@ -195,7 +193,7 @@ class Driver:
         if self._sent is None or self._sent.answers.complete:
             self._session.run_errand(self._finish)
 
-    async def _do(self, effect: Effect) -> Replies | set[str | PastHolder] | None:
+    async def _do(self, effect: Effect) -> Replies | set[str | Departure] | None:
         match effect:
             case Batch():
                 return await self._send(effect)
@@ -204,14 +202,6 @@ class Driver:
                 await self._await_connection()
             case WaitChanged():
                 await self._wait_for(self._changed, self._pause_in_line)
-                return {self._fired.popleft() for _ in range(len(self._fired))}
-            case WaitLeft(path, has_left):
-                if path not in self._watched:
-                    self._watched.add(path)
-                    self._session.subscribe(path, self)
-                until = self._session.now() + MOMENT
-                while not self._fired and not has_left() and (left := until - self._session.now()) > 0:
-                    await self._changed.wait(shorter(self._pause_in_line(), left))
                 return {self._fired.popleft() for _ in range(len(self._fired))}
             case Backoff(attempt):
                 longest, remaining = pause(attempt), self._pause_in_line()

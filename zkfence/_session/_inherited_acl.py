@@ -78,8 +78,8 @@ class _Copy(NamedTuple):
 class InheritedAcl:
     """One client's cached copy of one namespace's ACL.
 
-    The protocol reads ``/epoch`` before it creates a persistent node, and before a lock object's first contender in a
-    session. `track` adds the ACL reads to that batch, so they need no round trip, and a warm acquire sends nothing.
+    The protocol reads ``/epoch`` before it creates a persistent node, and when a session first uses a lock
+    name. `track` adds the ACL reads to that batch, so they need no round trip, and a warm acquire sends nothing.
     """
 
     def __init__(self, client: KazooClient, layout: Layout) -> None:
@@ -89,6 +89,7 @@ class InheritedAcl:
         self._reads = (GetAcl(layout.namespace), GetAcl(layout.epoch))
         self._copy = _Copy(OPEN_ACL_UNSAFE)  # until the namespace exists
         self._has_warned = False
+        self.is_loaded = False
 
     def entries(self, *, ephemeral: bool) -> Sequence[ACL]:
         """The ACL of a new node."""
@@ -131,6 +132,7 @@ class InheritedAcl:
         if not isinstance(namespace, NoNode):
             acl = inheritable(unwrap(namespace), () if isinstance(epoch, NoNode) else unwrap(epoch))
             self._copy = self._reproduce(acl)
+            self.is_loaded = True
         return Replies(replies.sent_at, results)
 
     def _reproduce(self, acl: Sequence[ACL]) -> _Copy:
@@ -168,6 +170,20 @@ AclSource = Sequence[ACL] | InheritedAcl | None
 def with_acl(source: AclSource, steps: Steps[T]) -> Steps[T]:
     """Wrap steps that create nodes with an ACL from ``source``."""
     return source.track(steps) if isinstance(source, InheritedAcl) else steps
+
+
+def may_write_own(client: KazooClient, source: AclSource) -> bool:
+    """Whether the client is known to have WRITE permission on the contenders that it creates and can read."""
+    if isinstance(source, InheritedAcl):
+        if not source.is_loaded:
+            return False
+        source = client.default_acl or source.entries(ephemeral=True)
+    acl = source or client.default_acl or OPEN_ACL_UNSAFE
+    writers = [entry.id for entry in acl if entry.perms & Permissions.WRITE]
+    if len(writers) == len(acl) or _WORLD in writers or _CREATOR in writers:
+        return True
+    own = {_user(secret) for scheme, secret in list(client.auth_data) if scheme == "digest"}
+    return any(each.scheme == "digest" and _user(each.id) in own for each in writers)
 
 
 def _user(digest: str) -> str:

@@ -12,6 +12,7 @@ import threading
 from array import array
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
@@ -24,6 +25,7 @@ from kazoo.protocol.states import WatchedEvent
 from kazoo.security import ACL, OPEN_ACL_UNSAFE
 
 from .._client._client import Client
+from .._client._handler import never_blocks
 from .._core import _operations as core
 from .._core._operations import ConnectionLost, Failure, SessionLost
 from .._errors import AccessDenied, LockError, NotConnected, ZooKeeperFailed
@@ -168,10 +170,22 @@ class AutoResetEvent:
         return self._silent.acquire(True, min(timeout, threading.TIMEOUT_MAX))
 
 
+@never_blocks
+@dataclass(frozen=True, slots=True)
+class _SealedWatcher:
+    """Passes a seal along with the event. kazoo keeps equal ones only once."""
+
+    watch: Callable[..., object]
+    seal: core.Seal
+
+    def __call__(self, event: WatchedEvent) -> None:
+        self.watch(event, self.seal)
+
+
 class Kazoo:
     """One client, as the driver sees it."""
 
-    def __init__(self, client: KazooClient, watch: Callable[[WatchedEvent], object]) -> None:
+    def __init__(self, client: KazooClient, watch: Callable[..., object]) -> None:
         """``watch`` is the one watcher for every path: however often a node is watched, kazoo keeps it once."""
         self._client = client
         self._watch = watch
@@ -222,6 +236,8 @@ class Kazoo:
         if isinstance(operation, core.Delete):
             return wire.Delete(path, -1)
         if isinstance(operation, core.Get):
+            if operation.under is not None:
+                return wire.GetData(path, _SealedWatcher(self._watch, operation.under))
             return wire.GetData(path, operation.seal or (self._watch if operation.watch else None))
         if isinstance(operation, core.Exists):
             return wire.Exists(path, None)

@@ -17,8 +17,9 @@ from .._client._handler import never_blocks
 from .._client._outage import PATIENCE
 from .._client._session_timeout import session_timeout_of
 from .._core._attempt import Attempt
+from .._core._cache import Cache
 from .._core._layout import Layout
-from .._core._operations import MOMENT, Check, Multi, PastHolder, Seal, Throttled
+from .._core._operations import MOMENT, Check, Deleted, Departure, Multi, PastHolder, Seal, Throttled
 from .._errors import ForkedError, NotConnected
 from .._logging import get_logger
 from . import _lease
@@ -33,9 +34,9 @@ _log: Final = get_logger()
 class Waker(Protocol):
     """Something that waits for changes."""
 
-    def changed(self, path: str, past_holder: PastHolder | None = None) -> None:
-        """The watch on ``path`` has fired; with an empty path, the connection has changed. ``past_holder``: who has
-        left the path, if it was by a request of this session. Called on kazoo's threads: must not block."""
+    def changed(self, path: str, departure: Departure | None = None) -> None:
+        """The watch on ``path`` has fired; with an empty path, the connection has changed. ``departure``: the
+        cause, if it is known. Called on kazoo's threads: must not block."""
 
 
 class Holders:
@@ -98,7 +99,7 @@ class Session:
         self.pid = os.getpid()
         self.lock = threading.Lock()  # for who waits and who holds: for moments, too
         self.epoch_versions: dict[str, int] = {}
-        self.seals: dict[str, Seal] = {}
+        self.cache = Cache(self)
         self._acls: dict[str, InheritedAcl] = {}
         self._wakers: dict[str, set[Waker]] = defaultdict(set)
         self._leaving: set[str] = set()  # nodes that holders delete at this moment, and others wait for
@@ -234,7 +235,7 @@ class Session:
     # --- watches ------------------------------------------------------------------------------------------------
 
     @never_blocks
-    def _watch(self, event: WatchedEvent) -> None:
+    def _watch(self, event: WatchedEvent, under: Seal | None = None) -> None:
         """kazoo tells of a node that was watched; without a path, that the watches went with the connection."""
         path = event.path
         if not path:
@@ -242,15 +243,15 @@ class Session:
             return
         deleted = event.type == EventType.DELETED
         if not deleted or path not in self._leaving:  # otherwise `left` follows
-            self._wake(path)
+            self._wake(path, Deleted(path, under) if deleted and under else None)
         self.holders.node_changed(path, deleted=deleted)
 
-    def _wake(self, path: str, past_holder: PastHolder | None = None) -> None:
+    def _wake(self, path: str, departure: Departure | None = None) -> None:
         with self.lock:
             wakers = list(self._wakers.get(path, ()))
         for waker in wakers:
             try:
-                waker.changed(path, past_holder)
+                waker.changed(path, departure)
             except Exception:  # no thread to be had: the others, and those who hold, have to be told all the same
                 _log.exception("one that waits for a lock could not be told of a change")
 
@@ -271,9 +272,6 @@ class Session:
 
     def is_awaited(self, path: str) -> bool:
         return path in self._wakers
-
-    def wake(self, path: str) -> None:
-        self._wake(path)
 
     def leaves(self, holder: PastHolder) -> None:
         """A holder is about to delete its node; `left` must follow."""
