@@ -13,6 +13,8 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from zkfence._logging import flush_log
+
 # A busy machine is no fault. And a change is not to fail for an example that was never tried before: other ones are
 # looked for with `--hypothesis-profile search`.
 settings.register_profile("patient", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True)
@@ -56,6 +58,19 @@ def servers_in_memory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None
         tempfile.tempdir = str(memory)
     yield
     tempfile.tempdir = before
+
+
+@pytest.fixture
+def caplog(caplog, monkeypatch):
+    """Locks log in the background, so reading the captured log first waits for queued records."""
+
+    def flushing(read):
+        return property(lambda self: flush_log(60) or read(self))
+
+    for name in ("records", "text"):
+        monkeypatch.setattr(type(caplog), name, flushing(getattr(type(caplog), name).fget))
+    flush_log(60)
+    return caplog
 
 
 @pytest.fixture

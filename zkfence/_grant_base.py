@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import shlex
 import sys
@@ -15,11 +14,12 @@ from ._client._hosts import host_and_port
 from ._core._contenders import is_surely_held
 from ._core._layout import contender_name
 from ._errors import GrantReleased, LockLost
+from ._logging import get_logger
 from ._session._driver import Driver, leave_later
 from ._session._holding import Holding, State
 from ._session._session import Session
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 _PATIENCE: Final = 5.0  # seconds; a worker that was refused should hear of it soon
 
 

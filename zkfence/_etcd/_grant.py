@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 import os
 import secrets
 import threading
@@ -13,11 +12,12 @@ from typing import Final, NoReturn, Self
 from zkfence_receivers.words import Mode, Refused, StaleToken, Stamp, Stamps, Token, TokenRegressed, check_name
 
 from .._errors import ForkedError, GrantReleased, LockError, LockLost
+from .._logging import get_logger
 from .._session._lease import now
 from .._session._story import Story
 from ._client import FAILED_PRECONDITION, NOT_FOUND, EtcdClient, encode
 
-_log: Final = logging.getLogger("zkfence")
+_log: Final = get_logger()
 _SURE_SHARE: Final = 0.95  # of a lease: clocks differ, and the thread that tells of its end may wake up late
 _BEAT_SHARE: Final = 1 / 3
 _PATIENCE: Final = 5.0  # seconds; a lease that cannot be revoked ends by itself
