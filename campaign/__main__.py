@@ -27,6 +27,7 @@ from ._html import PAGE
 from ._nemesis import Nemesis
 from ._network import can_lose_packets
 from ._options import Options
+from ._programs._journal import DIRECTORY
 from ._restore import LOST
 from ._results import Notes
 from .report import VOID, open_screen, report
@@ -51,8 +52,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _run(options: Options, screen: Console) -> int:
-    for earlier in (options.folder / "history", *options.folder.glob("node-*"), *options.folder.glob(LOST)):
-        shutil.rmtree(earlier, ignore_errors=True)
+    for pattern in ("history", DIRECTORY, "node-*", LOST):
+        for earlier in options.folder.glob(pattern):
+            shutil.rmtree(earlier, ignore_errors=True)
     (options.folder / PAGE).unlink(missing_ok=True)
     facts = _facts(options)
     Notes(facts, finished=False).save(options.folder)
@@ -80,12 +82,20 @@ def _campaign(options: Options, facts: dict[str, str], screen: Console) -> Notes
         Progress(*columns, console=screen, transient=True, disable=not screen.is_terminal) as progress,
         Recorder(folder / "history", "nemesis") as recorder,
         open_environment(
-            options.workers, _SERVERS, options.stores, folder / "history", disk, loses_packets=packets
+            options.workers,
+            _SERVERS,
+            options.stores,
+            folder / "history",
+            disk,
+            loses_packets=packets,
+            programs=options.programs,
+            library=options.library,
         ) as env,
     ):
         task = progress.add_task("")
         nemesis = Nemesis(env, recorder, lambda what: progress.update(task, description=what))
         env.workers.start_missing()
+        env.program_workers.start_missing()
         left_out = {fault: why for fault in options.faults if (why := missing(fault, env))}
         if left_out:
             facts = {**facts, "left out": "; ".join(f"{name_of(fault)} ({why})" for fault, why in left_out.items())}

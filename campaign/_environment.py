@@ -19,9 +19,11 @@ from zkfence_receivers.testing._process import Workspace
 from zkfence_receivers.testing._wait import wait_until
 
 from ._clocks import Clocks, open_clocks
+from ._programs import _ledgers, workers_of
+from ._programs._journal import Journal
 from ._stale_write import Breakpoint
 from ._worker_options import WorkerOptions
-from ._workers import Workers
+from ._workers import Workers, link_library
 
 SESSION: Final = 2.0  # seconds
 RACKS: Final = 3
@@ -43,6 +45,8 @@ class Environment:
     ensemble: LocalEnsemble
     racks: Sequence[Rack]
     workers: Workers
+    programs: Sequence[str]
+    program_workers: Workers
     breakpoint: Breakpoint
     redis: LocalRedis | None
     postgres: LocalPostgres | None
@@ -79,10 +83,18 @@ def group_of(node: str) -> int:
 
 @contextmanager
 def open_environment(
-    workers: int, servers: int, stores: Sequence[str], history: Path, disk: Path | None, *, loses_packets: bool
+    workers: int,
+    servers: int,
+    stores: Sequence[str],
+    history: Path,
+    disk: Path | None,
+    *,
+    loses_packets: bool,
+    programs: Sequence[str],
+    library: Path,
 ) -> Iterator[Environment]:
     """Start all of it; nothing stays. ``disk``: a folder on which a small disk may be mounted. ``loses_packets``:
-    whether the network is the campaign's own."""
+    whether the network is the campaign's own. ``library``: the checkout whose packages the workers import."""
     names = [f"worker-{number}" for number in range(workers)]
     nodes = [f"node-{number}" for number in range(1, servers + 1)]
     with ExitStack() as ends:
@@ -114,12 +126,22 @@ def open_environment(
         for number, rack in enumerate(racks):
             behind = replace(worker_options, hosts=",".join(link.address for link in rack))
             files.append(behind.save(workspace.path / f"options-{number}"))
-        option_files = {name: files[number % RACKS] for number, name in enumerate(names)}
+        for program in programs:
+            Journal(history.parent, program).create()
+            _ledgers.create(worker_options, program)
+        packages = link_library(library, workspace.path / "library")
+
+        def group(members: Sequence[str], module: str) -> Workers:
+            option_files = {name: files[number % RACKS] for number, name in enumerate(members)}
+            return Workers(workspace, option_files, module, packages)
+
         yield Environment(
             worker_options,
             ensemble,
             racks,
-            Workers(workspace, option_files),
+            group(names, "campaign.worker"),
+            programs,
+            group([name for program in programs for name in workers_of(program)], "campaign._programs"),
             Breakpoint(shared),
             redis,
             postgres,

@@ -15,6 +15,8 @@ from zkfence_receivers import ZkfenceError
 from zkfence_receivers.testing._wait import wait_until
 
 from ._environment import Environment
+from ._programs import _ledgers, program_of
+from ._programs._journal import Journal
 from ._worker_options import Place
 
 _PATIENCE: Final = 60.0  # seconds, for a loaded machine
@@ -24,17 +26,34 @@ _GRANTED: Final = b'"session":'  # only acquisitions that were granted have it
 def final_checks(env: Environment, recorder: Recorder) -> Iterator[str]:
     """What is wrong, in words. All faults are over."""
     env.workers.restart_crashed()
+    env.program_workers.restart_crashed()
     yield from _unserved(env)
+    yield from _stuck_programs(env)
     env.worker_options.stop_file.touch()
-    names = env.workers.processes
+    names = [*env.workers.processes, *env.program_workers.processes]
     wait_until(lambda: all(env.worker_options.stopped_file(name).exists() for name in names), _PATIENCE)
     for name in names:
         if not env.worker_options.stopped_file(name).exists():
             yield f"{name} could not finish what it was at within {_PATIENCE:g} s"
     yield from _orphans(env)
     yield from _read_everything(env, recorder)
-    env.workers.restart_crashed()
-    yield from env.workers.crashes
+    for program in env.programs:
+        _ledgers.save(env.worker_options, program, env.folder)
+    for workers in (env.workers, env.program_workers):
+        workers.restart_crashed()
+        yield from workers.crashes
+
+
+def _stuck_programs(env: Environment) -> Iterator[str]:
+    """Workers that a fault has left unable to write, for example with a broken ORM session."""
+    succeeded = {
+        name: Journal(env.folder, program_of(name)).expect_success(worker=name)
+        for name in env.program_workers.processes
+    }
+    wait_until(lambda: all(condition() for condition in succeeded.values()), _PATIENCE, every=0.2)
+    for name, condition in succeeded.items():
+        if not condition():
+            yield f"{name} completed no job within {_PATIENCE:g} s after the last fault"
 
 
 def _unserved(env: Environment) -> Iterator[str]:

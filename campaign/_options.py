@@ -12,6 +12,8 @@ from benchmarks._common._arguments import count, list_of, seconds
 
 from ._environment import STORES
 from ._faults import LANES, Fault, name_of
+from ._programs import PROGRAMS
+from ._workers import ROOT, packages_of
 
 FOLDER: Final = Path("build/campaign")
 _KINDS: Final = {name_of(fault).replace(" ", "-"): fault for lane in LANES.values() for fault in lane.faults}
@@ -25,6 +27,8 @@ class Options:
     workers: int
     seed: str
     stores: Sequence[str]
+    programs: Sequence[str]
+    library: Path
     faults: Sequence[Fault]
     once: bool
     folder: Path
@@ -32,7 +36,16 @@ class Options:
     @classmethod
     def parse(cls, arguments: Sequence[str] | None) -> Options:
         """Ends the process with advice where the arguments are wrong."""
-        return cls(**vars(_parser().parse_args(arguments)))
+        parser = _parser()
+        given = parser.parse_args(arguments)
+        possible = [name for name, store in PROGRAMS.items() if store is None or store in given.stores]
+        if given.programs is None:
+            # Without this fault a program's fence is not tested, and the run would be void.
+            given.programs = possible if _KINDS["overtaken-programs"] in given.faults else []
+        for name in given.programs:
+            if name not in possible:
+                parser.error(f"the program {name} needs {PROGRAMS[name]} in --stores")
+        return cls(**vars(given))
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -44,6 +57,8 @@ def _parser() -> argparse.ArgumentParser:
     add("--workers", type=count, default=12, metavar="N", help="processes (%(default)s)")
     add("--seed", default="1", help="the same faults in the same order, though not at the same moments (%(default)s)")
     add("--stores", type=list_of(_store), default=STORES, metavar="NAMES", help=",".join(map(_dashed, STORES)))
+    add("--programs", type=_programs, metavar="NAMES", help=f"users' programs: {','.join(PROGRAMS)}; or none")
+    add("--library", type=_checkout, default=ROOT, metavar="CHECKOUT", help="run the workers on another version")
     add("--faults", type=list_of(_fault), default=[*_KINDS.values()], metavar="NAMES", help=",".join(_KINDS))
     add("--once", action="store_true", help="end when each fault has come once")
     add(
@@ -64,6 +79,21 @@ def _store(name: str) -> str:
         if _dashed(store) == name:
             return store
     raise argparse.ArgumentTypeError(f"there is no store {name!r}")
+
+
+def _programs(text: str) -> list[str]:
+    names = [] if text == "none" else list(dict.fromkeys(text.split(",")))
+    for name in names:
+        if name not in PROGRAMS:
+            raise argparse.ArgumentTypeError(f"there is no program {name!r}")
+    return names
+
+
+def _checkout(text: str) -> Path:
+    path = Path(text).resolve()
+    if not all(package.is_dir() for package in packages_of(path)):
+        raise argparse.ArgumentTypeError(f"{path} is not a checkout of zkfence")
+    return path
 
 
 def _fault(name: str) -> Fault:

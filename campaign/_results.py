@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from zkfence.verify import HistoryError, Outcome
 
 from ._metrics import STALE, Metrics
+from ._programs._oracle import Audit
 
 FILE: Final = "results.json"
 
@@ -51,15 +52,21 @@ class Notes:
 class Results:
     notes: Notes
     metrics: Metrics
+    programs: Mapping[str, Audit] = field(default_factory=dict)
 
     @property
     def wrong(self) -> int:
-        return len(self.metrics.violations) + len(self.notes.complaints)
+        in_programs = sum(len(each.violations) for each in self.programs.values())
+        return len(self.metrics.violations) + len(self.notes.complaints) + in_programs
+
+    @property
+    def _untested(self) -> list[str]:
+        return [name for name, each in self.programs.items() if not each.overtaken]
 
     @property
     def void(self) -> bool:
         """Whether it proves nothing, one way or the other."""
-        return self.metrics.void or not self.notes.finished
+        return self.metrics.void or bool(self._untested) or not self.notes.finished
 
     @property
     def totals(self) -> Sequence[Total]:
@@ -83,6 +90,8 @@ class Results:
             return "Interrupted: no promise was broken until then; the last reads are missing"
         if self.metrics.void:
             return "Void: without a fence nothing would have been lost either, so this run proves nothing"
+        if self._untested:
+            return f"Void: no holder was overtaken in {', '.join(self._untested)}"
         return "Every promise was kept"
 
     @property
@@ -124,6 +133,7 @@ class Results:
                 store: {"requests": each.requests, "median": each.median, "p99": each.p99}
                 for store, each in metrics.latencies.items()
             },
+            "programs": {name: asdict(each) for name, each in self.programs.items()},
             **{name: value for name, _, value in self.totals},
             "violations": [f"{each.invariant}: {each.subject}: {each.explanation}" for each in metrics.violations],
         }

@@ -14,27 +14,28 @@ _PATIENCE: Final = 10.0  # for a worker that has reached it to say so
 
 
 class StoppedWorker(NamedTuple):
-    """A worker that goes on only after `Breakpoint.release`. ``file``: what others will change before it does."""
+    """A worker that goes on only after `Breakpoint.release`. ``detail``: what it passed to `Breakpoint.reach`."""
 
     worker: str
-    file: Path
+    detail: str
 
 
 class Breakpoint:
     """Both sides know its folder. It stops one worker at a time: whoever comes first."""
 
-    def __init__(self, folder: Path) -> None:
-        self._set = folder / "breakpoint-is-set"
-        self._hit = folder / "breakpoint-was-hit"
+    def __init__(self, folder: Path, name: str = "breakpoint") -> None:
+        self._set = folder / f"{name}-is-set"
+        self._hit = folder / f"{name}-was-hit"
 
-    def reach(self, worker: str, file: Path) -> None:
+    def reach(self, worker: str, detail: str, on_stop: Callable[[], None] = lambda: None) -> None:
         """For workers."""
         try:
             self._set.unlink()
         except FileNotFoundError:
             return
+        on_stop()
         draft = self._hit.with_suffix(f".{worker}")
-        draft.write_text(f"{worker}\n{file}")
+        draft.write_text(f"{worker}\n{detail}")
         draft.rename(self._hit)
         while self._hit.exists():
             time.sleep(_EVERY)
@@ -47,8 +48,7 @@ class Breakpoint:
             self._set.unlink()
         except FileNotFoundError:  # somebody has reached it, perhaps in the last moment
             wait_until(self._hit.exists, _PATIENCE, every=_EVERY)
-            worker, file = self._hit.read_text().splitlines()
-            return StoppedWorker(worker, Path(file))
+            return StoppedWorker(*self._hit.read_text().splitlines())
         return None
 
     def release(self) -> None:

@@ -10,6 +10,7 @@ from ._metrics import Metrics
 from ._results import Results, count_of
 
 _NOTHING = "–"
+_SHOWN = 3  # violations of each program; results.json has all
 
 
 def print_tables(results: Results, screen: Console) -> None:
@@ -17,7 +18,12 @@ def print_tables(results: Results, screen: Console) -> None:
         screen.print(f"[bold]{name}[/bold]: {escape(value)}", highlight=False)
     screen.print(_faults(results.metrics))
     screen.print(_latencies(results.metrics))
+    if results.programs:
+        screen.print(_programs(results))
     screen.print(_totals(results))
+    for name, each in results.programs.items():
+        for violation in each.violations[:_SHOWN]:
+            screen.print(f"[red]{name}:[/red] {escape(violation)}", highlight=False)
     for complaint in results.notes.complaints:
         screen.print(f"[red]wrong:[/red] {escape(complaint)}", highlight=False)
 
@@ -50,6 +56,18 @@ def _latencies(metrics: Metrics) -> Table:
 
 def in_milliseconds(seconds: float) -> str:
     return f"{1000 * seconds:,.1f}"
+
+
+def _programs(results: Results) -> Table:
+    table = Table("program")
+    for heading in ("acknowledged", "rejected", "unknown", "overtaken", "violations"):
+        table.add_column(heading, justify="right")
+    table.add_column("errors")
+    for name, each in results.programs.items():
+        counts = each.acknowledged, each.rejected, each.unknown, each.overtaken, len(each.violations)
+        errors = ", ".join(f"{error}: {count:,}" for error, count in each.errors.items())
+        table.add_row(name, *(f"{count:,}" for count in counts), escape(errors))
+    return table
 
 
 def _totals(results: Results) -> Table:

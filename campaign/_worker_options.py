@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Mapping
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass
@@ -14,6 +15,7 @@ from zkfence.verify import Recorder
 from zkfence_receivers import FileReceiver, HttpReceiver, PostgresReceiver, Receiver, RedisReceiver
 
 CONTROL = "control"
+_CONNECT_TIMEOUT = 120.0  # longer than every outage
 
 
 @dataclass(frozen=True)
@@ -42,6 +44,15 @@ class WorkerOptions:
 
     def stopped_file(self, worker: str) -> Path:
         return Path(self.folder, f"stopped-{worker}")
+
+    def idle(self, worker: str) -> None:
+        """Report that the worker has stopped, and keep its session alive so that leftover nodes stay visible."""
+        self.stopped_file(worker).touch()
+        while True:
+            time.sleep(0.1)
+
+    def connect(self) -> zkfence.Client:
+        return zkfence.connect(self.hosts, session_timeout=self.session_timeout, connect_timeout=_CONNECT_TIMEOUT)
 
 
 class Place:

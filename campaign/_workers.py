@@ -14,18 +14,32 @@ from zkfence_receivers.testing._process import ServerProcess, Workspace
 ROOT: Final = Path(__file__).parents[1]
 
 
-def run_module(process: ServerProcess, module: str, *arguments: str) -> None:
+def packages_of(checkout: Path) -> list[Path]:
+    return [checkout / "zkfence", checkout / "receivers" / "zkfence_receivers"]
+
+
+def link_library(checkout: Path, directory: Path) -> Path:
+    """A directory with only the checkout's two packages: the checkout itself would shadow this campaign."""
+    directory.mkdir()
+    for package in packages_of(checkout):
+        (directory / package.name).symlink_to(package)
+    return directory
+
+
+def run_module(process: ServerProcess, module: str, *arguments: str, library: Path = ROOT) -> None:
     """``python -m module arguments``, wherever its folder is."""
-    paths = os.pathsep.join([str(ROOT), str(ROOT / "receivers")])
+    paths = os.pathsep.join([str(library), str(ROOT), str(ROOT / "receivers")])
     process.start(["env", f"PYTHONPATH={paths}", sys.executable, "-m", module, *arguments])
 
 
 class Workers:
     """They come back when they are killed, and end with the workspace, however that does."""
 
-    def __init__(self, workspace: Workspace, option_files: Mapping[str, Path]) -> None:
+    def __init__(self, workspace: Workspace, option_files: Mapping[str, Path], module: str, library: Path) -> None:
         """``option_files``: the file with the options of each worker, by its name."""
         self._option_files = option_files
+        self._module = module
+        self._library = library
         self.processes = {name: ServerProcess(workspace, name) for name in option_files}
         self.crashes: list[str] = []  # which worker has ended by itself, and the end of its log
 
@@ -36,7 +50,7 @@ class Workers:
                 self.start_one(worker)
 
     def start_one(self, worker: ServerProcess) -> None:
-        run_module(worker, "campaign.worker", str(self._option_files[worker.name]), worker.name)
+        run_module(worker, self._module, str(self._option_files[worker.name]), worker.name, library=self._library)
 
     def restart_crashed(self) -> None:
         """Start workers again that have ended by themselves, and note it."""

@@ -21,7 +21,6 @@ from ._stale_write import Breakpoint
 from ._worker_options import Place, WorkerOptions
 
 PAGE_SIZE: Final = 16_000  # bytes; whoever finds a page full goes on to the next one
-_CONNECT_TIMEOUT: Final = 120.0  # longer than every outage
 
 
 class Worker:
@@ -60,7 +59,7 @@ class Worker:
                 grant.check()
             stamp = grant.stamp(page)  # From here on the requests are on their way, whatever becomes of the grant.
             time.sleep(self._choose.uniform(0.0, 0.01))
-            self._breakpoint.reach(self._name, place.control_file(page))
+            self._breakpoint.reach(self._name, str(place.control_file(page)))
             line = self._line()
             place.control.apply_stamped(page, plain + line, stamp)
             data += line
@@ -95,17 +94,13 @@ def main(path: str, name: str) -> None:
         zkfence.exit_on_signals(),
         Recorder(options.history, name) as recorder,
         ExitStack() as ends,
-        zkfence.connect(
-            options.hosts, session_timeout=options.session_timeout, connect_timeout=_CONNECT_TIMEOUT
-        ) as client,
+        options.connect() as client,
     ):
         places = [Place(store, options, client, recorder, ends) for store in options.stores]
         worker = Worker(name, places, Breakpoint(options.stop_file.parent))
         while not options.stop_file.exists():
             worker.work()
-        options.stopped_file(name).touch()
-        while True:  # with a session that holds nothing
-            time.sleep(0.1)
+        options.idle(name)
 
 
 if __name__ == "__main__":

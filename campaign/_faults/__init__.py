@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from .._environment import Environment
-from . import _clocks, _ensemble, _links, _stores, _workers
+from . import _clocks, _ensemble, _links, _programs, _stores, _workers
 
 Fault: TypeAlias = Callable[[Environment, random.Random], Iterator[None]]
 
@@ -34,6 +34,15 @@ LANES: Final[Mapping[str, Lane]] = {
             _workers.terminated_worker,
             _workers.stale_writers,
             _workers.long_pause,
+        ),
+    ),
+    "programs": Lane(
+        4.0,
+        (
+            _programs.overtaken_programs,
+            _programs.paused_programs,
+            _programs.overtaken_programs,
+            _programs.killed_program,
         ),
     ),
     "links": Lane(
@@ -100,9 +109,11 @@ def missing(fault: Fault, env: Environment) -> str | None:
     """What a fault needs and the environment does not have."""
     redis, postgres = (env.redis, "no such store"), (env.postgres, "no such store")
     gateway = env.gateway, "no such store"
+    programs = env.programs or None, "no programs"
     clocks = env.clocks, "needs Linux and a C compiler"
     packets = env.loses_packets or None, "needs root, a network of its own, and nftables"
     needed: dict[Fault, Sequence[tuple[object, str]]] = {
+        **{each: [programs] for each in LANES["programs"].faults},
         _stores.killed_redis: [redis],
         _stores.paused_redis: [redis],
         _stores.killed_postgres: [postgres],

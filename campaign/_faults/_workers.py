@@ -22,7 +22,8 @@ def stale_writers(env: Environment, choose: random.Random) -> Iterator[None]:
         worker = env.workers.processes[stopped.worker]
         worker.pause()
         env.breakpoint.release()
-        sleepers.append((worker, stopped.file, _version(stopped.file)))
+        file = Path(stopped.detail)
+        sleepers.append((worker, file, _version(file)))
     yield
     for worker, file, version in sleepers:
         env.wait_for(lambda file=file, version=version: _version(file) != version, _PATIENCE)  # type: ignore[misc]

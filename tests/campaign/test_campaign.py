@@ -10,6 +10,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -42,6 +44,16 @@ def test_the_fence_holds_and_its_control_does_not(tmp_path: Path) -> None:
     assert results["lost_by_control"] >= 1
     assert "Every promise was kept" in (folder / "report.html").read_text()
     assert results["violations"] == results["complaints"] == []
+
+
+@pytest.mark.long
+def test_every_program_works_and_is_overtaken_without_a_violation(tmp_path):
+    faults = "stale-writers,overtaken-programs,paused-programs,killed-program"
+    ended = campaign(tmp_path, "--once", "--workers", "4", "--faults", faults)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    programs = json.loads((tmp_path / "results.json").read_text())["programs"]
+    assert set(programs) == {"sqlalchemy", "django", "pool", "fcall", "run"}
+    assert all(each["acknowledged"] and each["overtaken"] for each in programs.values())
 
 
 def test_two_campaigns_do_not_share_a_folder(tmp_path: Path) -> None:

@@ -1,0 +1,29 @@
+"""One worker of a program: ``python -m campaign._programs OPTIONS NAME``."""
+
+from __future__ import annotations
+
+import random
+import sys
+import time
+from contextlib import suppress
+from importlib import import_module
+
+from zkfence_receivers import ZkfenceError
+
+from .._worker_options import WorkerOptions
+from ._context import Context
+
+
+def main(path: str, name: str) -> None:
+    options = WorkerOptions.load(path)
+    context = Context(options, name)
+    with import_module(f"._{context.program}", __package__).jobs(context) as job:
+        while not options.stop_file.exists():
+            with suppress(ZkfenceError):
+                job()
+            time.sleep(random.uniform(0.05, 0.3))  # noqa: S311  # leaves CPU time for the other workers
+        options.idle(name)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

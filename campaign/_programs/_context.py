@@ -1,0 +1,57 @@
+"""What a program gets from the campaign: addresses, a lock, a journal and a breakpoint."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+import zkfence
+from zkfence_receivers import PostgresReceiver
+
+from .._stale_write import Breakpoint
+from .._worker_options import WorkerOptions
+from . import program_of
+from ._journal import Journal
+
+
+@dataclass(frozen=True)
+class Context:
+    """Picklable, so that a pool's tasks can use it."""
+
+    options: WorkerOptions
+    worker: str
+
+    @property
+    def program(self) -> str:
+        return program_of(self.worker)
+
+    @property
+    def journal(self) -> Journal:
+        return Journal(Path(self.options.history).parent, self.program)
+
+    def new_job(self) -> str:
+        return f"{self.worker}-{uuid.uuid4().hex[:12]}"
+
+    def slow_work(self, token: int, on_stop: Callable[[], None] = lambda: None) -> None:
+        """The point where a fault may hold the worker back until a successor has written."""
+        Breakpoint(Path(self.options.folder), self.program).reach(self.worker, str(int(token)), on_stop)
+
+    @contextmanager
+    def lock(self) -> Iterator[zkfence.FencedLock]:
+        with self.options.connect() as client:
+            yield zkfence.FencedLock(client, self.program)
+
+    def postgres(self) -> PostgresReceiver:
+        """With short timeouts, so that a worker paused inside a transaction is replaced quickly."""
+        return PostgresReceiver(self.options.stores["postgres"], idle_timeout=2.0, lock_timeout=5.0)
+
+    def redis(self) -> redis.Redis:
+        """Without retries: an unnumbered FCALL must not be sent twice."""
+        return redis.Redis.from_url(self.options.stores["redis"], socket_timeout=5.0, retry=Retry(NoBackoff(), 0))

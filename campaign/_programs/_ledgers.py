@@ -1,0 +1,78 @@
+"""What the programs really stored, read with plain drivers."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from itertools import groupby
+from pathlib import Path
+from typing import Final, NamedTuple, cast
+
+import psycopg
+import redis
+
+from .._worker_options import WorkerOptions
+from . import PROGRAMS
+from ._journal import DIRECTORY
+
+_TABLES: Final = """
+CREATE TABLE IF NOT EXISTS counters (program text PRIMARY KEY, value integer NOT NULL);
+CREATE TABLE IF NOT EXISTS entries (id serial PRIMARY KEY, program text, job text, token bigint, total integer)
+"""
+
+
+class Entry(NamedTuple):
+    """``total``: the value to which the job incremented the program's counter, if it did."""
+
+    resource: str
+    job: str
+    token: int
+    total: int | None = None
+
+
+def list_key(program: str, resource: str) -> str:
+    return f"ledger/{program}/{resource}"
+
+
+def ledger_file(options: WorkerOptions, program: str) -> Path:
+    return Path(options.folder, f"ledger-{program}")
+
+
+def create(options: WorkerOptions, program: str) -> None:
+    if PROGRAMS[program] == "postgres":
+        with psycopg.connect(options.stores["postgres"]) as connection:
+            connection.execute(_TABLES)
+            connection.execute("INSERT INTO counters VALUES (%s, 0)", [program])
+    elif PROGRAMS[program] is None:
+        ledger_file(options, program).touch()
+
+
+def save(options: WorkerOptions, program: str, folder: Path) -> None:
+    (folder / DIRECTORY / f"{program}.ledger").write_text(json.dumps(list(_read(options, program))))
+
+
+def load(folder: Path) -> dict[str, list[Entry]]:
+    """By program. An interrupted campaign has none."""
+    paths = sorted((folder / DIRECTORY).glob("*.ledger"))
+    return {path.stem: [Entry(*row) for row in json.loads(path.read_text())] for path in paths}
+
+
+def _read(options: WorkerOptions, program: str) -> Iterator[Entry]:
+    """The entries of each resource in the order in which they were stored."""
+    if PROGRAMS[program] == "postgres":
+        with psycopg.connect(options.stores["postgres"]) as connection:
+            query = "SELECT program, job, token, total FROM entries WHERE program = %s ORDER BY id"
+            yield from map(Entry._make, connection.execute(query, [program]))
+    elif PROGRAMS[program] == "redis":
+        with redis.Redis.from_url(options.stores["redis"], decode_responses=True) as client:
+            for key in sorted(set(client.scan_iter(list_key(program, "*")))):
+                yield from (_parse(key, line) for line in cast(list[str], client.lrange(key, 0, -1)))
+    else:
+        # A command repeats its line while it runs. It has a second entry only if another command wrote in between.
+        lines = ledger_file(options, program).read_text().splitlines()
+        yield from (_parse(program, line) for line, _ in groupby(lines))
+
+
+def _parse(resource: str, line: str) -> Entry:
+    job, token = line.split()
+    return Entry(resource, job, int(token))

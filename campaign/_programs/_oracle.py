@@ -1,0 +1,77 @@
+"""Compares the results that a program saw with what its store contains."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from . import _ledgers
+from ._journal import Journal, Record
+from ._ledgers import Entry
+
+
+@dataclass(frozen=True)
+class Audit:
+    """Counts of attempts. ``overtaken``: those that finished after a newer holder's write was acknowledged."""
+
+    acknowledged: int
+    rejected: int
+    unknown: int
+    overtaken: int
+    errors: Mapping[str, int]
+    violations: Sequence[str]
+
+    @classmethod
+    def of(cls, records: Sequence[Record], entries: Sequence[Entry]) -> Audit:
+        events = Counter(each.event for each in records)
+        newest = overtaken = 0
+        for each in records:
+            overtaken += 0 < each.token < newest
+            if each.event == "acknowledged":
+                newest = max(newest, each.token)
+        return cls(
+            events["acknowledged"],
+            events["rejected"],
+            events["started"] - events["acknowledged"] - events["rejected"],
+            overtaken,
+            dict(Counter(each.error for each in records if each.error).most_common()),
+            [*_stale_writes(entries), *_wrong_outcomes(records, entries), *_lost_updates(entries)],
+        )
+
+
+def audit(folder: Path) -> dict[str, Audit]:
+    return {name: Audit.of(Journal(folder, name).read(), entries) for name, entries in _ledgers.load(folder).items()}
+
+
+def _stale_writes(entries: Sequence[Entry]) -> Iterator[str]:
+    newest: dict[str, Entry] = {}
+    reported = set()
+    for each in entries:
+        last = newest.get(each.resource, each)
+        if each.token >= last.token:
+            newest[each.resource] = each
+        elif each.job not in reported:
+            reported.add(each.job)
+            yield f"stale write: {each.job} (token {each.token}) wrote after {last.job} (token {last.token})"
+
+
+def _wrong_outcomes(records: Sequence[Record], entries: Sequence[Entry]) -> Iterator[str]:
+    """By counting, because the attempts of one job may append identical entries."""
+    events = Counter((each.job, each.event) for each in records)
+    stored = Counter(each.job for each in entries)
+    for job in sorted({each.job for each in records} | set(stored)):
+        if stored[job] < (least := events[job, "acknowledged"]):
+            yield f"lost write: {job}: {least} acknowledged, {stored[job]} stored"
+        if stored[job] > (most := events[job, "started"] - events[job, "rejected"]):
+            yield f"extra write: {job}: {most} attempted and not rejected, {stored[job]} stored"
+
+
+def _lost_updates(entries: Sequence[Entry]) -> Iterator[str]:
+    total = 0
+    for each in entries:
+        if each.total is not None:
+            if each.total != total + 1:
+                yield f"lost update: {each.job} incremented the counter from {total} to {each.total}"
+            total = each.total

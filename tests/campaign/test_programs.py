@@ -1,0 +1,71 @@
+"""The oracle for users' programs finds each kind of violation and accepts what is allowed."""
+
+from contextlib import suppress
+
+import pytest
+
+from campaign._options import Options
+from campaign._programs._journal import Journal, Record, Rejected
+from campaign._programs._ledgers import Entry
+from campaign._programs._oracle import Audit
+from zkfence_receivers import OutcomeUnknown
+from zkfence_receivers.conformance import stamp
+
+
+def kinds(records, entries):
+    return [violation.partition(":")[0] for violation in Audit.of(records, entries).violations]
+
+
+@pytest.mark.parametrize(
+    ("error", "allowed"),
+    [
+        (None, {2}),
+        (Rejected("stale-token"), {1}),
+        (OutcomeUnknown("r", stamp(7), "no response"), {1, 2}),
+        (ConnectionError(), {1, 2}),
+        (SystemExit(), {1, 2}),
+    ],
+)
+def test_the_outcome_of_a_second_attempt_decides_how_many_entries_may_be_stored(tmp_path, error, allowed):
+    journal = Journal(tmp_path, "pool")
+    journal.create()
+    for failure in (None, error):
+        with suppress(Exception, SystemExit), journal.attempt("a", 7):
+            if failure:
+                raise failure
+    for stored in range(4):
+        expected = [] if stored in allowed else ["lost write" if stored < min(allowed) else "extra write"]
+        assert kinds(journal.read(), [Entry("r", "a", 7)] * stored) == expected
+
+
+@pytest.mark.parametrize(
+    ("second", "expected"),
+    [
+        (Entry("r", "b", 8, 2), []),
+        (Entry("other", "b", 6), []),
+        (Entry("r", "b", 6), ["stale write"]),
+        (Entry("r", "b", 8, 1), ["lost update"]),
+    ],
+)
+def test_tokens_and_counters_only_rise(second, expected):
+    assert kinds([Record("a", "started"), Record("b", "started")], [Entry("r", "a", 7, 1), second]) == expected
+
+
+def test_an_attempt_is_overtaken_only_by_an_earlier_success():
+    late, newer = Record("a", "rejected", 7), Record("b", "acknowledged", 8)
+    assert Audit.of([newer, late], []).overtaken == 1
+    assert Audit.of([late, newer], []).overtaken == 0
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["--programs", "django", "--stores", "files"], "needs postgres"),
+        (["--programs", "flask"], "no program"),
+        (["--library", __file__], "not a checkout"),
+    ],
+)
+def test_impossible_options_are_rejected(arguments, message, capsys):
+    with pytest.raises(SystemExit):
+        Options.parse(arguments)
+    assert message in capsys.readouterr().err
