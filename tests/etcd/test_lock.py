@@ -215,6 +215,18 @@ def test_every_receiver_refuses_whoever_is_late(lock: EtcdLock, tmp_path: Any) -
             store.close()
 
 
+def test_a_delegate_writes_until_a_successor_claims(lock):
+    store = MemoryReceiver()
+    with lock as grant:
+        holder, task = store.claim("r", grant), store.claim("r", grant.delegate())
+        for handle in (task, holder, task):
+            handle.write(b"in time")
+    with lock as grant:
+        store.claim("r", grant)
+    with pytest.raises(StaleToken):
+        task.write(b"late")
+
+
 def test_the_tokens_of_another_cluster_are_not_compared(lock: EtcdLock, etcd: EtcdClient) -> None:
     store = MemoryReceiver()
     with lock as grant:

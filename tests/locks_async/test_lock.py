@@ -43,6 +43,7 @@ async def test_a_grant_is_what_receivers_ask_for(lock: FencedLock) -> None:
     async with lock as grant:
         report = await asyncio.to_thread(store.claim, "report-7", grant)
         await asyncio.to_thread(report.write, b"mine")
+        assert store.claim("report-7", grant.delegate()).read() == b"mine"
         late = grant.stamp("report-7")
     async with lock as grant:
         store.claim("report-7", grant)

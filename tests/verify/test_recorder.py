@@ -76,6 +76,16 @@ def test_a_lock_is_used_as_before(
     assert operations[0].token == operations[1].token == grant.token
 
 
+def test_writes_of_a_delegate_between_the_holders_are_no_violation(zk, zkfence_namespace, recorder, tmp_path):
+    store = recorder.receiver(MemoryReceiver())
+    with recorder.lock(zkfence.FencedLock(zk, "a", namespace=zkfence_namespace)) as grant:
+        handles = [store.claim("r", grant), store.claim("r", grant.delegate())]
+        for number, handle in enumerate(handles * 2):
+            handle.write(b"%d" % number)
+            handle.read()
+    assert {each.outcome for each in recorded(tmp_path)} == {"ok"}
+
+
 def test_a_lock_for_asyncio_is_used_as_before(
     zk: zkfence.Client, zkfence_namespace: str, recorder: Recorder, tmp_path: Path
 ) -> None:
