@@ -14,7 +14,7 @@ import griffe
 import pytest
 
 TOP = Path(__file__).parents[2]
-RELEASES = {"0.1.0": "b72b9cb"}
+RELEASES = {"0.1.0": "b72b9cb", "071ce48": "071ce48"}
 PACKAGES = ("zkfence_receivers", "zkfence")
 
 

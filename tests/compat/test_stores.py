@@ -9,11 +9,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from obstore.store import MemoryStore
 
-from zkfence_receivers import FileReceiver, Mark, Mode, Receiver, Reply, StaleToken, Stamp, Token
+from zkfence_receivers import FileReceiver, Mark, Mode, Outbox, Receiver, Reply, StaleToken, Stamp, Token
 from zkfence_receivers.testing import LocalRedis
 
-from .tools import places
+from ..receivers.object_store.tools.google import google
+from .tools import outbox, places
 
 HERE = Path(__file__).parent
 STORED = sorted(HERE.glob("*/*.stored"))
@@ -25,7 +27,17 @@ def redis() -> Iterator[LocalRedis]:
         yield server
 
 
-@pytest.fixture(params=STORED, ids=lambda path: f"{path.stem} of {path.parent.name}")
+@pytest.fixture
+def google_store():
+    with google() as server:
+        yield server.store()
+
+
+def name_of(path):
+    return f"{path.stem} of {path.parent.name}"
+
+
+@pytest.fixture(params=STORED, ids=name_of)
 def stored(request: pytest.FixtureRequest) -> Path:
     return request.param
 
@@ -42,6 +54,10 @@ def store(stored: Path, request: pytest.FixtureRequest, tmp_path: Path) -> Itera
             place = places.MySQL(request.getfixturevalue("zkfence_mariadb"))
         case "s3":
             place = places.S3(request.getfixturevalue("zkfence_s3"))
+        case "google":
+            place = places.Objects(request.getfixturevalue("google_store"))
+        case "etags":
+            place = places.Objects(MemoryStore())
         case "sqlite":
             place = places.Sqlite(tmp_path / "store.db")
         case _:
@@ -116,3 +132,20 @@ def test_the_next_holder_reads_what_was_there_and_writes(store: Receiver, resour
         if expected.get("last"):
             with pytest.raises(StaleToken):
                 send(store, name, expected["last"]["payload"], Stamp.from_json(expected["last"]["stamp"]))
+
+
+@pytest.mark.parametrize("migrate", [False, True], ids=["as stored", "migrated"])
+@pytest.mark.parametrize("stored", [path for path in STORED if path.with_suffix(".outbox").exists()], ids=name_of)
+def test_an_outbox_sends_what_was_unsent_in_order_and_under_the_same_keys(store, stored, migrate):
+    recorded = json.loads(stored.with_suffix(".outbox").read_text())
+    if migrate and hasattr(store, "migrate"):
+        store.migrate()
+    box, sent = Outbox(store), []
+    assert [outbox.as_json(entry) for entry in box.failed()] == recorded["failed"]
+    unsent = [*recorded["unsent"], outbox.add(store, "order-1", b"after the upgrade", token=20)]
+
+    assert box.retry() == len(recorded["failed"])
+    box.relay([outbox.Term(20)], lambda entry: sent.append([entry.key, entry.resource, places.text_of(entry.body)]))
+
+    assert sorted(sent, key=lambda entry: entry[1]) == sorted(unsent, key=lambda entry: entry[1])  # order per resource
+    assert box.failed() == []

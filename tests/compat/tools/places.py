@@ -16,9 +16,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+import obstore
+
 from zkfence_receivers import (
     FileReceiver,
     MySQLReceiver,
+    ObjectStoreReceiver,
     PostgresReceiver,
     Receiver,
     RedisReceiver,
@@ -268,3 +271,28 @@ class S3:
                 ContentType=value["type"],
                 Metadata=value["metadata"],
             )
+
+
+class Objects:
+    """All objects of an obstore store. Azure and Google get the same objects; only the write conditions differ."""
+
+    def __init__(self, store):
+        self._store = store
+
+    def open(self):
+        return ObjectStoreReceiver(self._store, prefix="reports", durability="asserted")
+
+    def plant(self, resource, data):
+        obstore.put(self._store, f"reports/{resource}", data)
+
+    def _keys(self):
+        return [found["path"] for page in obstore.list(self._store) for found in page]
+
+    def dump(self):
+        return to_json({key: text_of(bytes(obstore.get(self._store, key).bytes())) for key in self._keys()})
+
+    def load(self, dump):
+        for key in self._keys():
+            obstore.delete(self._store, key)
+        for key, content in json.loads(dump).items():
+            obstore.put(self._store, key, bytes_of(content))

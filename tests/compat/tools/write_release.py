@@ -6,8 +6,7 @@ Run it on the commit that becomes a release, and keep what it writes::
 
 Then name its commit in `test_signatures`, and put programs beside it, in a folder ``programs``, as its pages show them.
 
-0.1.0 was written on commit b72b9cb, which did not have this script yet: with PYTHONSAFEPATH=1, and a checkout of that
-commit before this one in PYTHONPATH.
+To record an earlier commit, set PYTHONSAFEPATH=1 and put its checkout and its ``receivers`` in PYTHONPATH.
 """
 
 from __future__ import annotations
@@ -21,6 +20,7 @@ from . import anonymous  # noqa: F401
 # isort: split
 import zkfence
 
+from .etcd import write_etcd
 from .write_interface import write_interface
 from .write_stores import write_stores
 from .write_wire import write_history, write_wire
@@ -35,6 +35,7 @@ def main(version: str) -> None:
     write_interface(release)
     write_stores(release)
     write_locks(release)
+    write_etcd(release)
     write_wire(release)
     write_history(release)
     print(f"{release}: written by {commit}")

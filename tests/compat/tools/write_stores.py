@@ -10,10 +10,13 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
+from obstore.store import MemoryStore
+
 from zkfence_receivers import FileReceiver, Mode, MySQLReceiver, PostgresReceiver, Receiver, Stamp, Token
 from zkfence_receivers.testing import LocalMariaDB, LocalPostgres, LocalRedis, LocalS3
 
-from . import places
+from ...receivers.object_store.tools.google import google
+from . import outbox, places
 
 LOCK: Final = "4711c0ffee4711c0ffee4711c0ffee47/reports/7"
 BINARY: Final = bytes(range(256))
@@ -171,6 +174,8 @@ def all_places(stack: ExitStack, folder: Path) -> Iterator[tuple[str, places.Pla
     mysql.make()
     yield "mysql", mysql
     yield "s3", places.S3(stack.enter_context(LocalS3()))
+    yield "google", places.Objects(stack.enter_context(google()).store())
+    yield "etags", places.Objects(MemoryStore())  # conditions on ETags, as in Azure
 
 
 def write_store(kind: str, place: places.Place, release: Path) -> None:
@@ -183,6 +188,8 @@ def write_store(kind: str, place: places.Place, release: Path) -> None:
         common = list(story.last)
         if isinstance(store, FileReceiver):
             tell_of_folders(story, store)
+        if kind in ("sqlite", "postgres", "mysql"):
+            (release / f"{kind}.outbox").write_bytes(places.to_json(outbox.fill(store)))
     if isinstance(place, places.Files):
         interrupt(story, place.open)
     dump = place.dump()
