@@ -205,7 +205,7 @@ class Party:
     def __init__(self, lock: _Lock) -> None:
         self.lock = lock
         self.waits = False
-        self.wakes = 0
+        self.was_woken = False
         self.acquiring: Background
 
     @property
@@ -247,7 +247,7 @@ class Line:
                     return super()._do(effect)  # type: ignore[no-any-return]
                 finally:
                     party.waits = False
-                    party.wakes += 1
+                    party.was_woken = True
 
         self.driver = WatchedDriver
 

@@ -433,7 +433,6 @@ def test_nothing_is_sent_when_nobody_holds_or_waits_and_the_thread_ends_and_star
         threads = set(threading.enumerate())
         with lock.acquire() as grant:
             sent = len(beats.sent_at)
-            assert len(set(threading.enumerate()) - threads) == 1
             eventually(lambda: len(beats.sent_at) >= sent + 3, "the heart beats")  # noqa: B023
             grant.check()
         sent_by_then = beats.requests

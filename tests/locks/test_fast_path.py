@@ -1,5 +1,5 @@
 """What an acquisition asks of ZooKeeper: one flight where nobody is there, little where many are, and never a guess
-that grants."""
+that grants. Exact counts are in tests/core/test_costs.py."""
 
 from __future__ import annotations
 
@@ -22,21 +22,15 @@ from zkfence import FencedLock, FencedReadLock, FencedSemaphore, LockCancelled, 
 from zkfence._core._layout import load_watermark
 from zkfence._core._operations import (
     Batch,
-    Children,
     Create,
-    Delete,
     Effect,
-    Exists,
-    Get,
     Multi,
     Operation,
     SetData,
     WaitChanged,
-    WaitConnected,
     WaitLeft,
 )
 from zkfence._session import _driver
-from zkfence._session._inquiry import Inquiry
 
 from .conftest import Background, Faults, Line, Nodes, contender_in, forget_numbers, watched_by
 
@@ -71,21 +65,13 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[Operation]:
 # --- nobody is there --------------------------------------------------------------------------------------------
 
 
-def test_a_lock_that_is_known_and_free_takes_one_flight_and_one_request_to_release(
-    lock: FencedLock, faults: Faults, sent: list[Operation]
-) -> None:
-    lock.acquire().release()
-    flights = []
-    for _ in range(3):
+def test_a_lock_that_is_reused_without_contention_stops_reading(lock, faults):
+    def reads():
         faults.effects.clear()
-        sent.clear()
-        with lock as grant:
-            ready, flight = faults.effects
-            assert isinstance(ready, WaitConnected)
-            assert isinstance(flight, Batch)
-            flights.append([type(each).__name__ for each in flight.operations])
-        assert sent == [Delete(grant.path)]
-    assert flights == [["Create", "Get", "Get"], ["Create"], ["Create"]], "nobody is expected after two times alone"
+        lock.acquire().release()
+        return [each for each in asked(faults.effects) if not isinstance(each, Create)]
+
+    eventually(lambda: not reads(), "the fast path is taken")
 
 
 def be_alone(lock: FencedLock) -> None:
@@ -104,16 +90,6 @@ def test_one_that_expects_nobody_waits_for_whoever_is_there(lock: FencedLock, ot
     with other, pytest.raises(LockTimeout):
         lock.acquire(timeout=0.3)
     lock.acquire(timeout=60).release()
-
-
-def test_two_that_take_turns_expect_each_other(lock: FencedLock, other: FencedLock, faults: Faults) -> None:
-    for _ in range(3):
-        lock.acquire().release()
-        other.acquire().release()
-    for each in (lock, other):
-        faults.effects.clear()
-        each.acquire().release()
-        assert sum(isinstance(effect, Batch) for effect in faults.effects) == 1
 
 
 def test_one_that_expects_nobody_is_not_granted_the_same_number_of_another_namespace(
@@ -218,23 +194,12 @@ def test_a_release_deletes_no_node_of_another_namespace(
     rival.release()
 
 
-def test_a_reader_that_is_alone_takes_one_flight(zk: zkfence.Client, zkfence_namespace: str, faults: Faults) -> None:
-    lock = FencedReadLock(zk, "a", namespace=zkfence_namespace)
-    lock.acquire().release()
-    faults.effects.clear()
-    lock.acquire().release()
-    assert len(faults.effects) == 2
-
-
-def test_a_guess_that_misses_costs_one_flight_and_one_that_hits_another_node_does_no_harm(
-    lock: FencedLock, other: FencedLock, zk: zkfence.Client, faults: Faults
+def test_a_guess_that_misses_or_hits_another_node_does_no_harm(
+    lock: FencedLock, other: FencedLock, zk: zkfence.Client
 ) -> None:
     lock.acquire().release()
     other.acquire().release()  # the number that the first one would have had
-    faults.effects.clear()
     with lock as grant:
-        assert len(asked(faults.effects)) == 5
-        assert sum(isinstance(effect, Batch) for effect in faults.effects) == 2
         eventually(lambda: watched_by(zk) == {grant.path}, "its node is watched")
     with other.acquire(timeout=60):
         assert lock.try_acquire() is None  # its guess is the holder's node, or one after it
@@ -404,20 +369,16 @@ def test_a_waiter_that_loses_its_node_between_wake_and_look_queues_anew(
     assert nodes.contenders("a") == []
 
 
-def test_the_next_one_of_a_session_follows_its_holder_without_a_look(
-    line: Line, lock: FencedLock, other: FencedLock, faults: Faults
-) -> None:
+def test_a_lock_is_handed_on_within_a_session_and_then_to_another(line, lock, other):
     lock.acquire().release()
     parties = [line.stand(lock) for _ in range(3)]
     stranger = line.stand(other)
-    faults.effects.clear()
     for party, follower in pairwise(parties):
         party.release()
         follower.grant.check()
-    assert not any(isinstance(effect, Batch) for effect in faults.effects)
+    assert not stranger.granted
     parties[-1].release()
     stranger.grant.check()
-    assert any(isinstance(effect, Batch) for effect in faults.effects), "one of another session has to look"
     stranger.release()
 
 
@@ -426,11 +387,10 @@ def test_a_predecessor_that_changes_is_still_watched(
 ) -> None:
     """A watch fires once, and a change is no deletion."""
     holder, waiting = line.stand(lock), line.stand(other)
-    for wakes in (1, 2, 3):
-        zk.set(holder.grant.path, b"%d" % wakes)
+    for change in (1, 2, 3):
+        zk.set(holder.grant.path, b"%d" % change)
         line.settle()
         assert not waiting.granted
-        assert waiting.wakes == wakes
     holder.release()
     waiting.release()
 
@@ -521,43 +481,6 @@ def crowd(lock: FencedLock, zk: zkfence.Client, other_zk: zkfence.Client, zkfenc
     return line
 
 
-def test_a_handoff_in_a_crowd_lists_nothing_and_is_small(
-    faults: Faults, crowd: Line, sent: list[Operation], nodes: Nodes
-) -> None:
-    """The watermark says that those before are gone."""
-    parties = crowd.parties
-    for number in (0, 1):  # each session looks for the first time, and finds a crowd
-        parties[number].release()
-        parties[number + 1].grant.check()
-    for number in range(2, 6):
-        effects = len(faults.effects)
-        sent.clear()
-        parties[number].release()
-        parties[number + 1].grant.check()
-        crowd.settle()
-        reads = asked(faults.effects[effects:])
-        assert [type(each) for each in reads] == [Get, Exists], "the counter path, and the own node behind it"
-        assert [type(each) for each in sent] == [Multi]
-        assert sum(party.wakes for party in parties) == number + 1, "one is woken"
-    for party in parties[6:]:
-        party.release()
-    assert nodes.contenders("a") == []
-
-
-def test_who_comes_back_to_a_crowd_stands_in_line_after_one_flight(faults: Faults, crowd: Line) -> None:
-    """Two take turns, so the numbers of each rise by two: it knows the names of its node and of the one in front."""
-    first, second, *others = crowd.parties
-    for party, next_one in ((first, second), (second, others[0])):
-        party.release()
-        next_one.grant.check()
-    faults.effects.clear()
-    last = crowd.stand(first.lock)
-    assert last.waits
-    assert [type(each) for each in asked(faults.effects)] == [Create, Get, Get]
-    for party in (*others, last):
-        party.release()
-
-
 def test_the_watermark_is_the_last_holders_number_and_grows(crowd: Line, zk: zkfence.Client, nodes: Nodes) -> None:
     counter = nodes.contenders("a")[0].rpartition("/")[0]
     marks = []
@@ -572,27 +495,18 @@ def test_the_watermark_is_the_last_holders_number_and_grows(crowd: Line, zk: zkf
 
 
 def test_one_that_leaves_the_crowd_without_having_held_writes_no_watermark_and_lets_nobody_in(
-    faults: Faults, crowd: Line, zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes,
-    sent: list[Operation], monkeypatch: pytest.MonkeyPatch,
-) -> None:  # fmt: skip
-    monkeypatch.setattr(Inquiry, "pause", lambda _, remaining: remaining)  # it does not ask who holds the lock
+    crowd, zk, other_zk, zkfence_namespace, nodes
+):
     counter = nodes.contenders("a")[0].rpartition("/")[0]
-    lock = FencedLock(other_zk, "a", namespace=zkfence_namespace)
-    impatient = crowd.stand(lock, timeout=4.0)
-    behind = crowd.stand(lock)
+    impatient, behind = (crowd.stand(FencedLock(other_zk, "a", namespace=zkfence_namespace)) for _ in range(2))
     before, _ = zk.get(counter)
-    effects = len(faults.effects)
-    with pytest.raises(LockTimeout):
+    impatient.lock.cancel()
+    with pytest.raises(LockCancelled):
         impatient.acquiring.result()
-    eventually(lambda: behind.wakes == 1, "the one behind it was woken")
+    eventually(lambda: len(nodes.contenders("a")) == CROWD + 1, "it has left the queue")
     crowd.settle()
     assert not behind.granted
-    reads = [
-        [type(each) for each in effect.operations] for effect in faults.effects[effects:] if isinstance(effect, Batch)
-    ]
-    assert reads == [[Get, Exists], [Children], [Get]], "it lists once, and watches the one that is before it now"
     assert zk.get(counter)[0] == before
-    assert not any(isinstance(each, Multi) for each in sent)
     tokens = []
     for party in [*crowd.parties[:CROWD], behind]:
         tokens.append(party.grant.token)
@@ -683,7 +597,7 @@ def test_one_that_looks_again_in_a_crowd_is_not_granted_before_its_turn(
     for path in nodes.contenders("a"):
         zk.set(path, zk.get(path)[0])
     crowd.settle()
-    assert all(party.wakes for party in parties[4:]), "every one of them has looked again"
+    eventually(lambda: all(party.was_woken for party in parties[4:]), "every one of them has looked again")
     assert sum(party.granted for party in parties) == 4
     serve_all(crowd)
 

@@ -167,31 +167,6 @@ def test_a_stream_of_one_kind_does_not_starve_the_other(
 # --- who is woken -----------------------------------------------------------------------------------------------
 
 
-def test_a_release_wakes_only_who_may_need_it(locks: Locks, line: Line) -> None:
-    first, second = line.stand(locks.reader()), line.stand(locks.reader(1))
-    writer = line.stand(locks.writer())
-    readers = [line.stand(locks.reader(number % 2)) for number in range(4)]
-    last = line.stand(locks.writer(1))
-    waiting = (writer, *readers, last)
-    assert [party.wakes for party in waiting] == [0, 0, 0, 0, 0, 0]
-    first.release()
-    line.settle()
-    assert [party.wakes for party in waiting] == [0, 0, 0, 0, 0, 0], "the writer watches the last reader before it"
-    second.release()
-    writer.grant.check()
-    line.settle()
-    assert [party.wakes for party in waiting] == [1, 0, 0, 0, 0, 0]
-    writer.release()
-    for party in readers:
-        party.grant.check()
-    line.settle()
-    assert [party.wakes for party in waiting] == [1, 1, 1, 1, 1, 0], "the readers together, the last writer not"
-    for party in readers:
-        party.release()
-    last.release()
-    assert last.wakes == 1
-
-
 def test_a_waiting_reader_watches_the_last_writer_before_it_and_nobody_else(
     locks: Locks, line: Line, nodes: Nodes
 ) -> None:

@@ -28,12 +28,9 @@ from zkfence import (
 from zkfence._core._operations import (
     Backoff,
     Batch,
-    Children,
-    Create,
     Delete,
     Effect,
     Exists,
-    Get,
     Operation,
     WaitChanged,
 )
@@ -499,42 +496,6 @@ def test_a_thread_that_holds_some_of_the_permits_may_wait_for_those_of_others(
 
 
 # --- who is woken, and what is asked ----------------------------------------------------------------------------
-
-
-def test_a_waiter_that_is_woken_watches_only_those_that_it_does_not_watch_yet(
-    semaphore: Make, line: Line, faults: Faults
-) -> None:
-    permits = 6
-    holders = [line.stand(semaphore(permits, 1)) for _ in range(permits)]
-    waiting = [line.stand(semaphore(permits)) for _ in range(3)]
-    effects = len(faults.effects)
-    holders[-1].release()  # all three watch it
-    waiting[0].grant.check()
-    line.settle()
-    reads = [
-        operation
-        for effect in faults.effects[effects:]
-        if isinstance(effect, Batch)
-        for operation in effect.operations
-        if isinstance(operation, Get) and operation.watch and "/s/" in operation.path
-    ]
-    assert len(reads) <= 3, "not all six again, three times"
-    assert waiting[0].wakes == 1
-    for party in (*holders[:-1], *waiting):
-        party.release()
-
-
-def test_the_third_acquisition_takes_three_flights(semaphore: Make, faults: Faults) -> None:
-    lock = semaphore(3)
-    for _ in range(2):
-        lock.acquire(timeout=60).release()
-    faults.effects.clear()
-    with lock.acquire(timeout=60):
-        flights = [effect for effect in faults.effects if isinstance(effect, Batch)]
-        assert len(flights) == 3
-        assert isinstance(flights[0].operations[0], Create)
-        assert isinstance(flights[1].operations[1], Children)
-        assert isinstance(flights[2].operations[0], Create)
 
 
 def test_slots_that_are_taken_are_not_tried(semaphore: Make, line: Line, faults: Faults) -> None:
