@@ -107,18 +107,24 @@ def fork_in_a_block(path: str) -> None:
 def fork_while_threads_write(path: str) -> None:
     store = SqliteReceiver(path, lock_timeout=60)
     ended = threading.Event()
+    # SQLite's write lock is not fair: without this, a thread may still wait for its claim when the children are done.
+    all_have_written = threading.Barrier(4, timeout=60)
 
     def write(number: int) -> None:
         handle = store.claim(f"thread-{number}", Stamp(7, op=1))
         turn = 0
+        handle.write(b"0")
+        all_have_written.wait()
         while not ended.is_set():
             turn += 1
             handle.write(b"%d" % turn)
+            assert handle.read() == b"%d" % turn
         assert handle.read() == b"%d" % turn
 
     threads = [threading.Thread(target=write, args=(number,)) for number in range(3)]
     for thread in threads:
         thread.start()
+    all_have_written.wait()
 
     def work(number: int) -> None:
         handle = store.claim(f"child-{number}", Stamp(7, op=1))
