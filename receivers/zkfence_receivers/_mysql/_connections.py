@@ -59,8 +59,9 @@ class Session:
         connection: Any = self.connection
         # Of PyMySQL's own class, whatever the user's connections make.
         cursor = Cursor(connection) if isinstance(connection, pymysql.Connection) else connection.cursor()
+        statement, parameters = _with_hex_literals(statement, parameters)
         try:
-            cursor.execute(statement.format(*self._settings.names), parameters or None)
+            cursor.execute(statement.format(*self._settings.names), parameters)
         except Exception as error:
             known = driver_error(error)
             if known is not None and is_lost(connection, known):
@@ -151,6 +152,13 @@ class Session:
         connection.autocommit(not self._for_users)
         quoted = text_of(database).replace("`", "``").replace("%", "%%")
         self._settings.database = f"`{quoted}`"
+
+
+def _with_hex_literals(statement: str, parameters: tuple[object, ...]) -> tuple[str, tuple[object, ...]]:
+    """Send bytes as ``X'…'``. Some drivers escape them as text, and in GBK or Shift JIS the backslash then becomes part
+    of a character: the data is changed, or the rest of it is read as SQL."""
+    placeholders = tuple("X%s" if isinstance(each, bytes) else "%s" for each in parameters)
+    return statement % placeholders, tuple(each.hex() if isinstance(each, bytes) else each for each in parameters)
 
 
 class Sessions:
