@@ -18,13 +18,12 @@ _NAMES: Final = ("marks", "data", "resets", "outbox", "write_next")
 
 _MIGRATION: Final = """\
 -- zkfence: marks, data and the record of resets. May be run again: it changes nothing that is there.
-BEGIN;
-SELECT pg_advisory_xact_lock(7305450180911529061);  -- two that run it at once take turns
+-- One statement, so that it is atomic both on its own and inside a migration tool's transaction.
+DO $migration$ BEGIN
+PERFORM pg_advisory_xact_lock(7305450180911529061);  -- two that run it at once take turns
 
 -- CREATE SCHEMA IF NOT EXISTS asks for the right to make one, even where it is there.
-DO $$ BEGIN
-    IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {name}) THEN CREATE SCHEMA {schema}; END IF;
-END $$;
+IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {name}) THEN CREATE SCHEMA {schema}; END IF;
 
 -- The high-water marks. A row is for ever: without it an older holder is accepted again.
 -- Names are printable ASCII: all else, and '%', is %XX of its UTF-8. Compared by bytes, whatever the system's locales.
@@ -99,7 +98,7 @@ BEGIN
     END IF;
     RETURN true;
 END $$;
-COMMIT;
+END $migration$;
 """
 
 _COLUMNS: Final = "m.v::text, m.token::text, m.written::text, m.lock, m.holder, m.op::text, m.digest, m.reply"
