@@ -38,7 +38,7 @@ autodoc_typehints_format = "short"
 # A page that is missing here fails the build.
 NAVIGATION = {
     "The locks": ["locks", "asyncio", "delegates", "run", "containers", "leaving-kazoo"],
-    "The stores": ["receivers", "files", "redis", "postgres", "mysql", "sqlite", "s3", "own-receiver", "tokens"],
+    "The stores": ["receivers", "files", "redis", "postgres", "mysql", "orm", "sqlite", "s3", "own-receiver", "tokens"],
     "Services": ["gateway", "endpoints", "outbox"],
     "In operation": ["deploy", "errors", "security", "monitoring", "operations", "repair"],
     "Trying and testing": ["demo", "../docker/README", "../examples/README", "testing", "verify"],

@@ -25,6 +25,7 @@ TWINS: Final = sorted(
 )
 
 WORDS: Final = {  # of asyncio, and what they are without it
+    r"\basync_orm_block\b": "orm_block",
     r"\b[Aa]sync(?=[A-Z_c])": "",
     r"\b__a(enter|exit)__": r"__\1__",
     r"\baclose\b": "close",
@@ -46,11 +47,6 @@ DIFFERENT: Final[dict[str, dict[str, int]]] = {
         "SingleConnection.take": 4,
         "connections_of": 3,
         "send": 12,
-    },
-    "receivers/zkfence_receivers/_postgres/_receiver_async.py": {"PostgresReceiver._joined_block": 1},  # Django's hooks
-    "receivers/zkfence_receivers/_postgres/_sqlalchemy_async.py": {
-        "JoinedTransaction.flush": 4,
-        "JoinedTransaction.of": 8,
     },
     "receivers/zkfence_receivers/_receiver_async.py": {"Receiver._announce": 2},
     "receivers/zkfence_receivers/_redis/_connections_async.py": {

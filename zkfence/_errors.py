@@ -26,6 +26,7 @@
 from __future__ import annotations
 
 from zkfence_receivers.words import ZkfenceError
+from zkfence_receivers.words._errors import note_rejection
 
 from ._contender import Contender
 
@@ -68,6 +69,7 @@ class LockLost(LockError):
         )
         self.lock_name = lock_name
         self.reason = reason
+        note_rejection()
 
 
 class GrantReleased(LockError):

@@ -96,21 +96,25 @@ class Block:
     before: Mark | None
     mark: Mark
 
+    def shows_in(self, found: Mark | None) -> bool:
+        """Whether this mark proves that the block was committed. A request without a number leaves no such trace."""
+        mine = self.mark
+        return (
+            found is not None
+            and self.request.stamp.op is not None
+            and (found.token, found.holder, found.op, found.digest) == (mine.token, mine.holder, mine.op, mine.digest)
+        )
+
     def decide(self, found: Mark | None, lost: Lost | None, *, by_hand: bool, aborted: bool = False) -> None:
         """Return where the transaction was committed, and raise what has become of it otherwise.
 
         ``found``: the mark, now that the transaction has ended. ``by_hand``: the block itself may have ended it.
         ``aborted``: it is known that nothing of it has stayed.
         """
-        request, resource, mine = self.request, self.request.resource, self.mark
-        committed = found is not None and (found.token, found.holder, found.op, found.digest) == (
-            mine.token,
-            mine.holder,
-            mine.op,
-            mine.digest,
-        )
-        if not (committed or aborted) and found != self.before:
-            reason = "the transaction has ended, and others have had the resource since"
+        request, resource = self.request, self.request.resource
+        committed = self.shows_in(found)
+        if not (committed or aborted) and (found != self.before or request.stamp.op is None):
+            reason = "the transaction has ended, and the mark does not show how"
             raise OutcomeUnknown(resource, request.stamp, reason, block=True)
         if by_hand and (committed or lost is None):
             raise TransactionEnded(resource, committed=committed)

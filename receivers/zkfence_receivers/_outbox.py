@@ -12,7 +12,7 @@ from importlib import import_module
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
-from ._orm_sessions import driver_connection
+from ._orm import driver_connection
 from ._receiver import check_payload
 from .words import Claimant, OutcomeUnknown, ReceiverError, StoreBusy, StoreFailed, UnsafeStore, check_name
 

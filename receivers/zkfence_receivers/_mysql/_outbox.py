@@ -11,19 +11,13 @@ from pymysql.constants import ER
 from pymysql.cursors import Cursor
 
 from .._delivery import Lost, Unreachable
-from ..words import Mark
+from .._open_blocks import resource_fenced_by
 from ._connections import Session
 from ._errors import READ_ONLY_TRANSACTION, code_of, is_of_driver, translate
 from ._receiver import MySQLReceiver
 from ._settings import Settings
 
-_SEE: Final = "SELECT mark FROM {0}.zkfence_resources WHERE resource = %s FOR UPDATE NOWAIT"
-_ADD: Final = """
-INSERT INTO {0}.zkfence_outbox (`key`, resource, body, added)
-SELECT %s, resource, %s, utc_timestamp(6) FROM {0}.zkfence_resources WHERE resource = %s AND mark = %s"""
-# What `_SEE` tells those who are not in the transaction() of the resource: another one has its row (MariaDB's number,
-# MySQL's), or has changed it since theirs has begun; or their block has ended its transaction.
-_ELSEWHERE: Final = (ER.LOCK_WAIT_TIMEOUT, 3572, 1020, READ_ONLY_TRANSACTION)
+_ADD: Final = "INSERT INTO {0}.zkfence_outbox (`key`, resource, body, added) VALUES (%s, %s, %s, utc_timestamp(6))"
 _NOT_ALLOWED: Final = (ER.NO_SUCH_TABLE, ER.TABLEACCESS_DENIED_ERROR)
 
 
@@ -68,28 +62,20 @@ class Database:
             raise error.error from error
 
     def add(self, connection: Any, resource: str, key: str, body: bytes) -> bool:
-        name, seen = resource.encode(), self._seen_mark(connection, resource)
-        # Only the transaction that has changed the mark sees another one than all others do, and goes on to see it.
-        if seen is None or Mark.from_json(seen, resource) == self._store.mark(resource):
+        if resource_fenced_by(connection) != resource:
             return False
         try:
-            return self.execute(connection, _ADD, key, body, name, seen).rowcount == 1
+            self.execute(connection, _ADD, key, resource.encode(), body)
         except pymysql.Error as error:
+            if code_of(error) == READ_ONLY_TRANSACTION:  # the block has ended its transaction
+                return False
             if code_of(error) in _NOT_ALLOWED:
                 raise translate(resource, error) from error
             raise
+        return True
 
     def resource_of(self, column: bytes) -> str:
         return column.decode()
-
-    def _seen_mark(self, connection: Any, resource: str) -> bytes | None:
-        try:
-            row = self.execute(connection, _SEE, resource.encode()).fetchone()
-        except pymysql.Error as error:
-            if code_of(error) in _ELSEWHERE:
-                return None
-            raise
-        return row[0] if row else None
 
     @cached_property
     def most_bytes(self) -> int:

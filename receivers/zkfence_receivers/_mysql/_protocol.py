@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import pymysql
 
-from .._delivery import Delivery, Lost, Unreachable
+from .._delivery import Block, Delivery, Lost, Unreachable
 from .._mark_cache import MarkCache
 from .._receiver import ABSENT, EXISTED, Reply, Request, Reset
 from ..words import Action, Mark, ReceiverError, StoreFailed, Verdict, with_reply
@@ -111,14 +111,15 @@ class Requests:
                 resource, f"{resource!r}: whether its mark was reset is unknown ({error}); look at it again"
             ) from error.error
 
-    def settled(self, resource: str) -> Mark | None:
-        """The mark when all transactions before have ended. What it tells is on disk then."""
+    def settled(self, block: Block) -> Mark | None:
+        """The mark once the block's transaction has ended. If it shows the block as committed, that is durable."""
+        resource = block.request.resource
         with self._sessions.borrow() as session:
             with translated(resource):
                 locked = Locked(session, self._settings, resource)
-                if locked.mark is None:
-                    session.run("ROLLBACK")
-                    return None
+                if locked.mark is None or not block.shows_in(locked.mark):
+                    session.run("ROLLBACK")  # on Galera, a write would abort the holder's block on another node
+                    return locked.mark
                 locked.put(locked.mark)
             session.commit()
             return locked.mark
@@ -180,7 +181,7 @@ class Requests:
                     reply = Reply(existed=locked.has_data())
                     mark = with_reply(mark, request.stamp, EXISTED if reply.existed else ABSENT)
                     locked.put_both(mark, None)
-                else:
+                elif not (self._settings.is_galera and request.stamp.token < mark.token):  # an older reader's claim
                     locked.put(mark)
             session.commit()
         if request.stamp.op is not None:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
 from .._delivery import BlockRequest
-from .._orm_sessions import OWN_LEVEL, DjangoConnection, Session
+from .._orm import OWN_LEVEL, Claim, DjangoConnection, Joined, Session, orm_block, watch_orms
 from .._receiver import Handle, Receiver, Reply, Request, Reset
 from .._telling import telling
-from ..words import Action, Claimant, Mark, Stamp, check_name
+from ..words import Action, Claimant, Mark, Stamp, Stamps, check_name
 from . import _tables
 from ._connections import ISOLATION, Connect, Connection, Sessions
 from ._protocol import Requests
@@ -78,6 +79,7 @@ class MySQLReceiver(Receiver):
         self._users_sessions = Sessions(self._connect, settings, for_users=True)
         self._requests = Requests(self._sessions, settings)
         self._transactions = Transactions(self._users_sessions, settings, self._requests)
+        watch_orms()
 
     def close(self) -> None:
         self._sessions.close()
@@ -124,6 +126,11 @@ class MySQLHandle(Handle):
 
     _receiver: MySQLReceiver
 
+    def __init__(self, receiver: Receiver, resource: str, stamps: Stamps) -> None:
+        super().__init__(receiver, resource, stamps)
+        watch_orms()
+        self._claim = Claim(resource, stamps)
+
     @overload
     def transaction(
         self, *, isolation_level: IsolationLevel = "REPEATABLE READ"
@@ -154,9 +161,9 @@ class MySQLHandle(Handle):
         The tables have to be InnoDB's: others keep what they were told when the transaction is rolled back. The
         connection goes on to later blocks, with what your SQL has set in its session.
 
-        ``session``: a SQLAlchemy ``Session`` or ``Connection`` (``mysql+pymysql`` or ``mysql+mysqldb``), whose own
-        transaction it is then, at its own isolation level; one that has read or written something before is refused
-        with TypeError. Or one of Django's database connections (Django 4.2 or newer), for its ORM::
+        ``session``: a SQLAlchemy ``Session`` or ``Connection`` (``mysql+pymysql`` or ``mysql+mysqldb``), or one of
+        Django's database connections. Its transaction is fenced and committed; any error discards its pending changes.
+        See ``zkfence docs orm`` for objects that were loaded earlier, other connections and hooks::
 
             with handle.transaction(django.db.connection):      # in the place of atomic(), and outside of any
                 Report.objects.filter(pk=7).update(body=body)
@@ -165,16 +172,15 @@ class MySQLHandle(Handle):
             raise ValueError(f"isolation_level is one of {', '.join(ISOLATION_LEVELS)}, not {isolation_level!r}")
         if session is not None and isolation_level != ISOLATION:
             raise ValueError(OWN_LEVEL)
-        return self._transaction(session, isolation_level)
+        if session is None:
+            return self._transaction(isolation_level)
+        return orm_block(session, self._claim, partial(self._transaction, isolation_level))
 
     @contextlib.contextmanager
-    def _transaction(
-        self, session: Session | DjangoConnection | None, isolation: IsolationLevel
-    ) -> Iterator[Session | DjangoConnection | Connection]:
+    def _transaction(self, isolation: IsolationLevel, joined: Joined | None = None) -> Iterator[Connection]:
         self._stamps.check()
         with self._stamps.turn:
-            request, transactions = BlockRequest.of(self.resource, self._stamps), self._receiver._transactions
-            block: contextlib.AbstractContextManager[Any]
-            block = transactions.run(request, isolation) if session is None else transactions.join(request, session)
-            with telling(self._receiver, self.resource, request.action, request.stamp), block as given:
-                yield given
+            request = BlockRequest.of(self.resource, self._stamps)
+            told = telling(self._receiver, self.resource, request.action, request.stamp)
+            with told, self._receiver._transactions.run(request, isolation, joined) as connection:
+                yield connection

@@ -55,9 +55,14 @@ class Settings:
             "net_write_timeout": self.idle_timeout,
             read_only: int(for_users),
         }
-        if self.variables.get("wsrep_on") == "ON":
+        if self.is_galera:
             chosen["wsrep_sync_wait"] = 1  # this node of a Galera cluster may lag behind the last one
         return chosen
+
+    @property
+    def is_galera(self) -> bool:
+        """Row locks are per node there: a write aborts the transactions that hold its row on other nodes."""
+        return self.variables.get("wsrep_on") == "ON"
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -90,7 +95,7 @@ class Settings:
                 f'{"; ".join(problems)}. If you know better, say MySQLReceiver(…, durability="asserted"), or '
                 "--asserted on the command line",
             )
-        return (int(packet) - _OVERHEAD) // 2  # PyMySQL sends each byte as two digits
+        return (int(packet) - _OVERHEAD) // 2  # each byte is sent as two digits
 
 
 def set_session(values: Mapping[str, object]) -> str:

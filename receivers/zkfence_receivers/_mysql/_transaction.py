@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 
 import pymysql
 
 from .._delivery import Block, BlockRequest, Lost, noting
-from .._orm_sessions import DjangoConnection, run_hooks
-from .._orm_sessions import Session as OrmSession
+from .._open_blocks import OpenBlock
+from .._orm import Joined, warning_of_orm_writes
 from ..words import AlreadyApplied, OutcomeUnknown, ReceiverError, StoreFailed, Verdict
-from ._connections import ISOLATION, Connection, Session, Sessions
+from ._connections import Connection, Session, Sessions
 from ._errors import NO_SAVEPOINT, READ_ONLY_TRANSACTION, code_of, driver_error, is_lost, may_be_done_again
 from ._joined import JoinedSession
 from ._protocol import Locked, Requests, translated
@@ -20,8 +20,6 @@ from ._settings import Settings
 
 IsolationLevel = Literal["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
 ISOLATION_LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
-
-S = TypeVar("S", bound=OrmSession | DjangoConnection)
 
 
 class Transactions:
@@ -33,35 +31,32 @@ class Transactions:
         self._requests = requests
 
     @contextlib.contextmanager
-    def run(self, request: BlockRequest, isolation: IsolationLevel) -> Iterator[Connection]:
-        with self._sessions.borrow() as session, self._block(session, request, isolation):
-            yield session.connection
+    def run(
+        self, request: BlockRequest, isolation: IsolationLevel, joined: Joined | None = None
+    ) -> Iterator[Connection]:
+        with self._session(joined) as session:
+            block = self._requests.repeat(request.resource, lambda: self._open(session, request, isolation))
+            opened = OpenBlock(request.resource, session.connection)
+            try:
+                with opened, warning_of_orm_writes(request.resource):
+                    yield session.connection
+            except Exception as error:
+                if not opened.inherited:
+                    self._explain(session, block, error)
+                raise
+            opened.check_owner()
+            try:
+                self._close(session, block)
+            except pymysql.Error as error:
+                self._explain(session, block, error)
+                raise
 
-    @contextlib.contextmanager
-    def join(self, request: BlockRequest, given: S) -> Iterator[S]:
-        """In the transaction of a SQLAlchemy session, or of Django's connection."""
+    def _session(self, joined: Joined | None) -> contextlib.AbstractContextManager[Session]:
+        if joined is None:
+            return self._sessions.borrow()
         if not self._settings.database:
             self._requests.check()  # and find out
-        with contextlib.closing(JoinedSession(given, self._settings)) as session, self._block(session, request):
-            yield given
-            session.flush()
-        run_hooks(session._owner)
-
-    @contextlib.contextmanager
-    def _block(self, session: Session, request: BlockRequest, isolation: IsolationLevel = ISOLATION) -> Iterator[None]:
-        block = self._requests.repeat(request.resource, lambda: self._open(session, request, isolation))
-        try:
-            yield
-        except Lost as error:  # a COMMIT of the block itself, which `JoinedSession` has sent for SQLAlchemy
-            self._decide(session, block, error)
-        except Exception as error:
-            self._explain(session, block, error)
-            raise
-        try:
-            self._close(session, block)
-        except pymysql.Error as error:
-            self._explain(session, block, error)
-            raise
+        return contextlib.closing(JoinedSession(joined, self._settings))
 
     def _open(self, session: Session, request: BlockRequest, isolation: IsolationLevel) -> Block:
         """The request's number is there when the transaction is committed, and only then, whoever commits it. A
@@ -126,7 +121,7 @@ class Transactions:
         under_way = session.under_way
         session.close()  # it may have a transaction of the block's own by now
         try:
-            found = self._requests.repeat(resource, lambda: self._requests.settled(resource))
+            found = self._requests.repeat(resource, lambda: self._requests.settled(block))
         except (Lost, ReceiverError) as error:
             reason = f"the connection was lost, and then: {error}"
             raise OutcomeUnknown(resource, stamp, reason, block=True) from error

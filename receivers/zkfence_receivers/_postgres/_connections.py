@@ -349,13 +349,25 @@ def drive(steps: Steps[T], carry_out: Callable[[Step], list[Result]]) -> T:
 
 @contextlib.contextmanager
 def raising_lost(connection: Connection | AsyncConnection) -> Generator[None, None, None]:
-    """Raise `Lost` where an error of psycopg's means that the connection is broken, and not that the server refuses."""
+    """Raise `Lost` if the connection breaks, or if a commit is not confirmed by the synchronous standby."""
+    unconfirmed = []
+
+    def on_notice(notice: psycopg.errors.Diagnostic) -> None:
+        # When that wait is cancelled, the server only warns, and then reports the COMMIT as successful.
+        if notice.source_function == "SyncRepWaitForLSN":
+            unconfirmed.append(str(notice.message_primary))
+
+    connection.add_notice_handler(on_notice)
     try:
         yield
     except psycopg.Error as error:
         if is_lost(connection):
             raise Lost(error) from error
         raise
+    finally:
+        connection.remove_notice_handler(on_notice)
+    if unconfirmed:
+        raise Lost(psycopg.OperationalError(unconfirmed[0]))
 
 
 def send(connection: Connection, step: Send, prepare: bool | None = False) -> list[Result]:

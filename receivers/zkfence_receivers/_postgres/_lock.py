@@ -9,7 +9,7 @@ from typing import Final, Literal
 from psycopg import Error, errors
 
 from .._delivery import Lost
-from .._orm_sessions import OWN_LEVEL
+from .._orm import OWN_LEVEL
 from ..words import Mark, MarkCorrupt, Stamp, StoreFailed
 from ._errors import busy
 from ._schema import Tables, mark_of

@@ -22,7 +22,7 @@ from ._errors import translate
 from ._lock import lock
 from ._schema import Tables, mark_of
 from ._settings import GOING_ON, LOOK, MOMENT, Settings
-from ._steps import LostWhileIdle, Reconnect, Result, Rollback, Row, Send, Statement, Steps
+from ._steps import LostWhileIdle, Reconnect, Result, Row, Send, Statement, Steps
 
 MAX_VALUE: Final = 10**9  # bytes; no field, and no message to the server, reaches 2**30
 
@@ -160,38 +160,35 @@ class Protocol:
             decision = request.judge(locked.mark, data_present=locked.data_present)
             mark = decision.mark
             assert mark is not None
-            if decision.verdict is Verdict.DUPLICATE:
-                yield Rollback()
-                self.cache.put(resource, mark)
-                return Reply(existed=mark.reply == EXISTED, duplicate=True)
-            existed = False
-            if request.action is Action.DELETE:
+            duplicate = decision.verdict is Verdict.DUPLICATE
+            existed = duplicate and mark.reply == EXISTED
+            if request.action is Action.DELETE and not duplicate:
                 _, deleted = yield Send((GOING_ON, tables.delete(resource)))
                 existed = deleted.tag != "DELETE 0"
                 mark = with_reply(mark, request.stamp, EXISTED if existed else ABSENT)
             changes = [] if mark == locked.mark else [tables.update(resource, mark)]
-            if request.action is Action.WRITE:
+            if request.action is Action.WRITE and not duplicate:
                 changes = [tables.update(resource, mark), tables.put(resource, request.payload)]
         except (psycopg.Error, Lost, Unreachable) as error:
             raise translate(resource, error) from error
         try:
+            # Also for a duplicate: the row lock is logged, so this waits until a standby has the first copy too.
             yield Send(tuple(changes), commit=True)
         except psycopg.Error as error:
             raise translate(resource, error) from error
         if request.stamp.op is not None:
             self.cache.put(resource, mark)
-        return Reply(existed=existed)
+        return Reply(existed=existed, duplicate=duplicate)
 
     def _decide_reset(self, reset: Reset, lost: Lost) -> Steps[None]:
         resource = reset.resource
         try:
             yield Reconnect()
             locked = yield from lock(self.tables, self.settings, resource, None, "READ COMMITTED")
-            [recorded] = yield Send((self.tables.recorded(resource, reset.to_json()),))
+            recorded, _ = yield Send((self.tables.recorded(resource, reset.to_json()),), commit=True)
         except (psycopg.Error, Lost, Unreachable, ReceiverError) as error:
             raise ReceiverError(
                 resource, f"{resource!r}: whether its mark was reset is unknown ({lost}); look at it again"
             ) from error
-        yield Rollback()
         if not recorded.rows or locked.mark is None:
             raise translate(resource, lost) from lost.error

@@ -4,23 +4,25 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Generator
+from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
 import psycopg
 
 from .._delivery import BlockRequest
-from .._orm_sessions import DjangoConnection, Session, run_hooks
+from .._open_blocks import OpenBlock
+from .._orm import Claim, DjangoConnection, Joined, Session, orm_block, warning_of_orm_writes, watch_orms
 from .._receiver import Handle, Receiver, Reply, Request, Reset
 from .._telling import telling
-from ..words import Action, Claimant, Mark, Stamp, check_name
+from ..words import Action, Claimant, Mark, Stamp, Stamps, check_name
 from ._connections import BorrowedConnection, Given, connections_of, drive
+from ._joined import JoinedConnection
 from ._lock import IsolationLevel, check_isolation_level
 from ._protocol import Protocol
 from ._schema import Tables
 from ._settings import Durability, Settings
-from ._sqlalchemy import JoinedTransaction
 from ._steps import Connection, Steps, read_only_afterwards, status_of
-from ._transaction import close_block, explain_error, open_block
+from ._transaction import close_block, explain_error, join_block, open_block
 
 T = TypeVar("T")
 S = TypeVar("S", bound=Session | DjangoConnection)
@@ -81,6 +83,7 @@ class PostgresReceiver(Receiver):
     ) -> None:
         self._connections = connections_of(database)
         self._protocol = Protocol(Tables(schema), Settings.of(lock_timeout, idle_timeout, durability))
+        watch_orms()
 
     def close(self) -> None:
         self._connections.close()
@@ -135,43 +138,40 @@ class PostgresReceiver(Receiver):
             borrowed.finish()
 
     @contextlib.contextmanager
-    def _block(self, request: BlockRequest, isolation: IsolationLevel) -> Generator[Connection, None, None]:
-        borrowed = BorrowedConnection(self._connections)
+    def _block(
+        self, request: BlockRequest, isolation: IsolationLevel, joined: Joined | None = None
+    ) -> Generator[Connection, None, None]:
+        runner: BorrowedConnection | JoinedConnection
+        if joined is None:
+            runner, opening = BorrowedConnection(self._connections), open_block(self._protocol, request, isolation)
+        else:
+            runner, opening = JoinedConnection(joined, self._connections), join_block(self._protocol, request, joined)
         try:
-            block = drive(open_block(self._protocol, request, isolation), borrowed.carry_out)
-            connection = borrowed.get()
+            block = drive(opening, runner.carry_out)
+            connection = runner.get()
+            opened = OpenBlock(request.resource, connection)
             try:
-                with read_only_afterwards(connection):
+                with opened, warning_of_orm_writes(request.resource), read_only_afterwards(connection):
                     yield connection
             except Exception as error:
-                drive(explain_error(self._protocol, block, status_of(connection), error), borrowed.carry_out)
+                if not opened.inherited:
+                    drive(explain_error(self._protocol, block, status_of(connection), error), runner.carry_out)
                 raise
-            drive(close_block(self._protocol, block, status_of(connection)), borrowed.carry_out)
+            opened.check_owner()
+            drive(close_block(self._protocol, block, status_of(connection)), runner.carry_out)
         finally:
-            borrowed.finish()
-
-    @contextlib.contextmanager
-    def _joined_block(self, request: BlockRequest, session: S) -> Generator[S, None, None]:
-        joined = JoinedTransaction.of(session, self._connections)
-        try:
-            block = drive(open_block(self._protocol, request, None), joined.carry_out)
-            try:
-                with joined.fence():
-                    yield session
-                    joined.flush()
-            except Exception as error:
-                drive(explain_error(self._protocol, block, joined.status, error), joined.carry_out)
-                raise
-            drive(close_block(self._protocol, block, joined.status), joined.carry_out)
-        finally:
-            joined.finish()
-        run_hooks(joined._session)
+            runner.finish()
 
 
 class PostgresHandle(Handle):
     """A claimed resource in PostgreSQL: besides reading and writing its data, your own SQL under its mark."""
 
     _receiver: PostgresReceiver
+
+    def __init__(self, receiver: Receiver, resource: str, stamps: Stamps) -> None:
+        super().__init__(receiver, resource, stamps)
+        watch_orms()
+        self._claim = Claim(resource, stamps)
 
     @overload
     def transaction(
@@ -201,10 +201,9 @@ class PostgresHandle(Handle):
         The server ends the transaction when nothing is said in it for ``idle_timeout`` seconds: do slow work before.
         Who has lost his lock by then gets `StaleToken` or ``LockLost``, with psycopg's error as its cause.
 
-        ``session``: a SQLAlchemy ``Session`` or ``Connection`` (``postgresql+psycopg``), whose own transaction is
-        joined, and committed through it. If it had begun before, at a level above READ COMMITTED, and somebody has
-        changed the mark since, that is `StoreFailed`. Or one of Django's database connections (Django 4.2 or newer on
-        psycopg 3), for its ORM::
+        ``session``: a SQLAlchemy ``Session`` or ``Connection`` (``postgresql+psycopg``), or one of
+        Django's database connections. Its transaction is fenced and committed; any error discards its pending changes.
+        See ``zkfence docs orm`` for objects that were loaded earlier, other connections and hooks::
 
             with handle.transaction(django.db.connection):      # in the place of atomic(), and outside of any
                 Report.objects.filter(pk=7).update(body=body)
@@ -213,21 +212,18 @@ class PostgresHandle(Handle):
         grant's block is left in the thread that has entered it; a `caller`'s may be left in another one.
         """
         check_isolation_level(isolation_level, joined=session is not None)
-        return self._transaction(session, isolation_level)
+        if session is None:
+            return self._transaction(isolation_level)
+        return orm_block(session, self._claim, partial(self._transaction, isolation_level))
 
     @contextlib.contextmanager
     def _transaction(
-        self, session: Session | DjangoConnection | None, isolation: IsolationLevel
-    ) -> Generator[Any, None, None]:
+        self, isolation: IsolationLevel, joined: Joined | None = None
+    ) -> Generator[Connection, None, None]:
         self._stamps.check()
         with self._stamps.turn:
             request = BlockRequest.of(self.resource, self._stamps)
-            block: contextlib.AbstractContextManager[Any]
-            if session is None:
-                block = self._receiver._block(request, isolation)
-            else:
-                block = self._receiver._joined_block(request, session)
             told = telling(self._receiver, self.resource, request.action, request.stamp)
             with told:  # noqa: SIM117  # as its twin
-                with block as given:
-                    yield given
+                with self._receiver._block(request, isolation, joined) as connection:
+                    yield connection

@@ -4,26 +4,29 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncGenerator
+from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
 import psycopg
 
 from .._delivery import BlockRequest
+from .._open_blocks import OpenBlock
+from .._orm import AsyncSession, Claim, Joined, async_orm_block, warning_of_orm_writes, watch_orms
 from .._receiver import Reply, Request, Reset
 from .._receiver_async import Handle, Receiver, turn_of
 from .._telling import telling
-from ..words import Action, Claimant, Mark, Stamp, check_name
+from ..words import Action, Claimant, Mark, Stamp, Stamps, check_name
 from ._connections_async import BorrowedConnection, Given, connections_of, drive
+from ._joined_async import JoinedConnection
 from ._lock import IsolationLevel, check_isolation_level
 from ._protocol import Protocol
 from ._schema import Tables
 from ._settings import Durability, Settings
-from ._sqlalchemy_async import JoinedTransaction, Session
 from ._steps import AsyncConnection, Steps, read_only_afterwards, status_of
-from ._transaction import close_block, explain_error, open_block
+from ._transaction import close_block, explain_error, join_block, open_block
 
 T = TypeVar("T")
-S = TypeVar("S", bound=Session)
+S = TypeVar("S", bound=AsyncSession)
 
 
 class PostgresReceiver(Receiver):
@@ -44,6 +47,7 @@ class PostgresReceiver(Receiver):
     ) -> None:
         self._connections = connections_of(database)
         self._protocol = Protocol(Tables(schema), Settings.of(lock_timeout, idle_timeout, durability))
+        watch_orms()
 
     async def aclose(self) -> None:
         await self._connections.close()
@@ -94,42 +98,40 @@ class PostgresReceiver(Receiver):
             await borrowed.finish()
 
     @contextlib.asynccontextmanager
-    async def _block(self, request: BlockRequest, isolation: IsolationLevel) -> AsyncGenerator[AsyncConnection, None]:
-        borrowed = BorrowedConnection(self._connections)
+    async def _block(
+        self, request: BlockRequest, isolation: IsolationLevel, joined: Joined | None = None
+    ) -> AsyncGenerator[AsyncConnection, None]:
+        runner: BorrowedConnection | JoinedConnection
+        if joined is None:
+            runner, opening = BorrowedConnection(self._connections), open_block(self._protocol, request, isolation)
+        else:
+            runner, opening = JoinedConnection(joined, self._connections), join_block(self._protocol, request, joined)
         try:
-            block = await drive(open_block(self._protocol, request, isolation), borrowed.carry_out)
-            connection = await borrowed.get()
+            block = await drive(opening, runner.carry_out)
+            connection = await runner.get()
+            opened = OpenBlock(request.resource, connection)
             try:
-                with read_only_afterwards(connection):
+                with opened, warning_of_orm_writes(request.resource), read_only_afterwards(connection):
                     yield connection
             except Exception as error:
-                await drive(explain_error(self._protocol, block, status_of(connection), error), borrowed.carry_out)
+                if not opened.inherited:
+                    await drive(explain_error(self._protocol, block, status_of(connection), error), runner.carry_out)
                 raise
-            await drive(close_block(self._protocol, block, status_of(connection)), borrowed.carry_out)
+            opened.check_owner()
+            await drive(close_block(self._protocol, block, status_of(connection)), runner.carry_out)
         finally:
-            await borrowed.finish()
-
-    @contextlib.asynccontextmanager
-    async def _joined_block(self, request: BlockRequest, session: S) -> AsyncGenerator[S, None]:
-        joined = await JoinedTransaction.of(session, self._connections)
-        try:
-            block = await drive(open_block(self._protocol, request, None), joined.carry_out)
-            try:
-                with joined.fence():
-                    yield session
-                    await joined.flush()
-            except Exception as error:
-                await drive(explain_error(self._protocol, block, joined.status, error), joined.carry_out)
-                raise
-            await drive(close_block(self._protocol, block, joined.status), joined.carry_out)
-        finally:
-            await joined.finish()
+            await runner.finish()
 
 
 class PostgresHandle(Handle):
     """A claimed resource in PostgreSQL; see `zkfence_receivers.PostgresReceiver`."""
 
     _receiver: PostgresReceiver
+
+    def __init__(self, receiver: Receiver, resource: str, stamps: Stamps) -> None:
+        super().__init__(receiver, resource, stamps)
+        watch_orms()
+        self._claim = Claim(resource, stamps)
 
     @overload
     def transaction(
@@ -139,7 +141,7 @@ class PostgresHandle(Handle):
     def transaction(self, session: S) -> contextlib.AbstractAsyncContextManager[S]: ...
 
     def transaction(
-        self, session: Session | None = None, *, isolation_level: IsolationLevel = "READ COMMITTED"
+        self, session: AsyncSession | None = None, *, isolation_level: IsolationLevel = "READ COMMITTED"
     ) -> contextlib.AbstractAsyncContextManager[Any]:
         """Your own SQL, in one transaction that holds the mark's row: ``async with handle.transaction() as conn:``.
 
@@ -147,19 +149,18 @@ class PostgresHandle(Handle):
         cancellation rolls back; one that comes while the commitment is under way may be too late for that.
         """
         check_isolation_level(isolation_level, joined=session is not None)
-        return self._transaction(session, isolation_level)
+        if session is None:
+            return self._transaction(isolation_level)
+        return async_orm_block(session, self._claim, partial(self._transaction, isolation_level))
 
     @contextlib.asynccontextmanager
-    async def _transaction(self, session: Session | None, isolation: IsolationLevel) -> AsyncGenerator[Any, None]:
+    async def _transaction(
+        self, isolation: IsolationLevel, joined: Joined | None = None
+    ) -> AsyncGenerator[AsyncConnection, None]:
         self._stamps.check()
         async with turn_of(self._stamps):
             request = BlockRequest.of(self.resource, self._stamps)
-            block: contextlib.AbstractAsyncContextManager[Any]
-            if session is None:
-                block = self._receiver._block(request, isolation)
-            else:
-                block = self._receiver._joined_block(request, session)
             told = telling(self._receiver, self.resource, request.action, request.stamp)
             with told:
-                async with block as given:
-                    yield given
+                async with self._receiver._block(request, isolation, joined) as connection:
+                    yield connection

@@ -54,7 +54,12 @@ LOOK: Final = Statement(b"""
     SELECT current_setting('fsync', true), current_setting('full_page_writes', true),
         current_setting('server_version_num', true), pg_is_in_recovery()::text""")
 # What the user's block has changed of it, and the transaction that is to be committed.
-END: Final = Statement(f"SELECT pg_current_xact_id_if_assigned()::text, {_KEEP}".encode(), ())
+END: Final = Statement(
+    f"SELECT pg_current_xact_id_if_assigned()::text, current_setting('zkfence.block', true), {_KEEP}".encode(), ()
+)
+# For a transaction that began before the block. A rollback to an earlier savepoint unlocks the mark's row and keeps the
+# transaction's number, but it also reverts this setting, which `END` reads.
+JOIN: Final = b"SELECT pg_current_xact_id_if_assigned()::text, set_config('zkfence.block', %s, true)"
 
 
 @dataclass(slots=True)

@@ -16,6 +16,7 @@ import psycopg
 from psycopg.pq import TransactionStatus
 
 from .._delivery import Lost
+from .._orm import AUTOCOMMIT, WRONG_DRIVER
 
 T = TypeVar("T")
 Row: TypeAlias = "list[bytes | None]"
@@ -89,6 +90,15 @@ def check_alive(connection: Connection | AsyncConnection) -> None:
     poll.register(connection.fileno(), select.POLLIN)
     if poll.poll(0):
         raise LostWhileIdle(psycopg.OperationalError("the connection was ended while it was idle"))
+
+
+def check_driver(connection: object, kind: type[Connection | AsyncConnection]) -> None:
+    """Raises TypeError if the receiver cannot use an ORM's driver connection."""
+    if not isinstance(connection, kind):
+        wanted = "psycopg 3 (SQLAlchemy: postgresql+psycopg://)"
+        raise TypeError(WRONG_DRIVER.format(wanted, type(connection).__module__))
+    if connection.autocommit:
+        raise TypeError(AUTOCOMMIT)
 
 
 def status_of(connection: Connection | AsyncConnection) -> TransactionStatus:

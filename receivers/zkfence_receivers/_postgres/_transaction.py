@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from contextlib import nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import psycopg
 from psycopg.errors import ReadOnlySqlTransaction
 from psycopg.pq import TransactionStatus
 
 from .._delivery import Block, BlockRequest, Lost, Unreachable, noting
+from .._orm import Joined
 from ..words import (
     AlreadyApplied,
     Mark,
@@ -23,15 +24,37 @@ from ._errors import translate
 from ._lock import IsolationLevel, lock
 from ._protocol import Protocol
 from ._schema import mark_of
-from ._settings import END
-from ._steps import Commit, Reconnect, Rollback, Send, Steps, driver_error
+from ._settings import END, JOIN
+from ._steps import Commit, Reconnect, Rollback, Send, Statement, Steps, driver_error, status_of
 
 
 @dataclass(frozen=True, slots=True)
 class NumberedBlock(Block):
-    """``transaction``: PostgreSQL's number of it."""
+    """``transaction``: PostgreSQL's number of it. ``label``: what `JOIN` has set. ``outer``: it is part of a larger
+    transaction, which an error in the block must leave alone."""
 
     transaction: bytes | None
+    label: bytes | None = None
+    outer: bool = False
+
+
+def join_block(protocol: Protocol, request: BlockRequest, joined: Joined) -> Steps[NumberedBlock]:
+    """`open_block` in an ORM's transaction, which may have begun already. Raises TypeError if it has written."""
+    label = None
+    if status_of(joined.connection) is not TransactionStatus.IDLE:
+        try:
+            [result] = yield Send((Statement(JOIN, (request.digest,)),))
+        except (psycopg.Error, Lost) as error:
+            raise translate(request.resource, error) from error
+        [[has_written, label]] = result.rows
+        if has_written and joined.commits:
+            raise TypeError(
+                "this session has written or locked rows before transaction(), perhaps through autoflush, and has been "
+                "rolled back. Those writes may rest on outdated values, and their row locks would block the next "
+                "holder without a timeout. Make them inside the block, or keep them pending with session.no_autoflush"
+            )
+    block = yield from open_block(protocol, request, None)
+    return replace(block, label=label, outer=not joined.commits)
 
 
 def open_block(protocol: Protocol, request: BlockRequest, isolation: IsolationLevel | None) -> Steps[NumberedBlock]:
@@ -105,7 +128,8 @@ def close_block(protocol: Protocol, block: NumberedBlock, status: TransactionSta
         same = False
         if status is TransactionStatus.INTRANS:
             [end] = yield Send((END,))
-            same = end.rows[0][0] == block.transaction
+            [[transaction, label, _]] = end.rows
+            same = transaction == block.transaction and block.label in (None, label)
         if not same:
             yield Rollback()
             yield from _decide(protocol, block, None, by_hand=True)
@@ -126,6 +150,8 @@ def explain_error(protocol: Protocol, block: NumberedBlock, status: TransactionS
             with suppress(StoreFailed, OutcomeUnknown):  # they tell no more than the error itself
                 yield from _decide(protocol, block, Lost(cause), by_hand=True)
         return
+    if block.outer:
+        return
     try:
         yield Rollback()
     except (psycopg.Error, Lost):  # in the middle of a COPY; the connection will be closed
@@ -145,7 +171,8 @@ def _decide(protocol: Protocol, block: NumberedBlock, lost: Lost | None, *, by_h
             # Who has the mark's row knows that it has ended.
             yield from lock(protocol.tables, protocol.settings, resource, None, "READ COMMITTED")
             mark, aborted = yield from _look_back(protocol, block)
-            yield Rollback()
+            # The primary shows a commit that no synchronous standby has yet. A later commit waits for both.
+            yield Commit() if block.shows_in(mark) else Rollback()
     except (psycopg.Error, Lost, Unreachable, ReceiverError) as error:
         reason = f"the connection was lost, and then: {error}"
         raise OutcomeUnknown(resource, request.stamp, reason, block=True) from error

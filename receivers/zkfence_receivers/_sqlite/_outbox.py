@@ -5,8 +5,8 @@ from __future__ import annotations
 import sqlite3
 from typing import Any, Final
 
+from .._open_blocks import resource_fenced_by
 from ..words import decode_component, encode_component
-from ._database import Connection
 from ._receiver import SqliteReceiver
 
 # ``sent``: when that was done. ``due``: when sending it has failed, the time of the next try, 'infinity' (which comes
@@ -28,7 +28,6 @@ _TABLE: Final = (
     "CREATE INDEX IF NOT EXISTS main.zkfence_outbox_waiting ON zkfence_outbox (id) WHERE sent IS NULL",
     "CREATE INDEX IF NOT EXISTS main.zkfence_outbox_failed ON zkfence_outbox (resource) WHERE due IS NOT NULL",
 )
-_SEE: Final = "SELECT token, op FROM main.zkfence_marks WHERE resource = %s"
 _ADD: Final = "INSERT INTO main.zkfence_outbox (key, resource, body) VALUES (%s, %s, %s)"
 
 
@@ -65,15 +64,10 @@ class Database:
         return cursor.execute(statement.replace("%s", "?"), parameters)
 
     def add(self, connection: Any, resource: str, key: str, body: bytes) -> bool:
-        if not isinstance(connection, Connection) or not connection.in_transaction:  # no connection of the receiver's
-            return False
-        name, mark = encode_component(resource), self._store.mark(resource)
-        seen = self.execute(connection, _SEE, name).fetchone()
-        # The transaction has the write lock, and alone sees the mark that it has put there.
-        if mark is None or seen == (mark.token, mark.op):
+        if resource_fenced_by(connection) != resource or not connection.in_transaction:
             return False
         self._make_table(connection)
-        self.execute(connection, _ADD, key, name, body)
+        self.execute(connection, _ADD, key, encode_component(resource), body)
         return True
 
     def resource_of(self, column: str) -> str:

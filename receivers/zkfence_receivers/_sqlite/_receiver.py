@@ -12,6 +12,8 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Final, Literal, TypeVar
 
+from .._open_blocks import OpenBlock
+from .._orm import warning_of_orm_writes
 from .._receiver import ABSENT, EXISTED, Handle, Receiver, Reply, Request, Reset
 from .._telling import telling
 from ..words import (
@@ -182,7 +184,12 @@ class SqliteReceiver(Receiver):
             with translated(resource):
                 _tables.put_mark(connection, resource, decision.mark)  # first, so whoever commits, commits it too
                 connection.execute(_BEGIN_BLOCK)
-            with Authorizer.over(connection, resource), connection.of_user():
+            with (
+                OpenBlock(resource, connection),
+                warning_of_orm_writes(resource),
+                Authorizer.over(connection, resource),
+                connection.of_user(),
+            ):
                 yield connection
             with translated(resource):
                 try:
@@ -281,11 +288,11 @@ def _confirm(connection: sqlite3.Connection, request: Request, mark: Mark) -> No
 
 def _ended(request: Request, before: Mark | None, after: Mark, found: Mark | None) -> ReceiverError:
     """For a block that has ended its transaction: the mark tells in what way."""
-    if found not in (before, after):
+    if found not in (before, after) or request.stamp.op is None:
         return OutcomeUnknown(
             request.resource,
             request.stamp,
-            "the block has ended its transaction by hand, and others have come since",
+            "the block has ended its transaction by hand, and the mark does not show how",
             block=True,
         )
     return TransactionEnded(request.resource, committed=found == after)

@@ -34,8 +34,11 @@ request is never worth repeating.
 
 from __future__ import annotations
 
+import math
+import time
+from contextvars import ContextVar
 from importlib import import_module
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 if not TYPE_CHECKING:
 
@@ -44,6 +47,15 @@ if not TYPE_CHECKING:
         if name.startswith("__"):  # Python asks for __path__ while this module is being imported
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(import_module("._refusals", __package__), name)
+
+
+# When this thread or task last learned that it is a stale holder, in monotonic seconds. An ORM session that has not
+# been rolled back since may contain the rejected work.
+last_rejection: Final = ContextVar("zkfence_last_rejection", default=-math.inf)
+
+
+def note_rejection() -> None:
+    last_rejection.set(time.monotonic())
 
 
 class ZkfenceError(Exception):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 
-from ._errors import ReceiverError, ZkfenceError
+from ._errors import ReceiverError, ZkfenceError, note_rejection
 from ._mark import Mark
 from ._stamp import Mode, Stamp
 from ._token import Token
@@ -43,6 +43,10 @@ class Refused(ReceiverError):
 
 class StaleToken(Refused):
     """A newer holder has claimed or written the resource: this one's lease is over, whatever it believes."""
+
+    def __init__(self, resource: str, stamp: Stamp, mark: Mark | None) -> None:
+        super().__init__(resource, stamp, mark)
+        note_rejection()
 
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
         assert mark is not None

@@ -14,13 +14,8 @@ import pytest
 from zkfence_receivers import AlreadyApplied, MySQLReceiver, Reply, Stamp
 from zkfence_receivers._delivery import BlockRequest
 from zkfence_receivers.conformance import HOOKS, Harness, ReceiverConformance
-from zkfence_receivers.conformance._checks._bench import Bench
-from zkfence_receivers.conformance._checks._requests import RequestChecks
-from zkfence_receivers.conformance._checks._rule import RuleChecks
 from zkfence_receivers.testing import LocalMariaDB
 from zkfence_receivers.words import Action
-
-from .tools.owners import OWNERS, Owner
 
 Execute = Callable[..., object]
 NOT_THERE = {"plant_older_mark": "there has been no earlier format"}
@@ -112,23 +107,6 @@ class MySQLHarness(Harness):
             yield lambda statement, *parameters: connection.cursor().execute(statement, parameters)
 
 
-class OwnersHarness(MySQLHarness):
-    """Blocks are transactions of SQLAlchemy's or Django's."""
-
-    def __init__(self, server: LocalMariaDB, kind: type[Owner]) -> None:
-        super().__init__(server)
-        self._owner = kind(server, self._database)
-
-    def close(self) -> None:
-        self._owner.close()
-        super().close()
-
-    @contextlib.contextmanager
-    def block(self, receiver: MySQLReceiver, request: BlockRequest) -> Iterator[Execute]:
-        with receiver._transactions.join(request, self._owner.given):
-            yield self._owner.run
-
-
 class TestMySQL(ReceiverConformance):
     stops, seeds = 20, range(3)
     required = HOOKS.keys() - NOT_THERE.keys()
@@ -137,13 +115,3 @@ class TestMySQL(ReceiverConformance):
     def harness(self, zkfence_mariadb: LocalMariaDB) -> Iterator[Harness]:
         with contextlib.closing(MySQLHarness(zkfence_mariadb)) as harness:
             yield harness
-
-
-@pytest.mark.parametrize("kind", OWNERS)
-def test_transactions_of_sqlalchemy_and_django_obey_the_rule(zkfence_mariadb: LocalMariaDB, kind: type[Owner]) -> None:
-    """What the kit asks of blocks; all other requests are those of TestMySQL."""
-    with contextlib.closing(OwnersHarness(zkfence_mariadb, kind)) as harness:
-        bench = Bench(harness, ["change"])
-        RuleChecks().test_the_shared_table_for_a_block_of_the_stores_own_operations(bench)
-        RequestChecks().test_a_client_that_was_overtaken_gets_nothing_late_in(bench, Action.CHANGE)
-        bench.close()

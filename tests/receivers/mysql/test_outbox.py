@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable
-
 import pytest
 
 from zkfence_receivers import Outbox, OutboxEntry, ReceiverError, StoreFailed, TransactionEnded, UnsafeStore
@@ -12,7 +9,6 @@ from zkfence_receivers import Outbox, OutboxEntry, ReceiverError, StoreFailed, T
 from ..outbox.test_outbox import Term
 from ..postgres.tools.bench import Grant
 from .tools.bench import Bench, add
-from .tools.owners import OWNERS, Owner
 
 
 def test_an_entry_is_refused_after_the_block_has_committed_by_itself(bench: Bench) -> None:
@@ -23,18 +19,6 @@ def test_an_entry_is_refused_after_the_block_has_committed_by_itself(bench: Benc
         with pytest.raises(ReceiverError, match="not in a transaction"):
             Outbox(store).add(connection, "r", b"mail")
     assert bench.sql("SELECT body FROM zkfence_outbox") == ()
-
-
-@pytest.mark.parametrize("kind", OWNERS)
-def test_an_entry_is_added_through_sessions_of_any_kind(bench: Bench, kind: Callable[..., Owner]) -> None:
-    store = bench.open()
-    with (
-        contextlib.closing(kind(bench.server, bench.database)) as owner,
-        store.claim("r", Grant(7)).transaction(owner.given),
-    ):
-        owner.add(1)
-        Outbox(store).add(owner.given, "r", b"mail")
-    assert bench.sql("SELECT body FROM zkfence_outbox") == ((b"mail",),)
 
 
 def test_an_entry_finds_its_table_when_the_block_has_gone_to_another_database(bench: Bench) -> None:

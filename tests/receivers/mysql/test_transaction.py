@@ -9,17 +9,17 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
+import MySQLdb
 import pymysql
 import pytest
 from pymysql.constants import COMMAND
 
 from tests.tools.lossy_proxy import Proxy
 from tests.tools.waiting import eventually
-from zkfence_receivers import OutcomeUnknown, StaleToken, StoreBusy, StoreFailed, TransactionEnded
+from zkfence_receivers import Outbox, OutcomeUnknown, StaleToken, StoreBusy, StoreFailed, TransactionEnded
 from zkfence_receivers.conformance import Grant
 
 from .tools.bench import Bench, add
-from .tools.owners import needs_mysqlclient
 
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 
@@ -202,9 +202,7 @@ def test_a_commitment_that_is_not_answered_before_a_newer_claim_is_unknown(bench
             proxy.lose_reply("COMMIT", then=lambda: newer.claim("r", Grant(8)))
 
 
-@needs_mysqlclient
 def test_the_receivers_connections_may_be_mysqlclients(bench: Bench) -> None:
-    import MySQLdb
 
     server = bench.server
     options = {"host": server.host, "user": "root", "password": server.password, "database": bench.database}
@@ -225,3 +223,26 @@ def test_the_receivers_connections_may_be_mysqlclients(bench: Bench) -> None:
         with pytest.raises(StoreFailed, match="could not be reached"):
             bench.open(lambda: MySQLdb.connect(port=proxy.port, **options)).mark("r")
     assert bench.numbers == [1]
+
+
+class EscapesBytesAsText(pymysql.Connection):
+    """As PyMySQL 1.1 does."""
+
+    def escape(self, obj, mapping=None):
+        if isinstance(obj, bytes):
+            return "'" + obj.decode("ascii", "surrogateescape").replace("\\", "\\\\").replace("'", "\\'") + "'"
+        return super().escape(obj, mapping)
+
+
+@pytest.mark.parametrize("charset", ["utf8mb4", "latin1", "gbk", "sjis"])
+@pytest.mark.parametrize("driver", [pymysql.Connection, EscapesBytesAsText, MySQLdb.connect])
+def test_bytes_are_stored_unchanged_with_every_driver_and_charset(bench, driver, charset):
+    server, name, data = bench.server, "中' %s {0} \\", "中's".encode() + bytes(range(256))
+    options = {"host": server.host, "port": server.port, "user": "root", "password": server.password}
+    store = bench.open(lambda: driver(**options, database=bench.database, charset=charset))
+    handle = store.claim(name, Grant(7))
+    handle.write(data)
+    with handle.transaction() as connection:
+        Outbox(store).add(connection, name, data)
+    assert handle.read() == data
+    assert bench.sql("SELECT resource, body FROM zkfence_outbox") == ((name.encode(), data),)

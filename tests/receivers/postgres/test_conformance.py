@@ -9,21 +9,12 @@ import uuid
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, ClassVar
 
-import django
 import pytest
-from django.conf import settings
-from django.db import connections
-from psycopg.conninfo import conninfo_to_dict
-from sqlalchemy import NullPool, create_engine
-from sqlalchemy.orm import Session
 
 from tests.receivers.tools.variant import Variant
 from zkfence_receivers import AlreadyApplied, PostgresReceiver, Reply, Stamp, aio
 from zkfence_receivers._delivery import BlockRequest
 from zkfence_receivers.conformance import HOOKS, Harness, ReceiverConformance
-from zkfence_receivers.conformance._checks._bench import Bench
-from zkfence_receivers.conformance._checks._requests import RequestChecks
-from zkfence_receivers.conformance._checks._rule import RuleChecks
 from zkfence_receivers.testing import LocalPostgres
 from zkfence_receivers.words import Action
 
@@ -106,35 +97,6 @@ class PostgresHarness(Harness):
             yield connection.execute
 
 
-class SqlalchemyHarness(PostgresHarness):
-    @contextlib.contextmanager
-    def block(self, receiver: PostgresReceiver, request: BlockRequest) -> Iterator[Execute]:
-        engine = create_engine("postgresql+psycopg://", creator=self._server.connect, poolclass=NullPool)
-        with Session(engine) as session, receiver._joined_block(request, session):
-            yield session.connection().exec_driver_sql
-
-
-class DjangoHarness(PostgresHarness):
-    def __init__(self, server: LocalPostgres) -> None:
-        super().__init__(server)
-        if not settings.configured:
-            settings.configure()
-            django.setup()
-        options = conninfo_to_dict(server.dsn)
-        database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "OPTIONS": options}
-        connections.databases["kit"] = connections.configure_settings({"default": {}, "kit": database})["kit"]
-
-    def close(self) -> None:
-        connections["kit"].close()
-        del connections["kit"], connections.databases["kit"]
-        super().close()
-
-    @contextlib.contextmanager
-    def block(self, receiver: PostgresReceiver, request: BlockRequest) -> Iterator[Execute]:
-        with receiver._joined_block(request, connections["kit"]), connections["kit"].cursor() as cursor:
-            yield cursor.execute
-
-
 class AsyncHarness(PostgresHarness):
     def opener(self) -> Callable[[], aio.Receiver]:
         return functools.partial(aio.PostgresReceiver, self._server.dsn, schema=self._schema)
@@ -171,15 +133,3 @@ class TestPostgresForAsyncio(Variant):
     def harness(self, zkfence_postgres: LocalPostgres) -> Iterator[Harness]:
         with contextlib.closing(AsyncHarness(zkfence_postgres)) as harness:
             yield harness
-
-
-@pytest.mark.parametrize("kind", [SqlalchemyHarness, DjangoHarness])
-def test_transactions_of_sqlalchemy_and_django_obey_the_rule(
-    zkfence_postgres: LocalPostgres, kind: type[PostgresHarness]
-) -> None:
-    """What the kit asks of blocks; all other requests are those of TestPostgres."""
-    with contextlib.closing(kind(zkfence_postgres)) as harness:
-        bench = Bench(harness, ["change"])
-        RuleChecks().test_the_shared_table_for_a_block_of_the_stores_own_operations(bench)
-        RequestChecks().test_a_client_that_was_overtaken_gets_nothing_late_in(bench, Action.CHANGE)
-        bench.close()

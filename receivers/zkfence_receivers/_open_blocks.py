@@ -1,0 +1,59 @@
+"""Which driver connections are inside a ``transaction()`` block, and how a forked child is kept away from them."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+from typing import Any, Final, Self
+
+from .words import ReceiverError
+
+_open: Final[dict[int, OpenBlock]] = {}  # by the id of the connection
+
+
+class OpenBlock:
+    """Registers ``connection`` as holding the mark of ``resource`` for the duration of a ``with`` block."""
+
+    def __init__(self, resource: str, connection: Any) -> None:
+        self.resource = resource
+        self.connection = connection
+        self.inherited = False  # this process is a child that was forked inside the block
+
+    def __enter__(self) -> Self:
+        _open[id(self.connection)] = self
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        if not self.inherited:
+            del _open[id(self.connection)]
+
+    def check_owner(self) -> None:
+        """Raise in a forked child, which must neither commit the block nor report it as committed."""
+        if self.inherited:
+            raise ReceiverError(
+                self.resource,
+                f"{self.resource!r}: this process was forked inside a transaction() block, which only the parent can "
+                "commit. Exit the child before the block ends, or fork outside the block",
+            )
+
+
+def resource_fenced_by(connection: object) -> str | None:
+    """The resource whose block is open on this driver connection, if any."""
+    block = _open.get(id(connection))
+    return None if block is None else block.resource
+
+
+def _disconnect_child() -> None:
+    """Replace the inherited sockets with dead ones. Drivers, pools and ORMs all send ROLLBACK or a goodbye when they
+    clean up, and a child that exits runs that clean-up."""
+    for block in _open.values():
+        block.inherited = True
+        source = getattr(block.connection, "_sock", block.connection)  # PyMySQL has no fileno()
+        # SQLite has no socket, and each driver has its own error for a closed one.
+        with contextlib.suppress(Exception), socket.socket(socket.AF_UNIX) as dead:
+            os.dup2(dead.fileno(), source.fileno(), inheritable=False)
+    _open.clear()
+
+
+os.register_at_fork(after_in_child=_disconnect_child)

@@ -1,0 +1,112 @@
+"""A fenced block as Django's outermost ``atomic`` block."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import Any
+
+import django
+from django.conf import settings
+from django.db import Error, connections, transaction
+from django.db.backends.signals import connection_created
+
+from ..words import TransactionEnded
+from ._block import Claim, Joined, OrmBlock
+from ._django_objects import claims
+from ._guard import current_guard
+
+
+def _check_statement(execute: Callable[..., Any], statement: Any, parameters: Any, many: bool, context: Any) -> Any:
+    guard, connection = current_guard(), context["connection"]
+    if guard is not None and not connection.settings_dict.get("ZKFENCE_UNFENCED"):
+        guard.check(
+            connection.connection,
+            statement,
+            f"a connection of Django's database {connection.alias!r}",
+            f'set DATABASES["{connection.alias}"]["ZKFENCE_UNFENCED"] = True',
+        )
+    return execute(statement, parameters, many, context)
+
+
+def _watch_connection(connection: Any, **_: object) -> None:
+    if _check_statement not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _check_statement)  # execute_wrapper() removes the last one on exit
+
+
+connection_created.connect(_watch_connection)
+
+
+def watch_connections() -> None:
+    """Cover the connections that this thread had opened before the signal was connected."""
+    if settings.configured and django.VERSION >= (4, 2):
+        for connection in connections.all(initialized_only=True):
+            _watch_connection(connection)
+
+
+class DjangoBlock(OrmBlock):
+    def __init__(self, claim: Claim, alias: str) -> None:
+        super().__init__(claim)
+        self._connection: Any = connections[alias]
+        self._atomic: Any = None
+
+    def _check_usable(self) -> None:
+        if self._connection.in_atomic_block:
+            self.claim.stamps.check_turn()
+            raise TypeError(
+                "this Django connection is already inside an atomic block, which would commit later, or never: call "
+                f"transaction() outside of it (@transaction.non_atomic_requests(using={self._connection.alias!r}) for "
+                "a view under ATOMIC_REQUESTS, TransactionTestCase for a test). atomic blocks inside it are fine"
+            )
+
+    def _begin(self) -> Joined:
+        if not self._connection.get_autocommit():
+            raise TypeError("this Django connection has autocommit off, so its atomic blocks do not commit")
+        atomic = transaction.atomic(using=self._connection.alias)
+        try:
+            atomic.__enter__()
+        except Error:  # MySQL closes a connection that was idle for hours, for example while waiting for a lock
+            self._connection.close()
+            atomic.__enter__()
+        self._atomic = atomic
+        return Joined(self._connection.connection)
+
+    def _watch(self, listeners: contextlib.ExitStack) -> None:
+        claims[self._connection] = self.claim  # until `_leave_atomic`, since a hook may open the next block
+
+    def _commit(self) -> None:
+        connection, resource = self._connection, self.claim.resource
+        if connection.needs_rollback or connection.connection is not self._joined.connection:
+            raise TransactionEnded(
+                resource,
+                committed=False,
+                message=f"{resource!r}: the block was rolled back, because it called set_rollback(True), closed its "
+                "connection or continued after a database error. Wrap statements that may fail in atomic()",
+            )
+        # Django would drop the hooks after a lost response, and their errors would look like errors of the commit.
+        hooks, connection.run_on_commit = connection.run_on_commit, []
+        with connection.wrap_database_errors:
+            self._commit_fence()
+        self._leave_atomic(None)
+        connection.run_on_commit = hooks
+        connection.run_and_clear_commit_hooks()
+
+    def _discard(self) -> None:
+        self._leave_atomic(Error())
+
+    def _leave_atomic(self, error: Exception | None) -> None:
+        """Only Django's bookkeeping is left, so a connection that breaks now does not change the outcome."""
+        atomic, self._atomic = self._atomic, None
+        if atomic is None:
+            return
+        claims.pop(self._connection, None)
+        if self._joined.lost:
+            self._close()
+        try:
+            atomic.__exit__(error and type(error), error, None)
+        except Error:
+            self._close()
+
+    def _close(self) -> None:
+        with contextlib.suppress(Error):
+            self._connection.close()

@@ -1,0 +1,119 @@
+"""What the database handles call: picks the adapter for the given session or connection."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import AsyncIterator, Callable, Iterator
+from inspect import iscoroutinefunction
+from typing import Any, Protocol
+
+from ._block import Claim, Fence, Joined, OrmBlock
+from ._guard import Guard
+
+
+class Session(Protocol):
+    """What identifies a SQLAlchemy ``Session`` or ``Connection``."""
+
+    def commit(self) -> None: ...
+    def rollback(self) -> None: ...
+    def begin(self) -> Any: ...
+    def get_transaction(self) -> Any: ...
+    @property
+    def connection(self) -> Any: ...
+
+
+class AsyncSession(Protocol):
+    """What identifies a SQLAlchemy ``AsyncSession``."""
+
+    async def commit(self) -> None: ...
+    async def rollback(self) -> None: ...
+    async def connection(self) -> Any: ...
+    def get_transaction(self) -> Any: ...
+
+
+class DjangoConnection(Protocol):
+    """What identifies ``django.db.connection``, or ``django.db.connections["other"]``."""
+
+    alias: str
+    in_atomic_block: bool
+
+
+def watch_orms() -> None:
+    """Install the process-wide listeners of each ORM that the program has imported. Call it early and repeatedly:
+    objects are loaded before their block, and an ORM may be imported at any time."""
+    if "sqlalchemy" in sys.modules:
+        from . import _sqlalchemy  # noqa: F401  # installs them on import, hence exactly once
+    if "django.db.models" in sys.modules:
+        from ._django import watch_connections
+
+        watch_connections()
+
+
+def warning_of_orm_writes(resource: str) -> Guard:
+    """For a block on the receiver's connection. It promises nothing about an ORM, but the user may have forgotten to
+    pass the session."""
+    watch_orms()
+    return Guard(resource, strict=False)
+
+
+@contextlib.contextmanager
+def orm_block(given: Any, claim: Claim, fence: Fence) -> Iterator[Any]:
+    """Run a block in the transaction of ``given``. Raises TypeError if that is not a session or connection."""
+    watch_orms()
+    block: OrmBlock
+    if hasattr(given, "in_atomic_block"):  # django.db.connection is a proxy, which isinstance cannot see through
+        from ._django import DjangoBlock
+
+        block = DjangoBlock(claim, given.alias)
+    elif hasattr(given, "get_transaction") and not iscoroutinefunction(given.commit):
+        from ._sqlalchemy import ConnectionBlock, SessionBlock
+
+        block = (SessionBlock if hasattr(given, "identity_map") else ConnectionBlock)(claim, given)
+    else:
+        raise _not_a_session("Session or Connection, or a Django database connection", given)
+    with block.run(fence):
+        yield given
+
+
+@contextlib.asynccontextmanager
+async def async_orm_block(
+    given: Any, claim: Claim, fence: Callable[[Joined], contextlib.AbstractAsyncContextManager[object]]
+) -> AsyncIterator[Any]:
+    """`orm_block` for an ``AsyncSession``: the same code, run through SQLAlchemy's greenlet bridge."""
+    if not hasattr(given, "sync_session"):
+        raise _not_a_session("AsyncSession", given)
+    block = orm_block(given.sync_session, claim, lambda joined: _Awaited(fence(joined)))
+    async with contextlib.AsyncExitStack() as stack:
+        await given.run_sync(lambda _: block.__enter__())
+        stack.push_async_exit(lambda *error: given.run_sync(lambda _: block.__exit__(*error)))
+        yield given
+
+
+class _Awaited:
+    """An asynchronous context manager for code that runs in ``run_sync``."""
+
+    def __init__(self, manager: contextlib.AbstractAsyncContextManager[object]) -> None:
+        from sqlalchemy.util import concurrency
+
+        self._manager = manager
+        self._await = concurrency.await_only
+
+    def __enter__(self) -> None:
+        self._await(self._manager.__aenter__())
+
+    def __exit__(self, *error: Any) -> None:
+        self._await(self._manager.__aexit__(*error))
+
+
+def _not_a_session(wanted: str, given: object) -> TypeError:
+    hint = "; call it, and give what it returns" if callable(given) else ""  # a scoped_session, a sessionmaker
+    return TypeError(f"a SQLAlchemy {wanted} is needed, not {type(given).__name__}{hint}")
+
+
+def driver_connection(given: Any) -> Any:
+    """The driver connection of a SQLAlchemy ``Session`` or ``Connection``, of Django's connection, or ``given``."""
+    if callable(getattr(given, "connection", None)):
+        given = given.connection()
+    pooled = getattr(given, "connection", given)
+    return getattr(pooled, "driver_connection", pooled)

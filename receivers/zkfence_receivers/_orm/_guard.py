@@ -1,0 +1,80 @@
+"""Catches ORM writes that would leave a ``transaction()`` block through a connection that is not fenced."""
+
+from __future__ import annotations
+
+import os
+import re
+import warnings
+from contextvars import ContextVar
+from typing import Final, Self
+
+from .._open_blocks import resource_fenced_by
+
+_COMMENTS_AND_QUOTES: Final = re.compile(r"""--[^\n]*|/\*(?!!).*?\*/|'[^']*'|"[^"]*"|`[^`]*`""", re.DOTALL)
+_HARMLESS: Final = re.compile(
+    r"[\s(]*(?:$|(?:SELECT|WITH|VALUES|TABLE|SHOW|EXPLAIN|DESCRIBE|PRAGMA|DECLARE|FETCH|CLOSE|SET|RESET|USE"
+    r"|BEGIN|START|SAVEPOINT|RELEASE|COMMIT|ROLLBACK)\b)"
+)
+_ROW_LOCK: Final = re.compile(r"\bFOR\s+(?:NO\s+KEY\s+)?UPDATE\b")
+_EMBEDDED_WRITE: Final = re.compile(r"\bINTO\s+[^@\s]|\bDELETE\b.*\bFROM\b|\bUPDATE\b.*\bSET\b", re.DOTALL)
+
+_guards: Final[ContextVar[tuple[Guard, ...]]] = ContextVar("zkfence_guards", default=())
+
+
+class Guard:
+    """Covers the thread or task that enters it. A ``strict`` guard rejects unfenced writes; others warn."""
+
+    def __init__(self, resource: str, *, strict: bool) -> None:
+        self.resource = resource
+        self.strict = strict
+        self.ended: BaseException | None = None  # why the fenced transaction has ended before its block
+        self._process: int | None = None
+
+    def __enter__(self) -> Self:
+        self._process = os.getpid()
+        _guards.set((*_active_guards(), self))
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.stop()
+
+    def stop(self) -> None:
+        # A flag, not a reset: tasks that were started in the block keep a copy of the context.
+        self._process = None
+
+    @property
+    def active(self) -> bool:
+        return self._process is not None and self._process == os.getpid()
+
+    def check(self, connection: object, statement: object, name: str, opt_out: str) -> None:
+        """Call before ``statement`` is sent on a driver connection. ``name`` and ``opt_out`` are for the message."""
+        if resource_fenced_by(connection) is not None or not may_write(statement):
+            return
+        if self.ended is not None:
+            raise self.ended
+        message = (
+            f"{self.resource!r}: a write inside transaction() uses {name}, which is not the fenced connection, so a "
+            "stale holder could make it. Pass transaction() the session or connection that does the writing, and do "
+            f"not reconnect inside the block. If the write is meant to be unfenced, {opt_out}"
+        )
+        if self.strict:
+            raise TypeError(message)
+        warnings.warn(message, RuntimeWarning, stacklevel=2)
+
+
+def current_guard() -> Guard | None:
+    """The strictest guard of this thread or task."""
+    return max(_active_guards(), key=lambda guard: guard.strict, default=None)
+
+
+def _active_guards() -> list[Guard]:
+    return [guard for guard in _guards.get() if guard.active]
+
+
+def may_write(statement: object) -> bool:
+    """Anything not recognized as a read counts as a write. Side effects of functions in a SELECT are not visible."""
+    if not isinstance(statement, str):
+        return True
+    bare = _COMMENTS_AND_QUOTES.sub(lambda found: " " if found[0][0] in "-/" else " X ", statement).upper()
+    parts = _ROW_LOCK.sub("", bare).split(";")
+    return any(not _HARMLESS.match(part) or _EMBEDDED_WRITE.search(part) for part in parts)

@@ -1,0 +1,52 @@
+"""Runs the protocol's steps on an ORM's connection."""
+
+from __future__ import annotations
+
+import contextlib
+
+import psycopg
+
+from .._orm import Joined
+from ._connections import BorrowedConnection, Connections, raising_lost, send
+from ._steps import Commit, Connection, Result, Send, Step, check_driver, is_lost
+
+
+class JoinedConnection:
+    """Like `BorrowedConnection`. Once the ORM's transaction has ended, steps go to a connection of the receiver's."""
+
+    def __init__(self, joined: Joined, connections: Connections) -> None:
+        """Raises TypeError."""
+        check_driver(joined.connection, psycopg.Connection)
+        self._joined = joined
+        self._connection: Connection = joined.connection
+        self._own = BorrowedConnection(connections)
+        self._ended = False
+
+    def get(self) -> Connection:
+        return self._connection
+
+    def carry_out(self, step: Step) -> list[Result]:
+        if self._ended:
+            return self._own.carry_out(step)
+        with raising_lost(self._connection):
+            match step:
+                case Send():
+                    return send(self._connection, step)
+                case Commit():
+                    self._ended = True
+                    return send(self._connection, Send((), commit=True)) if self._joined.commits else []
+                case _:
+                    self._roll_back()
+                    return []
+
+    def finish(self) -> None:
+        """Roll back what is not committed, unless the transaction belongs to an outer one."""
+        if self._joined.commits and not self._ended:
+            self._roll_back()
+        self._joined.lost = is_lost(self._connection)
+        self._own.finish()
+
+    def _roll_back(self) -> None:
+        self._ended = True
+        with contextlib.suppress(psycopg.Error):  # a broken connection rolls back too
+            self._connection.rollback()

@@ -1,0 +1,53 @@
+"""Runs the protocol's steps on an ORM's connection, for asyncio."""
+
+from __future__ import annotations
+
+import contextlib
+
+import psycopg
+
+from .._orm import Joined
+from ._connections import raising_lost
+from ._connections_async import BorrowedConnection, Connections, send
+from ._steps import AsyncConnection, Commit, Result, Send, Step, check_driver, is_lost
+
+
+class JoinedConnection:
+    """Like `BorrowedConnection`. Once the ORM's transaction has ended, steps go to a connection of the receiver's."""
+
+    def __init__(self, joined: Joined, connections: Connections) -> None:
+        """Raises TypeError."""
+        check_driver(joined.connection, psycopg.AsyncConnection)
+        self._joined = joined
+        self._connection: AsyncConnection = joined.connection
+        self._own = BorrowedConnection(connections)
+        self._ended = False
+
+    async def get(self) -> AsyncConnection:
+        return self._connection
+
+    async def carry_out(self, step: Step) -> list[Result]:
+        if self._ended:
+            return await self._own.carry_out(step)
+        with raising_lost(self._connection):
+            match step:
+                case Send():
+                    return await send(self._connection, step)
+                case Commit():
+                    self._ended = True
+                    return await send(self._connection, Send((), commit=True)) if self._joined.commits else []
+                case _:
+                    await self._roll_back()
+                    return []
+
+    async def finish(self) -> None:
+        """Roll back what is not committed, unless the transaction belongs to an outer one."""
+        if self._joined.commits and not self._ended:
+            await self._roll_back()
+        self._joined.lost = is_lost(self._connection)
+        await self._own.finish()
+
+    async def _roll_back(self) -> None:
+        self._ended = True
+        with contextlib.suppress(psycopg.Error):  # a broken connection rolls back too
+            await self._connection.rollback()

@@ -1,0 +1,44 @@
+"""Each test runs for every pair of database and ORM, unless `only` limits it."""
+
+import contextlib
+
+import pytest
+
+from tests.tools.lossy_proxy import Proxy
+
+from .tools.orms import SETUPS, name_of
+
+
+@pytest.fixture(params=SETUPS, ids=name_of)
+def setup(request):
+    return request.param
+
+
+@pytest.fixture
+def db(setup, request):
+    with contextlib.closing(setup[0](request.getfixturevalue(setup[0].server_fixture))) as database:
+        yield database
+
+
+@pytest.fixture
+def stack(db):
+    with contextlib.ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture
+def proxy(db, stack):
+    return stack.enter_context(Proxy(db.server.port))
+
+
+@pytest.fixture
+def open_orm(setup, db, stack):
+    def open_orm(*arguments, kind=setup[1], **options):
+        return stack.enter_context(contextlib.closing(kind(db, *arguments, **options)))
+
+    return open_orm
+
+
+@pytest.fixture
+def orm(open_orm):
+    return open_orm()

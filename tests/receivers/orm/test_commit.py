@@ -1,0 +1,315 @@
+"""A block that returns is committed under its mark. One that raises leaves nothing, or says what it has left."""
+
+# ruff: noqa: PT012  # it is the end of a block that raises
+
+import asyncio
+import contextlib
+
+import django.db
+import pytest
+import sqlalchemy.exc
+from sqlalchemy import text
+
+from zkfence_receivers import Outbox, OutcomeUnknown, StaleToken, Stamp, StoreFailed, TransactionEnded
+
+from .tools.databases import Grant, MariaDB, Postgres
+from .tools.orms import SESSIONS, Asyncio, Core, Django, Mysqlclient, SyncSession, Thing, only
+
+INTEGRITY = (sqlalchemy.exc.IntegrityError, django.db.IntegrityError)
+
+
+def test_work_is_committed_with_the_mark_and_settings_are_restored(db, orm):
+    before, handle = orm.settings(), orm.claim()
+    with orm.block(handle) as same:
+        assert same is orm.given
+        orm.add(2)
+        with orm.savepoint():
+            orm.add(3)
+        with pytest.raises(INTEGRITY), orm.savepoint():
+            orm.add(4, 4)
+        assert db.things == {1: 0}
+    assert (db.things, db.store.mark("r").written) == ({1: 0, 2: 2, 3: 3}, 7)
+    assert orm.settings() == before
+
+
+def test_an_error_rolls_back_and_propagates(db, orm):
+    before, handle = orm.settings(), orm.claim()
+    with pytest.raises(LookupError), orm.block(handle):
+        orm.add(2)
+        raise LookupError
+    with pytest.raises(INTEGRITY), orm.block(handle):
+        orm.add(2, 2)
+    with pytest.raises(Exception, match="missing"), orm.block(handle):
+        orm.add(2)
+        orm.run("RELEASE SAVEPOINT missing")
+    assert (db.things, db.store.mark("r").written) == ({1: 0}, None)
+    assert orm.settings() == before
+    with orm.block(handle):
+        orm.add(3)
+    assert db.things == {1: 0, 3: 3}
+
+
+@only(on=Postgres)
+def test_a_deferred_constraint_raises_the_orms_own_error(db, orm):
+    handle = orm.claim()
+    with pytest.raises(INTEGRITY), orm.block(handle):
+        orm.run("INSERT INTO rows VALUES (1), (1)")
+    with orm.block(handle):
+        orm.run("INSERT INTO rows VALUES (2)")
+    assert db.rows == [2]
+
+
+@only(*SESSIONS)
+def test_a_failed_flush_is_never_a_success(db, orm):
+    handle = orm.claim()
+    with pytest.raises(INTEGRITY), orm.block(handle):
+        orm.given.add(Thing(id=1, value=1))
+    with pytest.raises(TransactionEnded), orm.block(handle):
+        orm.add(2)
+        orm.given.add(Thing(id=1, value=1))
+        with pytest.raises(INTEGRITY):
+            orm.end("flush")
+    assert db.things == {1: 0}
+
+
+@pytest.mark.parametrize("statement", ["COMMIT", "ROLLBACK"])
+def test_sql_that_ends_the_transaction_is_reported_and_later_writes_are_rejected(db, orm, statement):
+    before, handle = orm.settings(), orm.claim()
+    for key, continues in ((2, False), (3, True)):
+        with pytest.raises(TransactionEnded) as caught, orm.block(handle):
+            orm.add(key)
+            orm.run(statement)
+            if continues:
+                orm.add(9)
+                orm.run("COMMIT")
+        assert caught.value.committed is (statement == "COMMIT")
+    with pytest.raises(LookupError) as caught, orm.block(handle):
+        orm.run(statement)
+        raise LookupError
+    assert hasattr(caught.value, "__notes__") is (statement == "COMMIT")
+    assert set(db.things) == ({1, 2, 3} if statement == "COMMIT" else {1})
+    assert orm.settings() == before
+
+
+@only(on=MariaDB)
+def test_an_implicit_commit_inside_a_savepoint_is_reported(db, orm):
+    with pytest.raises(TransactionEnded) as caught, orm.block(orm.claim()):
+        orm.add(2)
+        with orm.savepoint():
+            orm.run("CREATE TABLE other (n integer)")
+    assert (caught.value.committed, set(db.things)) == (True, {1, 2})
+
+
+@only(Core, *SESSIONS)
+@pytest.mark.parametrize("end", ["commit", "rollback"])
+def test_nothing_is_written_after_the_block_has_ended_its_own_transaction(db, orm, end):
+    def write_through_the_driver(given):
+        connection = given if type(orm) is Core else given.connection()
+        connection.execute(text("SELECT 1"))
+        connection.connection.cursor().execute("UPDATE things SET value = 111")
+
+    with pytest.raises(TransactionEnded) as caught, orm.block(orm.claim()):
+        orm.add(2)
+        orm.end(end)
+        db.take_over()
+        with pytest.raises(TransactionEnded):
+            orm.add(3)
+        orm.call(write_through_the_driver)
+        orm.end("commit")
+    assert caught.value.committed is (end == "commit")
+    orm.add(4)
+    orm.end("commit")
+    assert db.things == {1: 222, 4: 4} | ({2: 2} if end == "commit" else {})
+
+
+@only(Core, *SESSIONS)
+def test_an_error_after_a_manual_commit_has_a_note(orm):
+    with pytest.raises(LookupError) as caught, orm.block(orm.claim()):
+        orm.end("commit")
+        raise LookupError
+    assert "is committed" in caught.value.__notes__[0]
+
+
+@only(SyncSession)
+@pytest.mark.parametrize("end", ["commit", "rollback", "close"])
+def test_a_connection_that_returns_to_the_pool_early_is_left_alone(db, orm, stack, end):
+    before = orm.settings()
+    with pytest.raises(TransactionEnded), orm.block(orm.claim()):
+        orm.end(end)
+        other = stack.enter_context(orm.engine.connect())  # the pool has only this one
+        assert other.execute(text(db.settings)).all() == before
+        other.execute(text("UPDATE things SET value = 5").execution_options(zkfence_unfenced=True))
+    other.commit()
+    assert db.things == {1: 5}
+
+
+@only(Core, SyncSession)
+def test_savepoints_may_be_left_open(db, orm):
+    with orm.block(orm.claim()):
+        for key in (2, 3):
+            orm.savepoint()
+            orm.add(key)
+    assert set(db.things) == {1, 2, 3}
+
+
+@only(Core, SyncSession, on=Postgres)
+@pytest.mark.parametrize("commits", [False, True])
+def test_a_rollback_to_an_earlier_savepoint_does_not_let_a_stale_write_through(db, orm, commits):
+    savepoint = orm.savepoint()
+    with pytest.raises(TransactionEnded), orm.block(orm.claim()):
+        savepoint.rollback()
+        db.take_over()
+        orm.run("UPDATE things SET value = 111")
+        if commits:
+            orm.end("commit")
+    assert db.things == {1: 222}
+
+
+@pytest.mark.parametrize("lost", ["request", "reply"])
+def test_the_outcome_of_an_unanswered_commit_is_looked_up(db, proxy, open_orm, lost):
+    orm, seen = open_orm(proxy.port), []
+    handle = orm.claim()
+    with contextlib.nullcontext() if lost == "reply" else pytest.raises(StoreFailed), orm.block(handle):
+        orm.add(2)
+        if type(orm) is not Core:
+            orm.after_commit(lambda: seen.append(db.things))
+        getattr(proxy, f"lose_{lost}")(db.commit)
+    assert proxy.lost
+    assert seen == ([{1: 0, 2: 2}] if lost == "reply" and type(orm) is not Core else [])
+    with orm.block(handle):
+        orm.add(3)
+    assert set(db.things) == ({1, 2, 3} if lost == "reply" else {1, 3})
+
+
+@only(SyncSession)
+def test_a_lost_commit_without_a_request_number_is_not_a_success(db, proxy, open_orm):
+    orm = open_orm(proxy.port)
+    with pytest.raises((StoreFailed, OutcomeUnknown)), orm.block(orm.claim(Stamp(7))):
+        orm.add(2)
+        proxy.lose_request(db.commit)
+    assert db.things == {1: 0}
+
+
+@only(on=MariaDB)
+def test_a_connection_that_breaks_after_the_transaction_does_not_change_the_outcome(db, proxy, open_orm):
+    orm = open_orm(proxy.port)
+    handle = orm.claim()
+    with orm.block(handle):
+        orm.add(2)
+        proxy.lose_request("SET SESSION")
+    with pytest.raises(LookupError), orm.block(handle):
+        orm.add(3)
+        proxy.lose_request("SET SESSION")
+        raise LookupError
+    with orm.block(handle):
+        orm.add(4)
+    assert (proxy.lost, set(db.things)) == (2, {1, 2, 4})
+
+
+@pytest.mark.parametrize("continues", [False, True])
+def test_a_holder_that_was_replaced_inside_its_block_gets_stale_token(db, orm, continues):
+    with pytest.raises(StaleToken), orm.block(orm.claim()):
+        orm.add(2)
+        orm.kill_connection()
+        db.take_over()
+        if continues:
+            orm.given.add(Thing(id=3, value=3)) if type(orm) in SESSIONS else orm.add(3)
+    with orm.block(orm.claim(9)):
+        orm.add(4)
+    assert db.things == {1: 222, 4: 4}
+
+
+@only(SyncSession)
+def test_a_stalled_block_is_terminated(db, orm):
+    with pytest.raises(StaleToken), orm.block(orm.claim(idle_timeout=2)):
+        db.take_over()
+        orm.add(2)
+    assert db.things == {1: 222}
+
+
+def test_a_connection_that_broke_while_idle_is_replaced(db, orm):
+    handle = orm.claim()
+    [[connection_id]] = orm.run(db.connection_id)
+    orm.end("rollback")
+    db.kill(connection_id)
+    with contextlib.suppress(StoreFailed), orm.block(handle):
+        pass
+    with orm.block(handle):
+        orm.add(2)
+    assert 2 in db.things
+
+
+@only(Django, *SESSIONS)
+def test_hooks_run_after_the_commit_may_write_under_the_fence_and_their_errors_propagate(db, orm, open_orm):
+    grant = Grant(7)
+    handle, blocking = orm.claim(grant), db.store.claim("r", grant)
+    other = orm if type(orm) is Django else open_orm(kind=SyncSession)
+
+    def hook():
+        assert 2 in db.things
+        with other.block(blocking):
+            other.add(3)
+        other.kill_connection()
+        other.add(4)
+
+    errors = (sqlalchemy.exc.OperationalError, django.db.OperationalError)
+    with pytest.raises(errors), orm.block(handle):
+        orm.add(2)
+        orm.after_commit(hook)
+    other.end("close")
+    with orm.block(handle):
+        orm.add(5)
+    assert set(db.things) == {1, 2, 3, 5}
+
+
+@only(*SESSIONS)
+def test_a_before_commit_hook_is_part_of_the_block(db, orm):
+    handle = orm.claim()
+    orm.listen("before_commit", lambda session: session.add(Thing(id=2, value=2)))
+    with orm.block(handle):
+        pass
+
+    def spoil(session):
+        with contextlib.suppress(sqlalchemy.exc.DataError):
+            session.execute(text("SELECT 1 / 0" if type(db) is Postgres else "ROLLBACK"))
+
+    orm.listen("before_commit", spoil)
+    with pytest.raises((StoreFailed, TransactionEnded)), orm.block(handle):
+        orm.add(3)
+    assert set(db.things) == {1, 2}
+
+
+@only(Django)
+def test_set_rollback_is_not_reported_as_a_success(db, orm):
+    with pytest.raises(TransactionEnded) as caught, orm.block(orm.claim()):
+        orm.add(2)
+        orm.after_commit(pytest.fail)
+        django.db.transaction.set_rollback(True, using=orm.alias)
+    orm.add(3)  # autocommit is back on
+    assert (caught.value.committed, set(db.things)) == (False, {1, 3})
+
+
+@only(Asyncio)
+def test_a_cancelled_block_is_rolled_back(db, orm):
+    handle = orm.claim()
+
+    async def work():
+        async with asyncio.timeout(None) as timeout, handle.transaction(orm.given):
+            await orm.given.execute(text("UPDATE things SET value = 111"))
+            timeout.reschedule(0)
+            await orm.given.execute(text("SELECT pg_sleep(1)"))
+
+    with pytest.raises(TimeoutError):
+        orm.runner.run(work())
+    with orm.block(handle):
+        orm.add(2)
+    assert db.things == {1: 0, 2: 2}
+
+
+@only(Core, SyncSession, Mysqlclient, Django)
+def test_an_outbox_entry_is_committed_with_the_block_also_without_a_request_number(db, orm):
+    handle = orm.claim(Stamp(7))
+    for _ in range(2):
+        with orm.block(handle), orm.savepoint():
+            Outbox(db.store).add(orm.given, "r", b"mail")
+    assert list(db.sql(f"SELECT body FROM {db.outbox}")) == [(b"mail",)] * 2

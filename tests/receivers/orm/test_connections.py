@@ -1,0 +1,248 @@
+"""Which connections a block accepts, and what happens to writes on other connections or in other processes."""
+
+# ruff: noqa: PT012  # it is the end of a block that raises
+
+import contextlib
+import contextvars
+import os
+import sys
+
+import django.db
+import pytest
+from django.db import migrations
+from django.utils.connection import ConnectionProxy
+from sqlalchemy import create_engine
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+from zkfence_receivers import (
+    MarkCorrupt,
+    MySQLReceiver,
+    PostgresReceiver,
+    ReceiverError,
+    StaleToken,
+    StoreFailed,
+    TurnHeld,
+    UnverifiedStore,
+)
+from zkfence_receivers._orm._guard import may_write
+
+from .tools.databases import Grant, MariaDB, Postgres
+from .tools.orms import SESSIONS, Core, Django, Mysqlclient, SyncSession, Thing, only
+
+
+def test_other_connections_may_read_and_write_only_if_marked_as_unfenced(db, orm, open_orm):
+    kind = Django if type(orm) is Django else SyncSession
+    other, audit = open_orm(kind=kind), open_orm(kind=kind, unfenced=True)
+
+    def body(_):
+        assert other.run("SELECT value FROM things")[0][0] == 0
+        audit.add(2)
+        audit.end("commit")
+        other.add(3)
+
+    with pytest.raises(TypeError, match="not the fenced connection"), orm.block(orm.claim()):
+        orm.call(body)
+    other.add(4)
+    other.end("commit")
+    assert set(db.things) == {1, 2, 4}
+
+
+@only(SyncSession)
+def test_another_bind_is_rejected_also_when_the_body_runs_in_another_context(db, open_orm):
+    orm = open_orm(binds={Thing: open_orm().engine})
+    with pytest.raises(TypeError, match="not the fenced connection"), orm.block(orm.claim()):
+        orm.given.add(Thing(id=2, value=2))
+        contextvars.Context().run(orm.given.flush)
+    assert db.things == {1: 0}
+
+
+@only(SyncSession)
+def test_an_unfenced_bind_commits_only_after_the_fenced_one(db, open_orm):
+    orm = open_orm(binds={Thing: open_orm(unfenced=True).engine})
+    with pytest.raises(StaleToken), orm.block(orm.claim()):
+        orm.given.add(Thing(id=2, value=2))
+        orm.kill_connection()
+        db.take_over()
+    with orm.block(orm.claim(9)):
+        orm.given.add(Thing(id=3, value=3))
+    assert db.things == {1: 222, 3: 3}
+
+
+@only(Django)
+def test_a_write_after_a_reconnect_is_rejected(db, orm):
+    with pytest.raises(TypeError, match="not the fenced connection"), orm.block(orm.claim()):
+        orm.given.close()
+        orm.given.connect()
+        db.take_over()
+        orm.objects.update(value=111)
+    with orm.block(orm.claim(9)):
+        orm.add(2)
+    assert db.things == {1: 222, 2: 2}
+
+
+@only(SyncSession, Django)
+def test_an_orm_write_in_a_block_without_its_session_gets_a_warning(orm):
+    with orm.claim().transaction(), pytest.warns(RuntimeWarning, match="not the fenced connection"):
+        orm.add(2)
+
+
+@pytest.mark.parametrize(
+    ("statement", "writes"),
+    [
+        ("/* app */ (select 'delete from; x') -- insert into t", False),
+        ('WITH a AS (SELECT "update" FROM t FOR NO KEY UPDATE) SELECT * FROM a;', False),
+        ("SET search_path = public", False),
+        ("-- select\nupdate t set n = 1", True),
+        ("WITH a AS (DELETE FROM t RETURNING *) SELECT * FROM a", True),
+        ('WITH a AS (SELECT 1) INSERT INTO "t" SELECT * FROM a', True),
+        ("EXPLAIN ANALYZE UPDATE t SET n = 1", True),
+        ("SELECT 1; TRUNCATE t", True),
+        ("CALL archive()", True),
+    ],
+)
+def test_statements_are_classified(statement, writes):
+    assert may_write(statement) is writes
+
+
+@only(SyncSession, Django)
+def test_blocks_nest_only_on_separate_sessions(db, orm, open_orm):
+    handle, second, other = orm.claim(), orm.claim(resource="s"), open_orm()
+    with orm.block(handle):
+        with pytest.raises(TurnHeld), orm.block(handle):
+            pass
+        with pytest.raises(TypeError, match="already inside"), orm.block(second):
+            pass
+        with other.block(second):
+            orm.add(2)
+            other.add(3)
+    assert set(db.things) == {1, 2, 3}
+
+
+@only(Core, *SESSIONS)
+def test_writes_from_before_the_block_are_rejected_and_release_their_rows(db, orm):
+    handle = orm.claim()
+    orm.run("UPDATE things SET value = 111")
+    with pytest.raises(TypeError, match="rolled back"), orm.block(handle):
+        pytest.fail("it must not begin")
+    db.take_over("UPDATE things SET value = value + 1")
+    assert db.things == {1: 1}
+
+
+@only(SyncSession)
+@pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
+def test_a_transaction_that_began_before_a_newer_claim_is_rejected(db, open_orm, level):
+    orm = open_orm(engine_options={"isolation_level": level})
+    handle = orm.claim()
+    orm.get()
+    orm.claim(8)
+    with pytest.raises(TypeError if type(db) is MariaDB else (StaleToken, StoreFailed)), orm.block(handle):
+        pytest.fail("it must not begin")
+
+
+@only(Core, on=Postgres)
+@pytest.mark.parametrize("mode", ["rollback_only", "create_savepoint"])
+def test_a_session_in_an_outer_transaction_gets_a_warning_and_commits_with_it(db, orm, mode):
+    handle = orm.claim()
+    orm.add(2)
+    with Session(orm.given, join_transaction_mode=mode) as session, pytest.warns(UnverifiedStore):  # noqa: PT031
+        for key in (3, 4):
+            with handle.transaction(session):
+                session.add(Thing(id=key, value=key))
+        if mode == "create_savepoint":
+            with pytest.raises(LookupError), handle.transaction(session):
+                orm.add(5)
+                raise LookupError
+    assert db.things == {1: 0}
+    orm.end("commit")
+    assert set(db.things) == {1, 2, 3, 4}
+
+
+@only(SyncSession)
+def test_unsuitable_sessions_are_rejected(db, orm, stack):
+    handle, sqlite = orm.claim(), create_engine("sqlite://")
+    stack.callback(sqlite.dispose)
+    for given, complaint in (
+        (Session(sqlite), "not one on sqlite3"),
+        (Session(orm.engine.execution_options(isolation_level="AUTOCOMMIT")), "AUTOCOMMIT"),
+        (scoped_session(sessionmaker(orm.engine)), "call it"),
+        ("default", "not str"),
+    ):
+        with pytest.raises(TypeError, match=complaint), handle.transaction(given):
+            pytest.fail("it must not begin")
+    with pytest.raises(ValueError, match="its own isolation level"):
+        handle.transaction(orm.given, isolation_level="SERIALIZABLE")
+    if type(db) is MariaDB:
+        with pytest.raises(TypeError, match="later"), orm.engine.begin() as outer, handle.transaction(Session(outer)):
+            pytest.fail("it must not begin")
+
+
+@only(Django)
+def test_a_django_block_has_to_be_the_one_that_commits(db, orm):
+    handle = orm.claim()
+    with orm.savepoint(), pytest.raises(TypeError, match="non_atomic_requests"), orm.block(handle):
+        pytest.fail("it must not begin")
+    with handle.transaction(ConnectionProxy(django.db.connections, orm.alias)):
+        orm.add(2)
+    orm.given.set_autocommit(False)
+    with pytest.raises(TypeError, match="autocommit off"), orm.block(handle):
+        pytest.fail("it must not begin")
+    assert 2 in db.things
+
+
+@only(Django, on=Postgres)
+def test_a_connection_to_another_database_is_rejected(db, open_orm):
+    db.sql("CREATE DATABASE {}")
+    orm = open_orm(NAME=db.schema)
+    orm.run(PostgresReceiver.migration(schema=db.schema))
+    with pytest.raises(MarkCorrupt), orm.block(orm.claim()):
+        pytest.fail("it must not begin")
+
+
+@only(Django, on=Postgres)
+def test_the_migration_is_part_of_the_tools_transaction(db, orm):
+    db.sql("DROP TABLE marks")
+    step = migrations.RunSQL(PostgresReceiver.migration(schema=db.schema))
+    with pytest.raises(LookupError), orm.given.schema_editor() as editor:
+        orm.add(2)
+        step.database_forwards("orm", editor, None, None)
+        raise LookupError
+    assert (db.things, db.sql("SELECT to_regclass('marks')")) == ({1: 0}, [(None,)])
+    with orm.given.schema_editor() as editor:
+        step.database_forwards("orm", editor, None, None)
+    orm.claim().write(b"data")
+
+
+@only(Django, on=MariaDB)
+def test_django_can_create_the_tables_and_open_the_receivers_connections(db, orm):
+    db.sql("DROP TABLE zkfence_resources, zkfence_resets")
+    with orm.given.schema_editor() as editor:
+        migrations.RunSQL(MySQLReceiver.migration()).database_forwards("orm", editor, None, None)
+    handle = db.open(lambda: orm.given.get_new_connection(orm.given.get_connection_params())).claim("r", Grant(7))
+    handle.write(b"\xff data")
+    assert handle.read() == b"\xff data"
+
+
+@only(SyncSession, Mysqlclient, Django)
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+@pytest.mark.parametrize("joined", [True, False])
+def test_a_forked_child_leaves_the_parents_transaction_alone(db, orm, joined):
+    handle, parent = orm.claim(), os.getpid()
+    for expected, leave in ((SystemExit, sys.exit), (KeyError, {}.popitem), (ReceiverError, lambda: None)):
+        before = db.things[1]
+        try:
+            with handle.transaction(orm.given if joined else None) as given:
+                run = orm.run if joined else given.cursor().execute
+                run("UPDATE things SET value = value + 1")
+                if child := os.fork():
+                    assert os.waitpid(child, 0)[1] == 0
+                    assert db.things[1] == before
+                    run("UPDATE things SET value = value + 1")
+                else:
+                    leave()
+        finally:
+            if os.getpid() != parent:
+                status = type(sys.exception()) is not expected
+                with contextlib.suppress(Exception):
+                    orm.close()
+                os._exit(status)
+        assert db.things[1] == before + 2

@@ -1,0 +1,200 @@
+"""One blocking interface to each kind of object that ``transaction()`` takes. ``given`` is that object."""
+
+import asyncio
+import contextlib
+import uuid
+from decimal import Decimal
+
+import django
+import pytest
+from django.conf import settings
+from django.db import connections, models, transaction
+from sqlalchemy import JSON, ForeignKey, Numeric, create_engine, event, text
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.ext.mutable import MutableDict
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
+
+from zkfence_receivers import aio
+
+from .databases import Grant, MariaDB, Postgres
+
+if not settings.configured:
+    settings.configure()
+    django.setup()
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Thing(Base):
+    __tablename__ = "things"
+    id: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    value: Mapped[int]
+    price: Mapped[Decimal | None] = mapped_column(Numeric(6, 2))
+    data: Mapped[dict | None] = mapped_column(MutableDict.as_mutable(JSON))
+    parent_id: Mapped[int | None] = mapped_column(ForeignKey("things.id"))
+    parts: Mapped[list["Thing"]] = relationship()
+
+
+class DjangoThing(models.Model):
+    id = models.IntegerField(primary_key=True)
+    value = models.IntegerField()
+    price = models.DecimalField(max_digits=6, decimal_places=2, null=True)
+    data = models.JSONField(null=True)
+
+    class Meta:
+        app_label = "orm"
+        db_table = "things"
+
+
+class Orm:
+    def __init__(self, database):
+        self.database = database
+
+    def claim(self, grant=7, resource="r", **options):
+        store = self.database.open(**options) if options else self.database.store
+        return store.claim(resource, Grant(grant) if isinstance(grant, int) else grant)
+
+    def block(self, handle):
+        return handle.transaction(self.given)
+
+    def call(self, function):
+        """Run ``function`` with the blocking form of ``given``."""
+        return function(self.given)
+
+    def add(self, *ids):
+        for each in ids:
+            self.run(f"INSERT INTO things (id, value) VALUES ({each}, {each})")
+
+    def kill_connection(self):
+        self.database.kill(self.run(self.database.connection_id)[0][0])
+
+    def settings(self):
+        found = self.run(self.database.settings)
+        self.end("rollback")
+        return found
+
+    def end(self, how):
+        self.call(lambda given: getattr(given, how)())
+
+
+class Core(Orm):
+    driver = "pymysql"
+    create_engine = staticmethod(create_engine)
+
+    def __init__(self, database, port=None, *, unfenced=False, engine_options=None, **options):
+        super().__init__(database)
+        self.engine = self.create_engine(
+            database.engine_url(self.driver, port),
+            execution_options={"zkfence_unfenced": True} if unfenced else {},
+            **{"pool_size": 1, "max_overflow": 0, **(engine_options or {})},
+        )
+        self.given = self.open(**options)
+
+    def open(self):
+        return self.engine.connect()
+
+    def run(self, statement):
+        result = self.call(lambda given: given.execute(text(statement)))
+        return result.all() if result.returns_rows else None
+
+    def savepoint(self):
+        return self.given.begin_nested()
+
+    def close(self):
+        self.given.close()
+        self.engine.dispose()
+
+
+class SyncSession(Core):
+    def open(self, **options):
+        return Session(self.engine, **options)
+
+    def get(self, key=1):
+        return self.call(lambda session: session.get(Thing, key))
+
+    def listen(self, name, hook):
+        self.call(lambda session: event.listen(session, name, hook, once=True))
+
+    def after_commit(self, hook):
+        self.listen("after_commit", lambda _: hook())
+
+
+class Mysqlclient(SyncSession):
+    driver = "mysqldb"
+
+
+class Asyncio(SyncSession):
+    create_engine = staticmethod(create_async_engine)
+
+    def open(self, **options):
+        self.runner, self.stores = asyncio.Runner(), []
+        return AsyncSession(self.engine, **options)
+
+    def claim(self, grant=7, resource="r", **options):
+        self.stores.append(aio.PostgresReceiver(self.database.server.dsn, schema=self.database.schema, **options))
+        return self.runner.run(self.stores[-1].claim(resource, Grant(grant) if isinstance(grant, int) else grant))
+
+    def call(self, function):
+        return self.runner.run(self.given.run_sync(function))
+
+    def block(self, handle):
+        return self._blocking(super().block(handle))
+
+    def savepoint(self):
+        return self._blocking(super().savepoint())
+
+    @contextlib.contextmanager
+    def _blocking(self, manager):
+        with contextlib.ExitStack() as stack:
+            entered = self.runner.run(manager.__aenter__())
+            stack.push(lambda *error: self.runner.run(manager.__aexit__(*error)))
+            yield entered
+
+    def close(self):
+        for close in (self.given.close, self.engine.dispose, *(store.aclose for store in self.stores)):
+            self.runner.run(close())
+        self.runner.close()
+
+
+class Django(Orm):
+    def __init__(self, database, port=None, *, unfenced=False, **options):
+        super().__init__(database)
+        self.alias = uuid.uuid4().hex
+        configured = {**database.django_settings(port), "ZKFENCE_UNFENCED": unfenced, **options}
+        connections.databases[self.alias] = connections.configure_settings({"default": configured})["default"]
+        self.given = connections[self.alias]
+        self.objects = DjangoThing.objects.using(self.alias)
+
+    def run(self, statement):
+        with self.given.cursor() as cursor:
+            cursor.execute(statement)
+            return cursor.fetchall() if cursor.description else None
+
+    def savepoint(self):
+        return transaction.atomic(self.alias)
+
+    def after_commit(self, hook):
+        transaction.on_commit(hook, using=self.alias)
+
+    def close(self):
+        self.given.close()
+        del connections[self.alias], connections.databases[self.alias]
+
+
+SETUPS = [
+    *((Postgres, orm) for orm in (Core, SyncSession, Asyncio, Django)),
+    *((MariaDB, orm) for orm in (Core, SyncSession, Mysqlclient, Django)),
+]
+SESSIONS = (SyncSession, Asyncio, Mysqlclient)
+
+
+def name_of(setup):
+    return "-".join(each.__name__ for each in setup)
+
+
+def only(*orms, on=None):
+    """Limit a test to these ORMs, and to one database."""
+    chosen = [each for each in SETUPS if (not orms or each[1] in orms) and on in (None, each[0])]
+    return pytest.mark.parametrize("setup", chosen, ids=name_of, indirect=True)
