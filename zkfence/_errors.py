@@ -85,7 +85,7 @@ class ForkedError(LockError):
 
     def __init__(self, lock_name: str) -> None:
         what = f"the grant of lock {lock_name!r}" if lock_name else "this ZooKeeper client"
-        super().__init__(f"{what} belongs to the parent process; connect and acquire in the child, or send it a stamp")
+        super().__init__(f"{what} belongs to the parent process; connect in the child, or send it grant.delegate()")
         self.lock_name = lock_name
 
 

@@ -137,12 +137,13 @@ def test_the_holder_continues_after_a_task_that_claimed_with_a_stamp(grant, redi
         increment(task)
 
 
-def test_tasks_that_share_a_stamp_are_not_duplicates_of_each_other(grant, redis_store):
+def test_tasks_that_share_a_stamp_are_not_duplicates_of_each_other(grant, redis_store, database):
     stamp = grant.stamp("r")
-    first, second = redis_store.claim("r", stamp), redis_store.claim("r", stamp)
-    increment(first)
-    with pytest.raises(OutOfOrder):
-        increment(second)
+    for store, change in ((redis_store, increment), (database, insert)):
+        first, second = store.claim("r", stamp), store.claim("r", stamp)
+        change(first)
+        with pytest.raises(OutOfOrder, match="delegate"):
+            change(second)
 
 
 def test_an_exhausted_stamp_is_rejected(grant, monkeypatch):

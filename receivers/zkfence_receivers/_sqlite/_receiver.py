@@ -262,7 +262,9 @@ class SqliteHandle(Handle):
         """
         self._stamps.check()
         with self._stamps.turn:
-            request = Request(self.resource, Action.CHANGE, self._stamps.take(), claimed=True)
+            # Tasks that share a stamp use the same numbers for different blocks.
+            nonce = os.urandom(16) if self._stamps._may_collide else b""
+            request = Request(self.resource, Action.CHANGE, self._stamps.take(), nonce, claimed=True)
             told = telling(self._store, self.resource, request.action, request.stamp)
             with told, self._store.transaction(request) as connection:
                 yield connection

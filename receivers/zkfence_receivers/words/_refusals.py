@@ -133,7 +133,8 @@ class OutOfOrder(Refused):
         return (
             f"{resource!r}: request {stamp.op} of token {stamp.token.dotted} comes after request {mark.op} "
             "was accepted, and is not a copy of it. It was not applied now; read the resource before deciding "
-            "what to do, and send one request at a time with a number of its own"
+            "what to do, and send one request at a time with a number of its own. Concurrent tasks need "
+            "grant.delegate()"
         )
 
 
