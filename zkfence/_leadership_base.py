@@ -12,7 +12,7 @@ from ._grant_base import GrantBase
 from ._logging import get_logger
 
 _log: Final = get_logger()
-_RESERVE: Final = 0.2  # of what the deadline leaves at the start of a term: about a tenth of the session timeout
+_RESERVE: Final = 0.1  # of the session timeout
 
 TICK: Final = 0.1  # seconds between two looks: no one event tells of a stop, a loss and a deadline that comes near
 PAUSE: Final = 1.0  # seconds between two terms, whose work may fail at once
@@ -47,7 +47,8 @@ class TermBase(Generic[G]):
     def __init__(self, grant: G, is_told: Callable[[], bool]) -> None:
         self.grant: Final = grant
         self._is_told = is_told
-        self._reserve = grant.remaining() * _RESERVE
+        promised = grant._holding.session.session_timeout * _RESERVE
+        self._reserve = promised + min(2 * TICK, promised)  # this is noticed a tick late, and the loss is a tick early
         self._is_over = False
 
     def _ends(self) -> bool:

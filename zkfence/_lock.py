@@ -36,7 +36,7 @@ def ask(session: Session, steps: Callable[P, Steps[T]], *about: P.args, **option
         except SessionLost:
             continue
         except DeadlinePassed:
-            raise NotConnected(NO_ANSWER) from None
+            raise session.explain(NotConnected(NO_ANSWER)) from None
 
 
 class _Lock(LockBase):
@@ -125,7 +125,7 @@ class _Lock(LockBase):
                     granted = driver.run(procedure.run())
                 except DeadlinePassed:
                     if inquiry is None or timeout is None:
-                        raise NotConnected(NO_ANSWER) from None
+                        raise session.explain(NotConnected(NO_ANSWER)) from None
                     raise inquiry.timed_out(timeout) from None
                 finally:
                     _acquiring.pop(driver, None)

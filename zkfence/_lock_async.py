@@ -40,7 +40,7 @@ async def ask(session: Session, steps: Callable[P, Steps[T]], *about: P.args, **
         except SessionLost:
             continue
         except DeadlinePassed:
-            raise NotConnected(NO_ANSWER) from None
+            raise session.explain(NotConnected(NO_ANSWER)) from None
 
 
 class _Lock(LockBase):
@@ -131,7 +131,7 @@ class _Lock(LockBase):
                     granted = await driver.run(procedure.run())
                 except DeadlinePassed:
                     if inquiry is None or timeout is None:
-                        raise NotConnected(NO_ANSWER) from None
+                        raise session.explain(NotConnected(NO_ANSWER)) from None
                     raise inquiry.timed_out(timeout) from None
                 finally:
                     self._remember(procedure)

@@ -123,7 +123,7 @@ class LockBase:
         if timeout is None:
             return None
         begun_at = self._session.now() if inquiry is None else inquiry.begun_at
-        return begun_at + min(timeout, threading.TIMEOUT_MAX)
+        return max(begun_at + min(timeout, threading.TIMEOUT_MAX), self._session.earliest_timeout)
 
     def _contender(self, guid: str) -> bytes:
         """The data of a contender's node, JSON."""

@@ -11,16 +11,16 @@ def timer() -> PingTimer:
     return PingTimer(read_timeout=6.0, now=100.0)
 
 
-def test_a_ping_is_due_after_half_the_read_timeout_without_a_request() -> None:
+def test_a_ping_is_due_after_a_quarter_of_the_read_timeout_without_a_request() -> None:
     quiet = timer()
-    assert 102.6 <= quiet.due <= 103.0
+    assert 101.5 <= quiet.due <= 101.7
     quiet.sent(101.0)
     quiet.heard(101.1, owing=False)
-    assert 103.6 <= quiet.due <= 104.0
+    assert 102.5 <= quiet.due <= 102.7
     assert not quiet.gone(1000.0)  # it owes nothing
 
 
-def test_a_server_that_does_not_answer_a_ping_until_the_next_is_due_is_gone() -> None:
+def test_a_server_that_does_not_answer_a_ping_for_half_the_read_timeout_is_gone() -> None:
     quiet = timer()
     quiet.sent(103.0, ping=True)
     assert not quiet.gone(105.5)

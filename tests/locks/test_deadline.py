@@ -25,9 +25,8 @@ from tests.tools.proxy import CREATE2, MULTI, Proxy, of
 from tests.tools.waiting import Stopwatch, eventually
 from zkfence import FencedLock, FencedReadLock, FencedSemaphore, Grant, LockLost, LockTimeout, NotConnected
 from zkfence._client import _session_timeout
-from zkfence._core._operations import Backoff, Batch, Create, Effect
+from zkfence._core._operations import Effect
 from zkfence._session import _lease
-from zkfence._session._driver import send
 from zkfence._session._held_locks import HeldLocks
 from zkfence._session._lease import Lease
 from zkfence._session._session import Session
@@ -206,9 +205,9 @@ def test_a_read_only_connection_grants_nothing(ensemble3: LocalEnsemble, zkfence
             assert client.client_state == "CONNECTED_RO"
             client.get_children("/")
             lock = FencedLock(client, "a", namespace=zkfence_namespace)
-            with pytest.raises(LockTimeout):
+            with pytest.raises(LockTimeout, match="read-only"):
                 lock.acquire(timeout=0.3)
-            with pytest.raises(NotConnected):
+            with pytest.raises(NotConnected, match="read-only"):
                 lock.try_acquire()
             for node in killed:
                 node.restart()
@@ -299,7 +298,7 @@ def test_the_release_of_a_grant_past_its_deadline_deletes_its_own_node_and_no_ot
     eventually(lambda: len(nodes.contenders("a")) == 2, "the other one waits")
     with monkeypatch.context() as patch:
         jump(lock._session, patch, 60.0)
-        with pytest.raises(LockLost, match="in time"):
+        with pytest.raises(LockLost, match=r"process stalled.*GIL.*session_timeout"):
             grant.check()
     with pytest.raises(LockLost):
         grant.check()
@@ -443,52 +442,6 @@ def test_nothing_is_sent_when_nobody_holds_or_waits_and_the_thread_ends_and_star
         assert grant.token < again.token
 
 
-def test_a_heart_does_not_rest_while_a_write_is_unanswered(lock: FencedLock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """By resting, it would tell the lease that the silence is meant."""
-    lock.acquire().release()
-    session = lock._session
-    eventually(lambda: not session.in_use, "nobody holds or waits")
-    monkeypatch.setattr(session.kazoo, "send", lambda *_: None)
-    send(session, Batch((Create("/a"),)), None, lambda answers: None)
-    assert session.in_use
-    session.proved(session.now())
-    assert not session.in_use
-
-
-def test_a_rested_heart_beats_again_at_once(
-    connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch,
-) -> None:  # fmt: skip
-    client = connect(session_timeout=10.0)
-    beats = Beats(client, monkeypatch)
-    lock = FencedLock(client, "a", namespace=zkfence_namespace)
-    lock.acquire().release()
-    heart = lock._session._heartbeat
-    eventually(lambda: heart._is_resting, "it rests")
-    jump(lock._session, monkeypatch, 8.0)  # but kazoo has said something all the time
-    sent = len(beats.sent_at)
-    with lock.acquire() as grant:
-        assert 3.0 < grant.remaining() < 5.0, "on trust"
-        assert len(beats.sent_at) == sent, "its own writes are a proof for now"
-        eventually(lambda: len(beats.sent_at) > sent, "it beats")
-        eventually(lambda: grant.remaining() > 7.0, "and the first proof is not alone any more")
-
-
-def test_after_a_mere_try_the_next_acquisition_need_not_wait_for_a_proof(
-    connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, other: FencedLock,
-    faults: Faults,
-) -> None:  # fmt: skip
-    """Its writes are followed by a silence that is meant, although it neither held nor waited."""
-    lock = FencedLock(connect(session_timeout=10.0), "a", namespace=zkfence_namespace)
-    with other.acquire():
-        assert lock.try_acquire() is None
-    heart = lock._session._heartbeat
-    eventually(lambda: heart._is_resting or not heart._is_running, "nothing more is sent")
-    jump(lock._session, monkeypatch, 8.0)  # but kazoo has said something all the time
-    faults.effects.clear()
-    lock.acquire().release()
-    assert not any(isinstance(effect, Backoff) for effect in faults.effects)
-
-
 def test_a_new_connection_is_proved_at_once(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
@@ -504,7 +457,7 @@ def test_a_new_connection_is_proved_at_once(
 def test_a_session_is_sure_from_its_beginning(connect: Callable[..., zkfence.Client], zkfence_namespace: str) -> None:
     lock = FencedLock(connect(session_timeout=10.0), "a", namespace=zkfence_namespace)
     with lock.acquire() as grant:
-        assert grant.remaining() > 7.0, "nothing is taken on trust"
+        assert grant.remaining() > 7.0
 
 
 def test_a_proof_counts_from_its_sending_and_not_from_its_answer(

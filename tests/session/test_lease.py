@@ -5,11 +5,13 @@ from __future__ import annotations
 import bisect
 import math
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
+from zkfence._core._queue import is_proved
 from zkfence._session._lease import Lease
 
 TICK = 6.0  # seconds: the longest that is promised for, twice ZooKeeper's default
@@ -78,14 +80,9 @@ def play(lease: Lease, leader: Leader, course: list[Request]) -> list[tuple[floa
         if request.is_write:
             lease.proved(sent_at, answered_at, leader.timeout)
             written.append((arrived_at, answered_at))
+        else:
+            lease.touched(sent_at, answered_at, leader.timeout)
     return written
-
-
-def distrustful() -> Lease:
-    """A lease that has had its first write, which is taken on trust, long ago."""
-    lease = Lease()
-    lease.proved(-1000.0, -1000.0, 10.0)
-    return lease
 
 
 @given(timeouts, st.floats(-TICK, 0), st.booleans(), st.lists(requests, min_size=1, max_size=12))
@@ -93,10 +90,10 @@ def test_it_ends_before_the_session_whenever_the_server_is_cut_off_behind_the_la
     timeout: float, first_question: float, is_follower: bool, course: list[Request]
 ) -> None:
     """The process may stand still and messages may be late as long as they like."""
-    lease, leader = distrustful(), Leader(timeout, first_question, is_follower=is_follower)
+    lease, leader = Lease(), Leader(timeout, first_question, is_follower=is_follower)
     written = play(lease, leader, course)
     for arrived_at, _ in written[-1:]:
-        assert lease.ends_at(timeout) <= max(leader.session_ends_at(arrived_at), -1000.0 + timeout)
+        assert lease.ends_at(timeout) <= leader.session_ends_at(arrived_at)
 
 
 @given(
@@ -105,30 +102,44 @@ def test_it_ends_before_the_session_whenever_the_server_is_cut_off_behind_the_la
 )  # fmt: skip
 def test_short_sessions_have_short_ticks(timeout: float, first: float, ticks: float, course: list[Request]) -> None:
     tick = timeout * ticks
-    lease, leader = distrustful(), Leader(timeout, -first * tick, tick)
+    lease, leader = Lease(), Leader(timeout, -first * tick, tick)
     for arrived_at, _ in play(lease, leader, course)[-1:]:
-        assert lease.ends_at(timeout) <= max(leader.session_ends_at(arrived_at), -1000.0 + timeout)
+        assert lease.ends_at(timeout) <= leader.session_ends_at(arrived_at)
 
 
-@given(
-    timeouts, st.floats(-TICK, 0), durations(0.05),
-    st.lists(st.tuples(durations(100.0), durations(2.0)), min_size=1, max_size=6),
-)  # fmt: skip
-def test_the_first_write_after_an_idle_time_is_trusted_as_far_as_kazoo_says_something(
-    timeout: float, first_question: float, late: float, course: list[tuple[float, float]]
-) -> None:
-    lease, leader = Lease(), Leader(timeout, first_question, connected_at=0.0)
-    clock = 0.0
-    for idle, busy in course:
-        until = clock + idle
-        while clock < until:
-            leader.arrivals.append(clock)
-            clock = min(clock + timeout / 3, until)
-        leader.arrivals.append(clock + late)
-        lease.proved(clock, clock + late, timeout)
-        assert lease.ends_at(timeout) <= leader.session_ends_at(clock + late)
-        clock += late + busy
-        lease.idle()
+@given(timeouts, st.floats(0, 100))
+def test_after_idle_time_the_first_write_proves_a_ping_and_the_lease_never_runs_short(timeout, idle):
+    lease, interval = Lease(), timeout / 6 * 1.1
+    lease.connected(0.0, 0.0)
+    for ping in range(int(idle / interval) + 1):
+        lease.touched(ping * interval, ping * interval, timeout)
+    assert lease.ends_at(timeout) == -math.inf, "a server without a leader responds to pings, too"
+    clock = idle
+    for _ in range(10):
+        lease.proved(clock, clock, timeout)
+        clock = lease.beat_due_at(timeout)
+        assert lease.ends_at(timeout) - clock > 0.48 * timeout
+
+
+def test_a_pause_while_idle_shortens_the_next_lease():
+    lease = Lease()
+    lease.touched(0.0, 0.0, 10.0)
+    lease.touched(9.0, 9.0, 10.0)
+    lease.proved(9.1, 9.1, 10.0)
+    assert lease.ends_at(10.0) == pytest.approx(9.9)
+
+
+@given(timeouts, st.floats(0, 1))
+@example(10.0, 0.72)
+def test_a_lease_that_is_long_enough_for_a_grant_can_be_renewed_in_time(timeout, pause):
+    lease, clock = Lease(), pause * timeout
+    lease.connected(0.0, 0.0)
+    lease.proved(clock, clock, timeout)
+    if is_proved(SimpleNamespace(remaining=lambda: lease.ends_at(timeout) - clock, session_timeout=timeout)):
+        for _ in range(5):
+            clock = lease.beat_due_at(timeout)
+            assert clock < lease.warns_at(timeout)
+            lease.proved(clock, clock, timeout)
 
 
 def test_a_process_that_stood_still_while_it_held_has_no_lease_when_it_goes_on() -> None:
@@ -145,7 +156,7 @@ def test_a_process_that_stood_still_while_it_held_has_no_lease_when_it_goes_on()
 
 def test_the_time_that_a_write_was_on_its_way_is_not_counted() -> None:
     """Both may have reached the server together, between two questions."""
-    lease = distrustful()
+    lease = Lease()
     lease.proved(0.0, 1.0, 10.0)
     lease.proved(1.5, 1.5, 10.0)
     assert lease.ends_at(10.0) < 0
@@ -158,7 +169,7 @@ def test_a_connection_is_heard_of_when_it_is_made(
     timeout: float, apart: float, out: float, back: float, course: list[Request]
 ) -> None:
     """And only a write shows that it was the leader that heard of it."""
-    lease = distrustful()
+    lease = Lease()
     leader = Leader(timeout, connected_at=apart + out)
     lease.connected(apart, apart + out + back)
     assert lease.ends_at(timeout) < 0
@@ -170,7 +181,7 @@ def test_a_connection_is_heard_of_when_it_is_made(
 
 
 def test_a_write_that_was_sent_before_says_nothing_of_a_new_connection() -> None:
-    lease = distrustful()
+    lease = Lease()
     lease.connected(5.0, 6.0)
     lease.proved(5.5, 6.5, 10.0)
     assert lease.ends_at(10.0) < 0
@@ -178,7 +189,7 @@ def test_a_write_that_was_sent_before_says_nothing_of_a_new_connection() -> None
 
 @pytest.mark.parametrize(("timeout", "tick"), [(30.0, 6.0), (12.0, 6.0), (6.0, 3.0), (0.4, 0.2)])
 def test_two_writes_between_two_questions_of_the_leader_prove_nothing(timeout: float, tick: float) -> None:
-    lease, leader = distrustful(), Leader(timeout, first_question=-0.01 * tick, tick=tick)
+    lease, leader = Lease(), Leader(timeout, first_question=-0.01 * tick, tick=tick)
     leader.arrivals += [0.0, 0.48 * tick]
     lease.proved(0.0, 0.0, timeout)
     lease.proved(0.48 * tick, 0.48 * tick, timeout)
@@ -196,6 +207,7 @@ def test_nothing_is_sure_before_the_first_write() -> None:
 @pytest.mark.parametrize("timeout", [0.4, 1.0, 4.0, 6.0, 10.0, 60.0])
 def test_a_beat_when_it_is_due_keeps_the_lease_far_from_its_end(timeout: float) -> None:
     lease, clock, left = Lease(), 0.0, []
+    lease.connected(0.0, 0.0)
     for _ in range(50):
         lease.proved(clock, clock, timeout)
         due = lease.beat_due_at(timeout)
@@ -211,7 +223,7 @@ def test_many_writes_take_no_room() -> None:
     lease = Lease()
     for number in range(10_000):
         lease.proved(number / 1000, number / 1000, 10.0)
-    assert len(lease._waiting) < 10
+    assert len(lease._unproven) < 10
     assert lease.ends_at(10.0) > 9.999 - 3.5 + 9.9
 
 
@@ -225,16 +237,14 @@ def test_a_late_report_of_another_thread_takes_nothing_back(writes: list[tuple[f
     assert ends == sorted(ends)
 
 
-def test_a_write_that_follows_soon_counts_after_an_idle_time_and_on_a_new_connection() -> None:
+def test_a_write_that_follows_soon_counts_on_a_new_connection() -> None:
     """Otherwise it would prove nothing that the one before has not."""
     lease = Lease()
+    lease.connected(5.0, 5.0)
     lease.proved(10.0, 10.1, 10.0)
     before = lease.ends_at(10.0)
     lease.proved(10.2, 10.3, 10.0)
     assert lease.ends_at(10.0) == before
-    lease.idle()
-    lease.proved(10.4, 10.5, 10.0)
-    assert lease.ends_at(10.0) == pytest.approx(before + 0.4)
-    lease.connected(10.5, 10.55)
-    lease.proved(10.6, 10.7, 10.0)
-    assert lease.ends_at(10.0) == pytest.approx(10.5 + 9.9)
+    lease.connected(10.3, 10.31)
+    lease.proved(10.32, 10.4, 10.0)
+    assert lease.ends_at(10.0) == pytest.approx(10.3 + 9.9)

@@ -188,6 +188,15 @@ class Client(KazooClient):
             return False
         return True
 
+    def _observe(self, on_response: Callable[[float], None], is_holding: Callable[[], bool]) -> bool:
+        """Report each response with the time at which its request was sent, and skip silent servers sooner while
+        ``is_holding``. Returns ``False`` with an unknown kazoo version, whose loop reports no responses."""
+        connection = self._connection
+        connection.is_holding = is_holding
+        if isinstance(connection, Connection):
+            connection.on_response = on_response
+        return self._has_own_loop
+
     def leave_server(self) -> None:
         """Go on at another server, if ``hosts`` has any: this one is silent, and there is no time to wait for it."""
         if self._connection.has_choice:

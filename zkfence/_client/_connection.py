@@ -9,6 +9,8 @@ import select
 import struct
 import threading
 import time
+from collections import deque
+from collections.abc import Callable
 from typing import Any, Final
 
 from kazoo.exceptions import AuthFailedError, ConnectionDropped, SessionClosedRequireSaslError, SessionExpiredError
@@ -22,6 +24,7 @@ from kazoo.protocol.connection import (
 )
 from kazoo.protocol.serialization import Auth, Create2, Delete, GetChildren2, GetData, ReplyHeader
 
+from .. import _clock
 from ._handler import WakeupSocketpair
 from ._outage import Outage, end_session
 from ._server_search import SearchingConnection
@@ -119,6 +122,9 @@ class Connection(StoppableConnection):
         self._sending = threading.Lock()
         self._is_served = False  # the loop runs
         self._sent_at: float | None = None  # when another thread than the connection's did so, until that one knows
+        # When each unanswered request or ping was sent. Credentials are left out: they do not touch the session.
+        self._send_times: deque[float] = deque()
+        self.on_response: Callable[[float], None] = lambda sent_at: None  # must not block
 
     def send_now(self) -> bool:
         """Send what is queued on the calling thread, if the connection's sleeps: that one need not be woken then. Tells
@@ -156,6 +162,7 @@ class Connection(StoppableConnection):
         Raises what kazoo's method raises, so that kazoo connects again, or gives up.
         """
         self._sent_at = None  # what was sent over the last connection is not owed on this one
+        self._send_times.clear()
         self._is_served = True
         try:
             return self._loop(read_timeout)
@@ -168,7 +175,7 @@ class Connection(StoppableConnection):
 
     def _loop(self, read_timeout: float) -> object:
         client, sock, wakeup = self.client, self._socket, self._read_sock
-        frames, timer = Frames(), PingTimer(read_timeout, time.monotonic())
+        frames, timer = Frames(), PingTimer(read_timeout, time.monotonic(), read_only=bool(self._ro_mode))
         poller = new_poller()
         poller.register(wakeup, select.POLLIN)
         woken = (wakeup.fileno(), select.POLLIN)
@@ -228,6 +235,7 @@ class Connection(StoppableConnection):
             self.ping_outstanding.clear()
             raise ConnectionDropped("outstanding heartbeat ping not received")
         with self._sending:
+            self._send_times.append(_clock.now())
             self._send_ping(self._connect_timeout)
         timer.sent(now, ping=True)
 
@@ -254,6 +262,7 @@ class Connection(StoppableConnection):
                 xid = AUTH_XID
             else:
                 xid = self._xid = self._xid % _LAST_XID + 1
+                self._send_times.append(_clock.now())
             if verbose:
                 self.logger.debug("Sending request(xid=%s): %s", xid, request)
             pending.append((request, result, xid))
@@ -270,6 +279,8 @@ class Connection(StoppableConnection):
             if err == _WANTS_SASL:  # and closes the session, as it would each further one
                 raise AuthFailedError("the server takes only clients that authenticate themselves")
             body = beginning + _REPLY.size
+            if xid not in (WATCH_XID, AUTH_XID) and self._send_times:
+                self.on_response(self._send_times.popleft())
             if xid == WATCH_XID:
                 self._read_watch_event(data, body)
             elif xid == PING_XID:
@@ -321,23 +332,25 @@ class Connection(StoppableConnection):
         result.set(True)
 
 
-_JITTER: Final = 0.4  # seconds, as in kazoo: clients that were started together do not ping together
+# Above 1, so that a holder's heartbeat makes the ping unnecessary. Random, so that clients do not ping together.
+_JITTER: Final = (1.02, 1.1)
 
 
 class PingTimer:
     """When to ping a server, and when a silent one counts as gone. Times are those of one monotonic clock, in seconds.
 
-    Kazoo's rules: after half of ``read_timeout`` without a request there is a ping, and a server that says nothing
-    until the next one would be due is gone. And one more, which Java's client has: whoever owes an answer and says
-    nothing at all for ``read_timeout`` is gone, however busily it is asked.
+    ``read_timeout`` is two thirds of the session timeout. A ping follows a quarter of it without a request, twice as
+    often as in kazoo, because the lease after idle time starts at a ping. A server is gone if it is silent for half of
+    ``read_timeout`` after a ping, or, as in Java's client, for all of it while it owes any response.
     """
 
-    def __init__(self, read_timeout: float, now: float) -> None:
+    def __init__(self, read_timeout: float, now: float, *, read_only: bool = False) -> None:
         self._patience = read_timeout
         self._owing_since: float | None = None
         self._pinged = False
-        half = read_timeout / 2
-        self._pause = half - random.uniform(0, min(_JITTER, half / 2))  # noqa: S311  # no secret
+        self._sent_at = now
+        # A read-only server grants no lease, and each ping to it delays reads by a search for a better one.
+        self._pause = read_timeout / (2 if read_only else 4) * random.uniform(*_JITTER)  # noqa: S311  # no secret
         self._ping_at = self.due = now + self._pause
         """``due``: when to look again at the latest."""
 
@@ -349,8 +362,9 @@ class PingTimer:
 
     def sent(self, now: float, *, ping: bool = False) -> None:
         """Something was sent that has to be answered; it tells the server that the session is alive, too."""
-        self._ping_at = now + self._pause
+        self._sent_at = now
         self._pinged = self._pinged or ping
+        self._ping_at = now + (self._patience / 2 if self._pinged else self._pause)
         if self._owing_since is None:
             self._owing_since = now
         self.due = min(self._ping_at, self._owing_since + self._patience)
@@ -359,7 +373,7 @@ class PingTimer:
         """Something has come; ``owing``: more has to."""
         self._pinged = False
         self._owing_since = now if owing else None
-        self.due = self._ping_at
+        self.due = self._ping_at = self._sent_at + self._pause
 
 
 _LENGTH: Final = struct.Struct("!i")

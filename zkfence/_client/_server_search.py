@@ -6,7 +6,7 @@ import math
 import random
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Any, Final, NamedTuple
 
@@ -19,6 +19,9 @@ from ._session_timeout import session_timeout_of
 from ._socket import Stopped
 
 _PATIENCE: Final = 3.0  # seconds for a first try: a packet that was lost is sent again after one
+_HOLDING_SHARE: Final = 1 / 12  # of the session timeout: three attempts fit into the last quarter of a lease
+_HOLDING_LEAST: Final = 0.5  # seconds
+_HANDSHAKES: Final = 3  # a slow link gets this multiple of its last handshake
 _LOOK: Final = 1.0  # seconds for which those who read may have to wait while a server that can write is looked for
 
 
@@ -48,6 +51,9 @@ class SearchingConnection(ConnectionHandler):
         super().__init__(*arguments, **options)
         self._share = math.inf
         self._patience = _PATIENCE
+        self._handshake = 0.0  # seconds that the last successful attempt took
+        self._silent: set[Place] = set()  # timed out since the last connection
+        self.is_holding: Callable[[], bool] = lambda: False
         self._known: dict[tuple[str, int], list[Place]] = {}
         self.failures: Final[dict[str, Exception]] = {}  # of each server since the last connection
 
@@ -89,18 +95,30 @@ class SearchingConnection(ConnectionHandler):
 
     def _connect(self, host: str, hostip: str, port: int) -> tuple[float, float]:
         self._last = Place(host, hostip, port)
-        self._give_up_at = time.monotonic() + self._patience
-        self.handler.expect((hostip, port), host, self._patience)
+        began, patience = time.monotonic(), self._attempt_timeout()
+        self._give_up_at = began + patience
+        self.handler.expect((hostip, port), host, patience)
         try:
             timeouts = super()._connect(host, hostip, port)
         except Exception as error:
             if time.monotonic() >= self._give_up_at:  # it may have been slow; who refuses at once needs no more time
                 self._patience = min(2 * self._patience, self._share)
+                self._silent.add(self._last)
             self._failed(host, port, error)
             raise
         self._patience = min(_PATIENCE, self._share)
+        self._handshake = time.monotonic() - began
+        self._silent.clear()
         self.failures.clear()
         return timeouts
+
+    def _attempt_timeout(self) -> float:
+        """Short while a lease is running out. One silent server probably hangs; several are more likely overloaded."""
+        if not (self.has_choice and self.is_holding()):
+            return self._patience
+        share = session_timeout_of(self.client, None).seconds * _HOLDING_SHARE
+        short = max(share, _HOLDING_LEAST, self._handshake * _HANDSHAKES)
+        return min(self._patience, short * max(len(self._silent), 1))
 
     def _invoke(self, timeout: float, request: Any, xid: int | None = None) -> Any:
         if isinstance(request, Connect):

@@ -12,6 +12,7 @@ from kazoo.client import KazooClient
 from kazoo.protocol.connection import ConnectionHandler
 from kazoo.protocol.serialization import Connect
 
+from .._clock import now
 from .._logging import get_logger
 
 _log: Final = get_logger()
@@ -23,6 +24,7 @@ class Negotiation:
 
     def __init__(self, *, warn: bool = False) -> None:
         self.timeout: float | None = None
+        self.requested_at = float("-inf")  # just before the last successful handshake was sent
         self._warn = warn
         self._told: set[int] = set()
 
@@ -49,12 +51,20 @@ def follow(client: KazooClient, negotiation: Negotiation) -> None:
     invoke: Callable[..., Any] = connection._invoke
 
     def listening(timeout: float, request: object, xid: int | None = None) -> Any:
+        sent_at = now()
         answer = invoke(timeout, request, xid)
         if isinstance(request, Connect) and answer[0].time_out > 0:  # 0: this session is expired
+            negotiation.requested_at = sent_at
             negotiation.agreed(request.time_out, answer[0].time_out)
         return answer
 
     connection._invoke = listening  # type: ignore[method-assign]
+
+
+def handshake_sent_at(client: KazooClient) -> float:
+    """A time just before the client's last successful handshake; ``-inf`` if none was observed."""
+    negotiation = _negotiations.get(client)
+    return float("-inf") if negotiation is None else negotiation.requested_at
 
 
 def negotiated_timeout_of(client: KazooClient) -> float | None:

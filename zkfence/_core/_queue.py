@@ -45,7 +45,7 @@ from ._operations import (
 )
 from ._release import guid_of
 
-_PROOF_SHARE: Final = 4  # a grant starts with at least this share of the session timeout to live
+_PROOF_SHARE: Final = 3  # a grant starts with at least this share of the session timeout to live
 _CROWD: Final = 16  # a listing of so many contenders costs less than to do without one
 
 

@@ -80,8 +80,6 @@ _WRITES: Final = (Create, Delete, Multi)  # a tuple: asked for with each answer,
 
 def send(session: Session, batch: Batch, acl: Sequence[ACL] | None, arrived: Callable[[Answers], object]) -> Answers:
     """Send a batch; does not wait. See `Kazoo.send`."""
-    if batch.operations and isinstance(batch.operations[0], _WRITES):
-        session.writing_since = session.now()
     holder = batch.leaving
     if holder is None:
         return session.kazoo.send(batch.operations, acl, arrived)
@@ -107,13 +105,11 @@ def is_throttled(replies: Replies) -> bool:
 
 
 def prove(session: Session, session_id: int | None, batch: Batch, replies: Replies) -> None:
-    """Tell the session of a quorum write that was acknowledged. Its heartbeat runs afterwards, even if nobody holds or
-    waits: by resting, it tells the lease that the silence is meant."""
+    """Tell the session of a quorum write that was acknowledged."""
     for operation, result in zip(batch.operations, replies.results, strict=True):
         if isinstance(operation, _WRITES) and is_from_leader(result):
             if session.session_id == session_id:
                 session.proved(replies.sent_at)
-                session.keep_alive()
             return
 
 

@@ -40,9 +40,11 @@ class HeldLocks(Holders):
     def of(cls, session: Session) -> HeldLocks:
         """The one of a session."""
         with session.changing:
-            if not isinstance(session.holders, cls):
-                session.holders = cls(session)
-            return session.holders
+            if isinstance(session.holders, cls):
+                return session.holders
+            held = session.holders = cls(session)
+        session.expect_locks()
+        return held
 
     @property
     def any(self) -> bool:

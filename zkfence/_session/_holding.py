@@ -22,6 +22,11 @@ from ._story import Story
 _log: Final = get_logger()
 _STOPPED: Final = "its client was stopped"
 SILENCE: Final = "ZooKeeper has not answered in time, and may have ended the session"
+_EXPIRED: Final = "the ZooKeeper session is over"
+_STALLED: Final = (
+    "this process stalled for at least {:.1f} s and did not renew its session in time (a long call that holds the GIL, "
+    "CPU throttling, swapping or a suspend). Run such calls in a subprocess, provide more CPU, or raise session_timeout"
+)
 
 
 class State(Enum):
@@ -151,7 +156,7 @@ class Holding:
     def session_over(self) -> bool:
         for attempt in self.attempts:
             attempt.session_lost()
-        return self._lose(_STOPPED if self.session.client._stopped.is_set() else "the ZooKeeper session is over")
+        return self._lose(_STOPPED if self.session.client._stopped.is_set() else self._stall_or(_EXPIRED))
 
     def lease_over(self) -> bool:
         """ZooKeeper may have ended the session by now. If it has not, the nodes are still there until the release, or
@@ -159,7 +164,11 @@ class Holding:
         self._held.watch_no_more(self)
         for attempt in self.attempts:
             attempt.connection = None  # no more told of its node's deletion, so that the release has to look first
-        return self._lose(SILENCE)
+        return self._lose(self._stall_or(SILENCE))
+
+    def _stall_or(self, reason: str) -> str:
+        seconds = self.session.stalled()
+        return _STALLED.format(seconds) if seconds else reason
 
     def _lose(self, reason: str) -> bool:
         """Notify the holder. Returns whether the lock was held until now."""

@@ -94,4 +94,4 @@ class Inquiry:
             is_answered, holder = not question.is_ignored, question.holder
         if is_answered and session.ready:
             return LockTimeout(self._lock_name, timeout, holder)
-        return NoAnswer(self._lock_name, timeout)
+        return session.explain(NoAnswer(self._lock_name, timeout))

@@ -6,7 +6,8 @@ import os
 import threading
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
-from typing import Final, Protocol
+from contextlib import suppress
+from typing import Final, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
 from kazoo.client import KazooClient
@@ -15,17 +16,22 @@ from kazoo.protocol.states import EventType, KazooState, WatchedEvent
 from .._client._client import Client
 from .._client._handler import never_blocks
 from .._client._outage import PATIENCE
-from .._client._session_timeout import session_timeout_of
+from .._client._session_timeout import handshake_sent_at, session_timeout_of
+from .._clock import started_at
 from .._core._attempt import Attempt
-from .._core._operations import MOMENT, Check, Multi, PastHolder, Seal, Throttled
+from .._core._operations import MOMENT, Check, Exists, Multi, PastHolder, Seal, Throttled
 from .._errors import ForkedError, NotConnected
 from .._logging import get_logger
 from . import _lease
 from ._kazoo import Answers, AutoResetEvent, Kazoo, is_closed, is_from_leader, is_ready
-from ._lease import Lease
+from ._lease import BEAT_SHARE, Lease, warm_up
 from ._node_quota import ContenderKey, NodeQuota
 
 _log: Final = get_logger()
+_OLDEST_SHARE: Final = 0.65  # of the session timeout: an older touch leaves too little for a grant
+_PROOF_TIME: Final = 1.0  # seconds for a backoff and one write
+
+E = TypeVar("E", bound=NotConnected)
 
 
 class Waker(Protocol):
@@ -107,12 +113,17 @@ class Session:
         self._last_number = 0
         self._lease = Lease()
         self.answered_at = float("-inf")  # the last time that ZooKeeper has acknowledged a write
-        self.writing_since = float("-inf")  # the last time that one was sent
         self._told_timeout: float | None = None
         self._learn_timeout()
         self._heartbeat = Heartbeat(self)
         now = self.now()
         self._apart_at = now if self.closed else float("-inf")  # no connection was being made yet at this moment
+        self._sees_responses = isinstance(client, Client) and client._observe(self.touched, lambda: self.holders.any)
+        self.needs_reads = False
+        self.earliest_timeout = float("-inf")  # no acquisition times out before this moment
+        # An earlier handshake was not observed, but it cannot be older than the thread that made it.
+        self._started_at = now if self.closed else started_at(client._connection._connection_routine)
+        self._lease.connected(self._started_at, now)
         client.add_listener(self._state_changed)
         if client.state == KazooState.CONNECTED:
             self._learn_id()
@@ -176,9 +187,32 @@ class Session:
         self.answered_at = self.now()
         self._lease.proved(sent_at, self.answered_at, self.session_timeout)
 
-    def idle(self) -> None:
-        """Nobody holds or waits, so that nothing will be proved for a while."""
-        self._lease.idle()
+    def touched(self, sent_at: float) -> None:
+        """The response to a request of the present session that was sent at this moment has just arrived."""
+        self._lease.touched(sent_at, self.now(), self.session_timeout)
+
+    def expect_locks(self) -> None:
+        """The client has its first lock object. If its pings cannot be observed, light reads replace them from now on.
+
+        Until the first of them can be proved, a client that connected long ago has no lease. That wait must not make a
+        free lock time out.
+        """
+        if self._sees_responses:
+            return
+        self.needs_reads = True
+        if not self.closed:
+            provable_at = self.now() + warm_up(self.session_timeout)
+            if provable_at - self._started_at > self.session_timeout * _OLDEST_SHARE:
+                self.earliest_timeout = provable_at + _PROOF_TIME
+            self._start_reads()
+
+    def _start_reads(self) -> None:
+        with suppress(RuntimeError):  # no thread is available: the next grant retries, and raises
+            self._heartbeat.start()
+
+    def stalled(self) -> float:
+        """For how many seconds this process recently kept the heartbeat from running; 0 if too few to matter."""
+        return self._heartbeat.stalled()
 
     def keep_alive(self) -> None:
         """Somebody is about to hold or to wait: prove from now on that the session lives."""
@@ -208,9 +242,18 @@ class Session:
 
     @property
     def in_use(self) -> bool:
-        """Somebody holds or waits, be it for the answer to a write."""
-        is_writing = self.answered_at < self.writing_since > self.now() - self.session_timeout
-        return self.holders.any or bool(self._wakers.get("")) or is_writing
+        """Somebody holds or waits."""
+        return self.holders.any or bool(self._wakers.get(""))
+
+    def explain(self, error: E) -> E:
+        """Replace the message of an error about a missing response if the server does respond, but only to reads."""
+        if self.client.client_state == "CONNECTED_RO":
+            message = (
+                "the client is connected to a read-only ZooKeeper server, which has lost its quorum and cannot grant "
+                "locks. Restore the quorum, or use a client without read_only=True"
+            )
+            error.args = (message,)
+        return error
 
     def check_usable(self, lock_name: str) -> None:
         """Raise `ForkedError` in a forked child, `NotConnected` where the client is closed."""
@@ -303,7 +346,7 @@ class Session:
                 self._learn_timeout()
                 if before != self.session_id:
                     self._lease, self.quota = Lease(), NodeQuota(self.unsettled)
-                self._lease.connected(self._apart_at, self.now())
+                self._lease.connected(max(self._apart_at, handshake_sent_at(self.client)), self.now())
             else:
                 self._apart_at = self.now()
                 self.connection += 1
@@ -316,6 +359,8 @@ class Session:
         self._wake("")
         self._heartbeat.connection_changed()
         if state == KazooState.CONNECTED:
+            if self.needs_reads:  # the client may have been restarted
+                self._start_reads()
             self.holders.reconnected()
 
     def advise(self) -> None:
@@ -373,6 +418,8 @@ class Session:
 
 # The lightest quorum write: a transaction that only looks. Any answer will do, a refusal too: it came from the leader.
 _BEAT: Final = (Multi((Check("/"),)),)
+_READ: Final = (Exists("/"),)
+_STALL_SHARE: Final = 1 / 5  # of the session timeout: shorter stalls do not explain a loss
 _CHECKS: Final = 6  # per session timeout, at least
 _TRIES: Final = 30  # per session timeout, at most, where the server is too busy for a beat
 _LAST_CHANCE: Final = 1 / 4  # of the session timeout: what is left for proving it at another server
@@ -383,7 +430,8 @@ _SHORTEST: Final = 0.001  # seconds between two looks at a deadline that is abou
 class Heartbeat:
     """A thread (of the client's handler) that beats while somebody holds or waits.
 
-    It rests when nobody does, and ends when nobody has for a session timeout.
+    It rests when nobody does, and ends when nobody has for a session timeout. If the session `needs_reads`, it sends
+    those while it rests, and ends only with the client.
     """
 
     def __init__(self, session: Session) -> None:
@@ -395,6 +443,8 @@ class Heartbeat:
         self._glances_at = 0.0
         self._beats_from = 0.0  # whoever wakes it is about to write something
         self._under_way: tuple[int, float, Answers] | None = None  # over which connection, and since when
+        self._runs_by = float("inf")  # unless the process stalls
+        self._stalls: tuple[tuple[float, float], ...] = ()  # the recent ones: when each ended, and its length
 
     def start(self) -> None:
         """Somebody is about to hold or to wait. Cheap where it runs."""
@@ -403,6 +453,7 @@ class Heartbeat:
         session = self._session
         with session.changing:
             self._beats_from = session.now() + session.session_timeout / _CHECKS / 2
+            self._runs_by = session.now()
             self._is_resting = False
             if self._is_running:
                 self._wakeup.set()
@@ -424,6 +475,18 @@ class Heartbeat:
         """Look again, now. Must not block."""
         self._wakeup.set()
 
+    def stalled(self) -> float:
+        """See `Session.stalled`. After a stall, the caller may run before the heartbeat does."""
+        seconds = sum(length for _, length in self._recent_stalls(self._session.now()))
+        return seconds if seconds >= self._session.session_timeout * _STALL_SHARE else 0.0
+
+    def _recent_stalls(self, now: float) -> tuple[tuple[float, float], ...]:
+        timeout = self._session.session_timeout
+        runs_by = self._runs_by  # before the stalls, which the heartbeat updates first
+        recent = tuple(stall for stall in self._stalls if now - stall[0] < timeout)
+        late = now - max(runs_by, recent[-1][0]) if recent else now - runs_by
+        return (*recent, (now, late)) if late > timeout / _TRIES else recent
+
     def _run(self) -> None:
         try:
             self._live()
@@ -436,15 +499,21 @@ class Heartbeat:
         used_at = session.now()
         while True:
             now = session.now()
+            self._stalls = self._recent_stalls(now)
+            self._runs_by = now
             if session.in_use:
                 used_at = now
-            elif session.closed or now - used_at > session.session_timeout:
+            elif self._may_end(now - used_at):
                 with session.changing:
-                    if self._rest():
-                        self._is_running = False
+                    if self._rest() and self._may_end(now - used_at):
+                        self._is_running, self._runs_by = False, float("inf")
                         return
-            if now >= self._due_at() and not self._rest():
-                self._beat(now)
+            if now >= self._due_at():
+                if not self._rest():
+                    self._send(_BEAT, session.proved, now)
+                elif session.needs_reads:
+                    self._beats_from = now + session.session_timeout * BEAT_SHARE
+                    self._send(_READ, session.touched, now)
             self._hurry()
             self._lose()
             session.advise()
@@ -455,13 +524,19 @@ class Heartbeat:
                 session.holders.write_down()
             except Exception:  # no thread to be had: the heart has to beat on
                 _log.exception("those who hold locks cannot be looked after")
-            self._wakeup.wait(self._pause(used_at))
+            pause = self._pause(used_at)
+            self._runs_by = now + pause
+            self._wakeup.wait(pause)
+
+    def _may_end(self, unused: float) -> bool:
+        session = self._session
+        return session.closed or (unused > session.session_timeout and not session.needs_reads)
 
     def _due_at(self) -> float:
         return max(self._session.beat_due_at(), self._beats_from)
 
-    def _beat(self, now: float) -> None:
-        """Send a beat, unless the last one is still under way; the answer is not waited for."""
+    def _send(self, request: tuple[Multi | Exists], report: Callable[[float], None], now: float) -> None:
+        """Send a beat or a read, unless the last one is still in flight. Does not wait for the response."""
         session = self._session
         if self._under_way is not None:
             connection, _, answers = self._under_way
@@ -473,15 +548,15 @@ class Heartbeat:
         session_id = session.session_id
 
         def answered(answers: Answers) -> None:
-            (result,) = session.kazoo.results(_BEAT, answers)
+            (result,) = session.kazoo.results(request, answers)
             if session.session_id == session_id and is_from_leader(result):
-                session.proved(now)
+                report(now)
             elif isinstance(result, Throttled):  # all sessions that ask again at once would keep the server busy
                 self._beats_from = session.now() + session.session_timeout / _TRIES
             self._wakeup.set()
 
         connection = session.connection
-        self._under_way = (connection, now, session.kazoo.send(_BEAT, None, answered))
+        self._under_way = (connection, now, session.kazoo.send(request, None, answered))
 
     def _rest(self) -> bool:
         """Rest, unless somebody holds or waits; tells whether it does."""
@@ -489,7 +564,6 @@ class Heartbeat:
         if self._session.in_use:
             self._is_resting = False
             return False
-        self._session.idle()
         return True
 
     def _hurry(self) -> None:
@@ -530,7 +604,7 @@ class Heartbeat:
     def _pause_between_beats(self, used_at: float) -> float:
         session = self._session
         now, timeout = session.now(), session.session_timeout
-        if self._is_resting:
+        if self._is_resting and not session.needs_reads:
             return max(used_at + timeout - now, 0) + _SHORTEST
         pause = timeout / _CHECKS
         due_in = self._due_at() - now
