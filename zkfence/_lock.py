@@ -37,7 +37,7 @@ def ask(session: Session, steps: Callable[P, Steps[T]], *about: P.args, **option
         except SessionLost:
             continue
         except DeadlinePassed:
-            raise NotConnected(NO_ANSWER) from None
+            raise session.explain(NotConnected(NO_ANSWER)) from None
 
 
 class _Lock(LockBase):
@@ -126,7 +126,7 @@ class _Lock(LockBase):
                     granted = driver.run(with_acl(self._acl, procedure.run()))
                 except DeadlinePassed:
                     if inquiry is None or timeout is None:
-                        raise NotConnected(NO_ANSWER) from None
+                        raise session.explain(NotConnected(NO_ANSWER)) from None
                     raise inquiry.timed_out(timeout) from None
                 finally:
                     _acquiring.pop(driver, None)
