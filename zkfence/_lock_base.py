@@ -130,11 +130,16 @@ class LockBase:
         """The data of a contender's node, JSON."""
         return b'{"v":%d,"guid":"%s","since":%.3f,%s%s}' % (FORMAT, guid.encode(), time.time(), flags, self._about)
 
+    def _may_write(self) -> bool:
+        return may_write_own(self._session.client, self._acl)
+
     def _attempt(self, name: str, kind: Kind, guid: str) -> Attempt:
         path = self._lock_path if name is self.name else ""
         # A downgrade keeps the promise by writing to the node.
-        data = self._contender(guid, _HANDOFF if may_write_own(self._session.client, self._acl) else b"")
-        return Attempt(self._layout, name, guid, data, kind, self._session.reserve, path, runner=_RUNNER)
+        data = self._contender(guid, _HANDOFF if self._may_write() else b"")
+        return Attempt(
+            self._layout, name, guid, data, kind, self._session.reserve, path, runner=_RUNNER, may_write=self._may_write
+        )
 
     def _acquisition(self, attempt: Attempt, *, wait: bool) -> Acquisition:
         if isinstance(self._acl, InheritedAcl) and not self._acl.is_loaded:

@@ -5,6 +5,7 @@ from itertools import pairwise
 import pytest
 
 from tests.simulation.scenario import Scenario
+from zkfence._core import _cache
 from zkfence._core._kinds import READ, semaphore
 
 
@@ -23,9 +24,9 @@ def crowd(lock):
 
 def test_a_free_lock_takes_one_round_trip_to_acquire_and_one_to_release(lock):
     lock.acquire().release()
-    for expected in ("Create Get Get", "Create", "Create"):
+    for _ in range(3):
         holder = lock.acquire()
-        assert lock.round_trips == [expected]
+        assert lock.round_trips == ["Create"]
         holder.release()
         assert lock.round_trips == ["Delete"]
 
@@ -45,60 +46,78 @@ def test_a_single_reader_takes_one_round_trip(lock):
     assert len(lock.round_trips) == 1
 
 
-def test_a_wrong_guess_of_the_node_name_costs_one_more_round_trip(lock):
+def test_an_unexpected_client_costs_one_more_round_trip(lock):
     for session in (0, 1):
         lock.acquire(session=session).release()
     assert lock.acquire().holds
-    assert lock.round_trips == ["Create Get Get", "Get Get"]
+    assert lock.round_trips == ["Create", "Children Get"]
+
+
+def test_the_least_recently_used_name_is_evicted_and_costs_one_lookup(lock, monkeypatch):
+    monkeypatch.setattr(_cache, "CAPACITY", 2)
+    for name in "abac":
+        lock.acquire(name=name).release()
+    lock.acquire(name="a")
+    assert lock.round_trips == ["Create"]
+    lock.acquire(name="b")
+    assert lock.round_trips == ["Get Get", "Create Get"]
+
+
+def test_sessions_that_keep_opening_new_names_need_three_round_trips_each(lock):
+    for turn in range(3):
+        holders = lock.acquire_together({session: f"{turn}-{session}" for session in range(4)})
+        assert all(each.holds for each in holders)
+    assert len(lock.round_trips) == 3 * len(holders)
+
+
+def test_a_handoff_between_sessions_needs_no_read_by_the_next_holder(lock):
+    first, second, third = [lock.acquire(session=session) for session in range(3)]
+    first.release()
+    assert second.holds
+    assert lock.round_trips == ["Delete", "Children"], "the third one learns that it is next"
+    second.release()
+    assert third.holds
+    assert lock.round_trips == ["Delete"]
 
 
 def test_a_handoff_within_a_session_reads_nothing(lock):
-    lock.acquire().release()
-    own = [lock.acquire() for _ in range(3)]
-    other = lock.acquire(session=1)
-    for holder, follower in pairwise(own):
+    for holder, follower in pairwise([lock.acquire() for _ in range(4)]):
         holder.release()
         assert follower.holds
         assert lock.round_trips == ["Delete"]
-    own[-1].release()
-    assert other.holds
-    assert lock.round_trips == ["Delete", "Children"]
 
 
-def test_a_handoff_in_a_crowd_wakes_one_waiter_and_lists_nothing(lock, crowd):
-    for holder in crowd[:2]:  # each session learns that the queue is long
+def test_a_handoff_in_a_crowd_wakes_two_waiters_and_lists_nothing(lock, crowd):
+    for holder in crowd[:18]:  # these joined a short queue
         holder.release()
-    for holder, follower in pairwise(crowd[2:7]):
-        holder.release()
-        assert lock.woken == [follower]
-        assert lock.round_trips == ["Multi", "Get Exists"]
+        crowd.append(lock.acquire(session=len(crowd) % 2))
+    for place in range(18, 22):
+        crowd[place].release()
+        assert sorted(lock.woken, key=crowd.index) == crowd[place + 1 : place + 3]
+        assert lock.round_trips == ["Multi", "Get Get"]
 
 
-def test_rejoining_a_crowd_takes_one_round_trip(lock, crowd):
+def test_joining_a_crowd_lists_nothing(lock, crowd):
     for holder in crowd[:2]:
         holder.release()
     assert not lock.acquire().holds
-    assert lock.round_trips == ["Create Get Get"]
+    assert lock.round_trips == ["Create Get", "Get Get Get"]
 
 
-@pytest.mark.parametrize(("session", "wake_ups"), [(0, 1), (1, 2)], ids=["other session", "same session"])
-def test_giving_up_in_a_crowd_costs_the_next_waiter_one_listing(lock, crowd, session, wake_ups):
-    """Within a session both the watch and the release wake it. The second wake-up sends nothing."""
-    for holder in crowd[:2]:
-        holder.release()
-    impatient, behind = lock.acquire(session=1), lock.acquire(session=session)
+def test_giving_up_in_a_crowd_costs_the_next_waiter_one_listing(lock, crowd):
+    impatient, behind = lock.acquire(session=2), lock.acquire(session=3)
     impatient.give_up()
     assert not behind.holds
-    assert lock.woken == [behind] * wake_ups
-    assert lock.round_trips == ["Delete", "Get Exists", "Children", "Get"]
+    assert lock.woken == [behind]
+    assert lock.round_trips == ["Delete", "Get Get", "Children", "Get"]
 
 
 def test_releasing_a_read_write_lock_wakes_only_those_it_blocked(lock):
     first, second = lock.acquire(READ), lock.acquire(READ, session=1)
     writer = lock.acquire()
-    readers = [lock.acquire(READ, session=number % 2, new=True) for number in range(4)]
+    readers = [lock.acquire(READ, session=number % 2) for number in range(4)]
     last = lock.acquire(session=1)
-    wakes = {second: [writer], writer: readers, readers[-1]: [last]}
+    wakes = {first: [writer], second: [writer], writer: readers, readers[-1]: [last]}
     for holder in (first, second, writer, *readers):
         holder.release()
         assert sorted(lock.woken, key=id) == sorted(wakes.get(holder, []), key=id)

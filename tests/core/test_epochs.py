@@ -9,11 +9,13 @@ import pytest
 from kazoo.protocol.states import ZnodeStat
 
 from zkfence._core._attempt import Attempt
+from zkfence._core._cache import Namespace
 from zkfence._core._epochs import find_epoch
 from zkfence._core._layout import Layout, dump
-from zkfence._core._operations import Batch, Create, Created, Delete, Get, Multi, Node, NoNode, Replies
+from zkfence._core._operations import Batch, Create, Created, Delete, Get, Multi, Node, NoNode, Replies, Seal
 
-SESSION: Any = SimpleNamespace(epoch_versions={})
+NAMESPACE = Namespace(Seal("/z"), "id", 0)
+SESSION: Any = SimpleNamespace(epoch_versions={}, cache=SimpleNamespace(namespace=lambda path: NAMESPACE))
 
 
 def stat(czxid: int) -> Any:
@@ -50,7 +52,7 @@ def test_without_the_own_closing_node_nothing_is_rolled(attempt: Attempt, own: o
     next(steps)
     with pytest.raises(StopIteration) as ended:
         steps.send(Replies(0.0, (EPOCH, LOCK, own)))
-    assert ended.value.value == 1
+    assert ended.value.value.epoch == 1
     assert attempt.path == ""
 
 

@@ -1,4 +1,4 @@
-"""Who follows a holder of the same session without a look, and who has to look."""
+"""Who follows a holder without a look, and who has to look."""
 
 from __future__ import annotations
 
@@ -6,31 +6,39 @@ from typing import Any
 
 import pytest
 
-from zkfence._core._attempt import Attempt, LockMemory, State
+from zkfence._core._attempt import Attempt, State
+from zkfence._core._cache import LockFacts, Namespace
 from zkfence._core._layout import Layout
-from zkfence._core._operations import Batch, Children, Created, Listing, PastHolder, WaitChanged
+from zkfence._core._operations import Batch, Children, Deleted, Listing, Node, PastHolder, Seal, WaitChanged
 from zkfence._core._queue import Queue, StartOver
 
 from .test_release import COUNTER, SessionView, Stat, landed, path
 
 HOLDER = PastHolder(path(0), 5, "id")
+SEAL = Seal("/zkfence")
 
 
-def waiting() -> Any:
+def waiting(owner=8) -> Any:
     """The steps of number 1, which waits for number 0."""
     attempt = Attempt(
         Layout("/zkfence"), "a", "guid", b"{}", state=State.QUEUED, epoch=1, path=path(1), czxid=6, session_id=7,
         connection=SessionView.connection,
     )  # fmt: skip
-    memory = LockMemory(1, 7, czxid=3, namespace_id="id", older_epochs_empty=True, contenders_seen=2)
-    steps = Queue(attempt, SessionView(), memory, 1, ahead=Created(path(0), Stat(5)), wait=True, ceiling=9).run(None)
-    assert next(steps) == WaitChanged()
+    facts = LockFacts(Namespace(SEAL, "id", 0), 1, older_epochs_empty=True)
+    steps = Queue(attempt, SessionView(), facts, 1, wait=True, ceiling=9).run(Node(b"", Stat(3, numChildren=2)))
+    next(steps)
+    assert steps.send(landed(Node(b'{"handoff":1}', Stat(5, owner)))) == WaitChanged()
     return steps
 
 
-def test_who_follows_a_holder_needs_no_look() -> None:
+def test_a_deletion_in_the_own_session_may_be_the_end_of_the_session():
+    assert isinstance(waiting(SessionView.session_id).send({Deleted(path(0), SEAL), path(0)}), Batch)
+
+
+@pytest.mark.parametrize("departure", [HOLDER, Deleted(path(0), SEAL)])
+def test_who_follows_a_holder_needs_no_look(departure) -> None:
     with pytest.raises(StopIteration) as end:
-        waiting().send({HOLDER, path(0)})
+        waiting().send({departure, path(0)})
     assert end.value.value.token.sequence == 1
 
 
@@ -41,6 +49,8 @@ def test_who_follows_a_holder_needs_no_look() -> None:
         {HOLDER._replace(czxid=4), path(0)},  # somebody else at the same path, before the lock was made anew
         {HOLDER._replace(namespace_id="other"), path(0)},
         {HOLDER, path(0), path(1)},  # the own node is gone, too
+        {Deleted(path(0), Seal("/zkfence")), path(0)},  # a late event from an earlier namespace
+        {Deleted(path(0), SEAL), path(0), path(1)},
         {""},  # the connection has changed
     ],
 )

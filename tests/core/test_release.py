@@ -1,4 +1,4 @@
-"""Leaving, alone and in a crowd: what is asked of ZooKeeper, what is made of its answers, and who is told."""
+"""Leaving, alone and in a crowd: the requests, and what is made of the responses."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from typing import NamedTuple
 import pytest
 
 from zkfence._core._attempt import Attempt, State
-from zkfence._core._kinds import EXCLUSIVE, READ, Kind, semaphore
 from zkfence._core._layout import Layout
 from zkfence._core._operations import (
     Batch,
@@ -25,7 +24,7 @@ from zkfence._core._operations import (
     SetData,
     Sync,
 )
-from zkfence._core._release import leave, leave_all
+from zkfence._core._release import leave_all
 
 COUNTER = "/zkfence/locks/a/1"
 
@@ -45,6 +44,9 @@ class SessionView:
 
     def is_awaited(self, path: str) -> bool:
         return False
+
+    def is_unbroken(self, seal):
+        return True
 
     def remaining(self) -> float:
         return 10.0
@@ -126,59 +128,3 @@ def test_the_end_of_the_session_ends_it() -> None:
     next(steps)
     with pytest.raises(SessionLost):
         steps.send(landed(SessionLost()))
-
-
-class Busy(SessionView):
-    """Somebody waits for every node, and for the connection."""
-
-    def __init__(self) -> None:
-        self.woken: list[str] = []
-
-    def is_awaited(self, path: str) -> bool:
-        return True
-
-    def wake(self, path: str) -> None:
-        self.woken.append(path)
-
-
-@pytest.mark.parametrize(("kind", "tells"), [(EXCLUSIVE, True), (READ, False), (semaphore(2), False)])
-def test_only_who_may_have_been_waited_for_without_a_watch_tells_that_it_has_left(kind: Kind, tells: bool) -> None:
-    session, leaving = Busy(), attempt(3)
-    leaving.kind = kind
-    steps = leave(leaving, session)
-    assert next(steps) == Batch((Delete(path(3)),))
-    with pytest.raises(StopIteration):
-        steps.send(landed(None))
-    assert session.woken == [path(3)] * tells
-
-
-def test_one_whose_node_was_never_made_wakes_nobody() -> None:
-    session, leaving = Busy(), attempt(3)
-    leaving.state, leaving.path = State.CREATING, ""
-    steps = leave(leaving, session)
-    assert next(steps) == Batch((Sync(COUNTER), Children(COUNTER)))
-    with pytest.raises(StopIteration):
-        steps.send(landed(None, Listing([], Stat(1))))
-    assert session.woken == []
-
-
-def test_a_crowd_that_has_left_tells_those_behind() -> None:
-    session = Busy()
-    steps = leave_all([attempt(number) for number in range(3)], session)
-    next(steps)
-    assert session.woken == []
-    with pytest.raises(StopIteration):
-        steps.send(landed(None, None, NoNode()))
-    assert session.woken == [path(number) for number in range(3)]
-
-
-def test_a_follower_that_arrives_while_the_node_is_being_deleted_is_woken():
-    """The node's watch may have fired before the follower subscribed, so the release cannot rely on it."""
-    session = Busy()
-    session.is_awaited = lambda path: False
-    steps = leave(attempt(3), session)
-    next(steps)
-    session.is_awaited = lambda path: True
-    with pytest.raises(StopIteration):
-        steps.send(landed(None))
-    assert session.woken == [path(3)]

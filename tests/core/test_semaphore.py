@@ -11,7 +11,8 @@ from tests.simulation.chance import Chance
 from tests.simulation.zookeeper import Connection, Leader
 from zkfence._core import _operations as core
 from zkfence._core._acquire import Acquisition
-from zkfence._core._attempt import Attempt, LockMemory
+from zkfence._core._attempt import Attempt
+from zkfence._core._cache import Cache
 from zkfence._core._kinds import EXCLUSIVE, semaphore
 from zkfence._core._layout import Layout, dump, slot_name
 from zkfence._core._queue import Granted
@@ -33,16 +34,15 @@ class Client:
         leader.live.add(session_id)
         self._server = Connection(leader, session_id, leader.zxid)
         self.epoch_versions: dict[str, int] = {}
-        self.seals: dict[str, core.Seal] = {}
+        self.cache = Cache(self)
+        self._unbroken = set()
         self._ids = iter(range(1000))
 
     def is_awaited(self, path: str) -> bool:
         return False
 
-    def wake(self, path: str) -> None: ...
-
     def is_unbroken(self, seal: core.Seal) -> bool:
-        return False
+        return seal in self._unbroken
 
     def remaining(self) -> float:
         return self.session_timeout
@@ -67,25 +67,25 @@ class Client:
                     self._server.requests.append((operation, None, index))
                     self._server.execute()
                 results = [entry[1] for entry in self._server.out if not isinstance(entry, str)]
+                if LAYOUT.namespace in self._server.out:
+                    self._unbroken.clear()
+                self._unbroken |= {getattr(each, "seal", None) for each in effect.operations}
                 self._server.out.clear()
                 answer = core.Replies(0.0, tuple(results))
         raise AssertionError("it goes on for ever")
 
-    def exclusive(self, slot: int, memory: LockMemory | None = None, *, ceiling: int = 5) -> Acquisition:
+    def exclusive(self, slot: int, *, ceiling: int = 5) -> Acquisition:
         guid = self.fresh_id()
         attempt = Attempt(LAYOUT, slot_name("a", slot), guid, dump(guid=guid), EXCLUSIVE)
-        return Acquisition(attempt, self, memory, fresh_id=self.fresh_id, wait=False, ceiling=ceiling)
+        return Acquisition(attempt, self, fresh_id=self.fresh_id, wait=False, ceiling=ceiling)
 
     def permit(self) -> Acquisition:
         guid = self.fresh_id()
         attempt = Attempt(LAYOUT, "a", guid, dump(guid=guid), semaphore(2))
-        return Acquisition(attempt, self, None, fresh_id=self.fresh_id)
+        return Acquisition(attempt, self, fresh_id=self.fresh_id)
 
-    def semaphore(self, memories: dict[int, LockMemory]) -> SlotAcquisition:
-        def enter(slot: int) -> Acquisition:
-            return self.exclusive(slot, memories.get(slot))
-
-        return SlotAcquisition(self.permit(), self, [0, 1], enter, memories, wait=True)
+    def semaphore(self) -> SlotAcquisition:
+        return SlotAcquisition(self.permit(), self, [0, 1], self.exclusive, wait=True)
 
 
 @pytest.fixture
@@ -100,15 +100,14 @@ def test_a_slot_that_is_held_from_an_older_epoch_does_not_hide_the_free_one(lead
     rolling = client.exclusive(0, ceiling=1)  # for this one the counter has come to its end
     assert client.run(rolling.run()) is None
     client.run(leave(rolling.attempts[0], client))
-    assert rolling.memory is not None
-    granted: Granted = client.run(client.semaphore({0: rolling.memory}).run())
+    granted: Granted = client.run(client.semaphore().run())
     assert granted.slot == 1
 
 
 def test_a_permit_of_somebody_else_at_the_same_path_is_not_taken_for_the_own_one(leader: Leader) -> None:
     """The namespace was made anew since the own one was granted."""
     client, other = Client(leader), Client(leader, 8)
-    acquisition = client.semaphore({})
+    acquisition = client.semaphore()
     (permit,) = acquisition.attempts
     exchanged: list[str] = []
 

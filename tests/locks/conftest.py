@@ -18,6 +18,7 @@ import zkfence
 from tests.tools.sessions import end_session
 from tests.tools.waiting import PATIENCE, eventually
 from zkfence import FencedLock, _lock
+from zkfence._core._cache import Prediction
 from zkfence._core._operations import Batch, ConnectionLost, Create, Effect, PastHolder, Replies, WaitChanged
 from zkfence._lock import _Lock
 from zkfence._session._driver import Driver
@@ -88,10 +89,14 @@ def watched_by(client: KazooClient) -> set[str]:
     return {path for path in client._data_watchers if "/locks/" in path}
 
 
+def facts_of(lock):
+    return lock._session.cache.lock(lock._lock_path)
+
+
 def forget_numbers(lock: FencedLock) -> None:
-    """So that the lock's next acquisition foresees nothing, and has to look."""
-    assert lock._memory is not None
-    lock._memory.next_number, lock._memory.left = None, -1
+    """Make the next acquisition mispredict, so that it reads the queue in a second round trip."""
+    facts = facts_of(lock)
+    facts.released, facts.prediction = -1, Prediction.for_new_lock()
 
 
 def contender_in(effect: Effect) -> Create | None:

@@ -62,7 +62,6 @@ def test_many_clients_that_open_at_once_agree(
     assert len(tokens) == 40
     epochs = [nodes.epochs(f"lock-{number}") for number in range(10)]
     assert all(len(each) == 1 for each in epochs), "every lock was opened once"
-    assert len({each[0] for each in epochs}) == 10, "no epoch was issued twice"
 
 
 def test_the_sequence_ends_and_tokens_go_on_rising(

@@ -18,7 +18,7 @@ from kazoo.protocol.connection import _CONNECTION_DROP
 
 import zkfence
 from tests.tools.waiting import eventually
-from zkfence import FencedLock, FencedReadLock, FencedSemaphore, LockCancelled, LockTimeout, MixedKinds
+from zkfence import FencedLock, FencedReadLock, FencedSemaphore, LockCancelled, LockTimeout, MixedKinds, _lock_base
 from zkfence._core._layout import load_watermark
 from zkfence._core._operations import (
     Batch,
@@ -28,11 +28,10 @@ from zkfence._core._operations import (
     Operation,
     SetData,
     WaitChanged,
-    WaitLeft,
 )
-from zkfence._session import _driver
+from zkfence._session import _driver, _held_since
 
-from .conftest import Background, Faults, Line, Nodes, contender_in, forget_numbers, watched_by
+from .conftest import Background, Faults, Line, Nodes, contender_in, facts_of, forget_numbers, watched_by
 
 Start = Callable[[Callable[[], Any]], Background]
 Connect = Callable[..., zkfence.Client]
@@ -74,12 +73,39 @@ def test_a_lock_that_is_reused_without_contention_stops_reading(lock, faults):
     eventually(lambda: not reads(), "the fast path is taken")
 
 
+def test_a_new_lock_object_uses_what_its_client_knows(zk, zkfence_namespace, faults):
+    def reads():
+        faults.effects.clear()
+        FencedLock(zk, "a", namespace=zkfence_namespace).acquire().release()
+        return [each for each in asked(faults.effects) if not isinstance(each, Create)]
+
+    eventually(lambda: not reads(), "the fast path is taken")
+
+
+def test_the_next_client_is_granted_the_lock_without_a_read(faults, line, lock, other, monkeypatch):
+    lock.acquire().release()
+    monkeypatch.setattr(_held_since, "_LONG", 3600.0)  # its write would wake the waiter
+    holder, waiter = line.stand(lock), line.stand(other)
+    faults.effects.clear()
+    holder.release()
+    waiter.release()
+    assert all(isinstance(each, Multi) for each in asked(faults.effects)), "at most a proof of the session"
+
+
+def test_the_next_client_does_not_take_a_downgrade_for_a_release(line, lock, other):
+    lock.acquire().release()
+    holder, waiter = line.stand(lock), line.stand(other)
+    with holder.grant.downgrade():
+        line.settle()
+        assert not waiter.granted
+    waiter.release()
+
+
 def be_alone(lock: FencedLock) -> None:
     """So often that the lock's next acquisition expects nobody."""
     for _ in range(3):
         lock.acquire().release()
-    assert lock._memory is not None
-    assert lock._memory.expects_own(wait=False)
+    assert facts_of(lock).prediction.expects_free(facts_of(lock).released)
 
 
 def test_one_that_expects_nobody_waits_for_whoever_is_there(lock: FencedLock, other: FencedLock) -> None:
@@ -96,9 +122,9 @@ def test_one_that_expects_nobody_is_not_granted_the_same_number_of_another_names
     lock: FencedLock, other: FencedLock, other_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     be_alone(lock)
-    assert lock._memory is not None
+    released = facts_of(lock).released
     other_zk.delete(zkfence_namespace, recursive=True)
-    while (grant := other.acquire(timeout=60)).token.sequence < lock._memory.left:
+    while (grant := other.acquire(timeout=60)).token.sequence < released:
         grant.release()
     with pytest.raises(LockTimeout):  # the next number, and nobody of its own session in front
         lock.acquire(timeout=0.3)
@@ -115,25 +141,7 @@ def test_a_holder_is_told_that_its_node_is_gone_however_short_its_way_was(
         assert grant.lost.wait(60)
 
 
-def test_one_behind_another_thread_of_its_lock_asks_for_nothing_but_its_own_node(
-    lock: FencedLock, faults: Faults, in_background: Start, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(_driver, "MOMENT", 60.0)
-    be_alone(lock)
-    holder = lock.acquire()
-    faults.effects.clear()
-    waiting = in_background(lambda: lock.acquire(timeout=60))
-    eventually(lambda: any(isinstance(effect, WaitLeft) for effect in faults.effects), "it waits")
-    assert not waiting.done
-    holder.release()
-    waiting.result().release()
-    assert [type(each).__name__ for each in asked(faults.effects)] == ["Create"]
-
-
-def test_nobody_waits_for_one_of_its_own_lock_that_is_not_there_any_more(
-    lock: FencedLock, other: FencedLock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(_driver, "MOMENT", 3600.0)
+def test_nobody_waits_for_one_of_its_own_lock_that_is_not_there_any_more(lock: FencedLock, other: FencedLock) -> None:
     be_alone(lock)
     with other:
         assert lock.try_acquire() is None
@@ -145,19 +153,17 @@ def test_nobody_waits_for_one_of_its_own_lock_that_is_not_there_any_more(
 
 
 def test_one_behind_another_thread_that_gives_up_is_not_granted_the_lock(
-    lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes, faults: Faults, in_background: Start,
-    monkeypatch: pytest.MonkeyPatch,
+    lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str, faults: Faults, in_background: Start,
 ) -> None:  # fmt: skip
-    monkeypatch.setattr(_driver, "MOMENT", 60.0)
     be_alone(lock)
     impatient = FencedLock(zk, "a", namespace=zkfence_namespace)  # so that it can be cancelled alone
-    impatient._memory = lock._memory
     with lock:
         second = in_background(lambda: impatient.acquire(timeout=60))
-        eventually(lambda: len(nodes.contenders("a")) == 2, "the second stands in line")
+        eventually(lambda: any(isinstance(effect, WaitChanged) for effect in faults.effects), "the second waits")
         faults.effects.clear()
         third = in_background(lambda: lock.acquire(timeout=60))
-        eventually(lambda: any(isinstance(effect, WaitLeft) for effect in faults.effects), "the third waits for it")
+        eventually(lambda: any(isinstance(effect, WaitChanged) for effect in faults.effects), "the third waits for it")
+        faults.effects.clear()
         impatient.cancel()
         with pytest.raises(LockCancelled):
             second.result()
@@ -194,18 +200,6 @@ def test_a_release_deletes_no_node_of_another_namespace(
     rival.release()
 
 
-def test_a_guess_that_misses_or_hits_another_node_does_no_harm(
-    lock: FencedLock, other: FencedLock, zk: zkfence.Client
-) -> None:
-    lock.acquire().release()
-    other.acquire().release()  # the number that the first one would have had
-    with lock as grant:
-        eventually(lambda: watched_by(zk) == {grant.path}, "its node is watched")
-    with other.acquire(timeout=60):
-        assert lock.try_acquire() is None  # its guess is the holder's node, or one after it
-    lock.acquire(timeout=60).release()
-
-
 def test_one_that_does_not_wait_gives_up_on_a_listing_and_not_on_a_guess(lock: FencedLock, zk: zkfence.Client) -> None:
     """A node that is no contender makes it look as if somebody were in front."""
     with lock as grant:
@@ -232,22 +226,12 @@ def test_what_another_session_has_learned_is_not_believed(
     assert isinstance(faults.effects[0], Batch), "it asks for the epoch"
 
 
-def test_a_thread_whose_guess_is_right_waits_for_another_one_of_the_same_lock(lock: FencedLock, line: Line) -> None:
+def test_a_thread_waits_for_another_one_of_the_same_lock(lock: FencedLock, line: Line) -> None:
     lock.acquire().release()
     parties = [line.stand(lock) for _ in range(3)]
     for number, party in enumerate(parties):
         assert not any(each.granted for each in parties[number + 1 :])
         party.release()
-
-
-def test_a_guess_that_hits_the_holders_node_is_no_grant(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
-    lock.acquire().release()
-    with other.acquire() as grant:
-        assert lock._memory is not None
-        assert lock._memory.next_number == grant.token.sequence
-        assert lock.try_acquire() is None
-        grant.check()
-        assert nodes.contenders("a") == [grant.path]
 
 
 CROWD = 24
@@ -298,22 +282,23 @@ def test_an_only_child_that_is_somebody_else_is_no_grant(
 def test_a_node_that_is_deleted_while_a_look_is_under_way_is_not_granted(
     lock: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With the guess right: the look shows one child, and the own node is gone behind it."""
+    """The own node is replaced between the create and the read behind it, which shows one child."""
     lock.acquire().release()
-    assert lock._memory is not None
-    lock._memory.left = -1
+    facts_of(lock).released = -1
     kazoo = lock._session.kazoo
     send = kazoo.send
     cut: list[bool] = []
 
     def split(operations: Any, acl: Any, done: Callable[..., object]) -> Any:
-        if not cut and len(operations) == 3:
+        if not cut and len(operations) == 2:
             cut.append(True)
             heard = threading.Event()
-            head = send(operations[:2], acl, lambda answers: heard.set())
+            head = send(operations[:1], acl, lambda answers: heard.set())
             assert heard.wait(60)
-            other_zk.delete(nodes.contenders("a")[0])
-            answers = send(operations[2:], acl, lambda answers: None)
+            (own,) = nodes.contenders("a")
+            other_zk.delete(own)
+            other_zk.create(f"{own.rpartition('/')[0]}/notes")
+            answers = send(operations[1:], acl, lambda answers: None)
             answers._done = done
             answers.replies[:0] = head.replies
             answers.check()
@@ -324,15 +309,16 @@ def test_a_node_that_is_deleted_while_a_look_is_under_way_is_not_granted(
     with lock.acquire(timeout=60) as grant:
         assert cut
         grant.check()
-        assert nodes.contenders("a") == [grant.path]
+        assert other_zk.exists(grant.path)
 
 
 @pytest.mark.parametrize(("what", "number"), [("node", 2), ("node", 3), ("node", CROWD), ("namespace", 2)])
 def test_a_waiter_that_loses_its_node_between_wake_and_look_queues_anew(
     faults: Faults, line: Line, zk: zkfence.Client, other: FencedLock, other_zk: KazooClient, zkfence_namespace: str,
-    nodes: Nodes, what: str, number: int,
+    nodes: Nodes, what: str, number: int, monkeypatch,
 ) -> None:  # fmt: skip
     """Also where the namespace was deleted and made anew, and somebody else has a node of the same name."""
+    monkeypatch.setattr(_lock_base, "_HANDOFF", b"")  # as behind an earlier release
     lock = FencedLock(zk, "a", namespace=zkfence_namespace)
     lock.acquire().release()
     # Neighbours are of different sessions: within one, there is no look.
@@ -427,6 +413,8 @@ def test_what_is_deleted_and_made_anew_at_any_step_makes_no_two_holders(
         lock = FencedLock(zk, "a", namespace=zkfence_namespace)
         if known:
             lock.acquire(timeout=60).release()
+        else:
+            lock._session.cache.forget_lock(lock._lock_path)
         if not other_zk.exists(f"{zkfence_namespace}/locks/a"):
             other.acquire(timeout=60).release()
         start = len(faults.effects)
@@ -464,7 +452,7 @@ def test_what_is_deleted_and_made_anew_at_any_step_makes_no_two_holders(
         if grant is not None:
             grant.release()
         eventually(lambda: nodes.contenders("a") == [], "nothing stays behind")
-    assert point >= (2 if known else 5)
+    assert point >= (2 if known else 3)
 
 
 # --- many are there ---------------------------------------------------------------------------------------------
@@ -543,7 +531,6 @@ def test_a_watermark_that_is_junk_or_old_never_grants(
 ) -> None:  # fmt: skip
     counter = nodes.contenders("a")[0].rpartition("/")[0]
     lock = FencedLock(other_zk, "a", namespace=zkfence_namespace)
-    lock._memory = crowd.parties[1].lock._memory
     tokens = []
     for data, party in zip(JUNK, crowd.parties, strict=False):
         zk.set(counter, data)

@@ -15,7 +15,7 @@ from types import CodeType
 from typing import Any, Final, NamedTuple
 
 from zkfence._core import _acquire, _attempt, _cache, _downgrade, _epochs, _queue, _release, _shared_epoch
-from zkfence_receivers.words import _admit, _stamp_counter
+from zkfence_receivers.words import _admit, _numbering
 
 from .store import Store
 from .worker import Worker
@@ -152,11 +152,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "becomes a reader in two steps",
-        {
-            _downgrade.downgrade: {
-                "yield from ask(change)": "yield from ask(Delete(writer)); yield from ask(Multi(change.operations[-1:]))"
-            }
-        },
+        {_downgrade.downgrade: {"ask(change)": "ask(Delete(writer)); yield from ask(Multi(change.operations[-1:]))"}},
     ),
     Mutant(
         "becomes a reader with another number",
@@ -224,7 +220,10 @@ MUTANTS: Final = (
     ),
     Mutant(
         "handoff: from a closing session to itself",
-        {_queue.Queue._watch: {" and owner != self._attempt.session_id": ""}},
+        {
+            _queue.Queue._watch: {" and owner != self._attempt.session_id": ""},
+            _queue.Queue.__init__: {" and not facts.prediction.streak": ""},
+        },
     ),
     Mutant(
         "handoff: counts a predecessor that may have left",
@@ -278,7 +277,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "shared epoch: slots use it",
-        {_epochs.find_epoch: {"not may_be_slot(attempt.lock_name)": "True"}},
+        {_shared_epoch.may_share: {"not may_be_slot(attempt.lock_name)": "True"}},
     ),
     Mutant(
         "shared epoch: a recreated lock is opened",
@@ -301,7 +300,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "an op is used twice",
-        {_stamp_counter.Stamps.take: {"next(self._numbers)": "min(next(self._numbers), 1)"}},
+        {_numbering.Counter.take: {"offset + 1": "1"}},
     ),
     Mutant(
         "the mark is in memory only",

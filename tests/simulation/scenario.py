@@ -14,26 +14,30 @@ from .world import World
 
 
 class Scenario:
-    """One lock and two sessions. Every action runs until the world is idle."""
+    """Locks and four sessions. Every action runs until the world is idle."""
 
     def __init__(self):
-        weather = replace(CONFIGURATIONS[0].weather, workers=0, end=1001, ceiling=1000)
+        weather = replace(
+            CONFIGURATIONS[0].weather, workers=0, clients=4, links=[(0.0, 0.0)] * 4, end=1001, ceiling=1000
+        )
         self.world = World(Chance(0), weather)
         for client in self.world.clients:
             client.connect()
-        self.round_trips = []  # of the last action, such as ["Create Get Get", "Children"]
+        self.round_trips = []  # of the last action, such as ["Create Get", "Children"]
         self.woken = []  # the contenders that the last action woke, once for each wake-up
 
-    def acquire(self, kind=EXCLUSIVE, *, session=0, new=False):
-        """Returns a contender that holds the lock or is queued. ``new``: through a new lock object."""
-        client = self.world.clients[session]
-        if new:
-            client.memories.clear()
-        task = Task(client, self.world.fresh_id())
-        client.tasks.append(task)
-        contender = Contender(self, task, kind)
-        self.run(task.wake)
-        return contender
+    def acquire(self, kind=EXCLUSIVE, *, session=0, name="a"):
+        """Returns a contender that holds the lock or is queued."""
+        return self.acquire_together({session: name}, kind)[0]
+
+    def acquire_together(self, names, kind=EXCLUSIVE):
+        """``names``: a lock name for each session."""
+        tasks = {Task(self.world.clients[session], self.world.fresh_id()): name for session, name in names.items()}
+        for task in tasks:
+            task.client.tasks.append(task)
+        contenders = [Contender(self, task, kind, name) for task, name in tasks.items()]
+        self.run(lambda: [task.wake() for task in tasks])
+        return contenders
 
     def run(self, action):
         self.round_trips, self.woken = [], []
@@ -42,9 +46,9 @@ class Scenario:
 
 
 class Contender(Worker):
-    def __init__(self, scenario, task, kind):
+    def __init__(self, scenario, task, kind, name):
         self._scenario = scenario
-        super().__init__(scenario.world, task, kind, "a")
+        super().__init__(scenario.world, task, kind, name)
 
     @property
     def holds(self):

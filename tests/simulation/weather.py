@@ -68,7 +68,7 @@ class Weather:
     losses: float
     doubles: float
     faults: Sequence[Fault]
-    legacy: int = 0  # so many clients write contenders and downgrade as earlier releases do
+    legacy: int = 0  # so many clients open locks, contend and downgrade as earlier releases do
     shares: bool = False  # the others open locks in shared epochs from the start
     names: str = ""  # each acquisition picks one of these locks
 
@@ -76,7 +76,7 @@ class Weather:
 def draw(random: Random) -> Weather:
     """Most seeds have a theme, the others whatever comes."""
     weather = _anything(random)
-    themes = (_rolls, _pairs, _turns, _anew, _openings, _tidied, _zombies, _sharing, _handoffs)
+    themes = (_rolls, _pairs, _turns, _anew, _openings, _tidied, _zombies, _sharing, _handoffs, _reused, _cached)
     theme = random.choice((None, None, None, None, *themes))
     return weather if theme is None else replace(weather, **theme(random))
 
@@ -264,6 +264,43 @@ def _handoffs(random: Random) -> dict[str, Any]:
         "uses_store": False,
         "links": [(1.0, random.choice((0.0, 0.0, 10.0))) for _ in range(4)],
         "faults": _faults(random, kinds, ("create", "delete", "grant"), 5, 8),
+    }
+
+
+def _reused(random: Random) -> dict[str, Any]:
+    """The namespace is recreated repeatedly, and fast clients reuse the paths that a slow one still refers to."""
+    return {
+        "clients": 2,
+        "workers": random.choice((2, 3, 4)),
+        "rounds": 4,
+        "locks": 1,
+        "kinds": [EXCLUSIVE],
+        "waits": 1.0,
+        "patience": random.choice((0.5, 1.0)),
+        "ceiling": 5,
+        "first_epoch": 0,
+        "shares": False,
+        "uses_store": False,
+        "links": [(0.1, 0.0), (random.choice((0.1, 10.0)), 0.0)],
+        "faults": _faults(random, ["delete_namespace"], [random.choice(("create", "delete"))], 6, 10),
+    }
+
+
+def _cached(random: Random) -> dict[str, Any]:
+    """Readers and writers of one session share its cache, and the session may expire."""
+    return {
+        "clients": 1,
+        "workers": 3,
+        "rounds": 3,
+        "locks": 1,
+        "kinds": [READ, READ, EXCLUSIVE],
+        "waits": 0.5,
+        "patience": 0.3,
+        "hesitation": 0.3,
+        "end": 32,
+        "ceiling": 30,
+        "uses_store": False,
+        "faults": _faults(random, ("expire", "vanish"), ["create"], random.choice((0, 3)), 8),
     }
 
 

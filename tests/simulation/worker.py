@@ -96,6 +96,7 @@ class Worker:
 
     def _acquisition(self, attempt: Attempt, *, wait: bool) -> Acquisition:
         world = self._world
+        attempt.may_write = lambda: not self._client.is_legacy
         return Acquisition(attempt, self._client, fresh_id=world.fresh_id, wait=wait, ceiling=world.weather.ceiling)
 
     def _until_interrupted(self, steps: Steps) -> Steps:

@@ -51,6 +51,7 @@ class Attempt:
     quota: NodeQuota | None = None
     reserved: int = 0
     runner: str = ""  # the GUID of the holder that has started this program: `zkfence run`
+    may_write: Callable[[], bool] | None = None  # whether the client is known to have WRITE permission on its new nodes
 
     def __post_init__(self) -> None:
         self.lock_path = self.lock_path or self.layout.lock(self.lock_name)
@@ -86,7 +87,7 @@ class Attempt:
 
     def granted(self) -> None:
         """There may be many thousands of these from now on: let go of what only an acquisition needs."""
-        self.data, self.reserve = b"", None
+        self.data, self.reserve, self.may_write = b"", None, None
 
     def gone(self) -> None:
         """Its node is not there any more. A lost create may still come, as long as the session lives."""

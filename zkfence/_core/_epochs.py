@@ -18,7 +18,6 @@ from ._layout import (
     load_epoch,
     load_lock_epoch,
     load_namespace_id,
-    may_be_slot,
 )
 from ._operations import (
     Backoff,
@@ -44,7 +43,7 @@ from ._operations import (
     send,
     unwrap,
 )
-from ._shared_epoch import reserve_name, share_epoch
+from ._shared_epoch import may_share, reserve_name, share_epoch
 
 _log: Final = get_logger()
 _WARN_AT: Final = EPOCHS // 2
@@ -92,7 +91,6 @@ def find_epoch(
     layout, lock = attempt.layout, attempt.lock_path
     tries = 0
     taken = 0  # a stranger's node stands where this epoch's counter path would
-    may_share = not may_be_slot(attempt.lock_name)  # an eviction identifies a semaphore's holder by its token
     while True:
         namespace = yield from find_namespace(layout, session, fresh_id)
         # /epoch first and the lock after it: a roll based on an older view of the lock then loses on the version.
@@ -125,7 +123,7 @@ def find_epoch(
                 return facts
             if attempt.path:
                 changes.append(Delete(attempt.path))
-        elif may_share and not attempt.path and (shared := namespace.shared) is not None:
+        elif (shared := namespace.shared) is not None and may_share(attempt):
             if (yield from reserve_name(attempt, session, namespace, shared)):
                 return LockFacts(namespace, shared.epoch, older_epochs_empty=True)
             continue
@@ -158,7 +156,7 @@ def find_epoch(
                 taken = coming  # the version of /epoch was right, so this epoch was never issued
             if isinstance(failure, NoNode) and lock_node is None:
                 yield from _check_locks(layout, epoch_node)
-            if isinstance(failure, BadVersion) and lock_node is None and may_share:
+            if isinstance(failure, BadVersion) and lock_node is None and may_share(attempt):
                 yield from share_epoch(layout, lock, namespace)
                 if namespace.shared is not None:
                     continue

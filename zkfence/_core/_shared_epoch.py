@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from ._attempt import Attempt
 from ._cache import LockFacts, Namespace, SharedEpoch
-from ._layout import EPOCHS, PLACEHOLDER, Layout, counter_path, dump, load_epoch, marker_path
+from ._layout import EPOCHS, PLACEHOLDER, Layout, counter_path, dump, load_epoch, marker_path, may_be_slot
 from ._operations import (
     BadVersion,
     Check,
@@ -30,6 +30,12 @@ from ._operations import (
     unwrap,
 )
 from ._release import remove_marker
+
+
+def may_share(attempt: Attempt) -> bool:
+    """A placeholder must be writable. Slots need distinct tokens, by which an eviction identifies their holders."""
+    is_writable = attempt.may_write is not None and attempt.may_write()
+    return is_writable and not attempt.path and not may_be_slot(attempt.lock_name)
 
 
 def deletions(locks: Stat | Exception) -> tuple[int, int] | None:

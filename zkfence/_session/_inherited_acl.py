@@ -173,7 +173,7 @@ def with_acl(source: AclSource, steps: Steps[T]) -> Steps[T]:
 
 
 def may_write_own(client: KazooClient, source: AclSource) -> bool:
-    """Whether the client is known to have WRITE permission on the contenders that it creates and can read."""
+    """Whether the client is known to have WRITE permission on the nodes that it creates and can read."""
     if isinstance(source, InheritedAcl):
         if not source.is_loaded:
             return False

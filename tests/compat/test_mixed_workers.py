@@ -1,0 +1,129 @@
+"""Today's workers alongside the workers and commands of earlier releases, on one real server."""
+
+import os
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import zkfence
+from tests.tools.shared_epoch import lose_race_for_epoch
+from tests.tools.waiting import eventually
+from zkfence import FencedLock, Token
+from zkfence._core import _acquire
+
+from .test_signatures import RELEASES, sources_of
+
+WORKER = """
+import os, sys, zkfence
+assert zkfence.__file__.startswith(os.getcwd())
+with zkfence.connect(sys.argv[1], session_timeout=30) as zk:
+    for line in sys.stdin:
+        action, *arguments = line.split()
+        if action == "acquire":
+            grant = zkfence.FencedLock(zk, arguments[1], namespace=arguments[0]).acquire(timeout=60)
+        else:
+            grant = getattr(grant, action)() or grant
+        print(int(grant.token), flush=True)
+"""
+
+
+class Release:
+    def __init__(self, name, sources, hosts):
+        self.name, self._hosts = name, hosts
+        path = os.pathsep.join(map(str, (sources, sources / "receivers")))
+        self._options = {"cwd": sources, "env": {**os.environ, "PYTHONPATH": path}, "text": True}
+        self.worker = subprocess.Popen(
+            [sys.executable, "-c", WORKER, hosts], stdin=subprocess.PIPE, stdout=subprocess.PIPE, **self._options
+        )
+
+    def do(self, *words):
+        print(*words, file=self.worker.stdin, flush=True)
+        return Token(int(self.worker.stdout.readline()))
+
+    def token(self, namespace, name):
+        self.do("acquire", namespace, name)
+        return self.do("release")
+
+    def command(self, namespace, *words):
+        main = "import sys; from zkfence.cli import main; sys.exit(main())"
+        command = [sys.executable, "-c", main, *words, "--zk", self._hosts, "--namespace", namespace]
+        subprocess.run(command, check=True, timeout=120, **self._options)
+
+
+@pytest.fixture(scope="module", params=RELEASES)
+def old(request, tmp_path_factory, zkfence_ensemble):
+    release = Release(request.param, sources_of(request.param, tmp_path_factory.mktemp("old")), zkfence_ensemble.hosts)
+    with release.worker:
+        yield release
+
+
+@pytest.fixture
+def zk(zkfence_ensemble):
+    with zkfence.connect(zkfence_ensemble.hosts, session_timeout=30) as client:
+        yield client
+
+
+@pytest.fixture
+def lock(zk, zkfence_namespace):
+    return FencedLock(zk, "a", namespace=zkfence_namespace)
+
+
+def token_of(lock):
+    with lock.acquire(timeout=60) as grant:
+        return grant.token
+
+
+def test_tokens_rise_across_deletions(old, zk, lock, zkfence_namespace):
+    tokens = []
+    for users in ("new old", "old new", "new", "new", "share new", "old", "share old", "new"):
+        for user in users.split():
+            if user == "share" or not tokens:
+                lose_race_for_epoch(zk, zkfence_namespace)
+            if user != "share":
+                tokens.append(token_of(lock) if user == "new" else old.token(zkfence_namespace, "a"))
+        zk.delete(f"{zkfence_namespace}/locks/a", recursive=True)
+    assert tokens == sorted(set(tokens))
+
+
+def test_tokens_rise_across_an_old_tidy(old, zk, lock, zkfence_namespace):
+    if old.name == "0.1.0":
+        pytest.skip("this release has no tidy")
+    lose_race_for_epoch(zk, zkfence_namespace)
+    before = token_of(lock)
+    old.token(zkfence_namespace, "later")  # dates the last use of the first lock
+    old.command(zkfence_namespace, "locks", "tidy", "--idle", "0s", "--yes")
+    assert not zk.exists(f"{zkfence_namespace}/locks/a")
+    assert token_of(lock) > before
+
+
+@pytest.mark.parametrize("who", ["worker", "repair"])
+def test_a_half_opened_lock_is_taken_over(old, zk, lock, zkfence_namespace, monkeypatch, who):
+    earlier, opening = [], _acquire.opening
+
+    def delayed(*arguments):
+        if who == "worker":
+            earlier.append(old.token(zkfence_namespace, "a"))
+        else:
+            old.command(zkfence_namespace, "epoch", "raise", "--above", "50.7", "--yes")
+            earlier.append(Token.of(50, 7))
+        return opening(*arguments)
+
+    lose_race_for_epoch(zk, zkfence_namespace)
+    monkeypatch.setattr(_acquire, "opening", delayed)
+    assert token_of(lock) > max(earlier)
+
+
+def test_an_old_downgrade_is_not_taken_for_a_release(old, zk, lock, zkfence_namespace):
+    if old.name == "0.1.0":
+        pytest.skip("this release has no downgrade")
+    held = old.do("acquire", zkfence_namespace, "a")
+    with ThreadPoolExecutor() as pool:
+        waiter = pool.submit(token_of, lock)
+        eventually(lambda: any("/x-0000000000" in path for path in list(zk._data_watchers)), "it waits for the writer")
+        old.do("downgrade")
+        eventually(lambda: any("/r-0000000000" in path for path in list(zk._data_watchers)), "it waits for the reader")
+        assert not waiter.done()
+        old.do("release")
+        assert waiter.result() > held

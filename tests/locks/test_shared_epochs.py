@@ -1,0 +1,74 @@
+"""Clients that open new locks concurrently share an epoch. The tokens of each lock still rise."""
+
+import pytest
+from kazoo.security import make_acl
+
+from tests.tools.shared_epoch import lose_race_for_epoch
+from tests.tools.waiting import eventually
+from zkfence import FencedLock, FencedSemaphore
+
+
+@pytest.fixture
+def token(zkfence_namespace):
+    def token(client, name):
+        with FencedLock(client, name, namespace=zkfence_namespace).acquire(timeout=60) as grant:
+            return grant.token
+
+    return token
+
+
+def test_new_names_stop_writing_the_last_epoch(zk, other_zk, zkfence_namespace, token):
+    lose_race_for_epoch(zk, zkfence_namespace)
+    before = zk.get(f"{zkfence_namespace}/epoch")
+    for name in "abc":
+        assert token(zk, name) + 1 == token(other_zk, name)
+    assert zk.get(f"{zkfence_namespace}/epoch") == before
+
+
+def test_the_slots_of_a_semaphore_have_distinct_tokens(zk, zkfence_namespace):
+    lose_race_for_epoch(zk, zkfence_namespace)
+    semaphore = FencedSemaphore(zk, "a", permits=2, namespace=zkfence_namespace)
+    with semaphore as first, semaphore as second:
+        assert first.token != second.token
+
+
+@pytest.mark.parametrize("then", ["nothing", "delete", "delete and reopen"])
+def test_tokens_rise_when_another_client_uses_the_name_at_any_step(
+    zk, other_zk, zkfence_namespace, token, faults, then
+):
+    for step in range(1, 5):  # after the fourth, the lock is held
+        lose_race_for_epoch(zk, zkfence_namespace)
+        name, earlier = f"lock-{step}", []
+
+        def interfere(effect, name=name, step=step, earlier=earlier):
+            if len(faults.effects) == step:
+                faults.before = lambda effect: None
+                earlier.append(token(other_zk, name))
+                if then != "nothing":
+                    other_zk.delete(f"{zkfence_namespace}/locks/{name}", recursive=True)
+                if then == "delete and reopen":
+                    earlier.append(token(other_zk, name))
+
+        faults.effects.clear()
+        faults.before = interfere
+        assert token(zk, name) > max(earlier, default=0)
+
+
+@pytest.mark.parametrize("after_sending", [False, True])
+def test_an_interrupted_opening_leaves_a_usable_lock(zk, other_zk, zkfence_namespace, token, faults, after_sending):
+    lose_race_for_epoch(zk, zkfence_namespace)
+    for step in range(4):
+        name = f"lock-{step}"
+        faults.effects.clear()
+        faults.raise_at, faults.after_sending = step, after_sending
+        with pytest.raises(KeyboardInterrupt):
+            token(zk, name)
+        faults.raise_at = None
+        counter, path = str(token(other_zk, name).epoch), f"{zkfence_namespace}/locks/{name}"
+        eventually(lambda path=path, counter=counter: zk.get_children(path) == [counter], "the marker is removed")
+
+
+def test_an_acl_without_write_permission_can_still_open_and_downgrade(zk, zkfence_namespace):
+    lose_race_for_epoch(zk, zkfence_namespace)
+    acl = [make_acl("world", "anyone", read=True, create=True, delete=True)]
+    FencedLock(zk, "a", namespace=zkfence_namespace, acl=acl).acquire(timeout=60).downgrade().release()

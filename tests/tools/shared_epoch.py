@@ -1,0 +1,18 @@
+"""Puts a client into the state that it reaches when another client opens a lock at the same moment."""
+
+from uuid import uuid4
+
+from zkfence._core._epochs import find_namespace
+from zkfence._core._layout import Layout
+from zkfence._core._shared_epoch import share_epoch
+from zkfence._lock import ask
+from zkfence._session._session import Session
+
+
+def lose_race_for_epoch(client, path):
+    """Returns the shared epoch in which the client opens new locks from now on."""
+    session, layout = Session.of(client), Layout(path)
+    namespace = ask(session, find_namespace, layout, session, lambda: uuid4().hex)
+    namespace.shared = None
+    ask(session, share_epoch, layout, layout.lock(uuid4().hex), namespace)
+    return namespace.shared.epoch
