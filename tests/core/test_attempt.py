@@ -78,7 +78,7 @@ def test_a_reader_that_was_a_writer_is_found_after_an_interrupt() -> None:
 
         def end() -> None:
             with suppress(StopIteration):
-                steps.send(landed(Node(b'{"guid":"guid-1"}', Stat(NEW))))
+                steps.send(landed(Node(b'{"guid":"guid-1"}', Stat(NEW)), Stat(0)))
 
         return one, end
 

@@ -86,7 +86,7 @@ def end_session_fixture(zkfence_ensemble: LocalEnsemble) -> Callable[[KazooClien
 
 def watched_by(client: KazooClient) -> set[str]:
     """The contenders whose nodes the client watches."""
-    return {path for path in client._data_watchers if "/locks/" in path}
+    return {path for path in list(client._data_watchers) if "/locks/" in path}
 
 
 def facts_of(lock):

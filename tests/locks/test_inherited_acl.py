@@ -65,6 +65,7 @@ def test_a_running_client_follows_a_changed_acl_despite_a_lost_response(zkfence_
         lock = FencedLock(zk, "b", namespace=zkfence_namespace)
         with lock:
             assert acls_below(zk, f"{zkfence_namespace}/locks/b") == {(ADMIN,)}
+        lock.acquire().release()  # the reconnect emptied the cache
         zk.set_acls(zkfence_namespace, [ADMIN, RED])
         with lock as grant:
             assert zk.get_acls(grant.path)[0] == [ADMIN], "a warm acquire does not read the ACL"
@@ -101,3 +102,10 @@ def test_other_workers_are_never_locked_out(login, zkfence_namespace):
     with pytest.raises(AccessDenied, match=r"entries for blue .* acl="):
         FencedLock(red, "b", namespace=zkfence_namespace).acquire()
     assert red.get_children(f"{zkfence_namespace}/locks") == ["a"]
+
+
+def test_a_name_that_was_cached_through_an_explicit_acl_still_inherits(connect, zkfence_namespace):
+    zk = connect(auth=[("digest", "admin:pw")])
+    FencedLock(zk, "a", namespace=zkfence_namespace, acl=[ADMIN]).acquire().release()
+    with FencedLock(zk, "a", namespace=zkfence_namespace) as grant:
+        assert zk.get_acls(grant.path)[0] == [ADMIN]

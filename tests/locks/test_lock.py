@@ -121,19 +121,12 @@ def test_a_lost_predecessor_that_never_held_does_not_let_the_next_one_in(
     third.result().release()
 
 
-def test_only_the_own_node_and_the_predecessor_are_watched(
-    lock: FencedLock, other: FencedLock, other_zk: zkfence.Client, nodes: Nodes, in_background: Start,
-) -> None:  # fmt: skip
-    """So that a release wakes one waiter, however many there are."""
-    first = lock.acquire()
-    second = in_background(lambda: lock.acquire(timeout=60))
-    eventually(lambda: len(nodes.contenders("a")) == 2, "the second stands in line")
-    third = in_background(lambda: other.acquire(timeout=60))
-    eventually(lambda: len(nodes.contenders("a")) == 3, "the third stands in line")
-    eventually(lambda: watched_by(other_zk) == set(nodes.contenders("a")[1:]), "it watches the second, not the first")
-    first.release()
-    second.result().release()
-    third.result().release()
+def test_only_the_own_node_and_the_two_ahead_are_watched(lock, other, other_zk, nodes, line):
+    """So that a release wakes two waiters, however many there are."""
+    parties = [line.stand(each) for each in (lock, lock, lock, other)]
+    eventually(lambda: watched_by(other_zk) == set(nodes.contenders("a")[1:]), "it does not watch the first")
+    for party in parties:
+        party.release()
 
 
 def test_a_grant_after_a_long_wait_is_proved_by_a_write(
@@ -335,13 +328,13 @@ def test_an_acl_that_forbids_is_told_of_and_nothing_is_made(zk: zkfence.Client, 
 
 
 def test_a_client_that_may_create_and_not_read_leaves_nothing(
-    lock: FencedLock, zk: zkfence.Client, nodes: Nodes
+    lock: FencedLock, other: FencedLock, zk: zkfence.Client, nodes: Nodes
 ) -> None:
     with lock as grant:
         counter = grant.path.rpartition("/")[0]
     zk.set_acls(counter, [make_acl("world", "anyone", create=True, delete=True, admin=True)])
     with pytest.raises(zkfence.AccessDenied):
-        lock.acquire(timeout=60)
+        other.acquire(timeout=60)
     zk.set_acls(counter, [make_acl("world", "anyone", all=True)])
     eventually(lambda: nodes.contenders("a") == [], "nothing stays behind")
 

@@ -12,6 +12,7 @@ from kazoo.client import KazooClient
 import zkfence
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, _lock_base
+from zkfence._core._acquire import Acquisition
 from zkfence._core._operations import Batch, Children, Create, Effect, Get, Sync
 from zkfence._session._holding import Holding
 
@@ -190,7 +191,7 @@ def test_a_late_release_deletes_nothing_of_a_namespace_that_was_made_anew(
 
 def test_a_waiter_does_not_take_a_node_at_its_old_path_for_its_own(
     lock: FencedLock, other: FencedLock, zk: KazooClient, nodes: Nodes, faults: Faults, zkfence_namespace: str,
-    in_background: Start,
+    in_background: Start, monkeypatch,
 ) -> None:  # fmt: skip
     """All of it happens while the waiter does not look: it is between its create and its first look at the node."""
     made: list[zkfence.Grant] = []
@@ -200,6 +201,7 @@ def test_a_waiter_does_not_take_a_node_at_its_old_path_for_its_own(
             made.append(None)  # type: ignore[arg-type]  # only once: the other one comes here too
             made[0] = remake(other, zk, zkfence_namespace)
 
+    monkeypatch.setattr(Acquisition, "_is_first", lambda *_: False)  # so that there is a second round trip
     faults.before = remake_behind_its_back
     waiting = in_background(lambda: lock.acquire(timeout=60))
     eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line anew")

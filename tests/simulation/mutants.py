@@ -159,6 +159,10 @@ MUTANTS: Final = (
         {_downgrade.downgrade: {"sequence_of(writer)": "sequence_of(writer) + 1"}},
     ),
     Mutant(
+        "becomes a reader in a recreated namespace",
+        {_downgrade.downgrade: {"unwrap(counter).czxid > attempt.czxid": "False"}},
+    ),
+    Mutant(
         "forgets that it may be a reader already",
         {_downgrade.downgrade: {"attempt.lost_creates, True": "attempt.lost_creates, attempt.lost_creates"}},
     ),

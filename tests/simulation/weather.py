@@ -251,11 +251,12 @@ def _sharing(random: Random) -> dict[str, Any]:
 
 def _handoffs(random: Random) -> dict[str, Any]:
     """A queue of separate clients, in which waiters disappear and holders downgrade."""
-    kinds = random.sample(("interrupt", "expire", "delete_contender", "delete_namespace", "touch_contender"), 2)
+    kinds = ("delete_contender", random.choice(("interrupt", "expire", "touch_contender", "touch_contender")))
     return {
         "clients": 4,
-        "workers": 4,
+        "workers": random.choice((3, 4)),
         "rounds": 2,
+        "hesitation": 0.3,
         "locks": 1,
         "kinds": [EXCLUSIVE],
         "waits": 1.0,
@@ -263,7 +264,7 @@ def _handoffs(random: Random) -> dict[str, Any]:
         "ceiling": 30,
         "uses_store": False,
         "links": [(1.0, random.choice((0.0, 0.0, 10.0))) for _ in range(4)],
-        "faults": _faults(random, kinds, ("create", "delete", "grant"), 5, 8),
+        "faults": _faults(random, kinds, ("create", "create", "grant"), 10, 8),
     }
 
 

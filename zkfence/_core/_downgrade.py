@@ -13,6 +13,7 @@ from ._operations import (
     Create,
     Created,
     Delete,
+    Exists,
     Get,
     Multi,
     NodeExists,
@@ -56,8 +57,10 @@ def downgrade(attempt: Attempt, session: SessionView) -> Steps[None]:
             raise ForeignNode(reader) from None
         break
     connection = session.connection
-    (own,) = yield from read(Get(reader, watch=True))
+    own, counter = yield from read(Get(reader, watch=True), Exists(attempt.counter))
     if isinstance(own, NoNode) or guid_of(unwrap(own).data) != attempt.guid:
+        raise LockLost(attempt.lock_name, NODE_DELETED)
+    if isinstance(counter, NoNode) or unwrap(counter).czxid > attempt.czxid:  # the namespace was recreated meanwhile
         raise LockLost(attempt.lock_name, NODE_DELETED)
     if not attempt.session_id == own.stat.ephemeralOwner == session.session_id:
         raise SessionLost  # a server that lags may still show the node
