@@ -41,6 +41,7 @@ _log: Final = logging.getLogger("zkfence")
 _HOST: Final = socket.gethostname()
 _RUNNER: Final = os.environ.get("ZKFENCE_HOLDER", "")
 _HANDOFF: Final = b'"%s":1,' % HANDOFF.encode()
+_RECENT_ACLS: Final = 16
 _layout_of: Final = lru_cache(maxsize=64)(Layout)
 
 NO_ANSWER: Final = "ZooKeeper did not answer within the session timeout; is the ensemble up?"
@@ -144,7 +145,10 @@ class LockBase:
     def _acquisition(self, attempt: Attempt, *, wait: bool) -> Acquisition:
         if isinstance(self._acl, InheritedAcl) and not self._acl.is_loaded:
             self._session.cache.forget_lock(attempt.lock_path)  # cached through acl=; the lookup reads the ACL
-        return Acquisition(attempt, self._session, fresh_id=fresh_id, wait=wait, ceiling=self._ceiling)
+        reads_own = self._acl not in self._session.readable_acls
+        return Acquisition(
+            attempt, self._session, fresh_id=fresh_id, wait=wait, reads_own=reads_own, ceiling=self._ceiling
+        )
 
     def _begin(self, *, wait: bool) -> Procedure:
         """A new acquisition."""
@@ -195,6 +199,8 @@ class LockBase:
     def _hold(self, procedure: Procedure, granted: Granted, owner: object, story: Story | None) -> Holding:
         if story is not None:
             story.granted(granted.token)
+        if self._acl not in self._session.readable_acls:
+            self._session.readable_acls = (self._acl, *self._session.readable_acls[:_RECENT_ACLS])
         _, *others = procedure.attempts  # the first one has the token
         holding = Holding(self._held, owner, self._lock_path, granted, tuple(others), story, self._acl)
         self._held.add(holding)

@@ -24,9 +24,9 @@ def crowd(lock):
 
 def test_a_free_lock_takes_one_round_trip_to_acquire_and_one_to_release(lock):
     lock.acquire().release()
-    for _ in range(3):
+    for expected in ("Create Get Get", "Create", "Create"):
         holder = lock.acquire()
-        assert lock.round_trips == ["Create"]
+        assert lock.round_trips == [expected]
         holder.release()
         assert lock.round_trips == ["Delete"]
 
@@ -47,7 +47,7 @@ def test_a_single_reader_takes_one_round_trip(lock):
 
 
 def test_an_unexpected_client_costs_one_more_round_trip(lock):
-    for session in (0, 1):
+    for session in (0, 0, 1):
         lock.acquire(session=session).release()
     assert lock.acquire().holds
     assert lock.round_trips == ["Create", "Children Get"]

@@ -18,7 +18,7 @@ import zkfence
 from tests.tools.sessions import end_session
 from tests.tools.waiting import PATIENCE, eventually
 from zkfence import FencedLock, _lock
-from zkfence._core._cache import Prediction
+from zkfence._core._cache import _SOLO, Prediction
 from zkfence._core._operations import Batch, ConnectionLost, Create, Effect, PastHolder, Replies, WaitChanged
 from zkfence._lock import _Lock
 from zkfence._session._driver import Driver
@@ -96,7 +96,7 @@ def facts_of(lock):
 def forget_numbers(lock: FencedLock) -> None:
     """Make the next acquisition mispredict, so that it reads the queue in a second round trip."""
     facts = facts_of(lock)
-    facts.released, facts.prediction = -1, Prediction.for_new_lock()
+    facts.released, facts.prediction = -1, Prediction(streak=_SOLO)
 
 
 def contender_in(effect: Effect) -> Create | None:

@@ -103,7 +103,7 @@ def test_the_next_client_does_not_take_a_downgrade_for_a_release(line, lock, oth
 
 def be_alone(lock: FencedLock) -> None:
     """So often that the lock's next acquisition expects nobody."""
-    for _ in range(3):
+    for _ in range(4):
         lock.acquire().release()
     assert facts_of(lock).prediction.expects_free(facts_of(lock).released)
 

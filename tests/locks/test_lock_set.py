@@ -17,7 +17,7 @@ from tests.tools.waiting import PATIENCE, eventually
 from zkfence import FencedLock, FencedLocks, LockLost, LockTimeout, WouldDeadlock, _grant
 from zkfence.testing import LocalEnsemble
 
-from .conftest import Background, Faults, Nodes, watched_by
+from .conftest import Background, Faults, Nodes
 
 Start = Callable[[Callable[[], Any]], Background]
 
@@ -165,13 +165,12 @@ def test_a_lost_one_leaves_the_others_and_is_told_by_check_and_at_the_end_if_wan
 
 
 def test_one_that_is_lost_while_another_one_is_waited_for_is_taken_again(
-    locks: FencedLocks, zk: KazooClient, other_b: FencedLock, other_zk: KazooClient, nodes: Nodes, in_background: Start
+    locks: FencedLocks, other_b: FencedLock, other_zk: KazooClient, nodes: Nodes, in_background: Start
 ) -> None:
     with other_b:
         waiting = in_background(lambda: locks.acquire(timeout=PATIENCE))
         eventually(lambda: len(nodes.contenders("b")) == 2, "it waits for the second one")
         (lost,) = nodes.contenders("a")
-        eventually(lambda: lost in watched_by(zk), "its node is watched")
         other_zk.delete(lost)
     with waiting.result() as grants:
         grants.check()

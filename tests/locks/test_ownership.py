@@ -12,7 +12,7 @@ from kazoo.client import KazooClient
 import zkfence
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, _lock_base
-from zkfence._core._acquire import Acquisition
+from zkfence._core._cache import Prediction
 from zkfence._core._operations import Batch, Children, Create, Effect, Get, Sync
 from zkfence._session._holding import Holding
 
@@ -201,7 +201,7 @@ def test_a_waiter_does_not_take_a_node_at_its_old_path_for_its_own(
             made.append(None)  # type: ignore[arg-type]  # only once: the other one comes here too
             made[0] = remake(other, zk, zkfence_namespace)
 
-    monkeypatch.setattr(Acquisition, "_is_first", lambda *_: False)  # so that there is a second round trip
+    monkeypatch.setattr(Prediction, "next_number", lambda *_: None)  # the own node is read in a second round trip
     faults.before = remake_behind_its_back
     waiting = in_background(lambda: lock.acquire(timeout=60))
     eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line anew")
@@ -239,6 +239,9 @@ def test_a_grant_at_the_path_of_an_older_one_is_still_told_of_its_loss(
 def test_a_node_that_goes_while_older_epochs_are_looked_at_is_no_grant(
     lock: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults
 ) -> None:
+    with lock as grant:
+        counter = grant.path.rpartition("/")[0]
+    other_zk.delete(counter)  # after a roll, older epochs are unknown
     deleted: list[str] = []
 
     def delete_own_node(effect: Effect) -> None:

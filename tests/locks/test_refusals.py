@@ -18,7 +18,7 @@ from zkfence._core import _queue
 from zkfence._session import _driver
 from zkfence.testing import LocalEnsemble
 
-from .conftest import Background, Nodes, break_connection
+from .conftest import Background, Nodes, break_connection, forget_numbers
 
 Start = Callable[[Callable[[], Any]], Background]
 
@@ -69,7 +69,7 @@ def test_a_holder_gives_the_lock_back_where_there_is_no_room_for_its_watermark(m
     with LocalEnsemble(config={"enforceQuota": "true"}) as ensemble, zkfence.connect(ensemble.hosts) as client:
         lock = FencedLock(client, "a")
         lock.acquire().release()
-        client.delete("/zkfence/locks/a", recursive=True)
+        forget_numbers(lock)
         grant = lock.acquire()
         assert grant._holding.granted.attempt.watermark is not None
         quota = "/zookeeper/quota/zkfence"

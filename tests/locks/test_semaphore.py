@@ -25,6 +25,7 @@ from zkfence import (
     MixedKinds,
     WouldDeadlock,
 )
+from zkfence._core._cache import Cache
 from zkfence._core._operations import (
     Backoff,
     Batch,
@@ -384,7 +385,8 @@ def test_an_interrupt_at_any_point_leaves_neither_permit_nor_slot(
     faults.error, faults.after_sending = Interrupt(), after_sending
     interrupted = 0
     for point in itertools.count():
-        lock = semaphore(1)  # remembers nothing yet: the longest way
+        lock = semaphore(1)
+        lock._session.cache = Cache(lock._session)  # the longest way
         faults.raise_at = None
         grant = other.acquire(timeout=60) if held else None
         faults.effects.clear()

@@ -190,7 +190,12 @@ MUTANTS: Final = (
     ),
     Mutant(
         "cache: a listing is trusted after the seal broke",
-        {_queue.Queue._look: {"elif not facts.is_sealed(self._session):": "elif False:"}},
+        {
+            _queue.Queue._look: {
+                " and facts.is_sealed(self._session)": "",
+                "elif not facts.is_sealed(self._session):": "elif False:",
+            }
+        },
     ),
     Mutant(
         "cache: a reader's release frees the lock",

@@ -76,7 +76,20 @@ class Weather:
 def draw(random: Random) -> Weather:
     """Most seeds have a theme, the others whatever comes."""
     weather = _anything(random)
-    themes = (_rolls, _pairs, _turns, _anew, _openings, _tidied, _zombies, _sharing, _handoffs, _reused, _cached)
+    themes = (
+        _rolls,
+        _pairs,
+        _turns,
+        _anew,
+        _openings,
+        _tidied,
+        _zombies,
+        _sharing,
+        _handoffs,
+        _reused,
+        _cached,
+        _overtaken,
+    )
     theme = random.choice((None, None, None, None, *themes))
     return weather if theme is None else replace(weather, **theme(random))
 
@@ -302,6 +315,21 @@ def _cached(random: Random) -> dict[str, Any]:
         "ceiling": 30,
         "uses_store": False,
         "faults": _faults(random, ("expire", "vanish"), ["create"], random.choice((0, 3)), 8),
+    }
+
+
+def _overtaken(random: Random) -> dict[str, Any]:
+    """A lock is opened, granted and deleted between two requests of a slow client."""
+    return {
+        "clients": 2,
+        "workers": 2,
+        "rounds": 1,
+        "shares": True,
+        "uses_store": False,
+        "links": [(0.001, 0.0), (0.15, 0.0)],
+        "split": 1.0,
+        "hesitation": 0.0,
+        "faults": [Fault("delete_lock", "grant", 1, 0)],
     }
 
 

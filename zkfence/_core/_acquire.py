@@ -52,7 +52,7 @@ class Procedure(Protocol):
 
 
 class Acquisition:
-    """One run of the recipe."""
+    """One run of the recipe. ``reads_own``: no grant before the own node was read, which detects an unusable ACL."""
 
     def __init__(
         self,
@@ -61,12 +61,14 @@ class Acquisition:
         *,
         fresh_id: Callable[[], str],
         wait: bool = True,
+        reads_own: bool = False,
         ceiling: int = CEILING,
     ) -> None:
         self._attempt = attempt
         self._session = session
         self._fresh_id = fresh_id
         self._wait = wait
+        self._reads_own = reads_own
         self._ceiling = ceiling
         self._released = -1  # `LockFacts.released` before the create: a later release may follow the node's deletion
 
@@ -107,10 +109,12 @@ class Acquisition:
                 attempt.gone()
         if facts.is_sealed(session):
             facts = session.cache.add_lock(attempt.lock_path, facts)
-        else:  # not cached: the node may be from an earlier namespace, which the queue finds out
+        else:  # not cached: the node may be from an earlier namespace, which the queue finds out by reading it again
+            attempt.connection = None
             facts = LockFacts((yield from find_namespace(attempt.layout, session, self._fresh_id)), facts.epoch)
         facts.prediction.record(number)
-        if self._is_first(facts, number, look) and is_proved(session):
+        must_read = self._reads_own and attempt.connection is None
+        if not must_read and self._is_first(facts, number, look) and is_proved(session):
             return grant(attempt, session, facts, number)
         return (yield from Queue(attempt, session, facts, number, wait=self._wait, ceiling=self._ceiling).run(look))
 
@@ -122,19 +126,22 @@ class Acquisition:
     # --- entering -----------------------------------------------------------------------------------------------
 
     def _enter(self, facts: LockFacts) -> Steps[Node | None]:
-        """Create the own node, and read the counter path in the same batch unless no other client is expected.
+        """Create the own node. Unless the lock is expected to be free, read the counter path in the same batch, and
+        watch the own node if its name is predictable.
 
-        Returns that read, if any. No own node afterwards means that the counter path does not exist.
+        Returns the read of the counter path, if any. No own node afterwards means that the counter path does not exist.
         """
         attempt, epoch = self._attempt, facts.epoch
         counter = counter_path(attempt.lock_path, epoch)
         create = Create(f"{counter}/{attempt.kind.prefix}", attempt.data, contender=True)
         reads = [] if facts.prediction.expects_free(facts.released) else [Get(counter)]
+        if reads and (guess := facts.prediction.next_number(facts.released)) is not None:
+            reads.append(Get(f"{counter}/{contender_name(attempt.kind.prefix, guess)}", watch=True))
         tries = 0
         while True:
             yield WaitConnected()  # what is not sent need not be looked for afterwards
             attempt.creating(epoch)
-            self._released = facts.released
+            self._released, connection = facts.released, self._session.connection
             replies = yield from send(create, *reads)
             outcome, look = replies.results[0], replies.results[1] if reads else None
             if isinstance(outcome, NoNode):
@@ -157,15 +164,18 @@ class Acquisition:
             attempt.queued(unwrap(outcome), self._session.session_id)
             if look is None or isinstance(look, Failure):
                 return None
+            if reads[-1].path == attempt.path:
+                attempt.path = reads[-1].path  # kazoo keeps this string with the watch: one copy is enough
+                self._note_watch(replies.results[-1], connection)
             return cast(Node, unwrap(look))
 
     def _open(self, facts: LockFacts) -> Steps[None]:
         """Open a reserved lock in a shared epoch, as its first contender. Raises `StartOver` if that fails."""
         attempt = self._attempt
         attempt.creating(facts.epoch)
-        self._released = facts.released
+        self._released, connection = facts.released, self._session.connection
         path = f"{attempt.counter}/{contender_name(attempt.kind.prefix, 0)}"
-        opened, own = (yield from send(opening(attempt, facts, path), Get(path))).results
+        opened, own = (yield from send(opening(attempt, facts, path), Get(path, watch=True))).results
         if isinstance(opened, BadVersion | NoNode | NodeExists | ConnectionLost):
             yield from remove_marker(attempt)  # after this, a delayed transaction cannot succeed
         else:
@@ -176,6 +186,15 @@ class Acquisition:
         if created is None:
             raise StartOver
         attempt.queued(created, self._session.session_id)
+        if is_own:
+            self._note_watch(own, connection)
+
+    def _note_watch(self, own: object, connection: int) -> None:
+        """``own``: the result of a watching read of the own node's path."""
+        if isinstance(own, NoNode):
+            raise StartOver
+        if isinstance(own, Node) and own.stat.czxid == self._attempt.czxid:
+            self._attempt.connection = connection
 
     def _own_node(self) -> Steps[Created | None]:
         """The own node that a create without an answer may have made; of two, the lower one stays."""

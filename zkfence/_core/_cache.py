@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from ._operations import Seal, SessionView
 
 CAPACITY: Final = 4096  # lock names; a miss costs one round trip
-_SOLO: Final = 2  # consecutive sequence numbers after which no other client is expected
+_SOLO: Final = 3  # consecutive sequence numbers after which no other client is expected
 
 
 class SharedEpoch(NamedTuple):
@@ -39,11 +39,14 @@ class Prediction:
 
     @classmethod
     def for_new_lock(cls) -> Prediction:
-        return cls(streak=_SOLO)
+        return cls(streak=1)
 
     def record(self, number: int) -> None:
         self.streak = min(self.streak + 1, _SOLO) if number == self.last + 1 else 0
         self.last = number
+
+    def next_number(self, released: int) -> int | None:
+        return self.last + 1 if self.streak and self.last == released else None
 
     def expects_free(self, released: int) -> bool:
         return self.streak == _SOLO and self.last == released

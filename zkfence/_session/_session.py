@@ -106,6 +106,7 @@ class Session:
         self.lock = threading.Lock()  # for who waits and who holds: for moments, too
         self.epoch_versions: dict[str, int] = {}
         self.cache = Cache(self)
+        self.readable_acls: tuple[object, ...] = ()  # with which this client has read its own contender
         self._acls: dict[str, InheritedAcl] = {}
         self._wakers: dict[str, set[Waker]] = defaultdict(set)
         self._leaving: set[str] = set()  # nodes that holders delete at this moment, and others wait for
