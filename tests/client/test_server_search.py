@@ -120,3 +120,23 @@ def test_a_grant_outlives_the_server_that_its_client_was_connected_to(
             eventually(lambda: "CONNECTED" in states, "connected again")
             eventually(lambda: grant.remaining() > 4 or grant.lost.is_set(), "an answer from there")
             grant.check()
+
+
+def test_a_holder_spends_less_time_at_a_silent_server(zkfence_ensemble, connect, mute, zkfence_namespace, monkeypatch):
+    client = connect(f"{zkfence_ensemble.hosts},{mute}", session_timeout=12.0, randomize_hosts=False)
+    allowed, expect = [], client.handler.expect
+    monkeypatch.setattr(client.handler, "expect", lambda *attempt: (allowed.append(attempt[-1]), expect(*attempt)))
+    monkeypatch.setattr(_server_search, "_HANDSHAKES", 0)  # a busy machine is like a slow link
+    assert client._connection._attempt_timeout() == 3.0
+    with zkfence.FencedLock(client, "a", namespace=zkfence_namespace):
+        client.leave_server()
+        eventually(lambda: len(allowed) >= 2, "both servers are tried")
+    assert allowed[:2] == [1.0, 1.0]
+
+
+@pytest.mark.parametrize(("handshake", "silent", "allowed"), [(0.5, 0, 1.5), (0.0, 2, 2.0), (9.0, 0, 3.0)])
+def test_a_holder_allows_more_time_for_slow_links_and_overloaded_servers(handshake, silent, allowed):
+    connection = zkfence.Client("127.0.0.1:1,127.0.0.1:2", 12.0)._connection
+    connection._silent = set(connection._expand_client_hosts()[:silent])
+    connection._handshake, connection.is_holding = handshake, lambda: True
+    assert connection._attempt_timeout() == allowed

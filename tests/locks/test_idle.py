@@ -1,0 +1,134 @@
+"""What the lease starts from when the client has not written recently: responses, light reads and handshakes."""
+
+import math
+import struct
+import sys
+import threading
+import time
+
+import pytest
+from kazoo.client import KazooClient
+
+import zkfence
+from tests.tools.proxy import CREATE2, Proxy, of
+from tests.tools.waiting import PATIENCE, Stopwatch, eventually
+from zkfence import FencedLock, Leadership
+from zkfence._clock import now, started_at
+from zkfence._core._operations import Backoff
+from zkfence._session import _session
+from zkfence._session._session import Session
+
+TIMEOUT = 4.0
+
+
+def waited_for_proof(faults):
+    return any(isinstance(effect, Backoff) for effect in faults.effects)
+
+
+def test_a_free_lock_is_granted_immediately_after_a_time_without_writes(
+    connect, zkfence_ensemble, zkfence_namespace, faults
+):
+    with (
+        zkfence_ensemble.client(session_timeout=TIMEOUT) as stock,
+        zkfence_ensemble.client(session_timeout=TIMEOUT) as restarted,
+        Stopwatch() as watch,
+    ):
+        reading = connect(session_timeout=TIMEOUT)  # too busy to ping
+        clients = {"idle": connect(session_timeout=TIMEOUT), "reading": reading, "stock": stock, "again": restarted}
+        locks = [FencedLock(client, name, namespace=zkfence_namespace) for name, client in clients.items()]
+        restarted.stop()
+        eventually(lambda: not Session.of(restarted)._heartbeat._is_running, "its thread ends with the client")
+        restarted.start()
+        until = now() + TIMEOUT
+        eventually(lambda: reading.exists("/") and now() > until, "the handshakes are too old", every=0.1)
+        for lock in locks:
+            lock.acquire(timeout=PATIENCE).release()
+            assert not waited_for_proof(faults) or watch.held_up > TIMEOUT / 10, lock.name
+
+
+def test_a_response_is_dated_by_its_own_request(zkfence_ensemble, zkfence_namespace):
+    with Proxy(zkfence_ensemble.hosts) as proxy, zkfence.connect(proxy.address, session_timeout=30.0) as client:
+        client.exists(zkfence_namespace, watch=lambda event: None)
+        client.add_auth("digest", "worker:secret")
+        reported = []
+        client._observe(reported.append, lambda: False)
+        held, began = proxy.hold_reply(of(CREATE2)), now()
+        client.create_async(f"{zkfence_namespace}-1", ephemeral=True, include_data=True)
+        assert held.done.wait(PATIENCE)
+        between = now()
+        client.create_async(zkfence_namespace, ephemeral=True)  # fires the watch
+        last = client.exists_async("/")
+        proxy.heal()
+        last.get(timeout=PATIENCE)
+        assert began <= reported[0] <= between <= reported[1]
+
+
+def test_a_watch_event_is_not_a_response():
+    client, reported = zkfence.Client("127.0.0.1:1"), []
+    client._observe(reported.append, lambda: False)
+    client._connection._send_times.append(1.0)
+    client._connection._handle_messages(struct.pack("!iqiiii2s", -1, 0, 0, 2, 3, 2, b"/a"), [0])
+    assert reported == []
+
+
+@pytest.mark.parametrize("kind", ["connect", "stock"])
+def test_a_reconnect_counts_from_the_successful_attempt(zkfence_ensemble, zkfence_namespace, kind):
+    with Proxy(zkfence_ensemble.hosts) as proxy:
+        client = (zkfence.Client if kind == "connect" else KazooClient)(proxy.address, timeout=30.0)
+        lock = FencedLock(client, "a", namespace=zkfence_namespace)
+        client.start()
+        try:
+            proxy.refuse()
+            eventually(lambda: not client.connected, "the connection is lost")
+            time.sleep(0.6)  # the outage
+            healed_at = now()
+            with Stopwatch() as watch:
+                proxy.heal()
+                with lock.acquire(timeout=PATIENCE) as grant:
+                    assert grant.remaining() + now() > healed_at + 30.0 * 0.99 - 0.3 - watch.held_up
+        finally:
+            client.stop()
+            client.close()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_a_stock_client_that_has_just_started_needs_no_wait(zkfence_ensemble, zkfence_namespace, faults):
+    before = now()
+    with zkfence_ensemble.client(session_timeout=30.0) as client:
+        connected = now()
+        with FencedLock(client, "a", namespace=zkfence_namespace):
+            assert before - 0.02 <= Session.of(client).deadline - 30.0 * 0.99 <= connected
+    assert not waited_for_proof(faults)
+    assert started_at(object()) == started_at(threading.main_thread()) < before
+
+
+def test_a_stock_client_of_unknown_age_waits_for_a_proof_without_timing_out(
+    zkfence_ensemble, zkfence_namespace, monkeypatch
+):
+    monkeypatch.setattr(_session, "started_at", lambda thread: -math.inf)
+    monkeypatch.setattr(_session, "_PROOF_TIME", PATIENCE)
+    with zkfence_ensemble.client(session_timeout=TIMEOUT) as client:
+        began = now()
+        FencedLock(client, "a", namespace=zkfence_namespace).acquire(timeout=0.1).release()
+        assert now() - began > TIMEOUT / 4, "nothing is trusted"
+
+
+def test_a_term_that_starts_with_a_short_lease_has_the_full_reserve(lock, monkeypatch):
+    remaining = [11.0]  # of 30 seconds
+    monkeypatch.setattr(zkfence.Grant, "remaining", lambda grant: remaining[0])
+    for term in Leadership(lock):
+        remaining[0] = 3.5
+        assert term.lasts()
+        remaining[0] = 3.1
+        assert not term.lasts()
+        break
+
+
+def test_a_stall_is_still_reported_if_the_heartbeat_notices_it_first(lock, monkeypatch):
+    with lock as grant:
+        assert not lock._session.stalled()
+        monkeypatch.setattr(lock._session, "now", lambda: now() + 60)
+        lock._session._heartbeat.connection_changed()
+        assert grant.lost.wait(PATIENCE)
+        with pytest.raises(zkfence.LockLost, match="process stalled"):
+            grant.check()
