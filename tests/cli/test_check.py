@@ -235,3 +235,12 @@ def test_a_node_more_open_than_its_namespace_is_reported(zkfence_ensemble, zkfen
     assert f"{namespace}/{node} ({extra.id.scheme}:" in told.says("access")
     assert f"setAcl -R {namespace} digest:worker:HASH:cdrwa" in told.says("access")
     assert WORKERS.id.id not in told.text
+
+
+def test_a_session_that_cannot_outlast_a_hung_leader_is_a_warning():
+    with LocalEnsemble(2, durable=False, tick_time=2, sync_limit=5) as ensemble:
+        short, long = (check("--zk", ensemble.hosts, f"--session-timeout={seconds}") for seconds in (10, 30))
+    assert short.status == 0
+    assert short.findings["failover"]["status"] == "warning"
+    assert "at least 30 s" in short.says("failover")
+    assert long.findings["failover"]["status"] == "ok"

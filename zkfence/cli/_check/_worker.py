@@ -27,6 +27,7 @@ from ._servers import Server
 
 _APART: Final = 1.0  # seconds between two clocks that people notice
 _NO_ACCESS: Final = [ACL(0, Id("world", "anyone"))]
+_OUTAGES: Final = 3  # a session timeout of this many times an outage keeps its locks
 _NO_VERSION: Final = 2**31 - 1  # of a node: no change has it
 
 
@@ -44,6 +45,7 @@ def look_as_worker(
     try:
         with connect(serving, connect_timeout=left(), **options) as client:
             yield _judge_timeout(client, options["session_timeout"], servers)
+            yield from _judge_failover(Session.of(client).session_timeout, servers)
             yield _judge_connections(servers)
             session = Session.of(client)
             with Driver(session, session.now() + left()) as driver:
@@ -84,6 +86,24 @@ def _judge_timeout(client: Client, wish: float, servers: Sequence[Server]) -> Fi
         f"ends after {granted:g} s of silence, and not after {wish:g} s{allowed}",
         "Ask for one that the servers allow, or change their minSessionTimeout and maxSessionTimeout (zoo.cfg)",
     )
+
+
+def _judge_failover(session_timeout: float, servers: Sequence[Server]) -> Iterator[Finding]:
+    """Nothing for a standalone server, or if no server reports its settings."""
+    settings = [server.settings for server in servers if "syncLimit" in server.settings]
+    if not settings:
+        return
+    seconds = max(int(each["syncLimit"]) * int(each["tickTime"]) for each in settings) / 1000
+    found = f"a hung leader is detected after {seconds:g} s (syncLimit * tickTime)"
+    if seconds * _OUTAGES <= session_timeout:
+        yield Finding("failover", Status.OK, found)
+    else:
+        yield Finding(
+            "failover",
+            Status.WARNING,
+            f"{found}, so sessions of {session_timeout:g} s can lose all their locks",
+            f"Use a session timeout of at least {seconds * _OUTAGES:g} s, or lower these settings in zoo.cfg",
+        )
 
 
 def _judge_connections(servers: Sequence[Server]) -> Finding:
