@@ -69,7 +69,7 @@ mutants: setup ## what the simulator is good for: it has to find each of these b
 power-loss: test-setup ## power loss under load on loop devices, for root: files, SQLite, Redis, and controls that do not fsync
 	$(BIN)/python scripts/power_loss.py $(ARGS)
 
-bench-locks: ## zkfence beside kazoo's and Curator's locks: tables of ratios, a plot in build/bench-locks (half an hour)
+bench-locks: ## zkfence beside kazoo's and Curator's locks: tables of ratios, a plot in build/bench-locks (8 minutes)
 	@scripts/setup.sh bench
 	@$(BIN)/python -m benchmarks.locks $(ARGS)
 

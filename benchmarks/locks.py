@@ -5,111 +5,82 @@ What is measured, and how to read it: docs/internals/benchmarks.md.
 
 from __future__ import annotations
 
+import json
 import sys
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from rich.console import Console
-from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
-from ._locks import _check, _curator, _machine_info, _page
-from ._locks._cell import Window
-from ._locks._check import Ratios
-from ._locks._contender import CURATORS, Contender
-from ._locks._options import BUILD, Options
-from ._locks._report import print_facts, print_results, save_plot, save_results
+from ._locks import _curator, _machine_info, _page, _plot, _table
+from ._locks._contender import CURATOR, Contender
+from ._locks._options import Options
 from ._locks._results import Results
-from ._locks._row import Row
-from ._locks._run import SESSION_TIMEOUT, Plan, run, steps
+from ._locks._run import run
 from ._locks._servers import Servers
+from ._locks._team import SESSION_TIMEOUT
 
-_MOST: Final = 5  # a cell is cut at this many times --seconds, …
-_MOST_SECONDS: Final = 10.0  # … or at this, if it is more, whether everybody has had the lock or not
 _INTERRUPTED: Final = 130
-_FILE_WIDTH: Final = 120  # columns, where no terminal tells
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns the exit status: 0, 1 where a cell failed or `--check` found a loss, 130 after Ctrl-C, when what was
-    measured is still reported."""
+    """Returns the exit status: 1 if a cell failed or `--check` found a missed target, 130 after Ctrl-C, which still
+    reports what was measured."""
     options = Options.parse(arguments)
-    screen, notes = Console(width=None if sys.stdout.isatty() else _FILE_WIDTH), Console(stderr=True)
-    plan = _plan(options, notes)
-    facts = _machine_info.describe()
-    stored = _check.load() if options.check else {}
+    screen, notes = Console(highlight=False), Console(stderr=True, highlight=False)
+    contenders = _available(options.contenders, notes)
+    if options.save and CURATOR not in contenders:
+        notes.out("--save needs all contenders")
+        return 1
+    facts = {**_machine_info.describe(), "measured": _how(options)}
     measured: list[Results] = []
+    status = 0
     try:
-        for count in options.servers:
-            _measure(plan, count, options.fsync, stored, facts, measured, notes)
-        status = int(any(series.failures for results in measured for series in results.series.values()))
+        for setting in options.settings:
+            with Servers(setting.servers, fsync=setting.fsync) as servers, notes.status(setting.title) as progress:
+                facts["ZooKeeper"] = servers.version
+                measured.append(Results(setting, contenders, options.rows))
+                run(options, servers, measured[-1], progress.update)
     except KeyboardInterrupt:
         status = _INTERRUPTED
-    facts["measured"] = _how(options, interrupted=status == _INTERRUPTED)
-    print_facts(facts, screen)
-    for results in measured:
-        print_results(results, screen)
-    save_results(options.json, measured, facts)
-    screen.print(f"results: {options.json}", save_plot(options.plot, measured, facts), sep="\n", highlight=False)
-    if options.check:
-        comparisons = [found for results in measured for found in _check.compare(results, stored)]
-        fallen = [f"fallen: {found}" for found in comparisons if found.fallen]
-        screen.print(_check.table(comparisons), *fallen, sep="\n", highlight=False)
-        status = status or int(bool(fallen))
-    if options.save and (status or len(plan.contenders) < len(options.contenders)):
-        screen.print("nothing is renewed, since not everything was measured")
-        status = status or 1
+        facts["measured"] += ", INTERRUPTED"
+    failures = [line for results in measured for line in results.failures()]
+    missed = [line for results in measured for line in results.missed_targets()]
+    screen.out(_table.report(measured, facts), "", *failures, *missed, sep="\n")
+    if measured:
+        _write_files(options, measured, facts)
+        screen.out(f"results: {options.json}\nplot: {options.plot}")
+    status = status or int(bool(failures or (options.check and missed)))
+    if options.save and status:
+        screen.out("the documentation was not updated, because the run is incomplete")
     elif options.save:
-        _check.save(measured[0], f"{facts['processor']}; {facts['Python']}, kazoo {facts['kazoo']}")
-        _page.renew(measured[0], facts)
-        screen.print(f"renewed: {_check.STORED.name}, {_page.PAGE}, {_page.README}", highlight=False)
+        _page.renew(measured, facts)
+        screen.out(f"updated: {_page.PAGE}, {_page.README}")
     return status
 
 
-def _plan(options: Options, notes: Console) -> Plan:
-    contenders = [contender for contender in options.contenders if _is_there(contender, notes)]
-    classes, logs = BUILD / "classes", BUILD / "logs"
-    if any(contender in CURATORS for contender in contenders):
-        _curator.compile_worker(classes)
-    logs.mkdir(parents=True, exist_ok=True)
-    window = Window(options.seconds, max(_MOST * options.seconds, _MOST_SECONDS))
-    return Plan(contenders, options.rows, options.rounds, window, options.warm_up, classes, logs)
+def _available(contenders: Sequence[Contender], notes: Console) -> Sequence[Contender]:
+    if CURATOR in contenders:
+        if missing := _curator.missing():
+            notes.out(f"left out: {CURATOR.title}: {missing}")
+            return [contender for contender in contenders if contender is not CURATOR]
+        _curator.compile_worker()
+    return contenders
 
 
-def _is_there(contender: Contender, notes: Console) -> bool:
-    missing = contender.missing()
-    if missing:
-        notes.print(f"left out: {contender.title}: {missing}", highlight=False)
-    return not missing
-
-
-def _measure(
-    plan: Plan, count: int, fsync: bool, stored: Ratios, facts: dict[str, str], measured: list[Results], notes: Console
-) -> None:
-    columns = (TextColumn("{task.description}"), BarColumn(), TimeElapsedColumn())
-    progress = Progress(*columns, console=notes, transient=True, disable=not notes.is_terminal)
-    with Servers(count, fsync=fsync) as servers, progress:
-        facts["ZooKeeper"] = servers.version
-        results = Results.empty(count, servers.title, plan.contenders, plan.rows)
-        measured.append(results)
-        task = progress.add_task(servers.title, total=steps(plan))
-
-        def measure(rows: Sequence[Row]) -> None:
-            part = replace(plan, rows=rows)
-            run(part, servers, results, lambda what: progress.update(task, description=what, advance=1))
-
-        measure(plan.rows)
-        _check.ask_again(results, stored, measure)
-
-
-def _how(options: Options, *, interrupted: bool) -> str:
-    warm = f"warm-up {options.warm_up:g} s twice" if options.warm_up else "no warm-up"
-    disk = "servers wait for their disk (fsync)" if options.fsync else "servers do not wait for their disk (no fsync)"
-    end = ", INTERRUPTED" if interrupted else ""
-    return (
-        f"{options.rounds} rounds of {options.seconds:g} s, {warm}, {disk}, sessions of {SESSION_TIMEOUT:g} s, "
-        f"one client process for each contender{end}"
+def _how(options: Options) -> str:
+    rounds = (
+        f"{options.rounds_in(each)} rounds of {options.seconds_in(each):g} s ({each.title})"
+        for each in options.settings
     )
+    return f"{', '.join(rounds)}, sessions of {SESSION_TIMEOUT:g} s"
+
+
+def _write_files(options: Options, measured: Sequence[Results], facts: Mapping[str, str]) -> None:
+    options.json.parent.mkdir(parents=True, exist_ok=True)
+    document = {"facts": facts, "results": [results.to_json() for results in measured]}
+    options.json.write_text(json.dumps(document, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
+    _plot.save(options.plot, measured, "   ".join(f"{name}: {value}" for name, value in facts.items()))
 
 
 if __name__ == "__main__":

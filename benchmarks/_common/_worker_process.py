@@ -24,11 +24,10 @@ class WorkerFailed(Exception):
 class WorkerProcess:
     """Started when it is first asked for something, and again where it has ended in between."""
 
-    def __init__(self, command: Sequence[str], log: Path, *, stays: bool) -> None:
-        """``log``: where its standard error goes. ``stays``: whether it outlives a cell."""
+    def __init__(self, command: Sequence[str], log: Path) -> None:
+        """``log``: where its standard error goes."""
         self._command = command
         self._log = log
-        self._stays = stays
         self._process: subprocess.Popen[bytes] | None = None
         self._unread = b""
 
@@ -50,12 +49,6 @@ class WorkerProcess:
             raise self._failed("has ended") from None
         answer: dict[str, Any] = json.loads(self._line(process, command, timeout))
         return answer
-
-    def stop(self, *, timeout: float) -> None:
-        """End its cell, within ``timeout`` seconds, and where it does not stay its process. Raises `WorkerFailed`."""
-        self.ask("stop", timeout=timeout)
-        if not self._stays:
-            self.end()
 
     def end(self) -> None:
         """Its standard input ends, and so does it; one that does not is killed."""

@@ -1,158 +1,99 @@
-import com.sun.management.OperatingSystemMXBean;
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
-import java.lang.management.ManagementFactory;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.Locale;
-import java.util.concurrent.CountDownLatch;
-import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.LongAdder;
+import java.util.UUID;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.ThreadLocalRandom;
 import org.apache.curator.framework.CuratorFramework;
 import org.apache.curator.framework.CuratorFrameworkFactory;
 import org.apache.curator.framework.recipes.locks.InterProcessMutex;
 import org.apache.curator.retry.ExponentialBackoffRetry;
 
 /**
- * The worker of Curator's InterProcessMutex: the commands and answers of _worker.py, which explains them. Unlike a
- * Python worker it stays after `stop`, so that what the JVM has compiled stays too; each `start` makes a new session.
+ * The workers of Curator's InterProcessMutex, with the commands and responses of _worker.py. Each has a thread and a
+ * session. They share one JVM, because eight JVMs would spend a short run compiling.
  *
- * Arguments: hosts, the session timeout in seconds, and how the threads of a contended row have their mutex: "shared",
- * or an object "each".
+ * Arguments: hosts, the session timeout in seconds, and the number of names in the pool.
  */
 public final class CuratorWorker {
 
-    private static final long STACK_BYTES = 512 * 1024;
-    private static final long PATIENCE_NANOS = TimeUnit.SECONDS.toNanos(1);
-    private static final int CONNECT_TIMEOUT_MILLIS = 15_000;
+    private static final int PACE_MILLIS = 100;
 
+    private final String own = UUID.randomUUID().toString();
     private final CuratorFramework client;
-    private final LongAdder cycles = new LongAdder();
-    private final List<Thread> threads = new ArrayList<>();
-    private Release go;
-    private volatile boolean stopping;
-    private volatile String failure;
-
-    private interface Release {
-        void release() throws Exception;
-    }
-
-    private interface Loop {
-        void run() throws Exception;
-    }
+    private final int pool;
 
     public static void main(String[] args) throws Exception {
-        String hosts = args[0];
-        int sessionTimeoutMillis = (int) (1000 * Double.parseDouble(args[1]));
-        boolean shared = args[2].equals("shared");
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
-        CuratorWorker worker = null;
+        List<CuratorWorker> workers = new ArrayList<>();
         for (String line = input.readLine(); line != null; line = input.readLine()) {
             String[] words = line.split(" ");
-            String answer = "{}";
-            switch (words[0]) {
-                case "start":
-                    worker = new CuratorWorker(hosts, sessionTimeoutMillis);
-                    worker.start(words[1], "/bench-curator/" + words[2], shared);
-                    break;
-                case "go":
-                    worker.go.release();
-                    break;
-                case "sample":
-                    answer = worker.sample();
-                    break;
-                case "stop":
-                    worker.stop();
-                    break;
-                default:
-                    throw new IllegalArgumentException(line);
+            int count = Integer.parseInt(words[4]);
+            while (workers.size() < count) {
+                workers.add(new CuratorWorker(args[0], Double.parseDouble(args[1]), Integer.parseInt(args[2])));
             }
-            System.out.println(answer);
+            List<FutureTask<String>> tasks = new ArrayList<>();
+            for (CuratorWorker worker : workers.subList(0, count)) {
+                FutureTask<String> task = new FutureTask<>(
+                        () -> worker.run(words[0], words[1], Double.parseDouble(words[2]), Integer.parseInt(words[3])));
+                tasks.add(task);
+                new Thread(task).start();
+            }
+            List<String> results = new ArrayList<>();
+            for (FutureTask<String> task : tasks) {
+                results.add(task.get());
+            }
+            System.out.println("{\"workers\": " + results + "}");
             System.out.flush();
         }
         System.exit(0);
     }
 
-    private CuratorWorker(String hosts, int sessionTimeoutMillis) throws InterruptedException {
-        client = CuratorFrameworkFactory.newClient(
-                hosts, sessionTimeoutMillis, CONNECT_TIMEOUT_MILLIS, new ExponentialBackoffRetry(100, 3));
+    private CuratorWorker(String hosts, double sessionTimeout, int pool) throws InterruptedException {
+        int millis = (int) (1000 * sessionTimeout);
+        this.pool = pool;
+        client = CuratorFrameworkFactory.newClient(hosts, millis, millis, new ExponentialBackoffRetry(100, 3));
         client.start();
-        if (!client.blockUntilConnected(CONNECT_TIMEOUT_MILLIS, TimeUnit.MILLISECONDS)) {
-            throw new IllegalStateException("not connected");
-        }
+        client.blockUntilConnected();
     }
 
-    private void start(String row, String path, boolean shared) throws Exception {
-        int size = Integer.parseInt(row.substring(row.indexOf('-') + 1));
-        if (row.startsWith("contended-")) {
-            InterProcessMutex gate = new InterProcessMutex(client, path);
-            gate.acquire();
-            go = gate::release;
-            for (int i = 0; i < size; i++) {
-                InterProcessMutex mutex = shared ? gate : new InterProcessMutex(client, path);
-                spawn(() -> cycle(mutex));
-            }
-        } else {
-            CountDownLatch started = new CountDownLatch(1);
-            go = started::countDown;
-            for (int i = 0; i < size; i++) {
-                InterProcessMutex mutex = new InterProcessMutex(client, path + "-" + i);
-                spawn(() -> {
-                    started.await();
-                    cycle(mutex);
-                });
-            }
-        }
-    }
-
-    private String sample() {
-        OperatingSystemMXBean system = (OperatingSystemMXBean) ManagementFactory.getOperatingSystemMXBean();
-        String told = failure == null ? "null" : "\"" + failure.replaceAll("[^ -~]|[\"\\\\]", "?") + "\"";
-        return String.format(
-                Locale.ROOT,
-                "{\"cycles\": %d, \"seconds\": %.9f, \"cpu\": %.9f, \"failure\": %s}",
-                cycles.sum(), System.nanoTime() / 1e9, system.getProcessCpuTime() / 1e9, told);
-    }
-
-    private void stop() throws InterruptedException {
-        stopping = true;
-        long deadline = System.nanoTime() + PATIENCE_NANOS;
-        for (Thread thread : threads) {
-            long left = TimeUnit.NANOSECONDS.toMillis(deadline - System.nanoTime());
-            if (left > 0) {
-                thread.join(left);
-            }
-        }
-        client.close();
-        for (Thread thread : threads) {
-            thread.interrupt();
-        }
-        for (Thread thread : threads) {
-            thread.join();
-        }
-    }
-
-    private void spawn(Loop loop) {
-        Thread thread = new Thread(null, () -> {
-            try {
-                loop.run();
-            } catch (Exception error) {
-                if (!stopping) {
-                    failure = error.toString();
-                }
-            }
-        }, "contender", STACK_BYTES);
-        thread.setDaemon(true);
-        threads.add(thread);
-        thread.start();
-    }
-
-    private void cycle(InterProcessMutex mutex) throws Exception {
-        while (!stopping) {
+    private String run(String names, String use, double seconds, int cycles) throws Exception {
+        List<Double> waits = new ArrayList<>();
+        InterProcessMutex kept = use.equals("kept") ? mutex(names, 0) : null;
+        long began = System.nanoTime();
+        long now;
+        while ((now = System.nanoTime()) - began < seconds * 1e9 || waits.size() < cycles) {
+            InterProcessMutex mutex = kept != null ? kept : mutex(names, waits.size());
             mutex.acquire();
+            waits.add((System.nanoTime() - now) / 1e9);
             mutex.release();
-            cycles.increment();
+            if (use.equals("paced")) {
+                Thread.sleep(PACE_MILLIS);
+            }
+        }
+        return "{\"seconds\": " + (now - began) / 1e9 + ", \"waits\": " + waits + "}";
+    }
+
+    private InterProcessMutex mutex(String names, int cycle) {
+        return new InterProcessMutex(client, "/bench-curator/" + name(names, cycle));
+    }
+
+    private String name(String names, int cycle) {
+        switch (names) {
+            case "own":
+                return own;
+            case "one":
+                return "one";
+            case "new":
+                return UUID.randomUUID().toString();
+            case "pool":
+                return "order-" + ThreadLocalRandom.current().nextInt(pool);
+            case "fill":
+                return "order-" + cycle;
+            default:
+                throw new IllegalArgumentException(names);
         }
     }
 }

@@ -1,6 +1,5 @@
-"""What `benchmarks.locks` is made of.
+"""The parts of `benchmarks.locks`.
 
-Each contender runs in a process of its own, its worker, which obeys a few commands on its standard input; the benchmark
-itself (`_run`) sleeps while they work, and knows of no contender's inside.
-A `_cell` is what one contender did under one `_load`; the `_results` become a `_table` and a `_plot`.
+Each `_contender` has a `_team` of workers that take commands on standard input. A cell is what one team did in one
+`_row` and one round of the `_run`. The `_results` become a `_table`, a `_plot` and a `_page`.
 """

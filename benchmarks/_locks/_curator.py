@@ -11,6 +11,10 @@ from typing import Final
 
 from zkfence.testing._installation import DEBIAN_JARS, find_installation
 
+from ._options import BUILD
+from ._row import POOL
+
+_CLASSES: Final = BUILD / "classes"
 _SOURCE: Final = Path(__file__).with_name("CuratorWorker.java")
 _RECIPES: Final = DEBIAN_JARS / "curator-recipes.jar"  # its manifest names all others but the one that writes the log
 _NO_LOG: Final = DEBIAN_JARS / "slf4j-nop.jar"
@@ -25,31 +29,18 @@ def missing() -> str | None:
     return None
 
 
-def compile_worker(build: Path) -> None:
-    """Compile it into the folder ``build``. Raises `subprocess.CalledProcessError`."""
+def compile_worker() -> None:
+    """Raises `subprocess.CalledProcessError`."""
     javac = _javac()
     assert javac is not None
-    build.mkdir(parents=True, exist_ok=True)
-    subprocess.run([javac, "--release", "11", "-d", build, "-cp", _classpath(), _SOURCE], check=True)
+    _CLASSES.mkdir(parents=True, exist_ok=True)
+    subprocess.run([javac, "--release", "11", "-d", _CLASSES, "-cp", _classpath(), _SOURCE], check=True)
 
 
-def command(build: Path, hosts: str, session_timeout: float, *, shared: bool) -> Sequence[str]:
-    """Starts it. The JVM is as it comes, but for its heap: nobody's client has a quarter of the machine.
-
-    ``shared``: whether the threads that contend share one InterProcessMutex.
-    """
-    classpath = f"{build}{os.pathsep}{_classpath()}"
-    java = find_installation().java
-    return [
-        java,
-        "-Xmx512m",
-        "-cp",
-        classpath,
-        "CuratorWorker",
-        hosts,
-        str(session_timeout),
-        "shared" if shared else "each",
-    ]
+def command(hosts: str, session_timeout: float) -> Sequence[str]:
+    """Starts it, with the JVM's defaults except for the size of the heap."""
+    java = [find_installation().java, "-Xmx512m", "-cp", f"{_CLASSES}{os.pathsep}{_classpath()}"]
+    return [*java, "CuratorWorker", hosts, str(session_timeout), str(POOL)]
 
 
 def version() -> str:

@@ -12,36 +12,25 @@ import plotly.graph_objects as go
 from plotly.subplots import make_subplots
 
 from ._contender import CONTENDERS, Contender
-from ._results import Quantity, Results, bytes_per_cycle, cpu_per_cycle, rate
+from ._results import Results
 
-_PANELS: Final[tuple[tuple[str, Quantity, float], ...]] = (
-    ("cycles per second", rate, 1.0),
-    ("bytes received per cycle", bytes_per_cycle, 1.0),
-    ("client CPU per cycle, µs", cpu_per_cycle, 1e6),
-)
 # Those of Okabe and Ito, which colour-blind people can tell apart.
-_PALETTE: Final = ("#0072b2", "#56b4e9", "#009e73", "#d55e00", "#e69f00", "#cc79a7", "#5b6470")
+_PALETTE: Final = ("#0072b2", "#56b4e9", "#009e73", "#d55e00", "#e69f00")
 _COLOURS: Final = dict(zip(CONTENDERS, _PALETTE, strict=True))
 _LINE, _HEAD, _FOOT = 400, 80, 110  # pixels
 _CAPTION: Final = 180  # characters in a line
 
 
 def save(path: Path, all_results: Sequence[Results], caption: str) -> None:
-    """Medians as bars, from least to most as lines; a line of panels for each number of servers."""
-    titles = [f"{title}, on {results.title}" for results in all_results for title, _, _ in _PANELS]
+    """Medians as bars, from least to most as lines; a panel for each setting."""
+    titles = [f"cycles per second, {results.setting.title}" for results in all_results]
     height = _LINE * len(all_results)
-    figure = make_subplots(
-        len(all_results), len(_PANELS), subplot_titles=titles, horizontal_spacing=0.05, vertical_spacing=90 / height
-    )
-    named = set[Contender]()
+    figure = make_subplots(len(all_results), 1, subplot_titles=titles, vertical_spacing=90 / height)
     for line, results in enumerate(all_results, 1):
-        for column, (_, quantity, unit) in enumerate(_PANELS, 1):
-            for contender in results.contenders:
-                bars = _bars(results, contender, quantity, unit)
-                # One entry of the legend switches a contender in all panels.
-                bars.update(legendgroup=contender.name, showlegend=contender not in named)
-                named.add(contender)
-                figure.add_trace(bars, line, column)
+        for contender in results.contenders:
+            bars = _bars(results, contender)
+            bars.update(legendgroup=contender.name, showlegend=line == 1)  # one entry switches it in all panels
+            figure.add_trace(bars, line, 1)
     figure.update_yaxes(type="log", dtick="D2")  # 1, 2, 5, 10, …
     figure.update_layout(
         template="plotly_white",
@@ -65,20 +54,15 @@ def save(path: Path, all_results: Sequence[Results], caption: str) -> None:
     figure.write_html(path)
 
 
-def _bars(results: Results, contender: Contender, quantity: Quantity, unit: float) -> go.Bar:
-    spreads = {
-        row.name: spread
-        for row in results.rows
-        if (row, contender) in results.series
-        and (spread := results.series[row, contender].spread(quantity)) is not None
-    }
+def _bars(results: Results, contender: Contender) -> go.Bar:
+    spreads = {row.name: spread for row in results.rate_rows if (spread := results.series[row, contender].rate)}
     return go.Bar(
         name=contender.title,
         x=list(spreads),
-        y=[spread.median * unit for spread in spreads.values()],
+        y=[spread.median for spread in spreads.values()],
         error_y={
-            "array": [(spread.most - spread.median) * unit for spread in spreads.values()],
-            "arrayminus": [(spread.median - spread.least) * unit for spread in spreads.values()],
+            "array": [spread.most - spread.median for spread in spreads.values()],
+            "arrayminus": [spread.median - spread.least for spread in spreads.values()],
             "thickness": 1,
             "width": 2,
         },

@@ -1,45 +1,25 @@
-"""The floor: what every lock recipe of two round trips has to send and to wait for, with no client around it.
-
-It is no lock: it waits for nobody, watches nothing and survives nothing. Each thread has a connection of its own.
-"""
+"""The floor: the requests that any queueing lock needs, on a bare socket. It has no tokens and survives no fault."""
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager
-from types import TracebackType
-
-from ._load import LockClient
 from ._wire import Connection
 
 
-class RawLocks(LockClient):
-    def __init__(self, hosts: str, session_timeout: float) -> None:
-        self._hosts = hosts
-        self._session_timeout = session_timeout
-        self._connections: list[Connection] = []
+class RawLock:
+    """Two round trips per cycle and one per handoff. Only a contended lock waits for its predecessor."""
 
-    def lock(self, name: str) -> AbstractContextManager[object]:
-        host, _, port = self._hosts.partition(":")
-        connection = Connection(host, int(port), self._session_timeout)
-        self._connections.append(connection)
-        return _RawLock(connection, f"/bench-raw-{name}".encode())
-
-    def close(self) -> None:
-        for connection in self._connections:
-            connection.close()
-
-
-class _RawLock:
-    def __init__(self, connection: Connection, parent: bytes) -> None:
+    def __init__(self, connection: Connection, name: str, *, is_new: bool, is_contended: bool) -> None:
         self._connection = connection
-        self._parent = parent
+        self._parent = f"/bench-raw-{name}".encode()
+        self._is_new = is_new
+        self._is_contended = is_contended
         self._own = b""
-        connection.ensure(parent)
 
     def __enter__(self) -> None:
-        self._own = self._connection.stand_in_line(self._parent)
+        self._own = self._connection.enqueue(self._parent, create_parent=self._is_new)
+        self._is_new = False
+        if self._is_contended:
+            self._connection.await_deletion(b"%s%010d" % (self._own[:-10], int(self._own[-10:]) - 1))
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *exception: object) -> None:
         self._connection.delete(self._own)

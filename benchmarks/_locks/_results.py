@@ -2,28 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import math
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias
+from typing import Any
 
 from .._common._spread import Spread
-from ._cell import Cell
-from ._contender import Contender
-from ._row import Row
-
-Quantity: TypeAlias = Callable[[Cell], float | None]
+from ._contender import KAZOO, ZKFENCE, Contender
+from ._row import IDLE, Row
+from ._servers import Setting
 
 
-def rate(cell: Cell) -> float | None:
-    return cell.rate
+@dataclass(frozen=True, slots=True)
+class Cell:
+    """``rate``: cycles of acquire and release per second, of all workers. ``waits``: seconds of each acquire."""
 
-
-def cpu_per_cycle(cell: Cell) -> float | None:
-    return cell.cpu_per_cycle
-
-
-def bytes_per_cycle(cell: Cell) -> float | None:
-    return cell.bytes_per_cycle
+    rate: float
+    waits: Sequence[float]
 
 
 @dataclass(slots=True)
@@ -33,63 +28,58 @@ class Series:
     cells: list[Cell | None] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
 
-    def spread(self, quantity: Quantity) -> Spread | None:
-        values = [value for cell in self.cells if cell is not None and (value := quantity(cell)) is not None]
-        return Spread.of(values) if values else None
+    @property
+    def rate(self) -> Spread | None:
+        rates = [cell.rate for cell in self.cells if cell]
+        return Spread.of(rates) if rates else None
 
-
-@dataclass(frozen=True, slots=True)
-class Results:
-    """What was measured on ``servers`` servers."""
-
-    servers: int
-    title: str
-    contenders: Sequence[Contender]
-    rows: Sequence[Row]
-    series: Mapping[tuple[Row, Contender], Series]
-
-    @classmethod
-    def empty(cls, servers: int, title: str, contenders: Sequence[Contender], rows: Sequence[Row]) -> Results:
-        series = {(row, contender): Series() for row in rows for contender in contenders if contender.runs(row)}
-        return cls(servers, title, contenders, rows, series)
-
-    def of(self, row: Row) -> Iterator[tuple[Contender, Series]]:
-        """The contenders that run in a row."""
-        for contender in self.contenders:
-            if (row, contender) in self.series:
-                yield contender, self.series[row, contender]
-
-    def ratio(self, row: Row, subject: Contender, rival: Contender) -> Spread | None:
-        """Of the rates. ``None`` where the two have no round in common."""
-        ratios = self.ratios(row, subject, rival, rate)
-        return Spread.of(ratios) if ratios else None
-
-    def ratios(self, row: Row, subject: Contender, rival: Contender, quantity: Quantity) -> list[float]:
-        """Of each round that both have: what disturbed the machine has met both."""
-        ours, theirs = self.series.get((row, subject)), self.series.get((row, rival))
-        if ours is None or theirs is None:
-            return []
-        pairs = zip(ours.cells, theirs.cells, strict=False)  # an interrupted round has not all of them
-        figures = [(quantity(our), quantity(their)) for our, their in pairs if our and their]
-        return [our / their for our, their in figures if our is not None and their]
+    def wait(self, percentile: int) -> float | None:
+        """Seconds, by nearest rank among the acquires of all rounds."""
+        waits = sorted(wait for cell in self.cells if cell for wait in cell.waits)
+        return waits[math.ceil(len(waits) * percentile / 100) - 1] if waits else None
 
     def to_json(self) -> dict[str, Any]:
         return {
-            "servers": self.servers,
-            "rows": {
-                row.name: {contender.name: _series_to_json(series) for contender, series in self.of(row)}
-                for row in self.rows
-            },
+            "rate": self.rate and self.rate.median,
+            **{f"p{percentile}": self.wait(percentile) for percentile in (50, 99, 100)},
+            "rounds": [cell and {"cycles": len(cell.waits), "rate": cell.rate} for cell in self.cells],
+            "failures": self.failures,
         }
 
 
-def _series_to_json(series: Series) -> dict[str, Any]:
-    spreads = {quantity.__name__: series.spread(quantity) for quantity in (rate, bytes_per_cycle, cpu_per_cycle)}
-    return {
-        **{name: spread and spread.median for name, spread in spreads.items()},
-        "rounds": [
-            cell and {"cycles": cell.cycles, "seconds": cell.seconds, "cpu": cell.cpu, "received": cell.received}
-            for cell in series.cells
-        ],
-        "failures": series.failures,
-    }
+class Results:
+    """What was measured in one setting. A series that was not measured is empty."""
+
+    def __init__(self, setting: Setting, contenders: Sequence[Contender], rows: Sequence[Row]) -> None:
+        self.setting = setting
+        self.contenders = contenders
+        self.rows = [row for row in rows if not (row is IDLE and setting.link)]
+        self.rate_rows = [row for row in rows if row is not IDLE]
+        self.series = {(row, contender): Series() for row in self.rows for contender in contenders}
+
+    def ratio(self, row: Row, subject: Contender, rival: Contender) -> Spread | None:
+        """Of the rates within each round, so that a disturbance affects both. ``None`` without a common round."""
+        ours, theirs = (self.series.get((row, each), Series()).cells for each in (subject, rival))
+        ratios = [our.rate / their.rate for our, their in zip(ours, theirs, strict=False) if our and their]
+        return Spread.of(ratios) if ratios else None
+
+    def failures(self) -> Iterator[str]:
+        for (row, contender), series in self.series.items():
+            for failure in series.failures:
+                yield f"failed: {self.setting.title}, {row.name}, {contender.name}: {failure}"
+
+    def missed_targets(self) -> Iterator[str]:
+        for row in self.rows:
+            ratio = self.ratio(row, ZKFENCE, KAZOO)
+            if ratio and row.target and ratio.median < row.target:
+                yield f"below target: {self.setting.title}, {row.name}: {ratio.median:.2f} < {row.target:g}"
+
+    def to_json(self) -> dict[str, Any]:
+        return {
+            "servers": self.setting.servers,
+            "fsync": self.setting.fsync,
+            "link": self.setting.link,
+            "rows": {
+                row.name: {each.name: self.series[row, each].to_json() for each in self.contenders} for row in self.rows
+            },
+        }

@@ -1,43 +1,40 @@
-"""Row: one kind of load."""
+"""Row: one way in which workers use locks."""
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
-from typing import Final, Self
+from typing import Final
 
-_NAME: Final = re.compile(r"(un)?contended-([1-9][0-9]{0,4})")
+POOL: Final = 500  # names
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """``uncontended-8``: 8 threads, each with a lock of its own. ``contended-100``: 100 of them on one lock. All on one
-    client."""
+    """``names``, ``use``: see `_worker`. ``target``: the rate that zkfence should reach, as a multiple of kazoo's."""
 
-    contended: bool
-    size: int
-
-    @classmethod
-    def parse(cls, name: str) -> Self:
-        """Raises `ValueError`."""
-        match = _NAME.fullmatch(name)
-        if match is None:
-            raise ValueError(f"a row is called uncontended-N or contended-N, not {name!r}")
-        return cls(contended=match[1] is None, size=int(match[2]))
+    name: str
+    title: str
+    workers: int
+    names: str
+    use: str = "fresh"
+    target: float | None = None
 
     @property
-    def name(self) -> str:
-        return f"{'contended' if self.contended else 'uncontended'}-{self.size}"
-
-    @property
-    def title(self) -> str:
-        """For people."""
-        if self.contended:
-            return f"contended, {self.size:,}"
-        return f"uncontended, {self.size} thread{'s' if self.size > 1 else ''}"
+    def lanes(self) -> int:
+        """How many cycles can be in progress independently."""
+        return 1 if self.names == "one" else self.workers
 
 
-ROWS: Final = tuple(
-    Row.parse(name)
-    for name in ("uncontended-1", "uncontended-8", "contended-2", "contended-10", "contended-100", "contended-1000")
+REDIS: Final = Row("redis-1", "1 process, lock, read and write in Redis", 1, "own", "redis", 1.0)
+IDLE: Final = Row("idle-1", "free lock after idle time", 1, "own", "paced")
+ROWS: Final = (
+    Row("uncontended-1", "1 process, kept lock object", 1, "own", "kept", 1.5),
+    Row("per-use-1", "1 process, lock object per use", 1, "own", target=1.5),
+    Row("shared-names-4", f"4 processes, {POOL} shared names", 4, "pool", target=1.25),
+    Row("new-names-1", "1 process, new names", 1, "new", target=1.0),
+    Row("new-names-8", "8 processes, new names", 8, "new", target=1.0),
+    Row("one-lock-8", "8 processes, one lock, kept object", 8, "one", "kept", 1.25),
+    Row("one-lock-per-use-8", "8 processes, one lock, object per use", 8, "one", target=1.25),
+    REDIS,
+    IDLE,
 )

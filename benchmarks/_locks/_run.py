@@ -1,78 +1,60 @@
-"""The run: every contender in every row, in rounds, each of which begins with another one."""
+"""The run in one setting: every contender in every row, in rounds whose order rotates."""
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from pathlib import Path
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
 from typing import Final
 
-from .._common._worker_process import WorkerFailed, WorkerProcess
-from ._cell import Window, measure
-from ._contender import Contender
+from zkfence_receivers.testing import LocalRedis
+
+from .._common._worker_process import WorkerFailed
+from ._link import slow_link
+from ._options import Options
 from ._results import Results, Series
-from ._row import Row
+from ._row import IDLE, POOL, REDIS, Row
 from ._servers import Servers
+from ._team import SESSION_TIMEOUT, Team
 
-SESSION_TIMEOUT: Final = 30.0  # seconds, of everybody: a thousand busy threads must not lose their session
-_WARM_UP: Final = (Row(contended=False, size=8), Row(contended=True, size=10))
-
-
-@dataclass(frozen=True, slots=True)
-class Plan:
-    """``warm_up``: seconds for each contender in each of two rows, before anything is measured."""
-
-    contenders: Sequence[Contender]
-    rows: Sequence[Row]
-    rounds: int
-    window: Window
-    warm_up: float
-    build: Path
-    logs: Path
+_FILL: Final = Row("fill", "", 1, "fill")
+_WARM_UP: Final = (Row("warm-up", "", 8, "own"), Row("warm-up", "", 8, "one"))
+_IDLE_SECONDS: Final = 0.8 * SESSION_TIMEOUT  # no earlier write is recent enough for a grant
+_AFTER_IDLE_SECONDS: Final = 0.35 * SESSION_TIMEOUT  # until the new writes prove each other
 
 
-def run(plan: Plan, servers: Servers, results: Results, progress: Callable[[str], object]) -> None:
-    """Fill in the results, so that what was measured is there when the run is interrupted. ``progress`` is told what
-    comes next, once for each of `steps`."""
-    with contextlib.ExitStack() as stack:
-        workers = {contender: stack.enter_context(_worker(plan, servers, contender)) for contender in plan.contenders}
-        if plan.warm_up:
-            for contender, worker in workers.items():
-                progress(f"{servers.title}: {contender.title} gets warm")
-                _warm_up(plan, servers, contender, worker)
-        for row in plan.rows:
-            runners = [contender for contender in plan.contenders if contender.runs(row)]
-            for round_ in range(plan.rounds):
-                first = round_ % len(runners) if runners else 0
-                for contender in (*runners[first:], *runners[:first]):
-                    progress(f"{servers.title}: {row.title}, round {round_ + 1}, {contender.title}")
-                    name = f"{row.name}-{round_}"
-                    _fill(results.series[row, contender], workers[contender], servers, row, name, plan.window)
+def run(options: Options, servers: Servers, results: Results, progress: Callable[[str], object]) -> None:
+    """Fill in ``results`` step by step, so that an interrupted run has something to report."""
+    setting = results.setting
+    with ExitStack() as stack:
+        hosts = stack.enter_context(slow_link(servers.port, setting.link)) if setting.link else servers.hosts
+        redis_port = stack.enter_context(LocalRedis()).port if REDIS in results.rows else 0
+        teams = {each: stack.enter_context(closing(Team(each, hosts, redis_port))) for each in results.contenders}
+        for contender, team in teams.items():
+            progress(f"{setting.title}: preparing {contender.title}")
+            with suppress(WorkerFailed):  # the rows will report it
+                if any(row.names == "pool" for row in results.rows):
+                    with closing(Team(contender, servers.hosts, redis_port)) as other:
+                        other.measure(_FILL, 0, POOL)
+                if options.warm_up and not setting.link:
+                    for row in _WARM_UP:
+                        team.measure(row, options.warm_up)
+        for row in results.rows:
+            runners = [contender for contender in teams if contender.skips is not row]
+            for round_ in range(1 if row is IDLE else options.rounds_in(setting)):
+                for contender in runners:
+                    progress(f"{setting.title}: {row.title}, round {round_ + 1}, {contender.title}")
+                    _add_cell(results.series[row, contender], teams[contender], row, options.seconds_in(setting))
+                runners = runners[1:] + runners[:1]
 
 
-def steps(plan: Plan) -> int:
-    """How many steps `run` has."""
-    cells = sum(contender.runs(row) for row in plan.rows for contender in plan.contenders)
-    return cells * plan.rounds + bool(plan.warm_up) * len(plan.contenders)
-
-
-def _worker(plan: Plan, servers: Servers, contender: Contender) -> WorkerProcess:
-    command = contender.command(plan.build, servers.hosts, SESSION_TIMEOUT)
-    return WorkerProcess(command, plan.logs / f"{contender.name}.log", stays=contender.stays)
-
-
-def _warm_up(plan: Plan, servers: Servers, contender: Contender, worker: WorkerProcess) -> None:
-    window = Window(plan.warm_up, plan.warm_up)
-    for row in _WARM_UP:
-        if contender.runs(row):
-            with contextlib.suppress(WorkerFailed):  # the rows will tell
-                measure(worker, servers, row, f"warm-up-{row.name}", window)
-
-
-def _fill(series: Series, worker: WorkerProcess, servers: Servers, row: Row, name: str, window: Window) -> None:
+def _add_cell(series: Series, team: Team, row: Row, seconds: float) -> None:
     try:
-        series.cells.append(measure(worker, servers, row, name, window))
+        if not series.cells or series.cells[-1] is None:
+            team.measure(row, 0)  # starts the workers and creates the lock
+        if row is IDLE:
+            time.sleep(_IDLE_SECONDS)
+        series.cells.append(team.measure(row, _AFTER_IDLE_SECONDS if row is IDLE else seconds))
     except WorkerFailed as failure:
         series.cells.append(None)
         series.failures.append(str(failure))

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import socket
+from dataclasses import dataclass
 from types import TracebackType
 from typing import Final, Self
 
 from zkfence.testing import LocalEnsemble, LocalNode
-from zkfence_receivers.testing._wait import wait_until
 
 # A server of the tests is made to start quickly, and would never get warm: the last of two options counts.
 _JVM_OPTIONS: Final = ("-XX:TieredStopAtLevel=4",)
@@ -15,6 +15,21 @@ _HEAP: Final = "512m"
 _TICK: Final = 2.0  # seconds; ZooKeeper's own default
 _SNAPSHOT_EVERY: Final = 10_000_000  # transactions: none during a run, where it would hit one contender of many
 _PROBE_TIMEOUT: Final = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """``link``: seconds that are added to each round trip between workers and ZooKeeper."""
+
+    servers: int
+    fsync: bool
+    link: float = 0.0
+
+    @property
+    def title(self) -> str:
+        if self.link:
+            return f"{self.link * 1000:g} ms link"
+        return f"{self.servers} server{'s' * (self.servers > 1)} {'with' if self.fsync else 'without'} fsync"
 
 
 class Servers:
@@ -45,10 +60,6 @@ class Servers:
         self._ensemble.close()
 
     @property
-    def title(self) -> str:
-        return "1 server" if self.count == 1 else f"{self.count} servers, through a follower"
-
-    @property
     def hosts(self) -> str:
         return self._serving.address
 
@@ -59,10 +70,6 @@ class Servers:
     @property
     def version(self) -> str:
         return self._says("srvr", "Zookeeper version:").split("-")[0]
-
-    def wait_for_contenders(self, count: int, timeout: float) -> bool:
-        """Wait until as many ephemeral nodes are there; tells whether they are."""
-        return bool(wait_until(lambda: int(self._says("mntr", "zk_ephemerals_count")) == count, timeout))
 
     @property
     def _serving(self) -> LocalNode:

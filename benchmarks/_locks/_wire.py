@@ -14,7 +14,6 @@ _CLOSE: Final = -11
 
 _PERSISTENT: Final = 0
 _EPHEMERAL_SEQUENTIAL: Final = 3
-_NODE_EXISTS: Final = -110
 
 _LENGTH: Final = struct.Struct(">i")
 _REQUEST: Final = struct.Struct(">iii")  # length of what follows, xid, operation
@@ -45,27 +44,30 @@ class Connection:
         self._input.close()
         self._socket.close()
 
-    def ensure(self, path: bytes) -> None:
-        """A persistent node without data."""
-        body = _text(path) + _text(b"") + _ANYONE + _LENGTH.pack(_PERSISTENT)
-        self._socket.sendall(self._request(_CREATE, body))
-        error, _ = self._reply()
-        if error not in (0, _NODE_EXISTS):
-            raise OSError(f"ZooKeeper answered {error}")
-
-    def stand_in_line(self, parent: bytes) -> bytes:
-        """Create a contender and read its parent, in one flight. Returns the contender's path."""
-        create = _text(parent + b"/x-") + _text(b"") + _ANYONE + _LENGTH.pack(_EPHEMERAL_SEQUENTIAL)
-        read = _text(parent) + b"\0"  # no watch
-        self._socket.sendall(self._request(_CREATE2, create) + self._request(_GET_DATA, read))
+    def enqueue(self, parent: bytes, *, create_parent: bool) -> bytes:
+        """Create a contender and read its parent, in one round trip. Returns the contender's path."""
+        first = self._create(_CREATE, parent, _PERSISTENT) if create_parent else b""
+        create = self._create(_CREATE2, parent + b"/x-", _EPHEMERAL_SEQUENTIAL)
+        self._socket.sendall(first + create + self._request(_GET_DATA, _text(parent) + b"\0"))  # no watch
+        if create_parent:
+            self._reply()  # it may exist; any other error fails the next request, too
         created = self._result()
         self._result()
         (length,) = _LENGTH.unpack_from(created)
         return created[4 : 4 + length]
 
+    def await_deletion(self, path: bytes) -> None:
+        self._socket.sendall(self._request(_GET_DATA, _text(path) + b"\1"))
+        error, _ = self._reply()
+        if not error:
+            self._receive()  # the watch event
+
     def delete(self, path: bytes) -> None:
         self._socket.sendall(self._request(_DELETE, _text(path) + _LENGTH.pack(-1)))
         self._result()
+
+    def _create(self, operation: int, path: bytes, flags: int) -> bytes:
+        return self._request(operation, _text(path) + _text(b"") + _ANYONE + _LENGTH.pack(flags))
 
     def _request(self, operation: int, body: bytes) -> bytes:
         self._xid += 1

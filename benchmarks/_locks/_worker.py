@@ -1,76 +1,113 @@
-"""The worker of a Python contender: ``python -m benchmarks._locks._worker CONTENDER HOSTS SESSION_TIMEOUT``.
+"""A Python worker: ``python -m benchmarks._locks._worker CONTENDER HOSTS SESSION_TIMEOUT REDIS_PORT``.
 
-Commands, a line each, and a line of JSON for each as the answer:
+Each input line is ``NAMES USE SECONDS CYCLES WORKERS``: acquire and release for at least that long and that often.
 
-    start ROW LOCK_NAME     connect; everybody ready, in a contended row on the way into the line
-    go                      begin
-    sample                  cycles so far, this process's CPU time, and when that was, both in seconds
-    stop                    end the session, and in Python the process
+    NAMES    own: one per worker; one: the same for all; new: never used before; pool: a random one of the pool;
+             fill: each of the pool in turn
+    USE      kept: one lock object; fresh: an object per cycle; paced: fresh, with pauses; redis: fresh, with an update
+    WORKERS  always 1 here; CuratorWorker.java runs several
+
+The response is a line of JSON with the elapsed time and the duration of each acquire, in seconds, for each worker.
 """
 
 from __future__ import annotations
 
+import functools
 import json
-import os
+import random
 import sys
 import time
-from collections.abc import Callable
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
+from typing import Final, TypeAlias
 
-from ._contender import AIO, KAZOO, RAW, STOCK, ZKFENCE
-from ._load import Load, LockClient, ThreadLoad
-from ._row import Row
+import redis
+from kazoo.client import KazooClient
+from kazoo.recipe.lock import Lock
 
+import zkfence
+from zkfence_receivers import RedisReceiver
 
-def _client(contender: str) -> Callable[[str, float], LockClient]:
-    """Imports what the contender needs, and nothing else into its process."""
-    if contender == KAZOO.name:
-        from ._kazoo import KazooLocks
+from ._contender import KAZOO, RAW, ZKFENCE
+from ._raw import RawLock
+from ._row import POOL
+from ._wire import Connection
 
-        return KazooLocks
-    if contender == RAW.name:
-        from ._raw import RawLocks
+MakeLock: TypeAlias = Callable[[str], AbstractContextManager[object]]
 
-        return RawLocks
-    from ._zkfence import ConnectedFencedLocks, StockFencedLocks
-
-    return {ZKFENCE.name: ConnectedFencedLocks, STOCK.name: StockFencedLocks}[contender]
-
-
-def _load(contender: str, hosts: str, session_timeout: float, row: Row, lock_name: str) -> Load:
-    if contender == AIO.name:
-        from ._tasks import TaskLoad
-
-        return TaskLoad(hosts, session_timeout, row, lock_name)
-    return ThreadLoad(_client(contender)(hosts, session_timeout), row, lock_name)
-
-
-def _answer(**values: object) -> None:
-    print(json.dumps(values), flush=True)  # noqa: T201  # standard output is the channel
+_PACE: Final = 0.1  # seconds
+_OWN: Final = uuid.uuid4().hex
+_NAMES: Final[dict[str, Callable[[int], str]]] = {
+    "own": lambda cycle: _OWN,
+    "one": lambda cycle: "one",
+    "new": lambda cycle: uuid.uuid4().hex,
+    "pool": lambda cycle: f"order-{random.randrange(POOL)}",  # noqa: S311  # no secret
+    "fill": lambda cycle: f"order-{cycle}",
+}
 
 
-def main(contender: str, hosts: str, session_timeout: str) -> None:
-    load: Load | None = None
+class Worker:
+    def __init__(self, contender: str, hosts: str, session_timeout: str, redis_port: str) -> None:
+        self._contender, self._hosts, self._timeout = contender, hosts, float(session_timeout)
+        self._redis = redis.Redis("127.0.0.1", int(redis_port))  # connects on first use
+        self._seen: set[str] = set()
+
+    @functools.cached_property
+    def _client(self) -> KazooClient:
+        if self._contender == ZKFENCE.name:
+            return zkfence.connect(self._hosts, session_timeout=self._timeout)
+        client = KazooClient(self._hosts, timeout=self._timeout)
+        client.start()
+        return client
+
+    @functools.cached_property
+    def _receiver(self) -> RedisReceiver:
+        return RedisReceiver(self._redis)
+
+    @contextmanager
+    def _locks(self, names: str) -> Iterator[MakeLock]:
+        if self._contender == RAW.name:  # it sends no pings, so its session cannot be kept between commands
+            host, _, port = self._hosts.partition(":")
+            is_new = names in ("new", "fill") or names not in self._seen
+            self._seen.add(names)
+            with closing(Connection(host, int(port), self._timeout)) as connection:
+                yield functools.partial(RawLock, connection, is_new=is_new, is_contended=names == "one")
+        elif self._contender == KAZOO.name:
+            client = self._client
+            yield lambda name: Lock(client, f"/bench-kazoo/{name}")
+        else:
+            yield functools.partial(zkfence.FencedLock, self._client, namespace=f"/bench-{self._contender}")
+
+    def run(self, names: str, use: str, seconds: float, cycles: int) -> dict[str, object]:
+        name, waits = _NAMES[names], list[float]()
+        with self._locks(names) as make:
+            kept = make(name(0)) if use == "kept" else None
+            began = time.perf_counter()
+            while (now := time.perf_counter()) - began < seconds or len(waits) < cycles:
+                with kept or make(name(len(waits))) as grant:
+                    waits.append(time.perf_counter() - now)
+                    if use == "redis":
+                        self._increment(grant)
+                if use == "paced":
+                    time.sleep(_PACE)
+        return {"seconds": now - began, "waits": waits}
+
+    def _increment(self, grant: object) -> None:
+        if isinstance(grant, zkfence.Grant):
+            handle = self._receiver.claim(_OWN, grant)
+            handle.write(b"%d" % (int(handle.read() or 0) + 1))
+        else:
+            self._redis.set(_OWN, int(self._redis.get(_OWN) or 0) + 1)
+
+
+def main() -> None:
+    worker = Worker(*sys.argv[1:])
     for line in sys.stdin:
-        match line.split(), load:
-            case ["start", row, lock_name], None:
-                load = _load(contender, hosts, float(session_timeout), Row.parse(row), lock_name)
-                load.start()
-                _answer()
-            case ["go"], Load():
-                load.go()
-                _answer()
-            case ["sample"], Load():
-                _answer(cycles=load.cycles, seconds=time.monotonic(), cpu=time.process_time(), failure=load.failure)
-            case ["stop"], Load():
-                load.stop()
-                _answer()
-                break
-            case _:
-                raise ValueError(line)
-    # Threads may still wait for a lock that they will never get: not one of them is waited for.
-    sys.stdout.flush()
-    os._exit(0)
+        names, use, seconds, cycles, _ = line.split()
+        result = worker.run(names, use, float(seconds), int(cycles))
+        print(json.dumps({"workers": [result]}), flush=True)  # noqa: T201  # standard output is the channel
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main()

@@ -52,7 +52,7 @@ class Clients:
         self._row = row
         self._stack = ExitStack()
         self._workers = [
-            self._stack.enter_context(WorkerProcess(command, logs / f"{log}.log", stays=True))
+            self._stack.enter_context(WorkerProcess(command, logs / f"{log}.log"))
             for command, log in (_command(pair, side, place, row, number) for number in range(row.clients))
         ]
         self._threads = self._stack.enter_context(ThreadPoolExecutor(row.clients))

@@ -4,30 +4,33 @@ from __future__ import annotations
 
 import json
 import os
-import socket
 import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from benchmarks import locks
 from benchmarks._common._worker_process import WorkerFailed, WorkerProcess
-from benchmarks._locks._cell import Cell
 from benchmarks._locks._contender import KAZOO, ZKFENCE
-from benchmarks._locks._results import Results
-from benchmarks._locks._row import Row
-from benchmarks._locks._socket_bytes import received_from
+from benchmarks._locks._options import Options
+from benchmarks._locks._results import Cell, Results, Series
+from benchmarks._locks._row import REDIS, ROWS
+from benchmarks._locks._servers import Setting
 
 ROOT = Path(__file__).parents[2]
-ALONE, TWO = Row.parse("uncontended-1"), Row.parse("contended-2")
+ALONE = ROWS[0]
 
 
 def test_a_quick_run_tells_every_figure_of_every_contender(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "benchmarks.locks", "--quick", "--seconds", "0.1", "--only", "zkfence,kazoo"]
+    command = [sys.executable, "-m", "benchmarks.locks", "--quick", "--seconds", "0.1", "--only", "zkfence,kazoo,raw"]
+    command += ["--link", "10"]
     paths = [str(ROOT), *filter(None, [os.environ.get("PYTHONPATH")])]
 
     ran = subprocess.run(
-        [*command, "--rows", f"{ALONE.name},{TWO.name}", "--json", "out/results.json", "--plot", "out/plot.html"],
+        [*command, "--rows", f"{ALONE.name},{REDIS.name}", "--json", "out/results.json", "--plot", "out/plot.html"],
         cwd=tmp_path,
         env={**os.environ, "PYTHONPATH": os.pathsep.join(paths)},
         stdin=subprocess.DEVNULL,
@@ -37,44 +40,57 @@ def test_a_quick_run_tells_every_figure_of_every_contender(tmp_path: Path) -> No
     )
 
     assert (ran.returncode, ran.stderr) == (0, "")
-    for told in (ALONE.title, TWO.title, ZKFENCE.title, KAZOO.title, "zkfence / kazoo", "≥ 1.5", "no fsync"):
+    for told in (ALONE.title, REDIS.title, ZKFENCE.title, KAZOO.title, "zkfence / kazoo", "10 ms link", "p99"):
         assert told in ran.stdout
     document = json.loads((tmp_path / "out" / "results.json").read_text(encoding="utf-8"))
     assert {"processor", "Python", "Java", "ZooKeeper", "kazoo", "measured"} <= document["facts"].keys()
     (results,) = document["results"]
     assert results["servers"] == 1
-    for row in (ALONE, TWO):
-        assert results["rows"][row.name].keys() == {ZKFENCE.name, KAZOO.name}
+    for row in (ALONE, REDIS):
+        assert results["rows"][row.name].keys() == {ZKFENCE.name, KAZOO.name, "raw"}
         for series in results["rows"][row.name].values():
             assert series["failures"] == []
-            assert series["rate"] > 0
-            assert series["cpu_per_cycle"] > 0
-            assert series["bytes_per_cycle"] > 100  # the replies to a create and a delete alone have more
+            assert 0 < series["rate"] <= 50, "a cycle has at least two round trips"
+            assert 0.01 <= series["p50"] <= series["p99"]
             assert len(series["rounds"]) == 1
     plot = (tmp_path / "out" / "plot.html").read_text(encoding="utf-8")
-    assert all(told in plot for told in (ALONE.name, TWO.name, ZKFENCE.title, KAZOO.title, "cycles per second"))
+    assert all(told in plot for told in (ALONE.name, REDIS.name, ZKFENCE.title, KAZOO.title, "cycles per second"))
 
 
-@pytest.mark.parametrize("address", ["127.0.0.1", "::ffff:127.0.0.1"], ids=["IPv4", "as Java does it"])
-def test_what_a_connection_received_is_counted_to_the_byte(address: str) -> None:
-    family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    with socket.create_server(("127.0.0.1", 0)) as server, socket.socket(family) as client:
-        port = server.getsockname()[1]
-        client.connect((address, port))
-        peer, _ = server.accept()
-        with peer:
-            before = received_from(port)
-            peer.sendall(b"x" * 12_345)
-            client.recv(12_345, socket.MSG_WAITALL)
+def test_percentiles_cover_all_rounds():
+    series = Series([Cell(1, range(51, 101)), None, Cell(1, range(1, 51))])
+    assert [series.wait(percentile) for percentile in (50, 99, 100)] == [50, 99, 100]
 
-            after = received_from(port)
 
-        assert before.keys() == after.keys() == {client.getsockname()[1]}
-        assert sum(after.values()) - sum(before.values()) == 12_345
+@pytest.mark.parametrize(("rate", "status"), [(14, 1), (16, 0)])
+def test_check_fails_below_a_target(rate, status, tmp_path, monkeypatch, capsys):
+    def made_up(options, servers, results, progress):
+        results.series[ALONE, ZKFENCE].cells.append(_cell(rate))
+        results.series[ALONE, KAZOO].cells.append(_cell(10))
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(locks, "run", made_up)
+    monkeypatch.setattr(locks, "Servers", lambda *_, **__: nullcontext(SimpleNamespace(version="3")))
+    assert locks.main(["--check"]) == status
+    assert capsys.readouterr().out.count("below target: 40 ms link, uncontended-1") == status
+
+
+@pytest.mark.parametrize(
+    ("arguments", "advice"),
+    [
+        ("--check --only zkfence", "leave out --only"),
+        ("--save --rows per-use-1", "--save measures all rows"),
+        ("--rows contended-3", "choose from uncontended-1,"),
+    ],
+)
+def test_wrong_arguments_are_rejected_with_advice(arguments, advice, capsys):
+    with pytest.raises(SystemExit):
+        Options.parse(arguments.split())
+    assert advice in capsys.readouterr().err
 
 
 def test_ratios_compare_rates_of_the_same_round() -> None:
-    results = Results.empty(1, "1 server", [ZKFENCE, KAZOO], [ALONE])
+    results = Results(Setting(1, fsync=True), [ZKFENCE, KAZOO], [ALONE])
     ours, theirs = results.series[ALONE, ZKFENCE], results.series[ALONE, KAZOO]
     # The machine was ten times slower in the second round, and theirs failed in the third.
     ours.cells += [_cell(200), _cell(30), _cell(900)]
@@ -90,11 +106,11 @@ def test_a_worker_that_ends_is_told_with_its_last_words(tmp_path: Path) -> None:
     command = ["sh", "-c", "echo no session >&2; exit 1"]
 
     with (
-        WorkerProcess(command, tmp_path / "log", stays=False) as worker,
+        WorkerProcess(command, tmp_path / "log") as worker,
         pytest.raises(WorkerFailed, match="has ended\nno session"),
     ):
         worker.ask("start", timeout=10)
 
 
 def _cell(cycles: int) -> Cell:
-    return Cell(cycles=cycles, seconds=1.0, cpu=0.5, received=1000)
+    return Cell(cycles, [0.1])

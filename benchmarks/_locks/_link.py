@@ -1,0 +1,39 @@
+"""A TCP proxy on the loopback interface that adds latency, so that round trips dominate everything else."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+
+
+@contextmanager
+def slow_link(port: int, round_trip: float) -> Iterator[str]:
+    """Yields the address that leads to ``port``. ``round_trip`` is in seconds."""
+    with asyncio.Runner() as runner:
+        loop = runner.get_loop()
+        with closing(
+            runner.run(asyncio.start_server(partial(_connect, port, round_trip / 2), "127.0.0.1", 0))
+        ) as server:
+            thread = threading.Thread(target=loop.run_forever, daemon=True)
+            thread.start()
+            try:
+                yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+            finally:
+                loop.call_soon_threadsafe(loop.stop)
+                thread.join()
+
+
+async def _connect(port: int, delay: float, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    with suppress(asyncio.CancelledError):  # asyncio logs a cancelled handler as an error
+        server_reader, server_writer = await asyncio.open_connection("127.0.0.1", port)
+        await asyncio.gather(_forward(reader, server_writer, delay), _forward(server_reader, writer, delay))
+
+
+async def _forward(source: asyncio.StreamReader, sink: asyncio.StreamWriter, delay: float) -> None:
+    with closing(sink), suppress(ConnectionError):
+        while data := await source.read(2**16):
+            asyncio.get_running_loop().call_later(delay, sink.write, data)
+        await asyncio.sleep(delay)
