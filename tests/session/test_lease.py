@@ -158,7 +158,7 @@ def test_the_time_that_a_write_was_on_its_way_is_not_counted() -> None:
     """Both may have reached the server together, between two questions."""
     lease = Lease()
     lease.proved(0.0, 1.0, 10.0)
-    lease.proved(1.5, 1.5, 10.0)
+    lease.proved(3.0, 3.0, 10.0)
     assert lease.ends_at(10.0) < 0
     lease.proved(3.8, 3.8, 10.0)
     assert lease.ends_at(10.0) == pytest.approx(9.9)
