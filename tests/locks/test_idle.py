@@ -12,7 +12,7 @@ from kazoo.client import KazooClient
 import zkfence
 from tests.tools.proxy import CREATE2, Proxy, of
 from tests.tools.waiting import PATIENCE, Stopwatch, eventually
-from zkfence import FencedLock, Leadership
+from zkfence import FencedLock
 from zkfence._clock import now, started_at
 from zkfence._core._operations import Backoff
 from zkfence._session import _session
@@ -111,17 +111,6 @@ def test_a_stock_client_of_unknown_age_waits_for_a_proof_without_timing_out(
         began = now()
         FencedLock(client, "a", namespace=zkfence_namespace).acquire(timeout=0.1).release()
         assert now() - began > TIMEOUT / 4, "nothing is trusted"
-
-
-def test_a_term_that_starts_with_a_short_lease_has_the_full_reserve(lock, monkeypatch):
-    remaining = [11.0]  # of 30 seconds
-    monkeypatch.setattr(zkfence.Grant, "remaining", lambda grant: remaining[0])
-    for term in Leadership(lock):
-        remaining[0] = 3.5
-        assert term.lasts()
-        remaining[0] = 3.1
-        assert not term.lasts()
-        break
 
 
 def test_a_stall_is_still_reported_if_the_heartbeat_notices_it_first(lock, monkeypatch):

@@ -118,7 +118,7 @@ def test_a_term_ends_when_the_deadline_comes_near_and_stays_over(
     monkeypatch.setattr(zkfence.Grant, "remaining", lambda grant: left)
     for term in Leadership(lock):
         lasted = []
-        for left in (10.0, 2.1, 1.9, 10.0):  # noqa: B007  # `remaining` returns it
+        for left in (10.0, 3.5, 3.1, 10.0):  # noqa: B007  # `remaining` returns it
             lasted.append(term.lasts())
         assert lasted == [True, True, False, False]
         break

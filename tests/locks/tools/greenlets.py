@@ -148,7 +148,7 @@ class Steps:
                 grant.check()
             assert session._heartbeat._is_running
         with gevent.Timeout(50):
-            while session._heartbeat._is_running:
+            while not session._heartbeat._is_resting:
                 gevent.sleep(0.02)
 
     def a_killed_greenlet_leaves_nothing(self) -> None:
