@@ -17,7 +17,7 @@ from tests.receivers.tools.variant import Variant
 from zkfence_receivers import RedisReceiver, Reply, Stamp, aio
 from zkfence_receivers.conformance import HOOKS, Harness, ReceiverConformance
 from zkfence_receivers.testing import LocalRedis
-from zkfence_receivers.words import StampedClaimant
+from zkfence_receivers.words import Stamps
 
 from .tools.wire import valkey
 
@@ -99,7 +99,7 @@ class RedisHarness(Harness):
     def change(self, receiver: Any, resource: str, stamp: Stamp, payload: bytes) -> Reply | None:
         del receiver  # a client more makes no difference to the server
         with OwnClient(self._server.port, self._prefix) as store:
-            pipe = store._handle(resource, StampedClaimant(stamp).stamps(resource)).pipeline()
+            pipe = store._handle(resource, Stamps(stamp)).pipeline()
             pipe._begin()
             pipe.set(self._key(resource), payload)
             return store.perform(replace(pipe._request(stamp), claimed=False))
