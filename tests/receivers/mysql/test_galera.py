@@ -7,6 +7,7 @@ import socket
 import subprocess
 from pathlib import Path
 
+import pymysql
 import pytest
 
 from tests.tools.waiting import eventually
@@ -23,7 +24,7 @@ pytestmark = pytest.mark.skipif(
 
 
 class Node(LocalMariaDB):
-    """A node that starts with a copy of the data of ``seed`` needs no state transfer."""
+    """A node that starts with a copy of the data of ``seed`` needs only an incremental state transfer."""
 
     def __init__(self, seed=None, peer=""):
         # No other test and no outgoing connection uses this loopback address, so the ports stay free.
@@ -38,12 +39,16 @@ class Node(LocalMariaDB):
             "wsrep_cluster_address": f"gcomm://{peer}",
             "wsrep_node_address": self.address,
             "wsrep_sst_method": "mysqldump",
-            "wsrep_sst_receive_address": transfers,
         }
         super().__init__(config=config)
         self._seed = seed
         if seed:
             self._password = seed.password
+
+    def _prepare(self, binary):
+        self._config["wsrep_sst_receive_address"] = f"{self.host}:{self.port}"
+        self._config["wsrep_sst_auth"] = f"root:{self.password}"
+        return super()._prepare(binary)
 
     def _make_database(self, binary, config):
         if self._seed:
@@ -52,9 +57,12 @@ class Node(LocalMariaDB):
             super()._make_database(binary, config)
 
     def is_ready(self):
-        with self.connect(database=None) as connection, connection.cursor() as cursor:
-            cursor.execute("SHOW STATUS LIKE 'wsrep_ready'")
-            return cursor.fetchone()[1] == "ON"
+        try:
+            with self.connect(database=None) as connection, connection.cursor() as cursor:
+                cursor.execute("SHOW STATUS LIKE 'wsrep_ready'")
+                return cursor.fetchone()[1] == "ON"
+        except pymysql.OperationalError:  # a node drops its clients while it joins
+            return False
 
 
 @pytest.fixture

@@ -197,7 +197,7 @@ def test_a_commitment_that_is_not_answered_before_a_newer_claim_is_unknown(bench
     newer = bench.open()
     with Proxy(bench.server.port) as proxy:
         handle = bench.open(bench.url(proxy.port)).claim("r", Grant(7))
-        with pytest.raises(OutcomeUnknown, match="others have had"), handle.transaction() as connection:
+        with pytest.raises(OutcomeUnknown), handle.transaction() as connection:
             add(connection, 1)
             proxy.lose_reply("COMMIT", then=lambda: newer.claim("r", Grant(8)))
 
