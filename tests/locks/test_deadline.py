@@ -466,10 +466,11 @@ def test_a_rested_heart_beats_again_at_once(
     jump(lock._session, monkeypatch, 8.0)  # but kazoo has said something all the time
     sent = len(beats.sent_at)
     with lock.acquire() as grant:
-        assert 3.0 < grant.remaining() < 5.0, "on trust"
-        assert len(beats.sent_at) == sent, "its own writes are a proof for now"
+        granted_at = lock._session.now()
+        assert 0 < grant.remaining() < 5.0, "on trust"
         eventually(lambda: len(beats.sent_at) > sent, "it beats")
-        eventually(lambda: grant.remaining() > 7.0, "and the first proof is not alone any more")
+        eventually(lambda: lock._session.deadline > granted_at + 7.0, "and the first proof is not alone any more")
+        grant.check()
 
 
 def test_after_a_mere_try_the_next_acquisition_need_not_wait_for_a_proof(

@@ -642,6 +642,7 @@ def test_a_server_that_takes_no_writes_leaves_no_outcome_unknown(
     client: redis.Redis, handle: RedisHandle, steps: list[Step], trouble: str, nobody: str
 ) -> None:
     """A function is not even begun there; a script is, and its first write is refused."""
+    carry_out(handle, *steps)  # caches the script: a cache miss would stop at the settings check instead
     client.mset({"a": "old", "b": "old"})
     before = contents(client)
     if trouble == "maxmemory":
