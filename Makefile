@@ -27,8 +27,14 @@ test-setup: # the servers of the tests too
 demo: setup ## the story in three acts, on a real ZooKeeper: zkfence demo
 	@$(BIN)/zkfence demo $(ARGS)
 
-test: test-setup lint build/zookeeper.jsa ## everything: the checks of `lint`, then all tests but the long ones
+test: test-setup ## everything: the checks of `lint`, then all tests but the long ones
+	@$(MAKE) --no-print-directory --jobs 2 lint build/zookeeper.jsa build/collected
 	JDK_JAVA_OPTIONS='-XX:SharedArchiveFile="$(CURDIR)/build/zookeeper.jsa"' $(BIN)/python -m pytest $(PARALLEL) $(ARGS)
+
+# Compiles the tests once, while mypy runs, instead of once in every worker. The test run reports any errors.
+build/collected: | test-setup
+	@mkdir -p build
+	@$(BIN)/python -m pytest --collect-only --quiet >$@ 2>&1 || true
 
 # ZooKeeper's classes as Java has them in memory: the tests start a hundred servers, each of them a third faster.
 build/zookeeper.jsa: | test-setup

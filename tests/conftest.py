@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import shutil
 import signal
 import socket
 import tempfile
+import textwrap
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -28,6 +31,26 @@ _AS_ON_A_TERMINAL = {
     signal.SIGQUIT: signal.SIG_DFL,
     signal.SIGHUP: signal.SIG_DFL,
 }
+
+
+def pytest_collection_finish():
+    """Modules and test items live until the end. Scanning them stalls all threads for half a second per collection."""
+    gc.collect()
+    gc.freeze()
+
+
+def pytest_terminal_summary(terminalreporter):
+    """One line for each reason to skip."""
+    reasons = Counter()
+    for report in terminalreporter.stats.get("skipped", ()):
+        reason = report.longrepr[2].removeprefix("Skipped: ")
+        if reason.startswith("NOT PROVEN"):
+            reason = "conformance checks that need a hook which the store's harness does not have"
+        reasons[textwrap.shorten(reason, 110)] += 1
+    if reasons:
+        terminalreporter.section("skipped (-rs shows details)")
+        for reason, count in reasons.most_common():
+            terminalreporter.line(f"{count:5}  {reason}")
 
 
 @pytest.fixture(scope="session", autouse=True)

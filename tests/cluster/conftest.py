@@ -29,8 +29,8 @@ def engine_error() -> str:
 def pytest_runtest_setup() -> None:
     if error := engine_error():
         pytest.skip(
-            "NO DOCKER ENGINE ANSWERS, so nothing is tested on containers. `docker/with-engine.sh make test`, as root, "
-            f"starts one for as long as it lasts. ({error.strip()})"
+            "container tests need a Docker engine; as root, `docker/with-engine.sh make test` starts a temporary one "
+            f"({error.strip()})"
         )
 
 
