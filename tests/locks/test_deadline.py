@@ -441,6 +441,17 @@ def test_nothing_is_sent_when_nobody_holds_or_waits_and_the_thread_ends_and_star
         assert grant.token < again.token
 
 
+def test_a_resting_heartbeat_resumes_with_the_next_grant(connect, zkfence_namespace, monkeypatch):
+    client = connect(session_timeout=6.0)
+    lock = FencedLock(client, "a", namespace=zkfence_namespace)
+    lock.acquire().release()
+    eventually(lambda: lock._session._heartbeat._is_resting, "it rests")
+    beats = Beats(client, monkeypatch)
+    with lock.acquire() as grant:
+        eventually(lambda: beats.sent_at, "it beats")
+        grant.check()
+
+
 def test_a_new_connection_is_proved_at_once(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
