@@ -13,7 +13,7 @@ from django.db.backends.signals import connection_created
 
 from ..words import TransactionEnded
 from ._block import Claim, Joined, OrmBlock
-from ._django_objects import claims
+from ._django_objects import Remember, SavedObjects, blocks
 from ._guard import current_guard
 
 
@@ -72,7 +72,8 @@ class DjangoBlock(OrmBlock):
         return Joined(self._connection.connection)
 
     def _watch(self, listeners: contextlib.ExitStack) -> None:
-        claims[self._connection] = self.claim  # until `_leave_atomic`, since a hook may open the next block
+        blocks[self._connection] = SavedObjects(self._connection, self.claim)
+        listeners.callback(blocks[self._connection].close)
 
     def _commit(self) -> None:
         connection, resource = self._connection, self.claim.resource
@@ -88,7 +89,7 @@ class DjangoBlock(OrmBlock):
         with connection.wrap_database_errors:
             self._commit_fence()
         self._leave_atomic(None)
-        connection.run_on_commit = hooks
+        connection.run_on_commit = sorted(hooks, key=lambda hook: not isinstance(hook[1], Remember))
         connection.run_and_clear_commit_hooks()
 
     def _discard(self) -> None:
@@ -99,7 +100,7 @@ class DjangoBlock(OrmBlock):
         atomic, self._atomic = self._atomic, None
         if atomic is None:
             return
-        claims.pop(self._connection, None)
+        blocks.pop(self._connection, None)  # before the hooks, which may open the next block
         if self._joined.lost:
             self._close()
         try:

@@ -16,12 +16,13 @@ from collections.abc import Collection, Sequence
 from decimal import ROUND_HALF_UP, Context, Decimal
 from typing import Any, Final
 
-from django.db import connections, models, router
+from django.db import connections, models
+from django.db.models.fields.related_descriptors import ForwardOneToOneDescriptor
 from django.db.models.signals import post_init, post_save, pre_save
 
 from ._block import Claim, same_value, stale_object
 
-claims: Final[dict[Any, Claim]] = {}  # by the Django connection that is in a block
+blocks: Final[dict[Any, SavedObjects]] = {}  # by the Django connection that is in a block
 _MUTABLE: Final = frozenset({dict, list})
 
 
@@ -65,54 +66,116 @@ def _fields(instance: Any, names: Collection[str] | None) -> list[Any]:
     ]
 
 
-def _remember(instance: Any, update_fields: Collection[str] | None = None, **_: object) -> None:
-    values = _values(instance)
-    if update_fields is None:
-        instance._state.zkfence = _Loaded(values, time.monotonic())
+def _remember(instance: Any, names: Collection[str] | None, now: _Loaded) -> None:
+    if names is None:
+        instance._state.zkfence = now
     elif before := _loaded(instance):
-        updated = {field.attname: values[field.attname] for field in _fields(instance, update_fields)}
+        updated = {
+            each.attname: now.values[each.attname] for each in _fields(instance, names) if each.attname in now.values
+        }
         instance._state.zkfence = _Loaded(before.values | updated, before.time)
 
 
+def _after_load(instance: Any, names: Collection[str] | None = None, **_: object) -> None:
+    _remember(instance, names, _Loaded(_values(instance), time.monotonic()))
+
+
 def _before_save(instance: Any, using: str, update_fields: Collection[str] | None, **_: object) -> None:
-    _check([instance], using, update_fields)
+    if block := _block_on(using):
+        block.check([instance], update_fields)
 
 
-def _check(instances: Sequence[Any], alias: str, names: Collection[str] | None) -> None:
-    """Raise `ReceiverError` if saving these fields would overwrite a value that an instance has not seen."""
-    claim = claims.get(connections[alias]) if claims else None
-    if claim is None:
-        return
-    old = []
-    for instance in instances:
+def _after_save(instance: Any, using: str, update_fields: Collection[str] | None, **_: object) -> None:
+    if block := _block_on(using):
+        block.note_saved(instance, update_fields)
+    else:
+        _after_load(instance, update_fields)
+
+
+def _block_on(alias: str) -> SavedObjects | None:
+    return blocks.get(connections[alias]) if blocks else None
+
+
+class Remember(functools.partial[None]):
+    """A commit hook that records saved values. It has to run before the user's hooks, which may raise or save."""
+
+
+class SavedObjects:
+    """The instances that one block saves."""
+
+    def __init__(self, connection: Any, claim: Claim) -> None:
+        self._connection = connection
+        self._claim = claim
+        self._saved: dict[Any, set[Any]] = {}  # fields by instance state
+        self._outside: Any = None
+
+    def close(self) -> None:
+        if self._outside is not None:
+            self._outside.close()
+
+    def note_saved(self, instance: Any, names: Collection[str] | None) -> None:
+        self._saved.setdefault(instance._state, set()).update(_fields(instance, names))
+        self.remember_on_commit(instance, names)
+
+    def remember_on_commit(self, instance: Any, names: Collection[str] | None) -> None:
+        self._connection.on_commit(Remember(_remember, instance, names, _Loaded(_values(instance), time.monotonic())))
+
+    def check(self, instances: Sequence[Any], names: Collection[str] | None) -> None:
+        """Raise `ReceiverError` if saving these fields would overwrite a value that an instance has not seen."""
+        old = {
+            each: fields
+            for each in instances
+            if self._predates_claim(each)
+            and (fields := set(_fields(each, names)) - self._saved.get(each._state, set()))
+        }
+        if old and (conflicts := self._conflicts(old, self._connection)):
+            # The block itself may have changed those rows, with update(). A second connection does not see that.
+            self._outside = self._outside or self._connection.copy()
+            for instance, fields in self._conflicts(conflicts, self._outside).items():
+                raise stale_object(self._claim.resource, instance, instance.pk, (field.name for field in fields))
+
+    def _predates_claim(self, instance: Any) -> bool:
         if instance._state.adding or instance.pk is None:
-            continue
+            return False
         if (loaded := _loaded(instance)) is None:
             warnings.warn(
-                f"{claim.resource!r}: this {type(instance).__name__} was unpickled, or loaded before the receiver was "
-                "created, so saving it may overwrite newer values. Call refresh_from_db() before you change it",
+                f"{self._claim.resource!r}: this {type(instance).__name__} was unpickled, or loaded before the "
+                "receiver was created, so saving it may overwrite newer values. Call refresh_from_db() before you "
+                "change it",
                 RuntimeWarning,
                 stacklevel=2,
             )
-        elif loaded.time < claim.time and loaded.values.get(instance._meta.pk.attname, instance.pk) == instance.pk:
-            old.append((instance, loaded.values))
-    if not old:
-        return
-    model = type(old[0][0])
-    rows = {row.pk: row for row in model._base_manager.using(alias).filter(pk__in=[each.pk for each, _ in old])}
-    for instance, values in old:
-        row = rows.get(model._meta.pk.to_python(instance.pk))
-        if row is None:
-            raise stale_object(claim.resource, instance, instance.pk, ["it was deleted"])
-        if changed := [field.name for field in _fields(instance, names) if _conflicts(field, instance, values, row)]:
-            raise stale_object(claim.resource, instance, instance.pk, changed)
+            return False
+        same_row = loaded.values.get(instance._meta.pk.attname, instance.pk) == instance.pk
+        return bool(same_row and loaded.time < self._claim.time)
+
+    def _conflicts(self, written: dict[Any, set[Any]], connection: Any) -> dict[Any, set[Any]]:
+        """By instance, those of the ``written`` fields that have changed as ``connection`` sees them."""
+        model = type(next(iter(written)))
+        primary = getattr(model._meta, "pk_fields", [model._meta.pk])
+        names = list({field.attname for fields in (primary, *written.values()) for field in fields})
+        query = model._base_manager.filter(pk__in=[each.pk for each in written]).values_list(*names).query
+        found = [dict(zip(names, row, strict=True)) for row in query.get_compiler(connection=connection).results_iter()]
+        rows = {tuple(row[field.attname] for field in primary): row for row in found}
+        conflicts = {}
+        for instance, fields in written.items():
+            row = rows.get(tuple(field.to_python(getattr(instance, field.attname)) for field in primary))
+            if row is not None:
+                fields = {field for field in fields if _has_changed(field, instance, row[field.attname])}
+            elif instance._state.db != connection.alias:
+                continue  # it is being copied from another database
+            if fields:
+                conflicts[instance] = fields
+        return conflicts
 
 
-def _conflicts(field: Any, instance: Any, values: dict[str, Any], row: Any) -> bool:
-    name = field.attname
+def _has_changed(field: Any, instance: Any, stored: object) -> bool:
+    name, values = field.attname, instance._state.zkfence.values
     if name not in values or getattr(field, "auto_now", False) or getattr(field, "generated", False):
         return False
-    loaded, stored = values[name], vars(row)[name]
+    if field.is_relation and vars(instance)[name] == stored:
+        return False  # a related manager's add() updates both the row and the instance
+    loaded = values[name]
     if hasattr(vars(instance)[name], "resolve_expression") or hasattr(loaded, "resolve_expression"):
         return False  # F("amount") + 1 does not depend on what was loaded
     if isinstance(loaded, _Frozen):
@@ -132,36 +195,53 @@ def _as_stored(field: Any, value: Any) -> object:
 
 def _observe_methods_without_signals() -> None:
     plain_refresh, plain_bulk_update = models.Model.refresh_from_db, models.QuerySet.bulk_update
-    plain_bulk_create = models.QuerySet.bulk_create
+    plain_bulk_create, plain_get_object = models.QuerySet.bulk_create, ForwardOneToOneDescriptor.get_object
 
     @functools.wraps(plain_refresh)
     def refresh_from_db(self: Any, using: str | None = None, fields: Any = None, *args: Any, **options: Any) -> None:
         fields = None if fields is None else list(fields)
         plain_refresh(self, using, fields, *args, **options)
-        _remember(self, fields)
+        _after_load(self, fields)
+        if self._state.db and (block := _block_on(self._state.db)):
+            block.remember_on_commit(self, fields)  # or an earlier save would overwrite it then
 
     @functools.wraps(plain_bulk_update)
     def bulk_update(self: Any, objs: Any, fields: Any, *args: Any, **options: Any) -> Any:
         objs, fields = tuple(objs), list(fields or ())
-        _check(objs, self._db or router.db_for_write(self.model, **self._hints), fields)
+        self._for_write = True
+        if block := _block_on(self.db):
+            block.check(objs, fields)
         count = plain_bulk_update(self, objs, fields, *args, **options)
         for instance in objs:
-            _remember(instance, fields)
+            _after_save(instance, self.db, fields)
         return count
 
     @functools.wraps(plain_bulk_create)
-    def bulk_create(self: Any, *args: Any, **options: Any) -> Any:
-        created = plain_bulk_create(self, *args, **options)
-        for instance in created or ():
-            _remember(instance)
+    def bulk_create(self: Any, objs: Any, *args: Any, **options: Any) -> Any:
+        objs, updated = list(objs or ()), options.get("update_fields") or ()
+        self._for_write = True
+        if updated and (block := _block_on(self.db)):
+            block.check(objs, updated)
+        written = [None if each._state.adding else updated for each in objs]
+        created = plain_bulk_create(self, objs, *args, **options)
+        for instance, names in zip(objs, written, strict=True):
+            _after_save(instance, self.db, names)
         return created
 
+    @functools.wraps(plain_get_object)
+    def get_object(self: Any, instance: Any) -> Any:
+        parent = plain_get_object(self, instance)
+        if self.field.remote_field.parent_link:  # built from the child's values, without a query
+            parent._state.zkfence = _loaded(instance)
+        return parent
+
+    ForwardOneToOneDescriptor.get_object = get_object
     models.Model.refresh_from_db = refresh_from_db
     models.QuerySet.bulk_update = bulk_update
     models.QuerySet.bulk_create = bulk_create
 
 
-post_init.connect(_remember)
-post_save.connect(_remember)
+post_init.connect(_after_load)
+post_save.connect(_after_save)
 pre_save.connect(_before_save)
 _observe_methods_without_signals()

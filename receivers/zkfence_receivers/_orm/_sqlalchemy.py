@@ -106,7 +106,6 @@ class SessionBlock(ConnectionBlock):
     def __init__(self, claim: Claim, given: Any) -> None:
         super().__init__(claim, given)
         self._transaction: Any = None
-        self._objects = LoadedObjects(given, claim)
 
     def _begin(self) -> Joined:
         session = self._given
@@ -141,7 +140,11 @@ class SessionBlock(ConnectionBlock):
         _listen(listeners, session, "after_begin", lambda session, transaction, connection: enlist(connection))
         _listen(listeners, session, "before_commit", self._check_not_ended)
         _listen(listeners, session, "after_transaction_end", self._after_end)
-        self._objects.reconcile(self._connection)
+        self._objects = LoadedObjects(session, self._connection, self.claim)
+        self._objects.reconcile()
+        for name, method in self._objects.checked_methods().items():
+            setattr(session, name, method)
+            listeners.callback(vars(session).pop, name, None)
         for name, listener in self._objects.listeners().items():
             _listen(listeners, session, name, listener)
 

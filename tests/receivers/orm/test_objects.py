@@ -2,11 +2,16 @@
 
 # it is the end of a block that raises
 
+# ruff: noqa: PT012  # it is the end of a block that raises
+
 import pickle
 from decimal import Decimal
 
 import pytest
 from django.db.models import F
+from sqlalchemy import select
+from sqlalchemy.orm import aliased, contains_eager, selectinload
+from sqlalchemy.orm.attributes import flag_modified
 
 from zkfence import LockLost
 from zkfence_receivers import ReceiverError, StaleToken
@@ -129,30 +134,78 @@ def test_a_pending_change_is_not_dropped_silently(kept):
 
 
 @only(*SESSIONS)
-def test_a_change_in_place_needs_a_value_that_was_loaded_after_the_claim(db, open_orm):
+def test_a_change_in_place_is_committed_unless_its_value_was_outdated(db, open_orm):
     db.sql("""UPDATE things SET data = '{"n": 0}'""")
     orm = open_orm(expire_on_commit=False)
     handle, thing = orm.claim(7), orm.get()
     orm.end("commit")
-    thing.data["n"] += 1
+    dict.update(thing.data, n=1)  # SQLAlchemy does not notice, as with a plain JSON column
     with orm.block(handle):
-        pass
+        flag_modified(thing, "data")
+    assert db.sql("""SELECT id FROM things WHERE data = '{"n": 1}'""")
     db.take_over("""UPDATE things SET data = '{"n": 5}'""")
     thing.data["n"] += 1
-    with pytest.raises(TypeError, match="in place"), orm.block(orm.claim(9)):
+    with conflict(), orm.block(orm.claim(9)):
         pass
     assert orm.get().data == {"n": 5}
 
 
+@only(SyncSession)
+@pytest.mark.parametrize("method", ["merge", "bulk_save_objects"])
+def test_an_outdated_detached_object_is_not_written(db, kept, method):
+    orm, thing = kept
+    orm.given.expunge(thing)
+    db.take_over()
+    thing.value += 1
+    with conflict(), orm.block(orm.claim(9)):
+        getattr(orm.given, method)(thing if method == "merge" else [thing])
+
+
+@only(SyncSession)
+def test_inserted_objects_are_checked_too(db, kept):
+    orm, thing = kept
+    thing.parts.append(part := Thing(id=2, value=0))
+    orm.end("commit")
+    db.take_over("UPDATE things SET price = 10")
+    with orm.block(orm.claim(9)):
+        assert part.price == 10  # the INSERT had left it unset
+    db.take_over("UPDATE things SET price = 11", token=10)
+    thing.parts.pop()  # deletes the orphan
+    with conflict(), orm.block(orm.claim(11)):
+        pass
+
+
+@only(SyncSession)
+@pytest.mark.parametrize("how", ["and_", "contains_eager"])
+def test_a_filtered_collection_keeps_its_filter(db, open_orm, how):
+    db.sql("INSERT INTO things (id, value, parent_id) VALUES (2, 2, 1), (3, 3, 1)")
+    orm, part, query = open_orm(expire_on_commit=False), aliased(Thing), select(Thing).filter_by(id=1)
+    if how == "and_":
+        query = query.options(selectinload(Thing.parts.and_(Thing.value == 2)))
+    else:
+        query = query.join(part, Thing.parts).where(part.value == 2).options(contains_eager(Thing.parts.of_type(part)))
+    thing = orm.given.scalars(query).unique().one()
+    orm.end("commit")
+    with pytest.warns(RuntimeWarning, match="filter"), orm.block(orm.claim()):
+        thing.parts.clear()
+    assert set(db.things) == {1, 3}
+
+
 @only(Django)
-@pytest.mark.parametrize("how", ["save", "bulk_update", "deleted"])
+@pytest.mark.parametrize("how", ["save", "bulk_update", "upsert", "deleted"])
 def test_an_outdated_django_instance_is_not_saved(db, orm, how):
     thing = orm.objects.get()
     db.take_over("DELETE FROM things" if how == "deleted" else "UPDATE things SET value = 222")
     expected = db.things
     with conflict(), orm.block(orm.claim(9)):
         thing.value += 1
-        orm.objects.bulk_update([thing], ["value"]) if how == "bulk_update" else thing.save()
+        if how == "upsert":
+            unique = ["id"] if type(db) is Postgres else None
+            orm.objects.bulk_create([thing], update_conflicts=True, update_fields=["value"], unique_fields=unique)
+        elif how == "bulk_update":
+            orm.objects.bulk_update([thing], ["value"])
+        else:
+            thing.save()
     assert db.things == expected
 
 
@@ -175,7 +228,11 @@ def test_django_saves_that_cannot_lose_an_update_are_committed(db, orm):
     with orm.block(orm.claim(11)):
         thing.value = F("value") + 1
         thing.save()
+        thing.refresh_from_db(fields=["value"])
     assert db.things == {1: 225}
+    db.take_over(token=12)
+    with conflict(), orm.block(orm.claim(13)):
+        thing.save()
 
 
 @only(Django, on=Postgres)
@@ -184,3 +241,17 @@ def test_a_django_instance_of_unknown_age_gets_a_warning(orm):
     thing._state = pickle.loads(pickle.dumps(thing._state))  # the model itself is not in an installed app
     with orm.block(orm.claim()), pytest.warns(RuntimeWarning, match="refresh_from_db"):
         thing.save()
+
+
+@only(Django)
+def test_a_blocks_own_updates_and_rolled_back_saves_are_not_conflicts(db, orm):
+    thing = orm.objects.get()
+    thing.value = 1
+    with pytest.raises(LookupError), orm.block(orm.claim(7)):
+        thing.save()
+        raise LookupError
+    with orm.block(orm.claim(8)):
+        orm.objects.update(value=2)
+        thing.value = 3
+        thing.save()
+    assert db.things == {1: 3}

@@ -1,0 +1,165 @@
+"""Compares SQLAlchemy objects with their rows."""
+
+from __future__ import annotations
+
+import json
+import math
+import warnings
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+from sqlalchemy import cast, inspect, literal, select, tuple_, types
+from sqlalchemy.orm import aliased
+from sqlalchemy.sql import ClauseElement
+
+from ._block import Claim, same_value, stale_object
+from ._sqlalchemy_history import history_of, original
+
+_BATCH: Final = 1000
+_ROUNDED: Final = (types.Numeric, types.Float, types.Integer, types.Date, types.DateTime, types.Time)
+
+
+class Comparison:
+    """Reads through ``connection``, which has the mark locked."""
+
+    def __init__(self, session: Any, connection: Any, claim: Claim) -> None:
+        self._session = session
+        self._connection = connection
+        self._claim = claim
+
+    def outdated(self, instances: Iterable[Any], *, overwritten: bool = False) -> dict[Any, set[str] | None]:
+        """By instance state, the attributes to refresh; ``None`` for a deleted row.
+
+        Raises `ReceiverError` if a change would overwrite a value that the object has not seen. ``overwritten``: all
+        loaded attributes will be written, changed or not.
+        """
+        deleted = self._session.deleted
+        outdated: dict[Any, set[str] | None] = {}
+        for mapper, states in self._batches(instances):
+            rows, related = self._rows(mapper, states), self._related(mapper, states)
+            for state in states:
+                whole = overwritten or state.object in deleted or mapper._is_orphan(state)
+                row = rows.get(state.identity) or self._row_by_inexact_key(mapper, state)
+                if row is not None:
+                    keys = {key for key in row if self._column_is_outdated(state, key, row[key], whole)}
+                    keys |= {
+                        key for key in related if self._members_are_outdated(state, key, related[key], overwritten)
+                    }
+                    if keys and not whole:
+                        outdated[state] = keys
+                elif not whole:
+                    if changed_attributes(state):
+                        raise self._conflict(state, "it was deleted")
+                    outdated[state] = None
+        return outdated
+
+    def _column_is_outdated(self, state: Any, key: str, stored: object, whole: bool) -> bool:
+        loaded, value = original(state, key), state.dict.get(key)
+        if loaded and same_value(loaded[0], stored):
+            return False
+        if isinstance(value, ClauseElement) or hasattr(value, "__clause_element__"):
+            return False  # the database computes it from the current row
+        history = history_of(state)
+        if isinstance(value, dict | list) and history.loaded == -math.inf and key not in history.originals:
+            raise TypeError(
+                f"{self._claim.resource!r}: {state.class_.__name__}.{key} differs from the database, and may be either "
+                "outdated or changed in place, because the object was unpickled or loaded before the receiver was "
+                "created. Load it again after claim()"
+            )
+        if not loaded:
+            return False  # a write that does not depend on the stored value
+        if not whole and key not in state.committed_state and same_value(loaded[0], value):
+            return True
+        if not same_value(self._as_stored(state.mapper.columns[key].type, loaded[0]), stored):
+            raise self._conflict(state, key)
+        return False
+
+    def _as_stored(self, kind: Any, value: object) -> object:
+        """With expire_on_commit=False the session has the value that it wrote, which the database may have rounded."""
+        if value is not None and (self._connection.dialect.name == "postgresql" or isinstance(kind, _ROUNDED)):
+            return self._connection.scalar(select(cast(literal(value, kind), kind)))
+        return json.loads(json.dumps(value, default=str)) if isinstance(kind, types.JSON) else value
+
+    def _members_are_outdated(self, state: Any, key: str, stored: dict[Any, set[Any]], overwritten: bool) -> bool:
+        if key not in state.dict:
+            return False
+        changes, filtered = state.attrs[key].history, history_of(state).filtered
+        if {inspect(each).identity for each in changes.non_added() if each is not None} == stored[state.identity]:
+            return False
+        if filtered is not None:  # a refresh would drop the filter, and the block would act on the wrong rows
+            if filtered < self._claim.time:
+                warnings.warn(
+                    f"{self._claim.resource!r}: {state.class_.__name__}.{key} differs from the database, and is not "
+                    "refreshed because it may have been loaded with a filter. Load it after claim()",
+                    RuntimeWarning,
+                    stacklevel=2,
+                )
+            return False
+        replaced = key in state.committed_state and not state.mapper.relationships[key].uselist
+        if overwritten or (replaced and changes.deleted):
+            raise self._conflict(state, key)
+        return not replaced
+
+    def _conflict(self, state: Any, what: str) -> Exception:
+        return stale_object(self._claim.resource, state.object, state.identity, [what])
+
+    def _batches(self, instances: Iterable[Any]) -> Iterator[tuple[Any, list[Any]]]:
+        by_mapper = defaultdict(list)
+        for state in map(inspect, instances):
+            if state.has_identity and not state.dict.keys().isdisjoint(state.manager):
+                by_mapper[state.mapper].append(state)
+        for mapper, states in by_mapper.items():
+            if self._is_fenced(mapper):
+                for start in range(0, len(states), _BATCH):
+                    yield mapper, states[start : start + _BATCH]
+
+    def _is_fenced(self, mapper: Any) -> bool:
+        return self._session.get_bind(mapper).engine is self._connection.engine
+
+    def _rows(self, mapper: Any, states: list[Any]) -> dict[tuple[Any, ...], dict[str, Any]]:
+        keys = [
+            each.key
+            for each in mapper.column_attrs
+            if ("query_expression", True) not in each.strategy_key
+            and any(each.key in state.dict or each.key in history_of(state).originals for state in states)
+        ]
+        columns = [getattr(mapper.class_, key).label(None) for key in keys]
+        found = self._fetch(mapper, states, select(*columns).select_from(mapper))
+        return {identity: dict(zip(keys, values, strict=True)) for identity, values in found}
+
+    def _row_by_inexact_key(self, mapper: Any, state: Any) -> dict[str, Any] | None:
+        """An object that was inserted with "7" as its integer key keeps that identity."""
+        return next(iter(self._rows(mapper, [state]).values()), None)
+
+    def _related(self, mapper: Any, states: list[Any]) -> dict[str, dict[Any, set[Any]]]:
+        """For each loaded relationship, the identities of its members by the identity of their parent."""
+        related: dict[str, dict[Any, set[Any]]] = {}
+        for each in mapper.relationships:
+            loaded = [state for state in states if each.key in state.dict]
+            if not loaded or each.lazy in ("dynamic", "write_only", "noload") or not self._is_fenced(each.mapper):
+                continue
+            target = aliased(each.entity.entity, flat=True)
+            query = select(*_primary_key(each.mapper, target)).select_from(mapper)
+            related[each.key] = defaultdict(set)
+            for identity, member in self._fetch(mapper, loaded, query.join(target, getattr(mapper.class_, each.key))):
+                related[each.key][identity].add(member)
+        return related
+
+    def _fetch(self, mapper: Any, states: list[Any], query: Any) -> Iterator[tuple[tuple[Any, ...], tuple[Any, ...]]]:
+        """Pairs of identity and row. Runs on the connection, so that the session neither flushes nor filters."""
+        key = _primary_key(mapper, mapper.class_)
+        if len(key) == 1:
+            wanted = key[0].in_([state.identity[0] for state in states])
+        else:
+            wanted = tuple_(*key).in_([state.identity for state in states])
+        for row in self._connection.execute(query.add_columns(*key).where(wanted)):
+            yield row[-len(key) :], row[: -len(key)]
+
+
+def _primary_key(mapper: Any, entity: Any) -> list[Any]:
+    return [getattr(entity, mapper.get_property_by_column(column).key) for column in mapper.primary_key]
+
+
+def changed_attributes(state: Any) -> list[str]:
+    return [key for key in state.committed_state if state.attrs[key].history.has_changes()]

@@ -1,0 +1,134 @@
+"""What SQLAlchemy does not remember about an object's origin, recorded from the import of this module on."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import pickle
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import Any, Final
+
+from sqlalchemy import event, types
+from sqlalchemy.orm import Mapper, Session
+
+_IMMUTABLE: Final = (types.String, types.Integer, types.Numeric, types.Float, types.Boolean, types.Date, types.DateTime)
+_NULL: Final = pickle.dumps(None)
+
+
+@dataclass(slots=True)
+class History:
+    """Times are monotonic seconds.
+
+    ``loaded``: no value is older. ``filtered``: when a query first loaded it that may have left out members of its
+    relationships. ``originals``: pickled values that can be changed in place, and columns that an INSERT left NULL.
+    """
+
+    loaded: float
+    filtered: float | None = None
+    originals: dict[str, bytes] = field(default_factory=dict)
+
+
+def history_of(state: Any) -> History:
+    if not hasattr(state, "_zkfence"):  # unpickled, or loaded before the listeners were installed
+        state._zkfence = History(-math.inf, -math.inf)
+    history: History = state._zkfence
+    return history
+
+
+def original(state: Any, key: str) -> list[Any]:
+    """The column's value as the session believes it to be stored; empty if it has not been read."""
+    frozen = history_of(state).originals.get(key)
+    if frozen is not None:
+        return [pickle.loads(frozen)]  # noqa: S301  # pickled below
+    if key in state.committed_state:
+        return list(state.attrs[key].history.non_added())
+    return [state.dict[key]] if key in state.dict else []
+
+
+def began(session: Any) -> float:
+    """When the session's transaction began."""
+    return getattr(session, "_zkfence_began", -math.inf)
+
+
+@event.listens_for(Session, "after_transaction_create")
+def _on_begin(session: Any, transaction: Any) -> None:
+    if transaction.parent is None:
+        session._zkfence_began = time.monotonic()
+
+
+@event.listens_for(Mapper, "load", raw=True)
+def _on_load(state: Any, context: Any) -> None:
+    if context is not None:  # None: merge() has copied it from another object
+        state._zkfence = History(time.monotonic())
+        _on_refresh(state, context, None)
+
+
+@event.listens_for(Mapper, "refresh", raw=True)
+def _on_refresh(state: Any, context: Any, keys: Iterable[str] | None) -> None:
+    history = history_of(state)
+    _freeze(state, keys)
+    options = getattr(getattr(context, "query", None), "_with_options", ())
+    if options and history.filtered is None and _may_filter(options):
+        history.filtered = time.monotonic()
+
+
+@event.listens_for(Mapper, "expire", raw=True)
+def _on_expire(state: Any, keys: Iterable[str] | None) -> None:
+    if keys is None:
+        now = time.monotonic()
+        state._zkfence = History(now, now if state.load_options and _may_filter(state.load_options) else None)
+    else:
+        _freeze(state, keys)
+
+
+@event.listens_for(Mapper, "after_insert", raw=True)
+def _on_insert(mapper: Any, connection: Any, state: Any) -> None:
+    state._zkfence = History(time.monotonic())
+    _freeze(state, None)
+    for each in mapper.column_attrs:
+        if each.key not in state.dict and each.key not in state.expired_attributes and not each.deferred:
+            state._zkfence.originals[each.key] = _NULL  # it reads as None without a query
+
+
+@event.listens_for(Mapper, "after_update", raw=True)
+def _on_update(mapper: Any, connection: Any, state: Any) -> None:
+    _freeze(state, state.committed_state)
+
+
+@event.listens_for(Mapper, "refresh_flush", raw=True)
+def _on_generated(state: Any, context: Any, keys: Iterable[str] | None) -> None:
+    _freeze(state, keys or ())
+
+
+def _freeze(state: Any, keys: Iterable[str] | None) -> None:
+    originals, mutable = history_of(state).originals, _mutable_columns(state.manager.mapper)
+    if keys is None:
+        originals.clear()
+    for key in mutable if keys is None else keys:
+        originals.pop(key, None)
+        if key in mutable and key in state.dict:
+            with contextlib.suppress(Exception):
+                originals[key] = pickle.dumps(state.dict[key])
+
+
+@lru_cache(maxsize=1024)
+def _mutable_columns(mapper: Any) -> frozenset[str]:
+    return frozenset(key for key, column in mapper.columns.items() if not isinstance(column.type, _IMMUTABLE))
+
+
+def _may_filter(options: Iterable[Any]) -> bool:
+    """Whether they include with_loader_criteria(), contains_eager(), and_() or noload()."""
+    for option in options:
+        if hasattr(option, "where_criteria"):
+            return True
+        for step in getattr(option, "context", None) or [option]:
+            if (
+                getattr(step, "_extra_criteria", None)
+                or "eager_from_alias" in getattr(step, "local_opts", ())
+                or ("lazy", "noload") in (getattr(step, "strategy", None) or ())
+            ):
+                return True
+    return False
