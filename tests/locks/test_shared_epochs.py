@@ -6,6 +6,10 @@ from kazoo.security import make_acl
 from tests.tools.shared_epoch import lose_race_for_epoch
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, FencedSemaphore
+from zkfence._core._operations import WaitConnected
+from zkfence._session._session import Session
+
+from .conftest import break_connection
 
 
 @pytest.fixture
@@ -72,3 +76,20 @@ def test_an_acl_without_write_permission_can_still_open_and_downgrade(zk, zkfenc
     lose_race_for_epoch(zk, zkfence_namespace)
     acl = [make_acl("world", "anyone", read=True, create=True, delete=True)]
     FencedLock(zk, "a", namespace=zkfence_namespace, acl=acl).acquire(timeout=60).downgrade().release()
+
+
+def test_a_shared_epoch_is_not_used_after_a_restore(zk, other_zk, zkfence_namespace, token, faults):
+    """To a client, a restore is a reconnect after which ``/epoch`` is lower."""
+    epoch, session = lose_race_for_epoch(zk, zkfence_namespace), Session.of(zk)
+
+    def restore(effect):
+        if isinstance(effect, WaitConnected):
+            faults.before, connection = lambda effect: None, session.connection
+            other_zk.set(f"{zkfence_namespace}/epoch", b"%d" % (epoch - 1))
+            break_connection(zk)
+            eventually(lambda: session.connection != connection and zk.connected, "it has reconnected")
+
+    faults.before = restore
+    first = token(zk, "a")
+    zk.delete(f"{zkfence_namespace}/locks/a", recursive=True)
+    assert token(other_zk, "a") > first

@@ -109,6 +109,9 @@ class Worker:
             except StopIteration as stop:
                 self._task.is_acquiring = False
                 return stop.value
+            except (core.SessionLost, LockLost):
+                self._task.is_acquiring = False
+                raise
             answer = yield effect
         self._task.is_acquiring = False
         steps.close()
