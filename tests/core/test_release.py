@@ -74,7 +74,7 @@ def test_a_crowd_that_is_watched_leaves_in_one_flight() -> None:
     batch = next(steps)
     assert isinstance(batch, Batch)
     assert batch.operations[:3] == tuple(Delete(path(number)) for number in range(3))
-    assert batch.operations[3] == Multi((Delete(path(3)), SetData(COUNTER, b'{"v":1,"gone":3}')))
+    assert batch.operations[3] == Multi((Delete(path(3)), SetData(COUNTER, b'{"v":1,"gone":3,"by":3}')))
     assert len(batch.operations) == 100
     with pytest.raises(StopIteration):
         steps.send(landed(*[None] * 50, *[NoNode()] * 50))

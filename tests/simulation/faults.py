@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from zkfence._core import _operations as core
-from zkfence._core._layout import load_identity
+from zkfence._core._layout import dump, load_identity, parse_node_name
 from zkfence._core._repair import list_locks
 from zkfence._core._tidy import remove_idle
 from zkfence._errors import NamespaceDamaged
@@ -113,6 +113,25 @@ class Faults:
 
     def delete_namespace(self, task: Task) -> None:
         self._delete([path for path in self._world.leader.tree if path == LAYOUT.namespace])
+
+    def replace_namespace(self, task: Task) -> None:
+        """The namespace is recreated and reaches the same numbers. Another session briefly owns the newest path."""
+        world, leader = self._world, self._world.leader
+        before = leader.tree
+        contenders = [path for path in before if parse_node_name(path.rpartition("/")[2])]
+        if not contenders:
+            return
+        self.delete_namespace(task)
+        draft, zxid, owner = leader.draft(), leader.zxid + 1, world.new_session()
+        kept = {path: entry for path, entry in before.items() if not entry.ephemeralOwner}
+        kept[LAYOUT.namespace] = kept[LAYOUT.namespace]._replace(data=dump(id=world.fresh_id()))
+        kept[contenders[-1]] = before[contenders[-1]]._replace(data=dump(guid="other"), ephemeralOwner=owner)
+        for path, entry in kept.items():
+            children = tuple(name for name in entry.children if f"{path.rstrip('/')}/{name}" in kept)
+            draft.tree[path] = entry._replace(czxid=zxid, pzxid=zxid, children=children)
+        leader.commit(draft)
+        world.follow()
+        world.timeline.after(20.0, world.close, owner)
 
     def repair_namespace(self, task: Task) -> None:
         """The epochs go on much higher, as `zkfence epoch raise` has it; no lock is retired."""

@@ -98,6 +98,10 @@ MUTANTS: Final = (
         {_queue.Queue._grant: {"self._attempt.kind.last and ": ""}},
     ),
     Mutant(
+        "trusts a watermark from a deleted namespace",
+        {_queue.Queue._blockers_in: {", look.stat.czxid": ""}},
+    ),
+    Mutant(
         "takes a lock that is not free",
         {_acquire.Acquisition._is_first: {"and look.stat.numChildren == 1": ""}},
     ),

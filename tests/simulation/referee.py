@@ -11,7 +11,14 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from zkfence._core._attempt import Attempt
-from zkfence._core._layout import contenders_in, counter_path, epochs_in, load_identity, load_namespace_id
+from zkfence._core._layout import (
+    allows_handoff,
+    contenders_in,
+    counter_path,
+    epochs_in,
+    load_identity,
+    load_namespace_id,
+)
 from zkfence._core._queue import Granted
 from zkfence_receivers._receiver import Request
 from zkfence_receivers.words import CLAIMS, Action, Mark, MarkCorrupt, StaleToken, Token, WrongNamespace, digest_of
@@ -149,14 +156,14 @@ class Referee:
     def _is_freed(self, zxid: int, attempt: Attempt, number: int) -> bool:
         """The next transaction is a manual recursive deletion that removes the blockers before this contender.
 
-        It counts as single deletions in that order, which is how most tools send it.
+        For a handoff, it counts as single deletions in that order, which is how many tools send it.
         """
         changes = self._leader.changes[zxid + 1] if zxid < self._leader.zxid else []
         if attempt.counter not in changes:
             return False
-        return not is_blocked(
-            self._leader.states[zxid], attempt, number, self._ceiling, changes[: changes.index(attempt.path)]
-        )
+        tree = self._leader.states[zxid]
+        gone = [path for path in changes[: changes.index(attempt.path)] if allows_handoff(tree[path].data)]
+        return not is_blocked(tree, attempt, number, self._ceiling, gone)
 
     def _check_opening(self, worker: str, attempt: Attempt) -> None:
         """A counter path is created with an epoch that was issued, and above the floor of the last repair."""

@@ -293,10 +293,14 @@ def _reused(random: Random) -> dict[str, Any]:
         "patience": random.choice((0.5, 1.0)),
         "ceiling": 5,
         "first_epoch": 0,
+        "legacy": random.choice((0, 1)),
+        "downgrades": random.choice((0.0, 1.0)),
         "shares": False,
         "uses_store": False,
-        "links": [(0.1, 0.0), (random.choice((0.1, 10.0)), 0.0)],
-        "faults": _faults(random, ["delete_namespace"], [random.choice(("create", "delete"))], 6, 10),
+        "links": [(0.01, 0.0), (random.choice((0.01, 3.0, 10.0)), 0.0)],
+        "faults": _faults(
+            random, ("delete_namespace", "replace_namespace"), [random.choice(("create", "delete", "grant"))], 6, 10
+        ),
     }
 
 
@@ -326,7 +330,7 @@ def _overtaken(random: Random) -> dict[str, Any]:
         "rounds": 1,
         "shares": True,
         "uses_store": False,
-        "links": [(0.001, 0.0), (0.15, 0.0)],
+        "links": [(0.001, 0.0), (0.04, 0.0)],
         "split": 1.0,
         "hesitation": 0.0,
         "faults": [Fault("delete_lock", "grant", 1, 0)],

@@ -126,7 +126,7 @@ class Draft:
         self.tree[parent_path] = parent._replace(pzxid=self._zxid, children=left, cversion=parent.cversion + 1)
 
     def delete_all(self, path: str) -> None:
-        for child in self._entry(path).children:
+        for child in self._entry(path).children[:: 1 if self._zxid % 3 else -1]:  # tools differ in their order
             self.delete_all(f"{path}/{child}")
         self.delete(path)
 

@@ -167,15 +167,20 @@ def load_epoch(path: str, data: bytes) -> int:
     return int(data)
 
 
-def dump_watermark(number: int) -> bytes:
-    """The counter path's data: every contender up to ``number`` is gone."""
-    return dump(gone=number)
+def dump_watermark(number: int, czxid: int) -> bytes:
+    """The counter path's data: every contender up to ``number`` is gone. ``czxid``: of the holder's node."""
+    return dump(gone=number, by=czxid)
 
 
-def load_watermark(data: bytes) -> int:
-    """Every contender up to this number is gone; -1 where nothing is known: it only saves a listing."""
+def load_watermark(data: bytes, czxid: int = 0) -> int:
+    """Every contender up to this number is gone; -1 where nothing is known: it only saves a listing.
+
+    ``czxid``: of the counter path. An older holder's watermark is a delayed release from a deleted namespace.
+    """
     fields = fields_of(data) if data else {}
-    gone = fields.get("gone")
+    gone, holder = fields.get("gone"), fields.get("by", czxid)
+    if type(holder) is not int or holder < czxid:
+        return -1
     return gone if type(gone) is int and fields.get("v") == FORMAT else -1
 
 

@@ -246,7 +246,7 @@ class Queue:
         kind = attempt.kind
         self._length = look.stat.numChildren
         if isinstance(look, Node):
-            gone = load_watermark(look.data)
+            gone = load_watermark(look.data, look.stat.czxid)
             if self._length == 1 or gone >= self._front_number:
                 return ()
             if self._front is not Front.NAMED or not kind.last:

@@ -191,4 +191,8 @@ def _past_holder(attempt: Attempt) -> PastHolder | None:
 
 def _watermark(attempt: Attempt) -> SetData | None:
     """What a holder writes down when it leaves."""
-    return None if attempt.watermark is None else SetData(attempt.counter, dump_watermark(attempt.watermark))
+    return (
+        None
+        if attempt.watermark is None
+        else SetData(attempt.counter, dump_watermark(attempt.watermark, attempt.czxid))
+    )
