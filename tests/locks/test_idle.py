@@ -121,3 +121,14 @@ def test_a_stall_is_still_reported_if_the_heartbeat_notices_it_first(lock, monke
         assert grant.lost.wait(PATIENCE)
         with pytest.raises(zkfence.LockLost, match="process stalled"):
             grant.check()
+
+
+def test_a_stall_is_still_reported_if_the_deletion_of_the_node_is_noticed_first(lock, other_zk, monkeypatch):
+    with lock as grant:
+        lost = grant.lost
+        monkeypatch.setattr(lock._session._heartbeat, "_lose", lambda: None)
+        monkeypatch.setattr(lock._session, "now", lambda: now() + 60)
+        other_zk.delete(grant.path)  # as the expiry of the session does
+        assert lost.wait(PATIENCE)
+        with pytest.raises(zkfence.LockLost, match="process stalled"):
+            grant.check()

@@ -150,7 +150,9 @@ class Holding:
         for attempt in self.attempts:
             if attempt.path == path:
                 attempt.gone()
-        return self._lose("its node was deleted")
+        reason = "its node was deleted"
+        # An expiry deletes the node, too, and that event can be the first thing that a stalled process sees.
+        return self._lose(self._stall_or(reason) if self.session.remaining() <= 0 else reason)
 
     def session_over(self) -> bool:
         for attempt in self.attempts:
