@@ -28,7 +28,7 @@ SAFE = {
 }
 
 
-@pytest.fixture
+@pytest.fixture(autouse=True)
 def client(server: LocalRedis) -> Iterator[redis.Redis]:
     """A client of a server that is safe before and after the test."""
     with server.client() as client:
