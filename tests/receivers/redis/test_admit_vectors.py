@@ -177,12 +177,12 @@ def test_the_server_refuses_keys_that_do_not_belong_together(wire: Wire, marked:
     mark, data = wire.mark_key, wire.data_key
     if marked:
         assert wire.call() == [b"admitted"]
-    before = wire.client.keys(f"{wire.prefix}*"), wire.contents()
+    before = sorted(wire.client.keys(f"{wire.prefix}*")), wire.contents()
     other = f"{wire.prefix}-b:{{{RESOURCE}}}"
     for keys in ([mark, f"{other}:data"], [f"{other}:mark", data], [data, data], [mark, mark], [mark], [], [":mark"]):
         words = ["write", sender("7"), f"2 {DIGEST}", "new"]
         assert wire.raw("write", keys, *words)[0] == b"invalid-request", keys
-    assert (wire.client.keys(f"{wire.prefix}*"), wire.contents()) == before
+    assert (sorted(wire.client.keys(f"{wire.prefix}*")), wire.contents()) == before
 
 
 def test_the_server_refuses_too_few_arguments(wire: Wire) -> None:
