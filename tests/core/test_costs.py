@@ -61,6 +61,8 @@ def test_the_least_recently_used_name_is_evicted_and_costs_one_lookup(lock, monk
     assert lock.round_trips == ["Create"]
     lock.acquire(name="b")
     assert lock.round_trips == ["Get Get", "Create Get"]
+    lock.acquire(name="c")
+    assert lock.round_trips == ["Get", "Create Get"]
 
 
 def test_sessions_that_keep_opening_new_names_need_three_round_trips_each(lock):

@@ -8,7 +8,7 @@ from typing import Protocol, cast
 from .._errors import ForeignNode
 from ._attempt import Attempt
 from ._cache import LockFacts
-from ._epochs import find_epoch, find_namespace
+from ._epochs import find_epoch, find_existing, find_namespace
 from ._layout import CEILING, contender_name, contenders_in, counter_path, sequence_of
 from ._operations import (
     Backoff,
@@ -94,7 +94,10 @@ class Acquisition:
 
     def _once(self) -> Steps[Granted]:
         attempt, session = self._attempt, self._session
-        facts = session.cache.lock(attempt.lock_path) or (yield from find_epoch(attempt, session, self._fresh_id))
+        facts = session.cache.lock(attempt.lock_path)
+        if facts is None and not self._reads_own:  # a new ACL may be inherited, and is then read along with /epoch
+            facts = yield from find_existing(attempt, session)
+        facts = facts or (yield from find_epoch(attempt, session, self._fresh_id))
         while True:
             look = yield from (self._open(facts) if attempt.marker else self._enter(facts))
             number = sequence_of(attempt.path) if attempt.path else -1

@@ -28,6 +28,7 @@ class Namespace:
     id: str
     version: int
     shared: SharedEpoch | None = None
+    issued: int = 0  # a lower bound of /epoch; 0 if the last lookup was for a new name
 
 
 @dataclass(slots=True)

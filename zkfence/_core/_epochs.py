@@ -72,6 +72,16 @@ def facts_of(namespace: Namespace, lock: str, node: Node) -> LockFacts:
     return LockFacts(namespace, load_lock_epoch(lock, node.data), older_epochs_empty=node.stat.numChildren == 1)
 
 
+def find_existing(attempt: Attempt, session: SessionView) -> Steps[LockFacts | None]:
+    """A lookup with a single read, for a lock that probably exists. ``None``: use `find_epoch`."""
+    namespace = session.cache.namespace(attempt.layout.namespace)
+    if namespace is not None and namespace.issued:
+        (node,) = yield from read(Get(attempt.lock_path))
+        if isinstance(node, Node) and (facts := facts_of(namespace, attempt.lock_path, node)).epoch <= namespace.issued:
+            return facts
+    return None
+
+
 def find_epoch(
     attempt: Attempt,
     session: SessionView,
@@ -108,6 +118,7 @@ def find_epoch(
             continue
         epoch_node: Node = unwrap(found_epoch)
         issued = load_epoch(layout.epoch, epoch_node.data)
+        namespace.issued = 0 if isinstance(found_lock, NoNode) else issued
         changes: list[Create | Delete | SetData | Check] = []
         lock_node: Node | None = None
         if not isinstance(found_lock, NoNode):

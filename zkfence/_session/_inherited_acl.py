@@ -78,8 +78,8 @@ class _Copy(NamedTuple):
 class InheritedAcl:
     """One client's cached copy of one namespace's ACL.
 
-    The protocol reads ``/epoch`` before it creates a persistent node, and when a session first uses a lock
-    name. `track` adds the ACL reads to that batch, so they need no round trip, and a warm acquire sends nothing.
+    The protocol reads ``/epoch`` before it creates a persistent node, and before the first contender on a
+    connection. `track` adds the ACL reads to that batch, so they need no round trip, and a warm acquire sends nothing.
     """
 
     def __init__(self, client: KazooClient, layout: Layout) -> None:
