@@ -15,7 +15,7 @@ from tests.tools.waiting import eventually
 from zkfence.testing import LocalEnsemble
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def ensemble() -> Iterator[LocalEnsemble]:
     """It serves reads when it has lost its quorum; sessions without a quorum are local ones."""
     local = {"localSessionsEnabled": "true", "localSessionsUpgradingEnabled": "true"}
