@@ -90,6 +90,7 @@ def _campaign(options: Options, facts: dict[str, str], screen: Console) -> Notes
             loses_packets=packets,
             programs=options.programs,
             library=options.library,
+            mix=options.mix,
         ) as env,
     ):
         task = progress.add_task("")

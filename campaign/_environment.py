@@ -92,9 +92,11 @@ def open_environment(
     loses_packets: bool,
     programs: Sequence[str],
     library: Path,
+    mix: Path | None,
 ) -> Iterator[Environment]:
     """Start all of it; nothing stays. ``disk``: a folder on which a small disk may be mounted. ``loses_packets``:
-    whether the network is the campaign's own. ``library``: the checkout whose packages the workers import."""
+    whether the network is the campaign's own. ``library``: the checkout whose packages the workers import.
+    ``mix``: another checkout, for half of the plain workers."""
     names = [f"worker-{number}" for number in range(workers)]
     nodes = [f"node-{number}" for number in range(1, servers + 1)]
     with ExitStack() as ends:
@@ -130,10 +132,11 @@ def open_environment(
             Journal(history.parent, program).create()
             _ledgers.create(worker_options, program)
         packages = link_library(library, workspace.path / "library")
+        mixed = dict.fromkeys(names[: workers // 2], link_library(mix, workspace.path / "mixed")) if mix else {}
 
         def group(members: Sequence[str], module: str) -> Workers:
             option_files = {name: files[number % RACKS] for number, name in enumerate(members)}
-            return Workers(workspace, option_files, module, packages)
+            return Workers(workspace, option_files, module, dict.fromkeys(members, packages) | mixed)
 
         yield Environment(
             worker_options,

@@ -29,6 +29,7 @@ class Options:
     stores: Sequence[str]
     programs: Sequence[str]
     library: Path
+    mix: Path | None
     faults: Sequence[Fault]
     once: bool
     folder: Path
@@ -59,6 +60,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--stores", type=list_of(_store), default=STORES, metavar="NAMES", help=",".join(map(_dashed, STORES)))
     add("--programs", type=_programs, metavar="NAMES", help=f"users' programs: {','.join(PROGRAMS)}; or none")
     add("--library", type=_checkout, default=ROOT, metavar="CHECKOUT", help="run the workers on another version")
+    add("--mix", type=_checkout, metavar="CHECKOUT", help="run half of --workers on another version")
     add("--faults", type=list_of(_fault), default=[*_KINDS.values()], metavar="NAMES", help=",".join(_KINDS))
     add("--once", action="store_true", help="end when each fault has come once")
     add(

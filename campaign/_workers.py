@@ -35,11 +35,13 @@ def run_module(process: ServerProcess, module: str, *arguments: str, library: Pa
 class Workers:
     """They come back when they are killed, and end with the workspace, however that does."""
 
-    def __init__(self, workspace: Workspace, option_files: Mapping[str, Path], module: str, library: Path) -> None:
+    def __init__(
+        self, workspace: Workspace, option_files: Mapping[str, Path], module: str, libraries: Mapping[str, Path]
+    ) -> None:
         """``option_files``: the file with the options of each worker, by its name."""
         self._option_files = option_files
         self._module = module
-        self._library = library
+        self._libraries = libraries
         self.processes = {name: ServerProcess(workspace, name) for name in option_files}
         self.crashes: list[str] = []  # which worker has ended by itself, and the end of its log
 
@@ -50,7 +52,8 @@ class Workers:
                 self.start_one(worker)
 
     def start_one(self, worker: ServerProcess) -> None:
-        run_module(worker, self._module, str(self._option_files[worker.name]), worker.name, library=self._library)
+        name = worker.name
+        run_module(worker, self._module, str(self._option_files[name]), name, library=self._libraries[name])
 
     def restart_crashed(self) -> None:
         """Start workers again that have ended by themselves, and note it."""
