@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -137,7 +138,7 @@ def test_an_outage_has_a_line_when_it_begins_one_now_and_then_and_one_when_it_en
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     clock = 0.0
-    monkeypatch.setattr(time, "monotonic", lambda: clock)
+    monkeypatch.setattr("zkfence._client._outage.time", SimpleNamespace(monotonic=lambda: clock))
     client = zkfence.Client("zk1:2181")
     client._stopped.clear()
     client._session_id = 1
