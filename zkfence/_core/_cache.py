@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from ._operations import Seal, SessionView
+from ._seal import Seal, SealChecker
 
 CAPACITY: Final = 4096  # lock names; a miss costs one round trip
 _SOLO: Final = 3  # consecutive sequence numbers after which no other client is expected
@@ -63,7 +63,7 @@ class LockFacts:
     released: int = -1  # no contender up to this number exists any more
     prediction: Prediction = field(default_factory=Prediction)
 
-    def is_sealed(self, session: SessionView) -> bool:
+    def is_sealed(self, session: SealChecker) -> bool:
         """Paths are reused only in a recreated or restored namespace, and both break the seal."""
         return session.is_unbroken(self.namespace.seal)
 
@@ -71,7 +71,7 @@ class LockFacts:
 class Cache:
     """Keeps the most recently used locks. Needs no mutex: a race between threads only loses an entry."""
 
-    def __init__(self, session: SessionView) -> None:
+    def __init__(self, session: SealChecker) -> None:
         self._session = session
         self._namespaces: dict[str, Namespace] = {}
         self._locks: OrderedDict[str, LockFacts] = OrderedDict()

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Generator, MutableMapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
 
+from ._cache import Cache
 from ._line import Line
-
-if TYPE_CHECKING:
-    from ._cache import Cache
+from ._seal import Seal as Seal
 
 
 class Stat(Protocol):
@@ -71,21 +70,6 @@ class Created(NamedTuple):
 
 
 # --- operations -------------------------------------------------------------------------------------------------
-
-
-class Seal:
-    """A watch that nobody waits for. As long as it `is_unbroken`, no answer that has come shows its node changed.
-
-    One `Get` puts it on its node, and no second one does.
-    """
-
-    __slots__ = ("path",)
-
-    def __init__(self, path: str) -> None:
-        self.path = path
-
-    def __call__(self, event: object) -> None:
-        """kazoo calls what it takes off the node."""
 
 
 class Get(NamedTuple):
