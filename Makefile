@@ -2,7 +2,7 @@
 
 .DEFAULT_GOAL := help
 .SUFFIXES:
-.PHONY: help setup test-setup demo test lint long simulate exhaust mutants campaign soak bounds kill-stores power-loss bench-locks bench-receivers bench-scale docs wheel wheel-check constraints clean distclean
+.PHONY: help setup test-setup demo test test-lowest lint long simulate exhaust mutants campaign soak bounds kill-stores power-loss bench-locks bench-receivers bench-scale docs wheel wheel-check constraints clean distclean
 
 BIN := .venv/bin
 # Most tests wait for servers most of the time. A file stays in one process, which has servers of its own.
@@ -10,26 +10,39 @@ BIN := .venv/bin
 PARALLEL := --numprocesses 3 --dist loadfile --no-loadscope-reorder
 SEEDS ?= 20000
 MINUTES ?= 10
+TESTS ?= tests/receivers
+# Taken from the command line only: other tools set PYTHON in the environment.
+export PYTHON :=
 # Compiled modules are kept, whatever the environment says: the tests start hundreds of processes that import them.
 export PYTHONDONTWRITEBYTECODE :=
 
-help: ## this text
+help: ## Show this help
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 	@echo
-	@echo '  ARGS="…" goes to the command behind the target: make demo ARGS="--receiver redis", make test ARGS="-k claim"'
+	@echo '  ARGS="…" passes arguments to the command: make demo ARGS="--receiver redis", make test ARGS="-k claim"'
+	@echo '  PYTHON=… recreates .venv with another interpreter: make test PYTHON=python3.14'
 
-setup: ## what is missing: system packages (as root or with sudo), then .venv as constraints.txt says
+setup: ## Install missing system packages (needs root or sudo) and create .venv from constraints.txt
 	@scripts/setup.sh
 
 test-setup: # the servers of the tests too
 	@scripts/setup.sh test
 
-demo: setup ## the story in three acts, on a real ZooKeeper: zkfence demo
+demo: setup ## Run the fencing demo on a real ZooKeeper
 	@$(BIN)/zkfence demo $(ARGS)
 
-test: test-setup ## everything: the checks of `lint`, then all tests but the long ones
+test: test-setup ## Run the linters and all tests except those marked long
 	@$(MAKE) --no-print-directory --jobs 2 lint build/zookeeper.jsa build/collected
 	JDK_JAVA_OPTIONS='-XX:SharedArchiveFile="$(CURDIR)/build/zookeeper.jsa"' $(BIN)/python -m pytest $(PARALLEL) $(ARGS)
+
+test-lowest: test-setup build/uv/bin/uv ## Run TESTS=tests/receivers with the lowest allowed dependency versions (needs the network)
+	scripts/lowest.sh
+	build/lowest/bin/python -m pytest $(PARALLEL) $(TESTS) $(ARGS)
+
+# Only the targets that resolve versions need uv, so it has a separate environment.
+build/uv/bin/uv: | setup
+	$(BIN)/python -m venv --clear build/uv
+	build/uv/bin/python -m pip --disable-pip-version-check install --quiet uv
 
 # Compiles the tests once, while mypy runs, instead of once in every worker. The test run reports any errors.
 build/collected: | test-setup
@@ -42,66 +55,66 @@ build/zookeeper.jsa: | test-setup
 		servers = Servers(3, jvm_options=["-XX:ArchiveClassesAtExit=$(CURDIR)/$@"]); \
 		servers.start(); servers.stop(); servers.close()'
 
-lint: setup ## ruff, mypy and who may import whom
+lint: setup ## Run ruff, mypy and the import contracts
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-logo
 
-long: test-setup ## the long runs only
+long: test-setup ## Run the tests marked long
 	$(BIN)/python -m pytest -m long $(ARGS)
 
-campaign: test-setup ## workers on locks and stores under faults of every kind, then a check of it all: a table; MINUTES=10
+campaign: test-setup ## Run workers on real servers under fault injection for MINUTES=10, then verify the history
 	@$(BIN)/python -m campaign --minutes $(MINUTES) $(ARGS)
 
-soak: ## the campaign for an hour
+soak: ## Run the campaign for an hour
 	@$(MAKE) --no-print-directory campaign MINUTES=60
 
-bounds: test-setup ## how long others wait for a lock when a leader or a holder fails, and whether holders hear in time: a table (a minute)
+bounds: test-setup ## Measure failover and lock-loss notification times (1 minute)
 	@$(BIN)/python -m campaign.bounds $(ARGS)
 
-kill-stores: test-setup ## kill -9 of every store under load, 50 times each (ZKFENCE_KILLS=…), and what it has kept: a table (ten minutes)
+kill-stores: test-setup ## Kill every store ZKFENCE_KILLS=50 times under load and check durability (10 minutes)
 	$(BIN)/python -m pytest --numprocesses 2 --dist load -m long tests/kill_stores $(ARGS)
 
-simulate: setup ## the core and the receivers' rule against models, in SEEDS=20000 runs with everything that can go wrong
+simulate: setup ## Simulate the lock protocol and the admission rule with SEEDS=20000 random fault schedules
 	@$(BIN)/python -m tests.simulation --seeds $(SEEDS) $(ARGS)
 
-exhaust: setup ## every run of small configurations with at most two or three deviations; the first bug has the shortest trace
+exhaust: setup ## Check every schedule of small configurations, up to two or three deviations
 	@$(BIN)/python -m tests.simulation.exhaust $(ARGS)
 
-mutants: setup ## what the simulator is good for: it has to find each of these bugs within SEEDS=20000 runs; a table
+mutants: setup ## Check that the simulator detects each injected bug within SEEDS=20000 runs
 	@$(BIN)/python -m tests.simulation.hunt --seeds $(SEEDS) $(ARGS)
 
-power-loss: test-setup ## power loss under load on loop devices, for root: files, SQLite, Redis, and controls that do not fsync
+power-loss: test-setup ## Simulate power loss for files, SQLite and Redis on loop devices (needs root)
 	$(BIN)/python scripts/power_loss.py $(ARGS)
 
-bench-locks: ## zkfence beside kazoo's and Curator's locks: tables of ratios, a plot in build/bench-locks (8 minutes)
+bench-locks: ## Compare lock performance with kazoo and Curator; writes to build/bench-locks (8 minutes)
 	@scripts/setup.sh bench
 	@$(BIN)/python -m benchmarks.locks $(ARGS)
 
-bench-receivers: test-setup ## writes through the receivers beside plain ones of the same durability: a table of ratios (ten minutes)
+bench-receivers: test-setup ## Compare fenced and unfenced writes at equal durability (10 minutes)
 	@$(BIN)/python -m benchmarks.receivers $(ARGS)
 
-bench-scale: test-setup ## how time and memory grow with contenders, names, data and the like: a table of exponents (ten minutes)
+bench-scale: test-setup ## Measure how time and memory scale with contenders, lock names and data size (10 minutes)
 	@$(BIN)/python -m benchmarks.scale $(ARGS)
 
-docs: setup ## the site of all pages and of the API reference, in build/site; a reference that leads nowhere fails it
+docs: setup ## Build the documentation site in build/site; fails on broken references
 	@$(BIN)/sphinx-build --quiet --fail-on-warning --keep-going --fresh-env -c docs -d build/doctrees . build/site
 	@echo build/site/index.html
 
-wheel: setup ## dist/zkfence-VERSION-py3-none-any.whl
+wheel: setup ## Build the wheel in dist/
 	rm -rf dist
 	$(BIN)/hatchling build -t wheel
 
-wheel-check: setup ## the wheel, installed into an environment of its own, and the README's quickstart on it
+wheel-check: setup ## Install from the wheel and from a git URL, and run the first example of the README
 	$(BIN)/python -m pytest tests/packaging $(ARGS)
 
-constraints: setup ## constraints.txt anew from pyproject.toml; ARGS=--upgrade for new versions (needs the network)
+constraints: build/uv/bin/uv ## Regenerate constraints.txt; ARGS=--upgrade updates the versions (needs the network)
 	scripts/lock.sh $(ARGS)
 
-clean: ## what was built and cached; .venv stays
+clean: ## Remove build output and caches
 	rm -rf build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	find zkfence receivers tests benchmarks campaign examples -type d -name __pycache__ -exec rm -rf {} +
 
-distclean: clean ## .venv too
+distclean: clean ## Remove build output, caches and .venv
 	rm -rf .venv

@@ -34,10 +34,10 @@ def _program(path: Path, line: str) -> None:
     path.chmod(0o755)
 
 
-def _set_up(machine: Path) -> subprocess.CompletedProcess[str]:
+def _set_up(machine: Path, **environment: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         ["/bin/sh", machine / "scripts" / "setup.sh"],
-        env={"PATH": str(machine / "bin"), "ZOOKEEPER_HOME": "/opt/zookeeper"},
+        env={"PATH": str(machine / "bin"), "ZOOKEEPER_HOME": "/opt/zookeeper", **environment},
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
@@ -123,6 +123,17 @@ def test_without_apt_it_tells_what_is_needed(machine: Path) -> None:
     assert ran.returncode == 1
     assert "Java 11" in ran.stderr
     assert "redis-server" in ran.stderr
+
+
+def test_an_unusable_interpreter_is_rejected_before_anything_changes(machine: Path) -> None:
+    (machine / ".venv" / "made-from").mkdir(parents=True)
+    before = set(machine.rglob("*"))
+
+    ran = _set_up(machine, PYTHON="/no such/python")
+
+    assert ran.returncode == 1
+    assert "/no such/python" in ran.stderr
+    assert set(machine.rglob("*")) == before
 
 
 def test_a_virtual_environment_that_it_did_not_make_is_left_alone(machine: Path) -> None:

@@ -1,0 +1,14 @@
+#!/bin/sh
+# Creates build/lowest for `make test-lowest`: the lowest versions of the runtime dependencies and extras that
+# pyproject.toml allows, with the newest compatible versions of everything else. Needs the network.
+set -eu
+
+cd "$(dirname "$0")/.."
+uv=build/uv/bin/uv
+
+# Old releases have no wheels for new interpreters.
+python=$("$uv" python find --system 3.11 2>/dev/null) || python=.venv/bin/python
+"$uv" venv --quiet --clear --python "$python" build/lowest
+"$uv" pip compile pyproject.toml --python build/lowest --all-extras --resolution lowest-direct --no-deps \
+    --no-header --no-annotate --output-file build/lowest/versions.txt
+"$uv" pip install --quiet --python build/lowest --requirements build/lowest/versions.txt --group dev --editable .
