@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
@@ -13,6 +14,7 @@ from typing import Final
 from kazoo.security import ACL
 
 from zkfence_receivers import Receiver
+from zkfence_receivers._paths import local_path
 from zkfence_receivers.words import Stamp, check_name
 
 from ... import FencedLock, FencedSemaphore, connect
@@ -96,6 +98,7 @@ class Hold:
                 "ZKFENCE_SENDER": _sender(stamp),
                 "ZKFENCE_SLOT": slot,
                 "ZKFENCE_RESOURCE": resource,
+                "ZKFENCE_RUN_STORE": _absolute(wish.store) if wish.store else "",
                 "ZKFENCE_HEADERS": ends.enter_context(_written(wish.headers, stamp, headers)),
             }
             self._await_heartbeat()
@@ -113,6 +116,14 @@ class Hold:
         if not answered:
             self._client.stop()
         self._ends.close()
+
+
+def _absolute(url: str) -> str:
+    """A URL of the same store that stays valid when the command changes its working directory."""
+    if scheme := re.match("file:(//)?|sqlite:(///)?", url):
+        path = local_path(url[scheme.end() :]).absolute()
+        return f"{scheme[0]}{path}"
+    return str(local_path(url).absolute()) if os.path.exists(local_path(url)) else url  # noqa: PTH110  # never raises
 
 
 def _is_gateway(address: str) -> bool:
