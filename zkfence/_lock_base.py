@@ -12,6 +12,7 @@ import time
 from collections.abc import Sequence
 from functools import lru_cache, partial
 from typing import Any, ClassVar, Final, Self
+from urllib.parse import parse_qs
 
 from kazoo.client import KazooClient
 from kazoo.interfaces import IHandler
@@ -39,7 +40,10 @@ from ._session._story import Story
 
 _log: Final = logging.getLogger("zkfence")
 _HOST: Final = socket.gethostname()
-_RUNNER: Final = os.environ.get("ZKFENCE_HOLDER", "")
+# Lock name -> GUIDs of the enclosing `zkfence run` commands. Version 0.1 of that command exports only its own.
+_RUNNERS: Final = parse_qs(os.environ.get("ZKFENCE_RUN_HOLDERS", "")) or {
+    os.environ.get("ZKFENCE_LOCK", "").partition("/")[2]: [os.environ.get("ZKFENCE_HOLDER", "")]
+}
 _HANDOFF: Final = b'"%s":1,' % HANDOFF.encode()
 _RECENT_ACLS: Final = 16
 _layout_of: Final = lru_cache(maxsize=64)(Layout)
@@ -138,8 +142,17 @@ class LockBase:
         path = self._lock_path if name is self.name else ""
         # A downgrade keeps the promise by writing to the node.
         data = self._contender(guid, _HANDOFF if self._may_write() else b"")
+        runners = _RUNNERS.get(name, ())
         return Attempt(
-            self._layout, name, guid, data, kind, self._session.reserve, path, runner=_RUNNER, may_write=self._may_write
+            self._layout,
+            name,
+            guid,
+            data,
+            kind,
+            self._session.reserve,
+            path,
+            runners=runners,
+            may_write=self._may_write,
         )
 
     def _acquisition(self, attempt: Attempt, *, wait: bool) -> Acquisition:

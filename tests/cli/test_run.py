@@ -11,6 +11,7 @@ import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -139,7 +140,30 @@ def test_a_program_that_takes_the_lock_that_it_runs_under_is_told(zkfence_ensemb
         status, _, errors = run.end()
     assert status == 1
     assert "WouldDeadlock" in errors
-    assert "take the lock in one of the two" in errors
+
+
+def test_a_nested_run_detects_the_deadlock_behind_other_waiters(zkfence_ensemble, zkfence_zk, zkfence_namespace):
+    name, options = "a&b=c ü", ("--namespace", zkfence_namespace)
+    lock = FencedLock(zkfence_zk, name, namespace=zkfence_namespace)
+    nested = (ZKFENCE, "run", "other", *options, "--", ZKFENCE, "run", name, *options, "--", "true")
+    with ThreadPoolExecutor() as pool, contextlib.ExitStack() as stack:
+        with lock:
+            run = stack.enter_context(running(zkfence_ensemble.hosts, name, *options, command=nested))
+            eventually(lambda: len(lock.contenders()) == 2, "the outer run is queued")
+            for _ in range(3):
+                pool.submit(lambda: lock.acquire().release())
+            eventually(lambda: len(lock.contenders()) == 5, "three waiters are queued behind it")
+        status, _, errors = run.end()
+    assert (status, "WouldDeadlock" in errors) == (125, True)
+
+
+def test_nested_runs_deadlock_on_a_semaphore_only_when_they_hold_all_permits(zkfence_ensemble, zkfence_namespace):
+    options = ("--namespace", zkfence_namespace, "--permits", "2")
+    again = (ZKFENCE, "run", "a", *options, "--")
+    nested = (*again, "sh", "-c", 'echo second; "$@"', "sh", *again, "echo", "third")
+    with running(zkfence_ensemble.hosts, "a", *options, command=nested) as run:
+        status, out, errors = run.end()
+    assert (status, out, "WouldDeadlock" in errors) == (125, "second\n", True)
 
 
 def test_a_signal_reaches_the_whole_group_and_what_the_command_leaves_behind_is_ended(

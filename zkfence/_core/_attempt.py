@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Protocol
@@ -50,7 +50,7 @@ class Attempt:
     watermark: int | None = None  # to be left behind: every contender up to this one is gone
     quota: NodeQuota | None = None
     reserved: int = 0
-    runner: str = ""  # the GUID of the holder that has started this program: `zkfence run`
+    runners: Sequence[str] = ()  # the GUIDs of the enclosing `zkfence run` commands that hold a lock of this name
     may_write: Callable[[], bool] | None = None  # whether the client is known to have WRITE permission on its new nodes
 
     def __post_init__(self) -> None:

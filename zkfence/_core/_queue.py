@@ -141,6 +141,8 @@ class Queue:
         Raises `StartOver`, `WouldWait`, `SessionLost`.
         """
         look: Node | Listing | None = first_look if self._facts.older_epochs_empty else None
+        if self._attempt.runners and self._wait:
+            yield from self._check_runners()
         is_confirmed = False
         while True:
             if look is None:
@@ -293,19 +295,25 @@ class Queue:
             owner = unwrap(node).stat.ephemeralOwner
             if not owner:
                 raise ForeignNode(path)  # no contender: it would never leave
-            runner = self._attempt.runner
-            if runner and self._attempt.kind.places == 1 and guid_of(node.data) == runner:
-                raise self._waits_for_itself(path)
             # When the own session closes, all its nodes are deleted together.
             hands_off = seal is not None and owner != self._attempt.session_id and allows_handoff(node.data)
             self._watched[path] = Watched(node.stat.czxid, hands_off)
         return all(path in self._watched for path in blockers)
 
-    def _waits_for_itself(self, path: str) -> WouldDeadlock:
-        """Who blocks ends after this program."""
-        token = Token.of(self._facts.epoch, sequence_of(path)).dotted
-        advice = "take the lock in one of the two, the program or `zkfence run`"
-        return WouldDeadlock(self._attempt.lock_name, f"token {token}, by `zkfence run`,", advice)
+    def _check_runners(self) -> Steps[None]:
+        """Raise `WouldDeadlock` if every holder is an enclosing `zkfence run`, which exits only after this program."""
+        attempt, places = self._attempt, self._attempt.kind.places
+        older = yield from self._in_older_epochs()
+        (listing,) = yield from read(Children(self._counter, shared=True))
+        if isinstance(listing, NoNode):
+            raise StartOver
+        ahead = (*older, Stretch(self._counter, unwrap(listing).line, self._number))
+        holders = _last(ahead, self._ceiling, frozenset())[:places]
+        nodes = yield from read_many([Get(path) for path in holders])
+        if sum(isinstance(node, Node) and guid_of(node.data) in attempt.runners for node in nodes) == places:
+            token = Token.of(self._facts.epoch, sequence_of(holders[0])).dotted
+            advice = "an enclosing `zkfence run` holds this lock, so do not acquire it again in the command"
+            raise WouldDeadlock(attempt.lock_name, f"token {token}", advice)
 
     def _wait_for(self, blockers: Sequence[str], second: str) -> Steps[None]:
         """Wait for a change of a blocker, ``second``, the own node or the connection. Ignores other watches."""

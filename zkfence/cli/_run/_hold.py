@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager, ExitStack, closing, contextmanage
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
+from urllib.parse import parse_qsl, urlencode
 
 from kazoo.security import ACL
 
@@ -22,6 +23,7 @@ from ..._client._hosts import read_hosts
 
 _SLOT: Final = "{slot}"
 _GATEWAY_KEY: Final = "ZKFENCE_GATEWAY_KEY"
+_HOLDERS: Final = "ZKFENCE_RUN_HOLDERS"  # of all enclosing runs, for deadlock detection
 _USUAL: Final = 0.45  # of the session timeout: what a healthy session always has left
 _LOOK: Final = 0.05  # seconds between two looks
 
@@ -99,6 +101,7 @@ class Hold:
                 "ZKFENCE_SLOT": slot,
                 "ZKFENCE_RESOURCE": resource,
                 "ZKFENCE_RUN_STORE": _absolute(wish.store) if wish.store else "",
+                _HOLDERS: urlencode([*parse_qsl(os.environ.get(_HOLDERS, "")), (wish.lock, stamp.holder)]),
                 "ZKFENCE_HEADERS": ends.enter_context(_written(wish.headers, stamp, headers)),
             }
             self._await_heartbeat()
