@@ -15,6 +15,7 @@ from kazoo.client import KazooClient
 
 from zkfence_receivers.words import Stamp, Token, check_name
 
+from ._config import namespace_of
 from ._contender import Contender
 from ._core._contenders import is_stamp_current, list_contenders, list_holders, slots_of
 from ._core._eviction import evict, holding_name
@@ -53,14 +54,14 @@ class Overview:
     in_use: Sequence[LockInUse]
 
 
-def overview(client: KazooClient, *, namespace: str = "/zkfence", pattern: str = "*") -> Overview:
+def overview(client: KazooClient, *, namespace: str | None = None, pattern: str = "*") -> Overview:
     """Who holds which lock, and how many wait for it; of the locks whose names fit the pattern (``report-*``).
 
     First comes the lock that keeps most others waiting, and of several the one that is held for longest.
 
     Raises `NotConnected` if ZooKeeper does not answer within the session timeout, `NamespaceDamaged`.
     """
-    session, layout = _session_of(client), Layout(namespace)
+    session, layout = _session_of(client), Layout(namespace_of(client, namespace))
     found = _read_locks(session, layout, pattern)
     lines = {name: lock.line for name, lock in found.items() if isinstance(lock, LockNodes)}
     slots = {path for name, line in lines.items() for path in slots_of(layout, name, line)}
@@ -77,17 +78,17 @@ def held_since(holder: Contender) -> float:
     return holder.since if holder.held_since is None else holder.held_since
 
 
-def line_of(client: KazooClient, lock_name: str, *, namespace: str = "/zkfence") -> Sequence[Contender]:
+def line_of(client: KazooClient, lock_name: str, *, namespace: str | None = None) -> Sequence[Contender]:
     """Who holds the lock and who waits for it, whatever its kind, in the order in which they are served.
 
     The name of a semaphore's slot, as in messages, stands for the semaphore. Raises `NotConnected`, `InvalidName`.
     """
-    session, layout = _session_of(client), Layout(namespace)
+    session, layout = _session_of(client), Layout(namespace_of(client, namespace))
     name = _name_in_use(session, layout, lock_name)
     return ask(session, list_contenders, layout, name)
 
 
-def break_lock(client: KazooClient, lock_name: str, expect: Token, *, namespace: str = "/zkfence") -> Contender:
+def break_lock(client: KazooClient, lock_name: str, expect: Token, *, namespace: str | None = None) -> Contender:
     """Take the lock away from the one who holds it with the token ``expect``, and from nobody else.
 
     The next one in line is served at once. The former holder is told (`Grant.lost`), if it is awake; what it still
@@ -96,15 +97,15 @@ def break_lock(client: KazooClient, lock_name: str, expect: Token, *, namespace:
     Returns the former holder. Raises `RepairRefused` where nobody holds with this token, `AccessDenied`,
     `NotConnected`, `InvalidName`.
     """
-    session, layout = _session_of(client), Layout(namespace)
+    session, layout = _session_of(client), Layout(namespace_of(client, namespace))
     name = _name_in_use(session, layout, lock_name)
     holder = holder_with(ask(session, list_contenders, layout, name), name, expect)
     ask(session, evict, layout, name, expect)
-    audit("lock %r of namespace %s was taken away from %s", name, namespace, holder.described)
+    audit("lock %r of namespace %s was taken away from %s", name, layout.namespace, holder.described)
     return holder
 
 
-def is_current(client: KazooClient, stamp: Stamp, *, namespace: str = "/zkfence") -> bool:
+def is_current(client: KazooClient, stamp: Stamp, *, namespace: str | None = None) -> bool:
     """Whether the worker that has sent ``stamp`` still held its lock at some moment since this was called.
 
     A quorum of the servers decides, which takes as long as a write; a server that lags cannot answer. ``True`` may be
@@ -118,7 +119,7 @@ def is_current(client: KazooClient, stamp: Stamp, *, namespace: str = "/zkfence"
     if not isinstance(stamp, Stamp):
         raise TypeError(f"a stamp is needed, as of Stamp.from_headers(request.headers), not {type(stamp).__name__}")
     session = _session_of(client)
-    return ask(session, is_stamp_current, Layout(namespace), stamp)
+    return ask(session, is_stamp_current, Layout(namespace_of(client, namespace)), stamp)
 
 
 def _name_in_use(session: Session, layout: Layout, lock_name: str) -> str:
@@ -172,7 +173,7 @@ def find_idle(
     client: KazooClient,
     idle: float,
     *,
-    namespace: str = "/zkfence",
+    namespace: str | None = None,
     pattern: str = "*",
     on_progress: Progress = _silent,
 ) -> IdleLocks:
@@ -181,7 +182,7 @@ def find_idle(
     None is among them that was used since. One that was not may be missing the first time: see `tidy`. Raises
     `NotConnected`, `NamespaceDamaged`.
     """
-    session, layout = _session_of(client), Layout(namespace)
+    session, layout = _session_of(client), Layout(namespace_of(client, namespace))
     found = _read_locks(session, layout, on_progress=on_progress)
     locks = [lock for lock in found.values() if isinstance(lock, LockNodes)]
     last = last_before(time() - idle, locks) if idle > 0 else _NOW
@@ -189,7 +190,7 @@ def find_idle(
     free = {name: lock for name, lock in free.items() if fnmatchcase(name, pattern)}
     names = [name for name, lock in free.items() if lock.last_used <= last]
     undated = without_date(list(free.values()), locks) if idle > 0 else ()
-    return IdleLocks(namespace, len(found), names, last, undated)
+    return IdleLocks(layout.namespace, len(found), names, last, undated)
 
 
 def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = _silent) -> Tidied:

@@ -9,6 +9,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any, TypeVar
 
+from zkfence_receivers._durations import Duration
+
 from . import _connect as blocking
 from ._connect import Client
 from ._pending import Pending
@@ -17,20 +19,24 @@ T = TypeVar("T")
 
 
 def connect(
-    hosts: str, *, session_timeout: float = 10.0, connect_timeout: float = 15.0, **options: Any
+    hosts: str | None = None,
+    *,
+    session_timeout: Duration | None = None,
+    connect_timeout: Duration | None = None,
+    **options: Any,
 ) -> Pending[Client]:
-    """Connect to an ensemble, as `zkfence.connect` does, in a thread of its own.
+    """Connect like `zkfence.connect`, without blocking the event loop.
 
     ::
 
         async with zkfence.aio.connect("zk1:2181,zk2:2181") as zk: ...
 
-        zk = await zkfence.aio.connect("zk1:2181,zk2:2181")
+        zk = await zkfence.aio.connect()  # configured by the environment
         ...
         await asyncio.to_thread(zk.stop)
 
-    Leaving the ``async with`` block ends the session, and with it every lock that it holds. Options and errors are
-    those of `zkfence.connect`. A cancellation leaves no session behind.
+    Leaving the ``async with`` block closes the session, which releases all its locks. Options and errors are the same
+    as for `zkfence.connect`. If the call is cancelled, any session that it has opened is closed.
     """
     make = partial(blocking.connect, hosts, session_timeout=session_timeout, connect_timeout=connect_timeout, **options)
     return Pending(_connect(make), _end)

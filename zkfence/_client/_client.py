@@ -61,6 +61,7 @@ class Client(KazooClient):
     """
 
     handler: Handler
+    _zkfence_namespace: str  # set by `connect`
 
     def __init__(
         self,

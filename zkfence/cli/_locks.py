@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -30,11 +29,12 @@ from .._admin import (
     overview,
     tidy,
 )
+from .._config import Config
 from .._contender import Contender
-from ._options import Auth, DryRun, Json, Namespace, Yes, Zk, check_expected, read_token
+from ._options import DryRun, Json, Yes, check_expected, read_duration, read_token
 from ._output import Output, confirm
 from ._table import Column, screen_size, table
-from ._zookeeper import zookeeper
+from ._zookeeper import with_config, zookeeper
 
 _NOBODY: Final = 3
 _REFUSED_IN_PART: Final = 3
@@ -42,17 +42,15 @@ _PAUSE: Final = 2.0  # seconds between two looks, at least …
 _REST: Final = 4  # … and so many times as long as one takes: it asks ZooKeeper of each lock
 _FRAME: Final = 5  # lines of a screen that show no lock
 _SHOWN: Final = 5  # names that are told one by one
-_UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 7 * 86400}
 
 locks: Final = typer.Typer(no_args_is_help=True, help="Who has which lock; take one away; remove unused names.")
 
 
 def read_span(text: str) -> float:
-    """Seconds, of ``30d`` and the like."""
-    match = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)([smhdw])", text, re.ASCII)
-    if match is None:
-        raise typer.BadParameter("a time is a number with its unit: 90s, 15m, 12h, 30d or 8w")
-    return float(match[1]) * _UNITS[match[2]]
+    """A unit is required: ``--idle 30`` is more likely to mean days than seconds."""
+    if not text.rstrip()[-1:].isalpha():
+        raise typer.BadParameter("the duration needs a unit, as in 90s, 1h30m, 30d or 8w")
+    return read_duration(text)
 
 
 Lock = Annotated[str, typer.Argument(metavar="LOCK", help="The lock's name, as the workers have it.")]
@@ -80,11 +78,10 @@ Idle = Annotated[
 
 
 @locks.command("list")
+@with_config
 def list_locks(
-    zk: Zk,
+    config: Config,
     pattern: Pattern = "*",
-    namespace: Namespace = "/zkfence",
-    auth: Auth = None,
     watch: Watch = False,
     as_json: Json = False,
 ) -> None:
@@ -97,11 +94,11 @@ def list_locks(
     """
     if watch and as_json:
         raise typer.BadParameter("--watch is for people: without it, --json prints one object")
-    with zookeeper(zk, auth) as client:
+    with zookeeper(config) as client:
         if watch:
-            _watch(lambda: overview(client, namespace=namespace, pattern=pattern))
+            _watch(lambda: overview(client, pattern=pattern))
             return
-        found = overview(client, namespace=namespace, pattern=pattern)
+        found = overview(client, pattern=pattern)
     Output(as_json).put(asdict(found) | {"in_use": [_lock_as_json(each) for each in found.in_use]})
     if not as_json:
         typer.echo(_overview(found))
@@ -116,11 +113,10 @@ def _watch(look: Callable[[], Overview]) -> None:
 
 
 @locks.command()
+@with_config
 def show(
     lock: Lock,
-    zk: Zk,
-    namespace: Namespace = "/zkfence",
-    auth: Auth = None,
+    config: Config,
     as_json: Json = False,
 ) -> None:
     """Show everybody who holds a lock or waits for it, in the order in which they are served.
@@ -128,11 +124,11 @@ def show(
     Exit status: 0; 1 if it has failed; 2 for wrong arguments; 3 if there is nobody.
     """
     output = Output(as_json)
-    with zookeeper(zk, auth) as client:
-        line = line_of(client, lock, namespace=namespace)
+    with zookeeper(config) as client:
+        line = line_of(client, lock)
     output.put({"lock_name": lock, "contenders": [_as_json(each) for each in line]})
     if not line:
-        output.tell(f"Nobody holds lock {lock!r} of {namespace}, or waits for it.")
+        output.tell(f"Nobody holds lock {lock!r} of {config.namespace}, or waits for it.")
         raise typer.Exit(_NOBODY)
     if as_json:
         return
@@ -144,13 +140,12 @@ def show(
 
 
 @locks.command("break")
+@with_config
 def break_(
     lock: Lock,
     *,
     expect: Expect = None,
-    zk: Zk,
-    namespace: Namespace = "/zkfence",
-    auth: Auth = None,
+    config: Config,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: Json = False,
@@ -164,11 +159,11 @@ def break_(
     """
     expect = check_expected(expect, f"`zkfence locks show {shlex.quote(lock)}` tells the holder's token")
     output = Output(as_json)
-    with zookeeper(zk, auth) as client:
-        line = line_of(client, lock, namespace=namespace)
+    with zookeeper(config) as client:
+        line = line_of(client, lock)
         holder = holder_with(line, lock, expect)
         waiting = [each for each in line if not each.holds]
-        output.tell(f"lock     {lock!r} of {namespace}")
+        output.tell(f"lock     {lock!r} of {config.namespace}")
         output.tell(f"holder   {holder.described}, for {_held_for(holder)}: is told that it has lost the lock")
         output.tell(f"next     {waiting[0].described}" if waiting else "next     nobody waits")
         output.tell(
@@ -176,18 +171,17 @@ def break_(
         )
         if not dry_run:
             confirm(yes)
-            break_lock(client, lock, expect, namespace=namespace)
+            break_lock(client, lock, expect)
     output.put({"lock_name": lock, "holder": _as_json(holder), "waiting": len(waiting), "dry_run": dry_run})
     output.tell("Nothing was done: --dry-run" if dry_run else "Done: it holds the lock no more.")
 
 
 @locks.command("tidy")
+@with_config
 def tidy_(
     idle: Idle,
-    zk: Zk,
+    config: Config,
     pattern: Pattern = "*",
-    namespace: Namespace = "/zkfence",
-    auth: Auth = None,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: Json = False,
@@ -200,10 +194,10 @@ def tidy_(
     Exit status: 0; 1 if it was refused or has failed; 2 for wrong arguments; 3 if ZooKeeper refuses some of them.
     """
     output = Output(as_json)
-    with zookeeper(zk, auth) as client:
+    with zookeeper(config) as client:
         with _progress("reading") as told:
-            found = find_idle(client, idle, namespace=namespace, pattern=pattern, on_progress=told)
-        output.tell(f"names    {found.names:,} in {namespace}")
+            found = find_idle(client, idle, pattern=pattern, on_progress=told)
+        output.tell(f"names    {found.names:,} in {config.namespace}")
         output.tell(f"idle     {len(found.lock_names):,}{_some(found.lock_names)}")
         if found.undated:
             output.tell(

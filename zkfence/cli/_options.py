@@ -7,6 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
+from zkfence_receivers._durations import seconds
 from zkfence_receivers.words import InvalidToken, Token
 
 _DOTTED: Final = re.compile(r"([0-9]{1,10})\.([0-9]{1,10})", re.ASCII)
@@ -22,6 +23,14 @@ def read_token(text: str) -> Token:
         return Token(sequence) if epoch == 0 and sequence < 2**31 else Token.of(epoch, sequence)
     except InvalidToken as error:
         raise typer.BadParameter(f"a token is epoch.sequence, such as 7.41, or its decimal number: {error}") from error
+
+
+def read_duration(text: str | float) -> float:
+    """The ``parser=`` of every option that takes a duration. Returns seconds."""
+    try:
+        return seconds(text, "the value")
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from error
 
 
 def check_expected(token: Token | None, source: str) -> Token:

@@ -9,10 +9,11 @@ import typer
 
 from zkfence_receivers.words import Token
 
+from .._config import Config
 from .._repair import Remaining, Repair, plan, repair
-from ._options import Auth, DryRun, Json, Namespace, Yes, Zk, read_token
+from ._options import DryRun, Json, Yes, read_duration, read_token
 from ._output import Output, confirm, refuse
-from ._zookeeper import zookeeper
+from ._zookeeper import with_config, zookeeper
 
 _SHOWN: Final = 10  # locks that are named one by one
 _REMAINING = 3
@@ -44,58 +45,53 @@ Above = Annotated[
     Token, typer.Option("--above", metavar="TOKEN", parser=read_token, help="The largest token that any store knows.")
 ]
 Wait = Annotated[
-    float, typer.Option("--wait", min=0.0, metavar="SECONDS", help="How long to wait, in all, for locks that are held.")
+    float, typer.Option("--wait", parser=read_duration, metavar="DURATION", help="Total time to wait for held locks.")
 ]
 Force = Annotated[bool, typer.Option("--force", help="Do it although it looks like a mistake.")]
 Id = Annotated[str, typer.Option("--id", metavar="ID", help="The id of the lost namespace, as the refusal names it.")]
 
 
 @epoch.command("raise", help=RAISE_HELP)
+@with_config
 def raise_epoch(
     above: Above,
-    zk: Zk,
-    path: Namespace = "/zkfence",
-    auth: Auth = None,
+    config: Config,
     wait: Wait = 30.0,
     dry_run: DryRun = False,
     yes: Yes = False,
     force: Force = False,
     as_json: Json = False,
 ) -> None:
-    _Command(above, zk, path, None, auth, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
+    _Command(above, config, None, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
 
 
 @namespace.command("adopt", help=ADOPT_HELP)
+@with_config
 def adopt_namespace(
     namespace_id: Id,
     above: Above,
-    zk: Zk,
-    path: Namespace = "/zkfence",
-    auth: Auth = None,
+    config: Config,
     wait: Wait = 30.0,
     dry_run: DryRun = False,
     yes: Yes = False,
     force: Force = False,
     as_json: Json = False,
 ) -> None:
-    _Command(above, zk, path, namespace_id, auth, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
+    _Command(above, config, namespace_id, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
 
 
 class _Command:
     """One repair, from the plan over the question to the report. With ``--json`` only that goes to standard output."""
 
-    def __init__(
-        self, above: Token, zk: str, path: str, namespace_id: str | None, auth: str | None, as_json: bool
-    ) -> None:
+    def __init__(self, above: Token, config: Config, namespace_id: str | None, as_json: bool) -> None:
         self._above = above
-        self._zk = zk
-        self._wishes: dict[str, Any] = {"namespace": path, "namespace_id": namespace_id}
-        self._auth = auth
+        self._config = config
+        self._wishes: dict[str, Any] = {"namespace": config.namespace, "namespace_id": namespace_id}
         self._output = Output(as_json)
         self._tell = self._output.tell
 
     def run(self, *, wait: float, dry_run: bool, yes: bool, force: bool) -> None:
-        with zookeeper(self._zk, self._auth) as client:
+        with zookeeper(self._config) as client:
             planned = plan(client, self._above, **self._wishes)
             self._explain(planned)
             if dry_run:
@@ -107,7 +103,7 @@ class _Command:
         self._end(done, dry_run=False)
 
     def _explain(self, planned: Repair) -> None:
-        self._tell(f"ZooKeeper {self._zk}, namespace {planned.namespace}")
+        self._tell(f"ZooKeeper {self._config.hosts}, namespace {planned.namespace}")
         if planned.former_id is None:
             self._tell(f"  id         is not there yet, is made with the id {planned.namespace_id}")
         elif planned.former_id == planned.namespace_id:

@@ -1,0 +1,43 @@
+"""ACLs in the notation of zkCli.sh: ``SCHEME:ID:PERMISSIONS,…``."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from kazoo.security import ACL, Id, Permissions
+
+_LETTERS: Final = {
+    "c": Permissions.CREATE,
+    "d": Permissions.DELETE,
+    "r": Permissions.READ,
+    "w": Permissions.WRITE,
+    "a": Permissions.ADMIN,
+}
+_SEPARATOR: Final = re.compile(r",\s*(?=\w+:)")  # an X.509 subject contains commas too
+_ENTRY: Final = re.compile(r"(\w+):(.*):([cdrwa]+)")
+_DIGEST: Final = re.compile(r"[^:]+:[A-Za-z0-9+/]{27,}={0,2}")
+
+
+def parse_acl(text: str) -> list[ACL]:
+    """Errors do not quote the text, which may contain a password by mistake."""
+    acl = []
+    for entry in _SEPARATOR.split(text):
+        match = _ENTRY.fullmatch(entry.strip())
+        if match is None:
+            raise ValueError("an ACL must be a list of SCHEME:ID:PERMISSIONS, such as digest:worker:HASH:cdrw")
+        scheme, identity, letters = match.groups()
+        if scheme == "digest" and not _DIGEST.fullmatch(identity):
+            raise ValueError(
+                "a digest entry must be digest:USER:HASH, with the hash that getAcl shows an administrator"
+            )
+        acl.append(ACL(sum(_LETTERS[letter] for letter in set(letters)), Id(scheme, identity)))
+    return acl
+
+
+def format_acl(acl: Sequence[ACL]) -> str:
+    return ",".join(
+        f"{entry.id.scheme}:{entry.id.id}:{''.join(letter for letter, bit in _LETTERS.items() if entry.perms & bit)}"
+        for entry in acl
+    )
