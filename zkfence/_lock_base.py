@@ -22,6 +22,7 @@ from zkfence_receivers import _listeners
 from zkfence_receivers.words import Mode, check_name
 
 from ._arguments import OF_OTHER_LOCKS, arguments_of, check_arguments, check_number
+from ._config import namespace_of
 from ._core._acquire import Acquisition, Procedure
 from ._core._attempt import Attempt
 from ._core._kinds import EXCLUSIVE, Kind, semaphore
@@ -85,7 +86,7 @@ class LockBase:
         name: str,
         kind: Kind,
         *,
-        namespace: str,
+        namespace: str | None,
         info: str,
         acl: Sequence[ACL] | None,
         raise_if_lost: bool,
@@ -95,7 +96,7 @@ class LockBase:
         self._check_client(client)
         check_acl(acl)
         self._held = HeldLocks.of(Session.of(client))
-        self._layout = _layout_of(namespace)
+        self._layout = _layout_of(namespace_of(client, namespace))
         self._kind = kind
         self._acl: AclSource = acl or self._session.inherited_acl(self._layout)
         self._raises_if_lost = raise_if_lost
@@ -176,7 +177,7 @@ class LockBase:
     def _finish(self, procedure: Procedure) -> None:
         """Called after every acquisition, whatever its result."""
         if self._session.cache.namespace(self._layout.namespace) is not None:
-            explicit = None if isinstance(self._acl, InheritedAcl) else self._acl
+            explicit = None if isinstance(self._acl, InheritedAcl) else self._acl or self._session.client.default_acl
             tell_if_exposed(self._session.client, self._layout, explicit)
 
     def _again(self, owner: object, *, wait: bool) -> Holding | None:
@@ -247,7 +248,7 @@ class PlainBase(LockBase):
         client: KazooClient,
         name: str,
         *,
-        namespace: str = "/zkfence",
+        namespace: str | None = None,
         info: str = "",
         acl: Sequence[ACL] | None = None,
         reentrant: bool = False,
@@ -290,7 +291,7 @@ class SemaphoreBase(LockBase):
         name: str,
         *,
         permits: int,
-        namespace: str = "/zkfence",
+        namespace: str | None = None,
         info: str = "",
         acl: Sequence[ACL] | None = None,
         raise_if_lost: bool = False,

@@ -18,7 +18,7 @@ L = TypeVar("L", bound=PlainBase)
 class Options(TypedDict, total=False):
     """Those of `FencedLock`."""
 
-    namespace: str
+    namespace: str | None
     info: str
     acl: Sequence[ACL] | None
     reentrant: bool
