@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from ._postgres import PostgresHandle, PostgresReceiver
     from ._redis import RedisHandle, RedisReceiver
     from ._sqlite import SqliteHandle, SqliteReceiver
+    from ._urls._open import open_receiver
 
 __all__ = [
     "ABSENT",
@@ -122,6 +123,7 @@ __all__ = [
     "admit",
     "check_name",
     "gateway",
+    "open_receiver",
     "with_reply",
 ]
 
@@ -145,6 +147,7 @@ _LATER: Final = {
     "SqliteHandle": "._sqlite",
     "SqliteReceiver": "._sqlite",
     "gateway": "._http._gateway",
+    "open_receiver": "._urls._open",
 }
 
 _exports.publish("zkfence_receivers.words", words.__all__)

@@ -74,6 +74,15 @@ _CLASSES: Final = {
     ReadOnlyError: "READONLY",
     TryAgainError: "TRYAGAIN",
 }
+_CAUSES: Final = {
+    "CERTIFICATE_VERIFY_FAILED": "the server's TLS certificate was rejected; check ssl_ca_certs and the host name",
+    "SSL|handshake": "the TLS connection failed; use redis:// if the server has no TLS, and set ssl_certfile and "
+    "ssl_keyfile if it requires a client certificate",
+    "closed by server|reset by peer|Broken pipe|Protocol Error": "the server closed the connection; if this persists, "
+    "it may require TLS (rediss://) or a client certificate, or be a proxy such as twemproxy that does not support "
+    "INFO and FUNCTION (connect to Redis directly)",
+    "No such file": "a TLS file or the Unix socket does not exist",
+}
 _HALF_DONE: Final = "HALFDONE"
 
 
@@ -96,7 +105,19 @@ def translate(resource: str, error: RedisError, *, unclear: bool) -> ReceiverErr
         return kind(resource, f"{resource!r}: {_DID_NOTHING[code]} ({text})")
     if isinstance(error, ResponseError):
         return None
-    return StoreFailed(resource, f"{resource!r}: the server could not be reached and nothing was sent ({text})")
+    return StoreFailed(resource, f"{resource!r}: nothing was sent: {explain(error)}")
+
+
+def explain(error: Exception) -> str:
+    """The likely cause of an error, followed by redis-py's message."""
+    text = str(error)
+    if type(error) is RedisError:  # a Sentinel lookup, which is explained already
+        return text
+    if code := _code(error, text):
+        return f"{_DID_NOTHING[code]} ({text})"
+    both = f"{text} {error.__context__}"
+    default = "the server returned an error" if isinstance(error, ResponseError) else "the server could not be reached"
+    return f"{next((cause for sign, cause in _CAUSES.items() if re.search(sign, both)), default)} ({text})"
 
 
 def refusing_master(error: BaseException) -> ReadOnlyError | None:
@@ -110,7 +131,7 @@ def may_not_ask(error: Exception) -> bool:
     return isinstance(error, ResponseError) and _code(error, str(error)) in (None, "NOPERM")
 
 
-def _code(error: RedisError, text: str) -> str | None:
+def _code(error: Exception, text: str) -> str | None:
     for kind, code in _CLASSES.items():
         if type(error) is kind:
             return code

@@ -1,0 +1,114 @@
+"""open_receiver: a receiver and its client from a store URL."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from contextlib import ExitStack, closing
+from importlib import import_module
+from typing import Any, Final
+
+from .._receiver import Receiver
+from .._secrets import read_secret, secret
+from ._parse import StoreUrl
+
+GATEWAY_KEY: Final = "ZKFENCE_GATEWAY_KEY"
+_RECEIVERS: Final = {
+    "redis": "RedisReceiver",
+    "postgres": "PostgresReceiver",
+    "mysql": "MySQLReceiver",
+    "s3": "S3Receiver",
+    "objects": "ObjectStoreReceiver",
+    "gateway": "HttpReceiver",
+    "file": "FileReceiver",
+    "sqlite": "SqliteReceiver",
+}
+
+
+def open_receiver(url: str | os.PathLike[str]) -> Receiver:
+    """Open the receiver for a store URL. The ``zkfence`` commands accept the same URLs.
+
+    ::
+
+        with open_receiver("rediss://worker@redis.example?prefix=billing&replicas=1") as store:
+            report = store.claim("report-7", grant)
+
+    The scheme selects the receiver class, and the query sets its keyword arguments and the connection options
+    (``zkfence docs configuration``). Closing the receiver also closes the client that was created for it.
+
+    Secret files are read once, by this call. A ``file:`` directory or an SQLite file is created if its parent exists; a
+    directory given as a plain path must exist. Servers are contacted by the first request, except that Redis is queried
+    immediately to detect a cluster, unless the URL has ``sentinel=`` or ``cluster=false``.
+
+    Raises `ValueError` for a malformed URL, an unknown option or an unreadable secret file, `ImportError` if the
+    store's extra is not installed, and `StoreFailed` if Redis is unreachable.
+    """
+    return open_url(StoreUrl(os.fspath(url)))
+
+
+def open_url(url: StoreUrl, *, verify: bool = True) -> Receiver:
+    """With ``verify=False``, a store is not rejected for its durability settings."""
+    kind = getattr(import_module("zkfence_receivers"), _RECEIVERS[url.kind])  # reports which extra is missing
+    options = dict(url.options)  # the functions below remove the client's options, and the receiver gets the rest
+    if not verify and url.kind not in ("file", "gateway"):
+        options["durability"] = "asserted"
+    with ExitStack() as clients:
+        arguments: list[object] = [url.address]
+        if url.kind == "redis":
+            from ._redis import connect
+
+            arguments = [connect(url.address, options, clients)]
+        elif url.kind == "s3":
+            bucket, options["prefix"] = url.bucket_and_prefix()
+            arguments = [clients.enter_context(closing(_s3_client(options))), bucket]
+        elif url.kind == "objects":
+            bucket, options["prefix"] = url.bucket_and_prefix()
+            arguments = [_obstore(bucket, options.pop("endpoint_url", None), azure=url.address.startswith("az:"))]
+        elif url.kind == "gateway":
+            options.update(key=gateway_key(options.pop("key_file", None)), tls=_tls(options))
+        receiver: Receiver = kind(*arguments, **options)
+        if url.kind in ("redis", "s3"):
+            # Not a subclass: metrics are labelled with the name of the receiver's class.
+            clients.callback(receiver.close)
+            receiver.close = clients.pop_all().close  # type: ignore[method-assign]
+        return receiver
+
+
+def gateway_key(key_file: str | None = None) -> str | None:
+    return read_secret(key_file, "key_file") if key_file else secret(GATEWAY_KEY)
+
+
+def _tls(options: dict[str, Any]) -> ssl.SSLContext | None:
+    authority, certificate, key = (options.pop(name, None) for name in ("ssl_ca", "ssl_cert", "ssl_key"))
+    if not (authority or certificate or key):
+        return None
+    try:
+        context = ssl.create_default_context(cafile=authority)
+        if certificate or key:
+            context.load_cert_chain(certificate or key, key)
+    except OSError as error:
+        raise ValueError(f"ssl_ca, ssl_cert and ssl_key must be readable PEM files: {error}") from error
+    return context
+
+
+def _s3_client(options: dict[str, Any]) -> Any:
+    import boto3
+    from botocore.exceptions import BotoCoreError
+
+    endpoint, region = options.pop("endpoint_url", None), options.pop("region", None)
+    try:
+        return boto3.Session().client("s3", endpoint_url=endpoint, region_name=region)  # the default one is shared
+    except BotoCoreError as error:
+        raise ValueError(f"{type(error).__name__}: {error}") from error
+
+
+def _obstore(bucket: str, endpoint: str | None, *, azure: bool) -> object:
+    import_module("zkfence_receivers._object_store._obstore")  # reports which extra is missing
+    from obstore.exceptions import BaseError
+    from obstore.store import AzureStore, GCSStore
+
+    emulator: Any = {"endpoint" if azure else "base_url": endpoint, "client_options": {"allow_http": True}}
+    try:
+        return (AzureStore if azure else GCSStore)(bucket, **(emulator if endpoint else {}))
+    except (BaseError, ValueError) as error:
+        raise ValueError(str(error).partition("\n")[0]) from None

@@ -1,0 +1,182 @@
+"""StoreUrl: the kind of store that a URL names, its address and its options. No message contains a secret."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from difflib import get_close_matches
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import quote, unquote
+
+from .._durations import seconds
+from .._paths import local_path
+from .._secrets import read_secret
+
+_SCHEMES: Final = {
+    "redis": ("redis://", "rediss://", "unix://"),
+    "postgres": ("postgresql://", "postgres://"),
+    "mysql": ("mysql://", "mariadb://", "mysql+pymysql://", "mariadb+pymysql://"),
+    "s3": ("s3://",),
+    "objects": ("az://", "gs://"),
+    "gateway": ("http://", "https://"),
+    "file": ("file://", "file:"),
+    "sqlite": ("sqlite:///", "sqlite:"),  # SQLAlchemy's three slashes too
+}
+_OPTIONS: Final = {
+    "redis": "prefix durability replicas replicas_timeout password_file cluster sentinel sentinel_username "
+    "sentinel_password_file socket_timeout socket_connect_timeout",
+    "postgres": "schema durability lock_timeout idle_timeout password_file",
+    "mysql": "durability lock_timeout idle_timeout password_file",
+    "s3": "durability timeout retention put_options endpoint_url region",
+    "objects": "durability timeout retention endpoint_url",
+    "gateway": "timeout key_file ssl_ca ssl_cert ssl_key",
+    "file": "lock_timeout file_mode retention",
+    "sqlite": "lock_timeout durability",
+}
+_TYPES: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
+    "cluster": ({"true": True, "false": False}.__getitem__, "true or false"),
+    "durability": ({"verify": "verify", "asserted": "asserted"}.__getitem__, "verify or asserted"),
+    "file_mode": (partial(int, base=8), "an octal number such as 640"),
+    "put_options": (lambda text: dict(json.loads(text)), "a JSON object"),
+    "replicas": (int, "an integer"),
+}
+_URL: Final = re.compile(r"([\w+]+://)(?:([^:@/?#]*)(:[^@/?#]*)?@)?([^@?#]*)(\?[^@]*)?", re.ASCII)
+
+
+class StoreUrl:
+    """A parsed store URL. Raises `ValueError`; does not connect.
+
+    ``address`` is the path, or the URL as the driver takes it, **including the password**. ``options`` are the options
+    that the driver does not take. ``flags`` are options from the command line, ``None`` if they were not given.
+    """
+
+    def __init__(self, text: str, kind: str | None = None, **flags: str | None) -> None:
+        self.kind = kind or kind_of(text)
+        self.options: dict[str, Any] = {}
+        self.address, query = _split(text, self.kind)
+        for_driver = self._take_options(query)
+        self.where = self.address if self.kind in ("file", "sqlite") else masked(text)
+        for name, value in flags.items():
+            if value is not None and self.options.setdefault(name, value) != value:
+                raise ValueError(f"the store URL and a flag set {name} to different values: remove one of them")
+        if path := self.options.pop("password_file", None):
+            parts = _URL.fullmatch(self.address)
+            if parts is None or parts[3] or "password" in for_driver:
+                raise ValueError("the store URL has both a password and password_file: remove one of them")
+            self.address = f"{parts[1]}{parts[2] or ''}:{quote(read_secret(path, 'password_file'), safe='')}@{parts[4]}"
+        if for_driver:
+            self.address += "?" + "&".join(for_driver.values())
+
+    def bucket_and_prefix(self) -> tuple[str, str]:
+        bucket, _, prefix = self.address.partition("://")[2].partition("/")
+        if not self.address.startswith(_SCHEMES[self.kind]) or not bucket or "@" in bucket or not prefix.strip("/"):
+            forms = " or ".join(f"{scheme}bucket/prefix" for scheme in _SCHEMES[self.kind])
+            raise ValueError(f"the URL must have the form {forms}, without credentials")
+        return bucket, prefix.strip("/")
+
+    def _take_options(self, query: str) -> dict[str, str]:
+        """Fill `options`, and return the driver's pairs unchanged: each driver decodes them differently."""
+        own = _OPTIONS[self.kind].split()
+        for_driver: dict[str, str] = {}
+        for number, pair in enumerate(filter(None, query.split("&")), 1):
+            name, _, value = pair.partition("=")
+            if name in self.options:
+                raise ValueError(f"the store URL sets {name} twice")
+            if name in own:
+                self.options[name] = _value(name, value)
+                continue
+            with suppress(ImportError):  # opening the store reports which extra is missing
+                if name not in (theirs := _driver_options(self.kind)):
+                    # After an unescaped ? or & in a password, the name would be a part of that password.
+                    risky = "@" in query or any("password" in each for each in for_driver) or not name.isidentifier()
+                    near = get_close_matches(name, [*own, *theirs], 1)
+                    raise ValueError(
+                        f"unknown option {f'number {number}' if risky else repr(name)} in the store URL"
+                        f"{f' (did you mean {near[0]}?)' if near else ''}. Valid options: {', '.join(own)}"
+                        + (", and the driver's connection parameters" if theirs else "")
+                    )
+            for_driver[name] = pair
+        return for_driver
+
+
+def kind_of(text: str) -> str:
+    """Detect the kind of store from the scheme, or from what exists at the path. Raises `ValueError`."""
+    for kind, schemes in _SCHEMES.items():
+        if text.startswith(schemes):
+            return kind
+    path = ""
+    with suppress(ValueError):
+        path = "" if "://" in text else _split(text, "file")[0]
+    if os.path.isdir(path):  # noqa: PTH112  # Path("") would be the current directory
+        return "file"
+    if re.match(r"[^/?]*=", text):
+        return "postgres"
+    if Path(path).is_file() or path.endswith((".db", ".sqlite", ".sqlite3")):
+        return "sqlite"
+    if path and "/" in text and Path(path).parent.is_dir():
+        raise ValueError(f"{path} does not exist. Check the path, or create it first")
+    forms = ", ".join(f"{schemes[0]}…" for schemes in _SCHEMES.values())
+    raise ValueError(f"the store must be an existing directory, an SQLite file or a URL: {forms}")
+
+
+def masked(url: str) -> str:
+    """Return a URL without its secrets, or only its scheme if it is unclear where the password ends."""
+    match = _URL.fullmatch(url)
+    if match is None:
+        scheme, separator, _ = url.partition("://")
+        return f"{scheme}://…" if separator else "…"
+    scheme, user, password, place, options = match.groups()
+    known = f"{user}:***@" if password else "***@" if user else ""  # redis-cli takes a name alone for the password
+    return f"{scheme}{known}{place}{'?…' if options else ''}"  # options can have a password too
+
+
+def _split(text: str, kind: str) -> tuple[str, str]:
+    """Return the address and the query."""
+    if kind == "postgres":  # libpq allows a ? in the password, and key=value strings have no query
+        match = re.fullmatch(r"(\w+://(?:[^@/]*@)?+[^?]*)\?(.*)", text)
+        return (match[1], match[2]) if match else (text, "")
+    scheme = next((each for each in _SCHEMES[kind] if text.startswith(each)), "")
+    address, _, query = text.removeprefix(scheme).partition("?")
+    if kind not in ("file", "sqlite"):
+        return scheme + address, query
+    for literal, rest in ((text.removeprefix(scheme), ""), (address, query)):
+        with suppress(OSError):
+            if local_path(literal).exists():  # an existing store may have ? or % in its name
+                return str(local_path(literal)), rest
+    return str(local_path(unquote(address) if scheme else address)), query
+
+
+def _value(name: str, text: str) -> object:
+    if not text:
+        raise ValueError(f"{name} is empty in the store URL: is a variable unset?")
+    if re.search(r"[?;,\s]\w+=|#", text):  # otherwise the next option would become a part of the prefix
+        raise ValueError(f"{name} is malformed in the store URL: separate options with &, and percent-encode = and #")
+    if name.endswith(("timeout", "retention")):
+        duration = seconds(unquote(text), name)
+        return int(duration) if duration.is_integer() else duration  # MySQL takes whole seconds
+    convert, expected = _TYPES.get(name, (str, "UTF-8"))
+    try:
+        return convert(unquote(text, errors="strict"))
+    except (KeyError, TypeError, ValueError):
+        raise ValueError(f"{name} in the store URL must be {expected}") from None
+
+
+def _driver_options(kind: str) -> Collection[str]:
+    if kind == "redis":
+        from ._redis import DRIVER_OPTIONS
+
+        return DRIVER_OPTIONS
+    if kind == "postgres":
+        from psycopg.pq import Conninfo
+
+        return ["ssl", "requiressl", *(option.keyword.decode() for option in Conninfo.parse(b""))]
+    if kind == "mysql":
+        from .._mysql import _url
+
+        return _url._OPTIONS
+    return ()

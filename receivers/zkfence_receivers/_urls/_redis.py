@@ -1,0 +1,125 @@
+"""The redis-py client for a store URL: a single server, a cluster, or the master that Sentinel names."""
+
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+import inspect
+from contextlib import ExitStack, suppress
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from redis import ConnectionPool, Redis
+from redis.backoff import NoBackoff
+from redis.cluster import ClusterNode, RedisCluster
+from redis.connection import SSLConnection, parse_url
+from redis.exceptions import ConnectionError, RedisClusterException, RedisError, ResponseError
+from redis.retry import Retry
+from redis.sentinel import Sentinel
+
+from .._redis._errors import explain
+from .._secrets import read_secret, secret
+from ..words import StoreFailed
+
+DRIVER_OPTIONS: Final = {"max_connections"}.union(
+    *(inspect.signature(kind).parameters for kind in SSLConnection.__mro__)
+) - {"args", "kwargs"}
+_TIMEOUT: Final = 10.0  # seconds for a response
+_CONNECT_TIMEOUT: Final = 5.0  # below the timeout of `zkfence check`, so that it can report the cause
+_SENTINEL_TIMEOUT: Final = 2.0  # there are others to try
+
+
+def connect(address: str, options: dict[str, Any], clients: ExitStack) -> Redis | RedisCluster:
+    """Create the client, and remove its options from ``options``. Raises `ValueError` and `StoreFailed`."""
+    service, cluster = options.pop("sentinel", None), options.pop("cluster", None)
+    first, hosts = _hosts(address, 26379 if service else 6379)
+    timeouts = {name: options.pop(name) for name in ("socket_timeout", "socket_connect_timeout") if name in options}
+    if not all(0 < each < 2**31 for each in timeouts.values()):
+        raise ValueError("socket_timeout and socket_connect_timeout must be positive and finite")
+    settings = {
+        "socket_timeout": _TIMEOUT + options.get("replicas_timeout", 0),
+        "socket_connect_timeout": _CONNECT_TIMEOUT,
+        "password": secret("ZKFENCE_REDIS_PASSWORD"),
+        **timeouts,
+    }
+    if service:
+        if cluster or first.startswith("unix:"):
+            raise ValueError("sentinel cannot be combined with cluster=true or unix://")
+        return _master(service, hosts, settings | parse_url(first), timeouts, options, clients)
+    if any(name.startswith("sentinel_") for name in options) or (len(hosts) > 1 and not cluster):
+        raise ValueError("add sentinel=MASTER_NAME to the store URL, or cluster=true if the hosts are cluster nodes")
+    try:
+        client = clients.enter_context(Redis.from_url(first, **settings))
+        if cluster is None:
+            with suppress(ResponseError):  # INFO is denied: the first request reports a cluster
+                cluster = client.info("cluster").get("cluster_enabled") == 1
+        if not cluster:
+            return client
+        client.close()
+        others = [ClusterNode(*host) for host in hosts[1:]]
+        return clients.enter_context(RedisCluster.from_url(first, startup_nodes=others, **settings))
+    except (RedisError, RedisClusterException) as error:
+        raise StoreFailed("", explain(error)) from error
+
+
+def _hosts(address: str, port: int) -> tuple[str, list[tuple[str, int]]]:
+    """Validate the URL. Return it with only its first host, and the list of all hosts."""
+    try:
+        parts = urlsplit(address)
+        user, at, places = parts.netloc.rpartition("@")
+        nodes = [urlsplit(f"//{place}") for place in places.split(",")]
+        first = address.replace(parts.netloc, user + at + nodes[0].netloc, 1)
+        database = "" if parts.scheme == "unix" else parts.path.strip("/")
+        if parts.fragment or (database and not database.isdecimal()):  # redis-py would use database 0
+            raise ValueError(database)
+        ConnectionPool.from_url(first).make_connection()  # validates the options without connecting
+        return first, [(node.hostname or "localhost", node.port or port) for node in nodes]
+    except (ValueError, TypeError, RedisError):
+        raise ValueError(
+            "invalid Redis URL: expected redis://user@host:port/0, rediss://… or unix://…, with a percent-encoded "
+            "password and valid option values. The ssl_* options require rediss://"
+        ) from None
+
+
+def _master(
+    service: str,
+    hosts: list[tuple[str, int]],
+    settings: dict[str, Any],
+    timeouts: dict[str, float],
+    options: dict[str, Any],
+    clients: ExitStack,
+) -> Redis:
+    settings["ssl"] = settings.pop("connection_class", None) is SSLConnection
+    user, path = options.pop("sentinel_username", None), options.pop("sentinel_password_file", None)
+    password = read_secret(path, "sentinel_password_file") if path else secret("ZKFENCE_REDIS_SENTINEL_PASSWORD")
+    theirs = {name: value for name, value in settings.items() if name.startswith("ssl")}
+    theirs |= {"socket_timeout": _SENTINEL_TIMEOUT, "socket_connect_timeout": _SENTINEL_TIMEOUT, **timeouts}
+    theirs |= {
+        "username": user,
+        "password": password or (user and settings["password"]),
+        "retry": Retry(NoBackoff(), 0),
+    }
+    sentinel = _Sentinel(hosts, sentinel_kwargs=theirs)
+    for each in sentinel.sentinels:
+        clients.enter_context(each)
+    # The retry looks up the new master after a failover.
+    master: Redis = sentinel.master_for(service, retry=Retry(NoBackoff(), 1, (ConnectionError,)), **settings)
+    return clients.enter_context(master)
+
+
+class _Sentinel(Sentinel):
+    """Reports why no master was found. redis-py's message omits the causes and lists the connection settings."""
+
+    def discover_master(self, service_name: str) -> tuple[str, int]:
+        failures = []
+        for sentinel in self.sentinels:
+            try:
+                state = sentinel.sentinel_masters().get(service_name)
+                if state and self.check_master_state(state, service_name):
+                    self.sentinels = sorted(self.sentinels, key=lambda each: each is not sentinel)
+                    return state["ip"], state["port"]
+                reason = "the master is down" if state else "unknown master name"
+            except RedisError as error:
+                reason = explain(error)
+            failures.append("Sentinel {host}:{port}: ".format_map(sentinel.get_connection_kwargs()) + reason)
+        raise RedisError(f"no master found for {service_name!r}. {'; '.join(failures)}")
