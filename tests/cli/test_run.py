@@ -19,7 +19,7 @@ from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
 from typer.testing import CliRunner
 
-from zkfence import FencedLock
+from zkfence import FencedLock, LockTimeout
 from zkfence.cli._app import app
 from zkfence.testing import LocalEnsemble
 
@@ -52,6 +52,7 @@ class Run:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
+            process_group=0,  # a job, as a shell would start it
         )
 
     def line(self) -> str:
@@ -72,6 +73,9 @@ class Run:
             (Path("/proc") / str(self.process.pid) / "task" / str(self.process.pid) / "children").read_text().split()
         )
         return int(pid)
+
+    def is_stopped(self) -> bool:
+        return "(stopped)" in Path(f"/proc/{self.process.pid}/status").read_text()
 
     def end(self) -> tuple[int, str, str]:
         out, errors = self.process.communicate(timeout=PATIENCE)
@@ -107,15 +111,15 @@ def test_the_command_is_told_its_token_and_its_status_is_passed_on(
 @pytest.mark.parametrize(
     ("arguments", "status", "said"),
     [
-        (["report-7", "--", "no-such-command"], 127, "there is no command 'no-such-command'"),
+        (["report-7", "--", "no-such-command"], 127, "command not found: 'no-such-command'"),
         (
             ["report-7", "--", "echo a && echo b"],
             127,
-            "'echo a && echo b'. A line for a shell is typed as sh -c 'echo a",
+            "'echo a && echo b'. To run a shell command line, use sh -c 'echo a",
         ),
         (["report-7", "--", "/etc/passwd"], 126, "'/etc/passwd' cannot be executed"),
         (["--no-wait", "--", "nice", "sleep", "6"], 2, "the lock's name is missing before `--`"),
-        (["--", "-nightly", "no-such-command"], 127, "there is no command 'no-such-command'"),
+        (["--", "-nightly", "no-such-command"], 127, "command not found: 'no-such-command'"),
         (["report-7", "--store", "nowhere", "--", "true"], 2, "no store's address"),
         (["a", "--acl", "world:anyone", "--", "true"], 2, "SCHEME:ID:PERMISSIONS"),
         (["a", "--acl", "digest:worker:password:cdrw", "--", "true"], 2, "digest:USER:HASH"),
@@ -345,3 +349,100 @@ def test_new_nodes_get_the_given_acl_or_inherit_it(zkfence_ensemble, zkfence_zk,
         with running(zkfence_ensemble.hosts, name, *options, *more, command=("true",)) as run:
             assert run.end() == (0, "", "")
         assert zkfence_zk.get_acls(f"{zkfence_namespace}/locks/{name}")[0] == [entry]
+
+
+# Prints each signal that it receives. On SIGTERM, it lets its worker finish and exits with the worker's status.
+SERVICE = """
+import signal, subprocess, sys
+worker = subprocess.Popen("cat", stdin=subprocess.PIPE)
+signals = signal.valid_signals() - {signal.SIGCHLD}
+signal.pthread_sigmask(signal.SIG_BLOCK, signals)
+print("ready", flush=True)
+while (signum := signal.sigwait(signals)) != signal.SIGTERM:
+    print(int(signum), flush=True)
+worker.communicate()
+sys.exit(worker.returncode)
+"""
+
+
+@pytest.fixture
+def start(zkfence_ensemble, zkfence_namespace):
+    """Starts a run under the lock of the `lock` fixture."""
+    with contextlib.ExitStack() as stack:
+        yield lambda *options, command: stack.enter_context(
+            running(zkfence_ensemble.hosts, "a", "--namespace", zkfence_namespace, *options, command=command)
+        )
+
+
+@pytest.fixture
+def lock(zkfence_zk, zkfence_namespace):
+    return FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
+
+
+def test_every_signal_is_forwarded_and_a_reload_does_not_end_the_standby(start, lock, zkfence_zk):
+    run = start("--restart", command=(sys.executable, "-c", SERVICE))
+    assert run.line() == "ready\n"
+    others = {signal.SIGKILL, signal.SIGSTOP, signal.SIGCHLD, signal.SIGTERM, signal.SIGINT}
+    for signum in sorted(signal.valid_signals() - others):
+        run.process.send_signal(signum)
+        assert run.line() == f"{signum:d}\n"
+    zkfence_zk.delete(lock.holder().path)
+    assert "ready\n" in iter(run.line, "")
+
+
+def test_a_warm_shutdown_spares_the_workers_and_skips_the_minimum_hold(start):
+    run = start("--signal-main-only", "--restart", "--hold-at-least", "3600", command=(sys.executable, "-c", SERVICE))
+    assert run.line() == "ready\n"
+    run.process.send_signal(signal.SIGHUP)
+    assert run.line() == "1\n"
+    run.process.terminate()
+    assert run.end() == (0, "", "")
+
+
+def test_a_hangup_that_terminates_the_command_ends_the_standby(start):
+    run = start("--restart", command=("sh", "-c", "echo; exec sleep 1000"))
+    assert run.line()
+    run.process.send_signal(signal.SIGHUP)
+    assert run.end() == (128 + signal.SIGHUP, "", "")
+
+
+def test_a_job_that_is_stopped_while_waiting_neither_runs_nor_blocks_others(start, lock):
+    with lock:
+        run = start(command=("sh", "-c", 'echo "$ZKFENCE_TOKEN"; exec sleep 1000'))
+        eventually(lambda: len(lock.contenders()) == 2, "the run is queued")
+        run.process.send_signal(signal.SIGTSTP)
+        eventually(run.is_stopped, "the job is stopped")
+    with lock.acquire(timeout=PATIENCE) as meanwhile:
+        run.process.send_signal(signal.SIGCONT)
+    assert int(run.line()) > meanwhile.token
+    run.process.send_signal(signal.SIGTSTP)
+    eventually(run.is_stopped, "the job is stopped with its command")
+
+
+def test_closed_descriptors_stay_closed(zkfence_ensemble, zkfence_namespace):
+    check = "for fd in 0 1 2; do [ -e /proc/$$/fd/$fd ] && exit 9; done; exit 3"
+    run = [ZKFENCE, "run", "a", "--zk", zkfence_ensemble.hosts, "--namespace", zkfence_namespace, "--"]
+    for command, status in [(["sh", "-c", check], 3), (["no-such-command"], 127)]:
+        ended = subprocess.run(["sh", "-c", '"$@" <&- >&- 2>&-', "sh", *run, *command], timeout=PATIENCE)
+        assert ended.returncode == status
+
+
+def test_a_reader_sees_the_end_of_output_that_the_command_closes(start):
+    run = start(command=("sh", "-c", "exec sleep 1000 >&-"))
+    assert select.select([run.process.stdout], [], [], PATIENCE)[0]
+    assert (run.line(), run.process.poll()) == ("", None)
+
+
+@pytest.mark.parametrize("ended_by", ["time", "signal", "loss"])
+def test_the_minimum_hold_preserves_the_exit_status(ended_by, start, lock, zkfence_zk):
+    run = start("--hold-at-least", "0.3" if ended_by == "time" else "3600", command=("sh", "-c", "echo $$; exit 7"))
+    command = Path("/proc", run.line().strip())
+    eventually(lambda: not command.exists(), "the command has exited")
+    if ended_by == "signal":
+        with pytest.raises(LockTimeout):
+            lock.acquire(timeout=0.5)
+        run.process.terminate()
+    elif ended_by == "loss":
+        zkfence_zk.delete(lock.holder().path)
+    assert run.end()[0] == 7
+    assert lock.holder() is None

@@ -1,6 +1,12 @@
-"""``zkfence run``: a command that runs while a lock is held.
+"""``zkfence run``: run a command while holding a lock.
 
-Two processes look after it. The *front* is what the user has started: it passes signals on, and stops and ends as the
-command does. Its child, the *keeper*, has the session with ZooKeeper and is the command's parent. So the lock is kept
-while the front is stopped (Ctrl-Z), and whichever of the two is killed, the other ends the command.
+Two processes supervise the command, so the lock survives Ctrl-Z, and if either is killed the other kills the command.
+
+- ``_command``: options, and the restart loop.
+- ``_front``: the process that the user starts. It forwards signals, and stops and exits when the command does.
+- ``_keeper``: its child, the command's parent. It holds the lock, and kills the command before the lock can pass on.
+- ``_hold``: acquires the lock, claims the resource and builds the command's environment.
+- ``_signals``: which signals are forwarded, and which request a shutdown.
+- ``_processes``: starts the command, and tracks and signals its descendants.
+- ``_terminal``: hands the terminal to the command and back.
 """

@@ -18,33 +18,33 @@ from .._acl_text import parse_acl
 from .._options import Auth, Namespace, Zk, read_credentials
 from ._front import FAILED, Front, tell
 from ._hold import Wish
-from ._keeper import Keeper
+from ._keeper import LOST, Keeper
 from ._processes import NOT_STARTED
 
 _NOT_FOUND: Final = 127
 _PAUSE: Final = 1.0  # seconds between the turns of a stand-by, whose command may fail at once
 
-LockName = Annotated[str, typer.Argument(metavar="LOCK", help="The lock's name: what it protects, such as report-7.")]
-Words = Annotated[list[str], typer.Argument(metavar="COMMAND", help="The command and its arguments, behind a --.")]
+LockName = Annotated[str, typer.Argument(metavar="LOCK", help="Name of the lock, such as report-7.")]
+Words = Annotated[list[str], typer.Argument(metavar="COMMAND", help="The command and its arguments, after --.")]
 Timeout = Annotated[
     float | None,
     typer.Option(
         "--timeout",
         min=0.0,
         metavar="SECONDS",
-        show_default="for ever",
-        help="How long to wait for the lock; then the exit status is 124.",
+        show_default="no limit",
+        help="Exit with status 124 if the lock is not acquired within this time.",
     ),
 ]
-NoWait = Annotated[bool, typer.Option("--no-wait", help="Do not wait: 124 if somebody has the lock.")]
+NoWait = Annotated[bool, typer.Option("--no-wait", help="Exit with status 124 immediately if the lock is held.")]
 Permits = Annotated[
     int | None,
-    typer.Option("--permits", min=1, metavar="N", show_default=False, help="A semaphore: N may have it at a time."),
+    typer.Option("--permits", min=1, metavar="N", show_default=False, help="Use a semaphore with N permits."),
 ]
 Info = Annotated[
     str | None,
     typer.Option(
-        "--info", metavar="TEXT", show_default="the command's name", help="What others are shown of who has the lock."
+        "--info", metavar="TEXT", show_default="the command's name", help="Description shown by `zkfence locks`."
     ),
 ]
 SessionTimeout = Annotated[
@@ -61,9 +61,9 @@ StoreAddress = Annotated[
     str | None,
     typer.Option(
         "--store",
-        metavar="ADDRESS",
+        metavar="URL",
         show_default=False,
-        help="Claim a resource before the command starts: the address of a store, or of a gateway.",
+        help="Store or gateway in which to claim a resource before the command starts.",
     ),
 ]
 Resource = Annotated[
@@ -72,7 +72,7 @@ Resource = Annotated[
         "--resource",
         metavar="NAME",
         show_default="the lock's name",
-        help="With --store: what is claimed. {slot} is the slot of a semaphore.",
+        help="Resource to claim in --store. {slot} is replaced with the semaphore slot.",
     ),
 ]
 Acl = Annotated[
@@ -86,7 +86,15 @@ Acl = Annotated[
     ),
 ]
 Restart = Annotated[
-    bool, typer.Option("--restart", help="When the command has ended, wait for the lock and start it again.")
+    bool, typer.Option("--restart", help="When the command exits, wait for the lock again and restart it.")
+]
+HoldAtLeast = Annotated[
+    float,
+    typer.Option(metavar="DURATION", help="Minimum time to hold the lock, even if the command exits earlier."),
+]
+SignalMainOnly = Annotated[
+    bool,
+    typer.Option("--signal-main-only", help="Forward signals to the main process only, not to its process group."),
 ]
 
 
@@ -114,32 +122,34 @@ def run(
     store: StoreAddress = None,
     resource: Resource = None,
     restart: Restart = False,
+    hold_at_least: HoldAtLeast = 0,
+    signal_main_only: SignalMainOnly = False,
     session_timeout: SessionTimeout = 10.0,
     path: Namespace = "/zkfence",
     auth: Auth = None,
     acl: Acl = None,
 ) -> None:
-    """Run a command while a lock is held: zkfence run report-7 -- ./report.sh 7
+    """Run a command while holding a lock: zkfence run report-7 -- ./report.sh 7
 
-    If the lock is lost, the command and all that it has started are ended before anybody else can have it. The command
-    finds its token in ZKFENCE_TOKEN.
+    If ZooKeeper becomes unreachable, the command and its descendants are terminated before another client can acquire
+    the lock. The fencing token is passed in ZKFENCE_TOKEN.
 
-    Exit status: the command's, or 128 + the number of the signal that has ended it; 123 if the lock was lost; 124 if it
-    was not free in time; 125 if ZooKeeper or the store has failed; 126 if the command cannot be started; 127 if there
-    is none; 2 for wrong arguments.
+    Exit status: the command's, or 128 + N if signal N terminated it; 123 if the lock was lost; 124 if it was not
+    acquired in time; 125 on a ZooKeeper or store error; 126 if the command cannot be executed; 127 if it was not found;
+    2 for invalid arguments.
     """
     if no_wait and timeout:
-        raise typer.BadParameter("--no-wait is --timeout 0: give one of them")
+        raise typer.BadParameter("--no-wait and --timeout are mutually exclusive")
     if resource is not None and store is None:
-        raise typer.BadParameter("--resource goes with --store")
+        raise typer.BadParameter("--resource requires --store")
     if shutil.which(words[0]) is None:
         known = Path(words[0]).exists()
-        tell(f"{words[0]!r} cannot be executed" if known else f"there is no command {words[0]!r}{_shell_for(words[0])}")
+        tell(f"{words[0]!r} cannot be executed" if known else f"command not found: {words[0]!r}{_shell_for(words[0])}")
         raise typer.Exit(NOT_STARTED if known else _NOT_FOUND)
     try:
         headers = Path(tempfile.gettempdir(), f"zkfence-{uuid.uuid4().hex}.headers")
     except FileNotFoundError as error:
-        tell(f"a file with the token is for the command, and there is no place for it: {error}")
+        tell(f"cannot create the ZKFENCE_HEADERS file; set TMPDIR to a writable directory: {error}")
         raise typer.Exit(FAILED) from None
     wish = Wish(
         lock=lock,
@@ -154,6 +164,8 @@ def run(
         store=store,
         resource=resource,
         headers=headers,
+        hold_at_least=hold_at_least,
+        signal_main_only=signal_main_only,
     )
     try:
         wish.check()
@@ -172,19 +184,19 @@ def run(
 
 def _shell_for(word: str) -> str:
     """Advice for a whole line of a shell in one word."""
-    return f". A line for a shell is typed as sh -c {shlex.quote(word)}" if len(word.split()) > 1 else ""
+    return f". To run a shell command line, use sh -c {shlex.quote(word)}" if len(word.split()) > 1 else ""
 
 
 def _take_turns(words: list[str], wish: Wish, *, restart: bool) -> int:
     front, pause = Front(), 0.0
 
     def keep(front_is_alive: int) -> int:
-        return Keeper(words, front.heard, front.mask, front_is_alive).run(wish, pause=pause)
+        return Keeper(words, front, front_is_alive).run(wish, pause=pause)
 
     while True:
-        status = front.attend(keep)
+        status = front.attend(keep, restart=restart)
         wish.headers.unlink(missing_ok=True)  # which a keeper that was killed has left, perhaps with a gateway's key
-        if not restart or front.told_to_end:
+        if not restart or front.shutdown.is_requested(lock_lost=status == LOST):
             return status
-        tell(f"ended with status {status}; waiting for the lock again")
+        tell(f"exited with status {status}; waiting for the lock again")
         pause = _PAUSE

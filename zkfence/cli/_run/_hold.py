@@ -44,6 +44,8 @@ class Wish:
     store: str | None
     resource: str | None
     headers: Path
+    hold_at_least: float
+    signal_main_only: bool
 
     def check(self) -> None:
         """Raise ValueError for what can never be held."""
@@ -82,6 +84,7 @@ class Hold:
                 )
             )
             self.grant = ends.enter_context(lock.acquire(timeout=wish.timeout))
+            self.acquired_at = time.monotonic()
             slot = "" if self.grant.slot is None else str(self.grant.slot)
             resource = (wish.resource or wish.lock).replace(_SLOT, slot or _SLOT)
             headers = {}

@@ -6,7 +6,6 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Set
 from enum import Enum, auto
 from queue import Empty, SimpleQueue
 from typing import Final
@@ -14,9 +13,10 @@ from typing import Final
 from ..._errors import LockTimeout, NotConnected
 from ..._logging import get_logger
 from ..._signals import Closer
-from ._front import ENDING, FAILED
+from ._front import FAILED, Front
 from ._hold import Hold, Wish
-from ._processes import Command, adopt_orphans, descendants, reap, rename
+from ._processes import Command, adopt_orphans, descendants, disconnect, reap, rename, signal_each
+from ._signals import HANDLED, SUSPENDING
 from ._terminal import Terminal
 
 _log: Final = get_logger()  # never write to stderr here: the command may have filled the pipe
@@ -41,19 +41,24 @@ class _Ended(Exception):
     """Before there was a command. ``args[0]`` is the exit status."""
 
 
+def _safe_for(hold: Hold) -> float:
+    """Seconds until the command must be terminated, unless a heartbeat extends the lease."""
+    return hold.grant.remaining() - hold.session_timeout * (_TO_TIDY_UP + _TO_DIE)
+
+
 class Keeper:
     """One turn: waits for the lock, runs the command, and gives the lock back."""
 
-    def __init__(self, words: list[str], heard: Set[int], mask: Set[int], front_is_alive: int) -> None:
-        """``heard``: the signals that are passed on, which are blocked. ``mask``: those that the command is to have
-        blocked. ``front_is_alive``: a pipe that is closed when the front is gone."""
-        front = os.getpgrp()
+    def __init__(self, words: list[str], front: Front, front_is_alive: int) -> None:
+        """``front_is_alive``: a pipe that is closed when the front exits."""
+        group = os.getpgrp()
         os.setpgid(0, 0)  # a terminal's signals go to the front, which may be stopped by them
         rename("lock-keeper", f"keeper of a lock for {words[0]}")  # whoever kills all "zkfence" leaves it to end them
         adopt_orphans()
-        self._command = Command(words, mask)
-        self._terminal = Terminal(self._command, front)
-        self._heard = heard
+        self._command = Command(words, front.mask)
+        self._terminal = Terminal(self._command, group)
+        self._front = front
+        self._suspended = False
         self._front_is_alive = front_is_alive
         self._events: SimpleQueue[int | _Event | Hold | BaseException] = SimpleQueue()
 
@@ -63,27 +68,30 @@ class Keeper:
             threading.Thread(target=source, daemon=True).start()
         try:
             self._pause(pause)
-            threading.Thread(target=self._acquire, args=(wish,), daemon=True).start()
             hold = self._await_hold(wish)
         except _Ended as ended:
             Closer().close_sessions(within=_CLOSING)
             return int(ended.args[0])
         try:
-            status = self._attend(hold)
+            status = self._attend(hold, wish)
         finally:  # also before an unexpected error is reported
             self._end_everybody(hold)
         self._terminal.take_back()
-        hold.close(answered=status != LOST)
-        return status
+        if status is not None and status != 128 + signal.SIGINT:  # Ctrl-C may have reached only the command
+            self._hold_until(hold, hold.acquired_at + wish.hold_at_least)
+        hold.close(answered=status is not None and _safe_for(hold) > 0)
+        return LOST if status is None else status
 
     # --- what happens ---------------------------------------------------------------------------------------------
 
     def _hear_signals(self) -> None:
         while True:
-            self._events.put(signal.sigwait(self._heard))
+            self._front.shutdown.note(signum := signal.sigwait(HANDLED))
+            self._events.put(signum)
 
     def _hear_front(self) -> None:
         os.read(self._front_is_alive, 1)
+        self._front.shutdown.note(signal.SIGTERM)
         self._events.put(_Event.FRONT_ENDED)
 
     def _acquire(self, wish: Wish) -> None:
@@ -101,22 +109,29 @@ class Keeper:
     # --- before the grant -----------------------------------------------------------------------------------------
 
     def _pause(self, seconds: float) -> None:
-        if seconds and (event := self._next(seconds)) is not None:
-            self._check(event)
+        end = time.monotonic() + seconds
+        while (left := end - time.monotonic()) > 0:
+            self._check(self._next(left))
 
     def _await_hold(self, wish: Wish) -> Hold:
         while True:
-            event = self._next(None)
-            if isinstance(event, Hold):
+            threading.Thread(target=self._acquire, args=(wish,), daemon=True).start()
+            while not isinstance(event := self._next(None), Hold):
+                self._check(event)
+            if not self._suspended:
                 return event
-            self._check(event)
+            event.close(answered=True)  # a stopped job must neither start its command nor block other hosts
+            while self._suspended:
+                self._check(self._next(None))
 
     def _check(self, event: object) -> None:
         """Raise `_Ended` if that is the end of the waiting."""
         if event is _Event.FRONT_ENDED:
             raise _Ended(FAILED)
-        if isinstance(event, int) and event in ENDING:
+        if isinstance(event, int) and event in self._front.shutdown.signals:
             raise _Ended(128 + event)
+        if isinstance(event, int) and event in {*SUSPENDING, signal.SIGCONT}:
+            self._suspended = event in SUSPENDING
         if isinstance(event, LockTimeout) and not isinstance(event, NotConnected):
             if event.timeout:  # who does not wait takes it as it comes, and cron would send a mail
                 _log.error("%s", event)
@@ -127,27 +142,41 @@ class Keeper:
 
     # --- with the lock --------------------------------------------------------------------------------------------
 
-    def _attend(self, hold: Hold) -> int:
-        """Start the command, and wait until it has ended by itself or has to be ended."""
+    def _attend(self, hold: Hold, wish: Wish) -> int | None:
+        """Start the command, and wait until it exits or must be terminated. Returns ``None`` if the lock is lost."""
         hold.grant.on_lost(lambda _: self._events.put(_Event.LOST))
-        reserve = hold.session_timeout * (_TO_TIDY_UP + _TO_DIE)
-        if hold.grant.remaining() > reserve:  # a claim may have taken long
+        disconnect(self._front.pipes)
+        if _safe_for(hold) > 0:  # a claim may have taken long
+            self._front.report(running=True)
             self._command.start(hold.environment)
-        while (left := hold.grant.remaining() - reserve) > 0:
+        while (left := _safe_for(hold)) > 0:
             for pid, status in reap():
                 if pid == self._command.pid and not os.WIFSTOPPED(status):
                     return 128 + os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status)
                 if pid == self._command.pid:
-                    self._terminal.stopped(os.WSTOPSIG(status))
+                    self._front.report(running=self._terminal.stopped(os.WSTOPSIG(status)))
             event = self._next(left)
             if event is _Event.FRONT_ENDED:
                 return FAILED
-            if event == signal.SIGCONT:
-                self._terminal.go_on()
-            elif isinstance(event, int) and event != signal.SIGCHLD:
-                self._command.send(event)
-        _log.error("lock %r is lost, or about to be: the command is ended", hold.grant.lock_name)
-        return LOST
+            if isinstance(event, int) and event != signal.SIGCHLD:
+                self._forward(event, main_only=wish.signal_main_only)
+        _log.error("lock %r is lost or about to expire: terminating the command", hold.grant.lock_name)
+        return None
+
+    def _forward(self, signum: int, *, main_only: bool) -> None:
+        from_keyboard = signum == signal.SIGTSTP or (signum == signal.SIGINT and self._terminal.is_foreground())
+        if signum == signal.SIGCONT:
+            self._front.report(running=True)
+            self._terminal.go_on()
+        elif main_only and not from_keyboard:
+            signal_each([self._command.pid], signum)
+        else:
+            self._command.send(signum)
+
+    def _hold_until(self, hold: Hold, end: float) -> None:
+        """Keep the lock after the command has exited."""
+        while not self._front.shutdown.is_requested() and (left := min(end - time.monotonic(), _safe_for(hold))) > 0:
+            self._next(left)
 
     def _end_everybody(self, hold: Hold) -> None:
         """When this returns, nothing that the command has started is alive."""
@@ -163,5 +192,5 @@ class Keeper:
                 return
             killed += left <= 0
             if killed == _STUBBORN:
-                _log.error("processes that do not end, perhaps those of another user: %s", sorted(descendants()))
+                _log.error("cannot kill processes %s: they may belong to another user", sorted(descendants()))
             self._next(left if left > 0 else _AGAIN)

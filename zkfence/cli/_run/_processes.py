@@ -40,6 +40,24 @@ def rename(name: str, title: str) -> None:
         ctypes.memmove(start, title.encode()[: end - start - 1].ljust(end - start, b"\0"), end - start)
 
 
+def inherited_pipes() -> list[int]:
+    """The pipes and sockets that the command inherits, except stderr, which is needed for messages."""
+    found = []
+    for entry in Path("/dev/fd").glob("*"):
+        with contextlib.suppress(OSError):  # the descriptor of this listing
+            if (fd := int(entry.name)) != 2 and os.get_inheritable(fd) and (entry.is_fifo() or entry.is_socket()):
+                found.append(fd)
+    return found
+
+
+def disconnect(pipes: Iterable[int]) -> None:
+    """Drop this process's copies, so that the other end notices when the command closes its own."""
+    null = os.open(os.devnull, os.O_RDWR)
+    for fd in pipes:
+        os.dup2(null, fd)
+    os.close(null)
+
+
 def reap() -> Iterator[tuple[int, int]]:
     """The children that have ended or stopped since the last call, each with its status as ``os.waitpid`` gives it."""
     with contextlib.suppress(ChildProcessError):
@@ -122,7 +140,7 @@ def _wait_and_become(words: list[str], go: int, mask: Iterable[int]) -> NoReturn
         if not environment:  # the lock was not granted
             os._exit(0)
         os.environ.update(json.loads(environment))
-        for signum in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGTTOU):  # Python, and the keeper, ignore them
+        for signum in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
             signal.signal(signum, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         _execute(words)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 from typing import Final
@@ -20,24 +21,22 @@ class Terminal:
         """``front``: the front's process group, which the shell knows."""
         self._command, self._front = command, front
         self._wanted = False
-        signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # or the first change from here would stop this process
         try:
             self._tty: int | None = os.open("/dev/tty", os.O_RDWR)
         except OSError:
             self._tty = None
 
-    def stopped(self, signum: int) -> None:
-        """The command has stopped."""
-        if self._tty is None:
-            return
-        if signum in _WANTS_IT:
+    def stopped(self, signum: int) -> bool:
+        """Handle a stop of the command. Returns whether it was resumed."""
+        if signum in _WANTS_IT and self._tty is not None:
             self._wanted = True
             if self._give():
                 self._command.send(signal.SIGCONT)
-            else:  # we are in the background ourselves
-                os.killpg(self._front, signum)
+                return True
+            os.killpg(self._front, signum)  # we are in the background ourselves
         elif self.take_back():
             os.killpg(self._front, signal.SIGTSTP)
+        return False
 
     def go_on(self) -> None:
         if self._wanted:
@@ -51,11 +50,15 @@ class Terminal:
     def _give(self) -> bool:
         return self._hand_over(self._front, self._command.pid)
 
+    def is_foreground(self, group: int | None = None) -> bool:
+        """Whether keyboard signals go to ``group``, by default the front's."""
+        with contextlib.suppress(OSError):  # the terminal was closed
+            return self._tty is not None and os.tcgetpgrp(self._tty) == (group or self._front)
+        return False
+
     def _hand_over(self, giver: int, taker: int) -> bool:
-        try:
-            if self._tty is None or os.tcgetpgrp(self._tty) != giver:
-                return False
-            os.tcsetpgrp(self._tty, taker)
-        except OSError:  # it was closed
-            return False
-        return True
+        with contextlib.suppress(OSError):
+            if self._tty is not None and self.is_foreground(giver):
+                os.tcsetpgrp(self._tty, taker)  # allowed in the background, because SIGTTOU is blocked
+                return True
+        return False
