@@ -45,6 +45,9 @@ _TYPES: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
     "put_options": (lambda text: dict(json.loads(text)), "a JSON object"),
     "replicas": (int, "an integer"),
 }
+_RELATIVE_FILE: Final = re.compile(
+    r"(?:^|&)(?:\w+file|ssl_?(?:ca|ca_certs|ca_path|cert|rootcert|crl|key))=(?![/~&]|%2[fF]|$|system(?:&|$))"
+)
 _URL: Final = re.compile(r"([\w+]+://)(?:([^:@/?#]*)(:[^@/?#]*)?@)?([^@?#]*)(\?[^@]*)?", re.ASCII)
 
 
@@ -122,6 +125,16 @@ def kind_of(text: str) -> str:
         raise ValueError(f"{path} does not exist. Check the path, or create it first")
     forms = ", ".join(f"{schemes[0]}…" for schemes in _SCHEMES.values())
     raise ValueError(f"the store must be an existing directory, an SQLite file or a URL: {forms}")
+
+
+def absolute(text: str) -> str:
+    """Return an equivalent URL that is valid from any working directory. Secret files are not read."""
+    kind = kind_of(text)
+    address, query = _split(text, kind)
+    if kind in ("file", "sqlite"):
+        address = _SCHEMES[kind][0] + quote(os.fsencode(Path(address).absolute()))
+    query = _RELATIVE_FILE.sub(lambda option: f"{option[0]}{quote(str(Path.cwd()))}/", query)
+    return f"{address}?{query}" if query else address
 
 
 def masked(url: str) -> str:
