@@ -57,7 +57,6 @@ DIFFERENT: Final[dict[str, dict[str, int]]] = {
     },
     "receivers/zkfence_receivers/_redis/_receiver_async.py": {"RedisReceiver.__init__": 4},
     "zkfence/_grant_async.py": {
-        "Grant._call": 4,
         "Grant._start": 4,
         "Grant.lost": 16,
         "Grant.on_lost": 7,

@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from types import TracebackType
-from typing import Final, Protocol, Self
+from typing import Protocol
 
 from ._core._downgrade import downgrade
 from ._core._operations import SessionLost
 from ._errors import LockLost
 from ._grant_base import GrantBase
-from ._logging import get_logger
+from ._grant_common import BlockingGrant
 from ._session._driver import DeadlinePassed, Driver, leave_later, leave_now
 from ._session._holding import SILENCE, State
-
-_log: Final = get_logger()
 
 
 class Event(Protocol):
@@ -26,7 +23,7 @@ class Event(Protocol):
     def wait(self, timeout: float | None = None) -> bool: ...
 
 
-class Grant(GrantBase):
+class Grant(GrantBase, BlockingGrant):
     """One grant of one lock. A context manager: leaving it releases the lock.
 
     ``token`` is larger than that of every earlier grant of the same lock. That the grant still *holds* can never be
@@ -37,22 +34,6 @@ class Grant(GrantBase):
     __slots__ = ()
 
     _lost: Event | None
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        try:
-            loss = self._loss(error)
-            self.release()
-        except BaseException:
-            if not self._is_released:  # Ctrl-C, say, before the release had begun
-                self._release_later()
-            raise
-        if loss is not None:
-            raise loss
 
     @property
     def lost(self) -> Event:
@@ -129,10 +110,4 @@ class Grant(GrantBase):
             raise
 
     def _start(self, callback: Callable[[Grant], object]) -> None:
-        self._holding.session.client.handler.spawn(self._call, callback)
-
-    def _call(self, callback: Callable[[Grant], object]) -> None:
-        try:
-            callback(self)
-        except Exception:
-            _log.exception("an on_lost callback of lock %r failed", self.lock_name)
+        self._holding.session.client.handler.spawn(self._call, callback, self.lock_name)

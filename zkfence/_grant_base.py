@@ -6,7 +6,7 @@ import os
 import shlex
 import sys
 import warnings
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 from zkfence_receivers.words import Mode, Refused, StaleToken, Stamp, Stamps, Token, TokenRegressed
 
@@ -14,6 +14,7 @@ from ._client._hosts import host_and_port
 from ._core._contenders import is_surely_held
 from ._core._layout import contender_name
 from ._errors import GrantReleased, LockLost
+from ._grant_common import CommonGrant
 from ._logging import get_logger
 from ._session._driver import Driver, leave_later
 from ._session._holding import Holding, State
@@ -23,7 +24,7 @@ _log: Final = get_logger()
 _PATIENCE: Final = 5.0  # seconds; a worker that was refused should hear of it soon
 
 
-class GrantBase:
+class GrantBase(CommonGrant):
     """A handle on a lock that is held."""
 
     __slots__ = ("_holding", "_is_released", "_lost", "_raises_if_lost")
@@ -86,13 +87,7 @@ class GrantBase:
             source=self,
         )
 
-    def __reduce__(self) -> NoReturn:
-        raise TypeError(
-            "a grant belongs to its session and cannot be pickled; send grant.delegate(), a stamp that tasks can share"
-        )
-
     def _release_later(self) -> None:
-        """Give the lock back in the background. May be called again, and after a release that was interrupted."""
         holding = self._holding
         if os.getpid() != holding.session.pid:
             return
@@ -102,7 +97,6 @@ class GrantBase:
             leave_later(holding.session, holding.attempts)
 
     def _loss(self, error: BaseException | None) -> LockLost | None:
-        """What the end of a block has to raise, which ``error`` may come out of. To be asked before the release."""
         holding = self._holding
         if not self._raises_if_lost or error is not None or os.getpid() != holding.session.pid:
             return None
@@ -149,16 +143,6 @@ class GrantBase:
                 "downgrade this one, for they may write"
             )
 
-    def stamp(self, resource: str, *, mode: Mode | None = None) -> Stamp:
-        """A stamp for one request on ``resource``, to be sent to a service that has the receiver.
-
-        ``mode`` is the grant's own where it is not given. Each write stamp has a number of its own. Send one request
-        at a time per resource: a later one that overtakes makes the receiver refuse the earlier one. For
-        concurrent tasks, use `delegate`. Raises what `check` raises.
-        """
-        stamps = self.stamps(resource)
-        return stamps.reading() if (mode or self.mode) is Mode.READ else stamps._reserve()
-
     def delegate(self) -> Stamp:
         """A picklable stand-in for this grant, for tasks in other processes: ``store.claim(resource, delegate)``.
 
@@ -173,7 +157,6 @@ class GrantBase:
         return Stamp(self.token, f"{self._holding.granted.namespace_id}/{self.lock_name}", self.holder, self.mode)
 
     def stamps(self, resource: str) -> Stamps:
-        """The one counter of this grant's requests on ``resource``; what a receiver asks for."""
         if self._is_released:
             raise GrantReleased(self.lock_name)
         return self._holding.stamps(resource)

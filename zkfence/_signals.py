@@ -17,6 +17,9 @@ from typing import Any, Final
 
 from kazoo.client import KazooClient
 
+from zkfence_receivers._durations import Duration, seconds
+
+from . import _etcd
 from ._client._client import Client
 from ._logging import get_logger
 from ._session._session import Session
@@ -29,7 +32,7 @@ _PAUSE: Final = 0.01  # seconds until a main thread that could not be interrupte
 _TICK: Final = 0.2  # seconds; see `_Task._tick`
 
 
-def exit_on_signals(*signals: signal.Signals, grace: float = 7.0, interrupt: bool = True) -> ExitOnSignals:
+def exit_on_signals(*signals: signal.Signals, grace: Duration = 7.0, interrupt: bool = True) -> ExitOnSignals:
     """End this process in good order when it is told to: what it holds is released before it is gone.
 
     A bare SIGTERM ends Python without any clean-up: the session, and with it every lock, stays until it times out. ::
@@ -68,9 +71,7 @@ def exit_on_signals(*signals: signal.Signals, grace: float = 7.0, interrupt: boo
     Raises `RuntimeError` when entered in another thread than the main one, or where a signal is handled by the program
     that Python is embedded in.
     """
-    if not grace >= 0:  # nor NaN
-        raise ValueError(f"grace is in seconds, 0 or more, not {grace}")
-    return ExitOnSignals(signals or (signal.SIGTERM,), grace, interrupt)
+    return ExitOnSignals(signals or (signal.SIGTERM,), seconds(grace, "grace"), interrupt)
 
 
 class _State(Enum):
@@ -335,6 +336,9 @@ class Closer:
         clients = [session.client for session in Session.all()]
         deadline = time.monotonic() + _GRACE_OF_SERVER
         asked = [client for client in clients if isinstance(client, Client) and client.ask_to_end(_GRACE_OF_SERVER)]
+        for reference in _etcd.clients.valuerefs():
+            if etcd := reference():
+                etcd._close(_GRACE_OF_SERVER)
         for ending in asked:
             ending.await_end(deadline)
         for client in sorted(clients, key=lambda client: not client.connected):

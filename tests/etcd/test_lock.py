@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import json
 import os
+import signal
 import threading
+import time
 import uuid
 from base64 import b64encode
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from queue import SimpleQueue
 from typing import Any
 
 import pytest
+from urllib3 import HTTPResponse
+from urllib3.connection import HTTPConnection
 from urllib3.exceptions import ProtocolError
 
 import zkfence
@@ -186,6 +192,37 @@ def test_an_interrupt_leaves_nothing_behind(lock: EtcdLock, monkeypatch: pytest.
     grant.release()
 
 
+@pytest.mark.parametrize("kind", [TimeoutError, ConnectionError, ValueError])
+@pytest.mark.parametrize("during", ["watch", "kv/txn"])
+def test_the_error_of_a_signal_handler_reaches_the_caller(
+    zkfence_etcd: LocalEtcd, lock: EtcdLock, kind: type[Exception], during: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request, handled = HTTPConnection.request, threading.Event()
+
+    def handle(*_: object) -> None:
+        if not handled.is_set():
+            handled.set()
+            raise kind("time limit")
+
+    def signal_first(connection: HTTPConnection, method: str, url: str, **options: Any) -> None:
+        while url.endswith(during) and not handled.wait(0.01):
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+        request(connection, method, url, **options)
+        sent.put(url)
+
+    sent = SimpleQueue[str]()
+    before = signal.signal(signal.SIGUSR1, handle)
+    try:
+        with lock, zkfence_etcd.client() as other:
+            monkeypatch.setattr(HTTPConnection, "request", signal_first)
+            with pytest.raises(kind, match="time limit"):
+                EtcdLock(other, lock.name, ttl=600).acquire(timeout=PATIENCE)
+            eventually(lambda: sent.get(timeout=PATIENCE).endswith(during), "no more signals are sent")
+            eventually(lambda: len(lock.contenders()) == 1, "only the holder is left")
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+
+
 def test_listeners_hear_of_it(lock: EtcdLock) -> None:
     heard: list[events.Event] = []
     end = events.listen(heard.append)
@@ -273,6 +310,27 @@ def test_a_holder_hears_that_its_lock_was_taken_away(etcd: EtcdClient, take_away
     grant.release()
 
 
+def test_closing_the_client_notifies_its_holders_and_frees_their_locks(zkfence_etcd: LocalEtcd, lock: EtcdLock) -> None:
+    client, notified = zkfence_etcd.client(), SimpleQueue[EtcdGrant]()
+    strict = EtcdLock(client, lock.name, ttl="10m", raise_if_lost=True)
+    with strict as released:
+        released.on_lost(notified.put)
+    with pytest.raises(LockLost), strict as grant:  # noqa: PT012
+        grant.on_lost(notified.put)
+        client.close()
+        assert notified.get(timeout=PATIENCE) is grant
+        lock.acquire(timeout="1m").release()
+    grant.on_lost(notified.put)
+    assert notified.get(timeout=PATIENCE) is grant
+    assert notified.empty()
+
+
+def test_raise_if_lost_does_not_replace_the_error_of_the_block(etcd: EtcdClient) -> None:
+    with pytest.raises(KeyError), lock_of(etcd, raise_if_lost=True):  # noqa: PT012
+        etcd.close()
+        raise KeyError
+
+
 def test_who_is_cut_off_knows_it_before_anybody_else_can_have_the_lock(
     zkfence_etcd: LocalEtcd, etcd: EtcdClient
 ) -> None:
@@ -312,6 +370,7 @@ def test_a_forked_child_holds_nothing_and_takes_locks_of_its_own(lock: EtcdLock,
                 grant.release()
                 assert lock.try_acquire() is None
                 with lock_of(etcd):
+                    etcd.close()
                     status = 0
             finally:
                 os._exit(status)
@@ -339,6 +398,63 @@ def test_a_lost_reply_does_no_harm(lock: EtcdLock, method: str, monkeypatch: pyt
         assert [each.token for each in lock.contenders()] == [grant.token]
     assert lock.contenders() == []
     assert lost
+
+
+@pytest.mark.parametrize(
+    ("code", "message"), [(2, "raft proposal dropped"), (9, "etcdserver: not leader"), (14, "etcdserver: no leader")]
+)
+def test_every_request_is_retried_during_a_leader_change(
+    zkfence_etcd: LocalEtcd, code: int, message: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with EtcdClient([zkfence_etcd.endpoint] * 3, user="worker") as client:
+        post, failed = client._post, set()
+
+        def fail_once(method: str, *arguments: Any, **options: Any) -> Any:
+            if method in failed:
+                return post(method, *arguments, **options)
+            failed.add(method)
+            return HTTPResponse(json.dumps({"error": message, "message": message, "code": code}).encode(), status=500)
+
+        monkeypatch.setattr(client, "_post", fail_once)
+        lock = lock_of(client)
+        lock.acquire().release()
+        assert lock.contenders() == []
+    assert failed >= {"auth/authenticate", "lease/grant", "kv/txn", "lease/revoke"}
+
+
+def test_a_renewal_that_spans_an_election_is_repeated(
+    etcd: EtcdClient, lock: EtcdLock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def in_an_old_term(*arguments: Any) -> Any:
+        monkeypatch.undo()
+        response = etcd.ask(*arguments)
+        response["result"]["header"]["raft_term"] = "0"
+        return response
+
+    with lock as grant:
+        deadline = grant._lease.ends_at
+        monkeypatch.setattr(etcd, "ask", in_an_old_term)
+        assert grant._lease.renew(now() + PATIENCE)
+        assert grant._lease.ends_at > deadline
+
+
+@pytest.mark.parametrize("fault", ["compaction", "silent watch"])
+def test_a_waiter_notices_a_release_that_its_watch_missed(
+    zkfence_etcd: LocalEtcd, lock: EtcdLock, fault: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def release_first(key: str, revision: int, until: float) -> None:
+        grant.release()
+        if fault == "compaction":
+            monkeypatch.undo()
+            ask(other, "kv/compaction", revision=ask(other, "kv/range", key=key)["header"]["revision"], physical=True)
+            other.await_deletion(key, revision, until)
+        else:
+            time.sleep(max(0, until - now()))
+
+    with lock as grant, zkfence_etcd.client() as other:
+        monkeypatch.setattr(other, "await_deletion", release_first)
+        with EtcdLock(other, lock.name, ttl=600 if fault == "compaction" else 2).acquire(timeout=PATIENCE) as successor:
+            assert successor.token > grant.token
 
 
 def test_a_server_that_is_gone_is_left_for_the_next(zkfence_etcd: LocalEtcd, nobody: str) -> None:

@@ -95,6 +95,28 @@ def test_the_late_write_of_a_paused_holder_is_refused(
     assert check(read_history(tmp_path)).violations == []
 
 
+STUCK_WORKER = """
+import sys, threading, time, zkfence, zkfence.etcd
+lock = zkfence.etcd.EtcdLock(zkfence.etcd.EtcdClient(sys.argv[1]), "stuck", ttl=600)
+with zkfence.exit_on_signals(grace=0):
+    for _ in range(2):
+        threading.Thread(target=lambda: (lock.acquire(), time.sleep(600))).start()
+    time.sleep(600)
+"""
+
+
+def test_the_end_of_the_grace_period_removes_holders_and_waiters(zkfence_etcd: LocalEtcd) -> None:
+    command = [sys.executable, "-c", STUCK_WORKER, zkfence_etcd.endpoint]
+    with zkfence_etcd.client() as etcd, subprocess.Popen(command) as worker:
+        lock = EtcdLock(etcd, "stuck")
+        try:
+            eventually(lambda: len(lock.contenders()) == 2, "one thread holds and one waits")
+        finally:
+            worker.terminate()
+        eventually(lambda: not lock.contenders(), "the lock is free")
+    assert worker.returncode == 143
+
+
 @pytest.mark.long
 def test_eight_workers_for_a_minute(zkfence_etcd: LocalEtcd, zkfence_redis: LocalRedis, tmp_path: Path) -> None:
     end, pauses, kills = time.monotonic() + 60, 0, 0

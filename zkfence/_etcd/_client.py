@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import _thread
 import contextlib
 import itertools
 import json
 import os
 import ssl
+import sys
 import time
 from base64 import b64encode
-from collections.abc import Iterable, Mapping
-from threading import Thread
+from collections.abc import Callable, Iterable, Mapping
+from queue import SimpleQueue
+from threading import Thread, current_thread, main_thread
 from typing import Any, Final, Self
 from urllib.parse import urlsplit
 
@@ -22,18 +25,23 @@ from zkfence_receivers._http_connections import open_connections
 from .._errors import AccessDenied, LockError, NotConnected
 from .._logging import get_logger
 from .._session._lease import now
+from . import clients
 
 _log: Final = get_logger()
 _PORT: Final = 2379
 _SILENCE: Final = 5.0  # seconds; a server that says nothing for so long is left for the next one
 _PAUSE: Final = 0.2  # seconds, after all servers were tried
+_CLOSING: Final = 2.0  # seconds for close() to revoke leases
+CLOSED: Final = "the EtcdClient is closed"
 
 # gRPC's status codes, which the gateway passes on.
 NOT_FOUND: Final = 5
 FAILED_PRECONDITION: Final = 9
 _PERMISSION_DENIED: Final = 7
 _UNAUTHENTICATED: Final = 16
-_PASSING: Final = frozenset({1, 4, 14})  # CANCELLED, DEADLINE_EXCEEDED, UNAVAILABLE: no leader, say
+# CANCELLED, UNKNOWN ("raft proposal dropped"), DEADLINE_EXCEEDED, INTERNAL (a broken stream), UNAVAILABLE
+_TRANSIENT_CODES: Final = frozenset({1, 2, 4, 13, 14})
+_TRANSIENT_MESSAGES: Final = ("etcdserver: not leader", "etcdserver: too many requests")  # their codes are ambiguous
 _NO_USER: Final = "etcdserver: user name is empty"  # when authentication is switched on
 _OLD_TOKEN: Final = "revision of auth store is old"  # a JWT counts until any user or role is changed
 
@@ -72,9 +80,16 @@ class EtcdClient:
         self._login = None if user is None else {"name": user, "password": password}
         self._token: str | None = None
         self._turn = 0  # of the servers, whose is asked first
+        self._owner = 0
         self._connect()
+        clients[id(self)] = self
 
     def _connect(self) -> None:
+        """Once per process: a forked child holds nothing, and must not read its parent's responses."""
+        if self._owner == os.getpid():
+            return
+        self._is_closed = False
+        self._leases: dict[str, Callable[[str], None]] = {}  # by id: how to report the loss to the holder
         self.held: dict[str, Thread] = {}  # the keys of grants, and who has acquired them
         self._connections = [
             open_connections(host, port, (self._tls or ssl.create_default_context()) if secure else None)
@@ -92,7 +107,21 @@ class EtcdClient:
         return f"<EtcdClient {','.join(f'{host}:{port}' for _, host, port in self._endpoints)}>"
 
     def close(self) -> None:
-        """Close the connections. Release what is held before: a grant cannot be kept, nor released, any more."""
+        """Close the client and revoke its remaining leases, waiting up to 2 seconds for etcd.
+
+        Grants that were not released are lost, and pending acquisitions raise `NotConnected`.
+        """
+        self._close(_CLOSING)
+
+    def _close(self, within: float) -> None:
+        self._connect()
+        self._is_closed = True
+        leases, until = self._leases.copy(), now() + within
+        for lose in leases.values():  # first, so that holders know before a successor is granted
+            lose(CLOSED)
+        with contextlib.suppress(LockError):  # the rest expire
+            for lease in leases:
+                self.ask("lease/revoke", {"ID": lease}, until, unless=NOT_FOUND)
         for connections in self._connections:
             connections.close()
 
@@ -104,14 +133,16 @@ class EtcdClient:
         """
         failure: Exception | None = None
         for attempt in itertools.count():
+            if self._is_closed and method != "lease/revoke":  # a waiter must not replace its revoked lease
+                raise NotConnected(CLOSED)
             left = until - now()
             if left <= 0:
                 raise NotConnected(f"no etcd server answers ({self!r}): {failure}") from failure
             turn, untried = self._turn, len(self._connections) - attempt % len(self._connections)
             try:
-                return self._ask_once(method, request, min(_SILENCE, left / untried))
+                return _interruptibly(self._ask_once, method, request, min(_SILENCE, left / untried))
             except ClosedPoolError:
-                raise NotConnected("this EtcdClient is closed") from None
+                raise NotConnected(CLOSED) from None
             except HTTPError as error:
                 failure = error
             except EtcdFailed as error:
@@ -122,7 +153,7 @@ class EtcdClient:
                     self._token = None  # it has expired
                 elif _NO_USER in text:
                     raise AccessDenied("etcd wants to know who asks: EtcdClient(…, user=…, password=…)") from None
-                elif error.code not in _PASSING:
+                else:
                     raise
                 failure = error
             if self._turn == turn:  # no other thread has found out the same
@@ -135,7 +166,11 @@ class EtcdClient:
 
     def await_deletion(self, key: str, revision: int, until: float) -> None:
         """Wait until ``key``, as the gateway has it, is deleted after that revision. May also return early."""
-        request = {"create_request": {"key": key, "start_revision": str(revision + 1), "filters": ["NOPUT"]}}
+        _interruptibly(self._watch, key, revision, until)
+
+    def _watch(self, key: str, revision: int, until: float) -> None:
+        # Not revision + 1: a compaction at exactly the start revision drops its deletion without cancelling the watch.
+        request = {"create_request": {"key": key, "start_revision": str(revision), "filters": ["NOPUT"]}}
         with (
             contextlib.suppress(HTTPError, ValueError),  # a proxy's answer may be no JSON
             self._post("watch", request, until - now(), stream=True) as answer,
@@ -165,8 +200,7 @@ class EtcdClient:
     def _post(
         self, method: str, request: Mapping[str, object], timeout: float, *, stream: bool = False
     ) -> urllib3.BaseHTTPResponse:
-        if self._owner != os.getpid():
-            self._connect()  # a forked child, which holds nothing, and would read its parent's answers
+        self._connect()
         return self._connections[self._turn % len(self._connections)].request(
             "POST",
             f"/v3/{method}",
@@ -178,8 +212,29 @@ class EtcdClient:
         )
 
 
+def _interruptibly(call: Callable[..., Any], *arguments: object) -> Any:
+    """Keep I/O out of the main thread, where urllib3 would take a signal handler's `TimeoutError` for its own."""
+    if current_thread() is not main_thread() or sys.is_finalizing():
+        return call(*arguments)
+    outcomes: SimpleQueue[Any] = SimpleQueue()
+
+    def run() -> None:
+        try:
+            outcomes.put(call(*arguments))
+        except BaseException as error:
+            outcomes.put(error)
+
+    try:
+        _thread.start_new_thread(run, ())  # Thread.start() waits, and a handler's RuntimeError would be caught below
+    except RuntimeError:  # no thread is available, for example at exit
+        run()
+    if isinstance(outcome := outcomes.get(), BaseException):
+        raise outcome
+    return outcome
+
+
 def _read(answer: urllib3.BaseHTTPResponse) -> Any:
-    """The fields of an answer. Raises `EtcdFailed`, `AccessDenied`."""
+    """The fields of an answer. Raises `EtcdFailed`, `AccessDenied`, and `HTTPError` for what should be retried."""
     try:
         fields = json.loads(answer.data)
         if answer.status == 200 and "error" not in fields:
@@ -194,6 +249,8 @@ def _read(answer: urllib3.BaseHTTPResponse) -> Any:
             f"this is no answer of etcd's JSON gateway: {answer.status} {text!r}. Is it the client port of etcd 3.4 or "
             "later? With a configuration file, 3.4 needs `enable-grpc-gateway: true` there"
         ) from None
+    if message in _TRANSIENT_MESSAGES or (code in _TRANSIENT_CODES and not message.startswith("auth:")):
+        raise HTTPError(message)
     if code == _PERMISSION_DENIED:
         raise AccessDenied(f"etcd does not allow it to this user: {message}")
     raise EtcdFailed(message, code)

@@ -6,16 +6,18 @@ import contextlib
 import os
 import secrets
 import threading
+from collections.abc import Callable
 from dataclasses import replace
-from typing import Final, NoReturn, Self
+from typing import Final
 
 from zkfence_receivers.words import Mode, Refused, StaleToken, Stamp, Stamps, Token, TokenRegressed, check_name
 
 from .._errors import ForkedError, GrantReleased, LockError, LockLost
+from .._grant_common import BlockingGrant
 from .._logging import get_logger
 from .._session._lease import now
 from .._session._story import Story
-from ._client import FAILED_PRECONDITION, NOT_FOUND, EtcdClient, encode
+from ._client import CLOSED, FAILED_PRECONDITION, NOT_FOUND, EtcdClient, encode
 
 _log: Final = get_logger()
 _SURE_SHARE: Final = 0.95  # of a lease: clocks differ, and the thread that tells of its end may wake up late
@@ -42,6 +44,8 @@ class Lease:
     def begin(self, until: float) -> None:
         """Let etcd grant it; also anew, when it has ended."""
         sent_at = now()
+        self._client._connect()
+        self._client._leases[self.id] = lambda _: None  # there is no holder to notify yet
         self._client.ask("lease/grant", {"ID": self.id, "TTL": str(self._ttl)}, until, unless=FAILED_PRECONDITION)
         self._proved(sent_at)
 
@@ -51,20 +55,23 @@ class Lease:
         A leader that was replaced while it stood still goes on renewing leases, which its successor lets end. But reads
         are answered by real leaders only. So a renewal counts if a later read was answered in the same term.
         """
-        sent_at = now()
-        kept = self._client.ask("lease/keepalive", {"ID": self.id}, until)["result"]
-        found = self._client.ask("kv/range", {"key": encode(self.key), "count_only": True}, until)
-        is_there = int(kept.get("TTL", 0)) > 0 and int(found.get("count", 0)) > 0
-        if is_there and kept["header"]["raft_term"] == found["header"]["raft_term"]:
-            self._proved(sent_at)
-        return is_there
+        while True:  # after an election, the next beat may be too late
+            sent_at = now()
+            kept = self._client.ask("lease/keepalive", {"ID": self.id}, until)["result"]
+            found = self._client.ask("kv/range", {"key": encode(self.key), "count_only": True}, until)
+            if int(kept.get("TTL", 0)) <= 0 or int(found.get("count", 0)) == 0:
+                return False
+            if kept["header"]["raft_term"] == found["header"]["raft_term"]:
+                self._proved(sent_at)
+                return True
 
     def revoke(self) -> None:
-        """At once; where etcd does not answer, it ends by itself."""
+        """Revoke the lease. If etcd does not respond, it expires."""
         try:
             self._client.ask("lease/revoke", {"ID": self.id}, now() + _PATIENCE, unless=NOT_FOUND)
         except LockError as error:
-            _log.info("a lease in etcd could not be revoked, and ends by itself after %d s: %s", self._ttl, error)
+            _log.info("could not revoke an etcd lease, which will expire after %d s: %s", self._ttl, error)
+        self._client._leases.pop(self.id, None)
 
     def revoke_later(self) -> None:
         """In the background; the process does not end before that is done."""
@@ -76,7 +83,7 @@ class Lease:
         self.beat_at = sent_at + self.interval
 
 
-class EtcdGrant:
+class EtcdGrant(BlockingGrant):
     """One grant of an `EtcdLock`. A context manager: leaving it releases the lock.
 
     ``token`` is the create revision of the acquisition's key: larger than that of every earlier grant. That the grant
@@ -85,7 +92,16 @@ class EtcdGrant:
 
     mode: Final = Mode.WRITE
 
-    def __init__(self, client: EtcdClient, lock_name: str, stamp: Stamp, lease: Lease, story: Story) -> None:
+    def __init__(
+        self,
+        client: EtcdClient,
+        lock_name: str,
+        stamp: Stamp,
+        lease: Lease,
+        story: Story,
+        *,
+        raises_if_lost: bool = False,
+    ) -> None:
         """``stamp``: that of its first request."""
         self.lock_name: Final = lock_name
         self._client = client
@@ -93,27 +109,23 @@ class EtcdGrant:
         self._lease = lease
         self._story = story
         self._stamps: dict[str, Stamps] = {}
-        self._changing = threading.Lock()
+        self._changing = threading.RLock()  # a signal handler may release, or close the client
         self._lost = threading.Event()
         self._over = threading.Event()  # lost or released
         self._is_released = False
+        self._raises_if_lost = raises_if_lost
+        self._callbacks: list[Callable[[EtcdGrant], object]] = []
         self._reason = ""
         self._pid = os.getpid()
         client.held[lease.key] = threading.current_thread()
+        client._leases[lease.id] = self._lose
+        if client._is_closed:  # since etcd's last response
+            self._lose(CLOSED)
         threading.Thread(target=self._keep, name="zkfence-etcd-lease", daemon=True).start()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exception: object) -> None:
-        self.release()
 
     def __repr__(self) -> str:
         state = "released" if self._is_released else "lost" if self.lost.is_set() else "held"
         return f"<EtcdGrant of {self.lock_name!r}, token {self.token.dotted}, {state}>"
-
-    def __reduce__(self) -> NoReturn:
-        raise TypeError("a grant belongs to its lease and cannot be pickled; send grant.delegate() instead")
 
     @property
     def token(self) -> Token:
@@ -136,6 +148,14 @@ class EtcdGrant:
             self._lose()
         return self._lost
 
+    def on_lost(self, callback: Callable[[EtcdGrant], object]) -> None:
+        """Call ``callback(grant)`` once, in a new thread, when the grant is lost. See `zkfence.Grant.on_lost`."""
+        with self._changing:
+            if not self._reason:
+                self._callbacks.append(callback)
+                return
+        self._start(callback)
+
     def check(self) -> None:
         """Raise `LockLost`, `GrantReleased` or `ForkedError` if the grant is known to be over.
 
@@ -156,19 +176,12 @@ class EtcdGrant:
         """
         return 0.0 if self._is_released or self.lost.is_set() else max(0.0, self._lease.ends_at - now())
 
-    def stamp(self, resource: str, *, mode: Mode | None = None) -> Stamp:
-        """A stamp for one request on ``resource``, to be sent to a service that has the receiver. As `zkfence.Grant`'s:
-        one request at a time. Raises what `check` raises."""
-        stamps = self.stamps(resource)
-        return stamps.reading() if mode is Mode.READ else stamps._reserve()
-
     def delegate(self) -> Stamp:
         """A picklable stand-in for this grant, for tasks in other processes: see `zkfence.Grant.delegate`."""
         self.check()
         return replace(self._stamp, op=None)
 
     def stamps(self, resource: str) -> Stamps:
-        """The one counter of this grant's requests on ``resource``; what a receiver asks for."""
         if self._is_released:
             raise GrantReleased(self.lock_name)
         return self._stamps.setdefault(check_name(resource, "resource"), Stamps(self._stamp, self.check))
@@ -187,6 +200,12 @@ class EtcdGrant:
 
         May be called again, and after a loss. In a forked child it does nothing: the grant is the parent's.
         """
+        self._release(self._lease.revoke)
+
+    def _release_later(self) -> None:
+        self._release(self._lease.revoke_later)
+
+    def _release(self, revoke: Callable[[], None]) -> None:
         if self._is_released or os.getpid() != self._pid:
             return
         try:
@@ -195,12 +214,22 @@ class EtcdGrant:
                 was_held = not self._over.is_set()
                 self._over.set()
             self._client.held.pop(self._lease.key, None)
-            self._lease.revoke()
+            if was_held:
+                self._story.released()
+            revoke()
         except BaseException:  # Ctrl-C, say, at any of these lines
             self._lease.revoke_later()
             raise
-        if was_held:
-            self._story.released()
+
+    def _loss(self, error: BaseException | None) -> LockLost | None:
+        is_wanted = self._raises_if_lost and error is None and os.getpid() == self._pid
+        return LockLost(self.lock_name, self._reason) if is_wanted and self.lost.is_set() else None
+
+    def _start(self, callback: Callable[[EtcdGrant], object]) -> None:
+        try:
+            threading.Thread(target=self._call, args=(callback, self.lock_name), daemon=True).start()
+        except RuntimeError:
+            _log.exception("could not start an on_lost callback of lock %r", self.lock_name)
 
     def _lose(self, reason: str = "etcd has not answered in time, and may have ended the lease") -> None:
         with self._changing:
@@ -208,8 +237,11 @@ class EtcdGrant:
                 return
             self._reason = reason
             self._over.set()
+            self._lost.set()
         self._client.held.pop(self._lease.key, None)
-        self._lost.set()
+        self._client._leases.pop(self._lease.id, None)
+        for callback in self._callbacks:
+            self._start(callback)
         _log.warning("lock %r, token %s is lost: %s", self.lock_name, self.token.dotted, reason)
         self._story.lost(reason)
 

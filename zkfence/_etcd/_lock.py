@@ -13,9 +13,9 @@ from base64 import b64decode
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
+from zkfence_receivers._durations import Duration, seconds
 from zkfence_receivers.words import Mode, Stamp, Token, check_name, encode_component
 
-from .._arguments import check_timeout
 from .._contender import Contender
 from .._errors import LockError, LockTimeout, NoAnswer, NotConnected, WouldDeadlock
 from .._session._lease import now
@@ -52,20 +52,23 @@ class EtcdLock:
         client: EtcdClient,
         name: str,
         *,
-        ttl: int = 10,
+        ttl: Duration = 10,
         namespace: str = "/zkfence",
         info: str = "",
+        raise_if_lost: bool = False,
     ) -> None:
         """``ttl``: seconds, whole ones, after which etcd frees the lock of a worker that has gone silent; etcd may make
         it longer. ``namespace``: what all keys begin with. ``info``: a short text for people, shown with the contender.
         """
         if not isinstance(client, EtcdClient):
             raise TypeError(f"an EtcdLock needs an EtcdClient first, not {client!r}")
-        if type(ttl) is not int or ttl < 1:
+        ttl = seconds(ttl, "ttl")
+        if ttl < 1 or not ttl.is_integer():
             raise ValueError(f"ttl is in whole seconds, 1 or more, not {ttl!r}")
         self.name: Final = check_name(name, "lock")
         self._client = client
-        self._ttl = ttl
+        self._ttl = int(ttl)
+        self._raises_if_lost = raise_if_lost
         self._namespace = namespace.rstrip("/")
         self._folder = f"{self._namespace}/locks/{encode_component(name)}/"
         self._info = str(info or "")
@@ -74,14 +77,14 @@ class EtcdLock:
     def __repr__(self) -> str:
         return f"<EtcdLock {self.name!r} in {self._namespace} of {self._client!r}>"
 
-    def acquire(self, *, timeout: float | None = None) -> EtcdGrant:
+    def acquire(self, *, timeout: Duration | None = None) -> EtcdGrant:
         """Wait for the lock, in line.
 
         ``timeout`` is in seconds and counts for the whole call; ``None`` waits for ever, 0 tries once. Raises
         `LockTimeout` at the deadline, and `NoAnswer` where etcd has not answered; `WouldDeadlock` where this thread
         holds the lock already; `AccessDenied`.
         """
-        check_timeout(timeout)
+        timeout = None if timeout is None else seconds(timeout, "timeout")
         grant = self.try_acquire() if timeout == 0 else self._acquire(timeout)
         if grant is None:
             raise LockTimeout(self.name, 0)
@@ -103,12 +106,12 @@ class EtcdLock:
             raise
         return grant
 
-    def __exit__(self, *exception: object) -> None:
+    def __exit__(self, *exception: Any) -> None:
         """A web framework may leave in another thread than the one that has entered."""
         own = [entered for entered in self._entered if entered[0] is threading.current_thread()]
         left = own[-1] if own else self._entered[0]  # where there are newer ones, the oldest was lost
         self._entered.remove(left)
-        left[1].release()
+        left[1].__exit__(*exception)
 
     def contenders(self) -> list[Contender]:
         """Who holds the lock and who waits for it, in the order in which they are served. A snapshot.
@@ -126,7 +129,7 @@ class EtcdLock:
             if line is not None:
                 story.granted(line.place)
                 stamp = Stamp(line.place, line.lock_id, lease.holder, Mode.WRITE, 1)
-                return EtcdGrant(self._client, self.name, stamp, lease, story)
+                return EtcdGrant(self._client, self.name, stamp, lease, story, raises_if_lost=self._raises_if_lost)
             lease.revoke()
         except BaseException as error:
             lease.revoke_later()
@@ -152,7 +155,7 @@ class EtcdLock:
                 else:
                     lease.renew(until)
         except NotConnected as error:
-            if timeout is None or not wait:
+            if timeout is None or not wait or self._client._is_closed:
                 raise
             if line is not None and now() < lease.beat_at + lease.interval:  # etcd has answered lately
                 raise LockTimeout(self.name, timeout, self._holder_now(line)) from None
@@ -187,14 +190,14 @@ class EtcdLock:
             assert line.first.token is not None
             advice = "pass its grant on, or release it first"
             raise WouldDeadlock(self.name, f"token {line.first.token.dotted}", advice)
-        before = self._keys("DESCEND", limit=1) | {"max_create_revision": str(line.place - 1)}
-        answer = self._client.ask("kv/range", before, until)
-        for key in answer.get("kvs", []):
-            while True:
-                at_most = min(until, lease.beat_at)
-                self._client.await_deletion(key["key"], int(answer["header"]["revision"]), at_most)
-                if now() < at_most or not lease.renew(until):
-                    return
+        older = {"max_create_revision": str(line.place - 1)}
+        answer = self._client.ask("kv/range", self._keys("DESCEND", limit=1) | older, until)
+        while answer.get("kvs"):
+            key, at_most = answer["kvs"][0]["key"], min(until, lease.beat_at)
+            self._client.await_deletion(key, int(answer["header"]["revision"]), at_most)
+            if now() < at_most or not lease.renew(until):
+                return
+            answer = self._client.ask("kv/range", {"key": key} | older, until)  # a watch can miss the deletion
 
     def _holder_now(self, line: _Line) -> Contender:
         """Who has kept us waiting to the end: ``line`` may be old."""

@@ -76,7 +76,7 @@ class RecordedGrant(_Grant):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        loss = self._grant._loss(error) if isinstance(self._grant, GrantBase) else None
+        loss = self._grant._loss(error)
         self.release()
         if loss is not None:
             raise loss
