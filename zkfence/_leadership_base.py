@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
 
-from zkfence_receivers.words import StaleToken
+from zkfence_receivers.words import StaleToken, Stamp
 
 from ._errors import LockLost
 from ._grant_base import GrantBase
@@ -63,8 +63,8 @@ class TermBase(Generic[G]):
                 return all(map(self._is_loss, error.exceptions))
             case LockLost():
                 lost = error.lock_name == self.grant.lock_name
-            case StaleToken():
-                lost = error.stamp.token == self.grant.token
+            case StaleToken(stamp=Stamp(token=token)):  # an error that Celery has rebuilt has no stamp
+                lost = token == self.grant.token
             case _:
                 return False
         if lost:

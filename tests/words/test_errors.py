@@ -6,9 +6,11 @@ import pickle
 from collections.abc import Iterator
 
 import pytest
+from celery import Celery
 
 import zkfence
 import zkfence_receivers as receivers
+from zkfence.etcd import EtcdFailed
 from zkfence_receivers import Mark, Stamp, Token
 from zkfence_receivers.words import ReceiverError, Refused, ZkfenceError
 
@@ -41,6 +43,19 @@ def examples() -> list[ZkfenceError]:
         zkfence.ForeignNode("/zkfence/locks/a/1/x-0000000001"),
         zkfence.GrantReleased("a"),
         zkfence.ForkedError("a"),
+        zkfence.ForkedError(""),
+        zkfence.LockCancelled("a"),
+        zkfence.NoAnswer("a", 5.0),
+        zkfence.NotConnected("why"),
+        zkfence.AccessDenied("why", path="/zkfence"),
+        zkfence.MissingChroot(),
+        zkfence.MixedKinds("a", "/path"),
+        zkfence.TooManyLocks("a", 7),
+        zkfence.WouldDeadlock("a", "token 1.1"),
+        EtcdFailed("why", 3),
+        receivers.TurnHeld(STAMP.token),
+        receivers.StoreFailed("report-7", "report-7: why"),
+        receivers.TransactionEnded("report-7", committed=True),
     ]
 
 
@@ -50,6 +65,19 @@ def test_errors_are_the_same_after_pickling(error: ZkfenceError) -> None:
     assert type(again) is type(error)
     assert str(again) == str(error)
     assert again.__dict__ == error.__dict__
+
+
+@pytest.mark.parametrize("error", examples(), ids=lambda error: type(error).__name__)
+def test_errors_keep_class_and_message_in_celerys_json_results(error: ZkfenceError) -> None:
+    with Celery(broker="memory://", backend="cache+memory://", set_as_current=False) as app:
+        app.backend.mark_as_failure("task", error)
+        again = app.backend.get_task_meta("task")["result"]
+    assert (type(again), again.args) == (type(error), (str(error),))
+    assert not any(getattr(again, name) for name in vars(error)), "attributes are empty, not missing or wrong"
+
+
+def test_a_single_name_is_not_mistaken_for_a_message() -> None:
+    assert zkfence.GrantReleased("token").lock_name == "token"
 
 
 def test_a_stale_token_shows_both_tokens_and_carries_the_values() -> None:

@@ -34,9 +34,13 @@ request is never worth repeating.
 
 from __future__ import annotations
 
+import inspect
 import math
 import time
+from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
+from functools import wraps
 from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
@@ -61,9 +65,33 @@ def note_rejection() -> None:
 class ZkfenceError(Exception):
     """The root of everything that zkfence and its receivers raise on purpose. All of them can be pickled."""
 
+    def __init_subclass__(cls, **options: object) -> None:
+        super().__init_subclass__(**options)
+        if "__init__" in vars(cls) and cls.__module__.startswith(("zkfence.", "zkfence_receivers.")):
+            cls.__init__ = _accepting_message(cls.__init__)  # type: ignore[method-assign]
+
     def __reduce__(self) -> tuple[object, ...]:
         # The default would call the class with the message alone, which breaks process pools.
         return _restore, (type(self), self.args, self.__dict__.copy())
+
+
+def _accepting_message(init: Callable[..., None]) -> Callable[..., None]:
+    """Let ``type(error)(*error.args)`` rebuild an error, as Celery does. Its attributes are ``None`` then."""
+
+    @wraps(init)
+    def initialize(self: ZkfenceError, *args: object, **options: object) -> None:
+        if options or len(args) != 1 or not isinstance(text := args[0], str):
+            init(self, *args, **options)
+            return
+        with suppress(TypeError, AttributeError):  # the constructor does not take a single string
+            init(self, text)
+            # A name or path, unlike a complete message, does not end with the advice that the constructor appends.
+            if str(self) == text or not text.endswith(str(self)[-30:]):
+                return
+        self.args = args
+        vars(self).update(dict.fromkeys(list(inspect.signature(init).parameters)[1:]))
+
+    return initialize
 
 
 def _restore(error: type[ZkfenceError], args: tuple[object, ...], attributes: dict[str, object]) -> ZkfenceError:

@@ -82,6 +82,8 @@ class TokenRegressed(Refused):
     Only a claim by an exclusive or write grant is looked into: no reader gets this, nor does a stamp from elsewhere.
     """
 
+    command = ""
+
     def __init__(self, resource: str, stamp: Stamp, mark: Mark | None, *, where: str = "") -> None:
         """``where``: the options that tell the command which ensemble and namespace it is about."""
         assert mark is not None
@@ -155,6 +157,8 @@ class WrongNamespace(WrongLock):
     ``command`` makes a rebuilt ensemble go on where the lost one was; it must not be run where the other ensemble
     still lives. Empty where the pinned lock was none of zkfence's.
     """
+
+    command = ""
 
     def __init__(self, resource: str, stamp: Stamp, mark: Mark | None) -> None:
         assert mark is not None
