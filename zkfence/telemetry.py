@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Final
+
+from zkfence_receivers import _listeners
 
 from . import _errors, events
 from ._session import _session
@@ -50,7 +52,12 @@ def start(
         counts.hear(event)
         spans.hear(event)
 
-    stop_listening = events.listen(hear)
+    class Listener(_listeners.Listener):
+        def put(self, event: events.Event) -> None:
+            counts.track(event)
+            super().put(event)
+
+    stop_listening = _listeners.attach(Listener(hear))
 
     def end() -> None:
         stop_listening()
@@ -62,8 +69,7 @@ def start(
 class _Metrics:
     def __init__(self, meter: metrics.Meter, group: Callable[[str], str]) -> None:
         self._group = group
-        self._waiting: dict[str, events.LockEvent] = {}  # by holder
-        self._held: dict[str, events.LockEvent] = {}
+        self._open: dict[str, events.LockEvent] = {}  # the last event of each waiter and holder
         os.register_at_fork(after_in_child=self.forget)  # it holds nothing
         self._waits = meter.create_histogram(
             "zkfence.lock.wait.duration",
@@ -83,32 +89,31 @@ class _Metrics:
             "How long stores took for requests",
             explicit_bucket_boundaries_advisory=_OF_REQUESTS,
         )
-        for name, open_ones, what in (
-            ("zkfence.lock.wait.longest", self._waiting, "For how long the longest acquisition is waiting"),
-            ("zkfence.lock.hold.longest", self._held, "For how long a lock is being held, at most"),
+        for name, kind, what in (
+            ("zkfence.lock.wait.longest", events.Waiting, "For how long the longest acquisition is waiting"),
+            ("zkfence.lock.hold.longest", events.Granted, "For how long a lock is being held, at most"),
         ):
-            meter.create_observable_gauge(name, [self._longest(open_ones)], "s", what)
+            meter.create_observable_gauge(name, [self._longest(kind)], "s", what)
         meter.create_observable_gauge(
             "zkfence.session.count", [_count_sessions], "{session}", "ZooKeeper clients that locks were made with"
         )
 
+    def track(self, event: events.Event) -> None:
+        """Update the gauges before the event is queued, where it may be dropped. Must not block."""
+        if isinstance(event, (events.Waiting, events.Granted)):
+            self._open[event.holder] = event
+        elif isinstance(event, events.LockEvent):
+            self._open.pop(event.holder, None)
+
     def hear(self, event: events.Event) -> None:
         match event:
-            case events.Waiting():
-                self._waiting[event.holder] = event
             case events.Granted():
-                self._waiting.pop(event.holder, None)
-                self._held[event.holder] = event
                 self._waits.record(event.seconds, self._of(event))
             case events.GaveUp():
-                self._waiting.pop(event.holder, None)
-                self._held.pop(event.holder, None)  # interrupted in the moment of the grant
                 self._waits.record(event.seconds, self._of(event, event.error or "taken"))
             case events.Released():
-                self._held.pop(event.holder, None)
                 self._holds.record(event.seconds, self._of(event))
             case events.Lost():
-                self._held.pop(event.holder, None)
                 self._holds.record(event.seconds, self._of(event, _errors.LockLost))
             case events.Requested():
                 attributes = {"zkfence.store": event.store, "zkfence.action": str(event.action)}
@@ -120,11 +125,11 @@ class _Metrics:
     def _in(self, group: str) -> _Attributes:
         return {"zkfence.group": group} if group else {}
 
-    def _longest(self, those: Mapping[str, events.LockEvent]) -> _Callback:
+    def _longest(self, kind: type[events.LockEvent]) -> _Callback:
         def observe(_: metrics.CallbackOptions) -> Iterable[metrics.Observation]:
             now = time.time()
             longest = {"": 0.0}
-            for event in list(those.values()):
+            for event in [each for each in self._open.copy().values() if isinstance(each, kind)]:
                 group = self._group(event.lock)
                 longest[group] = max(longest.get(group, 0.0), now - event.at)
             return [metrics.Observation(seconds, self._in(group)) for group, seconds in longest.items()]
@@ -133,8 +138,7 @@ class _Metrics:
 
     def forget(self) -> None:
         """Nothing more will be heard of what is held."""
-        self._waiting.clear()
-        self._held.clear()
+        self._open.clear()
 
 
 def _count_sessions(_: metrics.CallbackOptions) -> Iterable[metrics.Observation]:

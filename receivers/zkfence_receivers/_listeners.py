@@ -38,8 +38,11 @@ def listen(listener: Callable[[Event], object]) -> Callable[[], None]:
     happened. So it may block and raise: errors are logged. If 10,000 events wait for it, further ones are dropped, and
     the log says so. It goes on in a forked child.
     """
+    return attach(Listener(listener))
+
+
+def attach(heard: Listener) -> Callable[[], None]:
     global listeners
-    heard = Listener(listener)
     heard.start()
     with _changing:
         listeners = (*listeners, heard)

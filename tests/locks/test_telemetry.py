@@ -17,7 +17,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 import zkfence
 from tests.tools.waiting import eventually
 from zkfence import telemetry
-from zkfence_receivers import MemoryReceiver, StaleToken
+from zkfence_receivers import MemoryReceiver, StaleToken, _listeners
 
 ALERTS = Path(__file__).parents[2] / "docs" / "alerts.yml"
 
@@ -80,3 +80,18 @@ def test_metrics_and_spans_show_a_hold_a_loss_and_a_late_write(zk: zkfence.Clien
 
     for metric in re.findall(r"\bzkfence_\w+_(?:seconds|count)\b", ALERTS.read_text(encoding="utf-8")):
         assert re.search(rf"^{metric}[{{ ]", seen.text, re.MULTILINE), metric
+
+
+def test_gauges_stay_correct_when_events_are_dropped(
+    zk: zkfence.Client, seen: Telemetry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def longest(state: str, group: str) -> float:
+        return seen.value(f'zkfence_lock_{state}_longest_seconds{{zkfence_group="{group}"}}')
+
+    with zkfence.FencedLock(zk, "early-1"):
+        eventually(lambda: longest("hold", "early") > 0, "it is held")
+        monkeypatch.setattr(_listeners, "_MOST", 0)  # the queue is full from here on
+    with zkfence.FencedLock(zk, "late-1"):
+        assert longest("hold", "early") == longest("wait", "late") == -1
+        assert longest("hold", "late") > 0
+    assert longest("hold", "late") == -1
