@@ -102,15 +102,20 @@ def test_the_last_number_of_all_can_be_used() -> None:
 
 
 def test_a_grant_that_is_over_takes_no_number() -> None:
-    over = RuntimeError("over")
+    is_over = False
 
     def check() -> None:
-        raise over
+        if is_over:
+            raise RuntimeError("over")
 
     stamps = Stamps(Stamp(Token(7), op=1), check)
-    for take in (stamps.take, stamps.reading):
+    assert stamps.take().op == 1
+    is_over = True
+    for take in (stamps.take, stamps.claiming, stamps._reserve, stamps.reading):
         with pytest.raises(RuntimeError, match="over"):
             take()
+    is_over = False  # only to read the counter
+    assert stamps.take().op == 2
 
 
 def test_a_stamp_from_elsewhere_counts_on_and_claims_once() -> None:
