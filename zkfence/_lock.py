@@ -7,7 +7,8 @@ from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, Final, ParamSpec
 
-from ._arguments import check_timeout
+from zkfence_receivers._durations import Duration, seconds
+
 from ._contender import Contender
 from ._core._contenders import find_holder, list_contenders
 from ._core._kinds import EXCLUSIVE, READ
@@ -45,7 +46,7 @@ class _Lock(LockBase):
 
     __slots__ = ()
 
-    def acquire(self, *, timeout: float | None = None) -> Grant:
+    def acquire(self, *, timeout: Duration | None = None) -> Grant:
         """Wait for the lock, in line.
 
         ``timeout`` is in seconds and counts for the whole call; ``None`` waits for ever, 0 tries once. Raises
@@ -57,7 +58,7 @@ class _Lock(LockBase):
         Not to be called from a kazoo watch callback, which would have to wake it.
         """
         if timeout is not None:
-            check_timeout(timeout)
+            timeout = seconds(timeout, "timeout")
         return self._acquire_within(timeout)
 
     def try_acquire(self) -> Grant | None:

@@ -10,7 +10,8 @@ from typing import Any, ParamSpec, TypeVar
 
 from kazoo.client import KazooClient
 
-from ._arguments import check_timeout
+from zkfence_receivers._durations import Duration, seconds
+
 from ._contender import Contender
 from ._core._contenders import find_holder, list_contenders
 from ._core._kinds import EXCLUSIVE, READ
@@ -57,7 +58,7 @@ class _Lock(LockBase):
                 "make it with zkfence.aio.connect(), or without handler="
             )
 
-    def acquire(self, *, timeout: float | None = None) -> Pending[Grant]:
+    def acquire(self, *, timeout: Duration | None = None) -> Pending[Grant]:
         """Wait for the lock, in line: ``grant = await lock.acquire()``, or ``async with lock.acquire() as grant:``.
 
         ``timeout`` is in seconds and counts for the whole call; ``None`` waits for ever, 0 tries once. Raises
@@ -67,7 +68,7 @@ class _Lock(LockBase):
         while it waits is replaced by the client's next one, at the end of the line.
         """
         if timeout is not None:
-            check_timeout(timeout)
+            timeout = seconds(timeout, "timeout")
         return Pending(self._acquire_within(timeout), Grant.__aexit__)
 
     async def try_acquire(self) -> Grant | None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from types import TracebackType
 from typing import Self
 
-from ._arguments import check_timeout
+from zkfence_receivers._durations import Duration, seconds
+
 from ._errors import LockTimeout, NoAnswer
 from ._grant import Grant
 from ._lock import FencedLock
@@ -53,13 +54,14 @@ class FencedLocks(LockSetBase[FencedLock]):
 
     _of_kind = FencedLock
 
-    def acquire(self, *, timeout: float | None = None) -> Grants:
+    def acquire(self, *, timeout: Duration | None = None) -> Grants:
         """Wait for all locks. ``timeout`` is in seconds and counts for all together.
 
         Raises what `FencedLock.acquire` raises, of the lock that was missing, and gives back what it had taken. Raises
         `WouldDeadlock` before it takes anything.
         """
-        check_timeout(timeout)
+        if timeout is not None:
+            timeout = seconds(timeout, "timeout")
         return self._acquire_within(timeout)
 
     def try_acquire(self) -> Grants | None:
