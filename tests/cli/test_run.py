@@ -22,6 +22,8 @@ from typer.testing import CliRunner
 from zkfence import FencedLock, LockTimeout
 from zkfence.cli._app import app
 from zkfence.testing import LocalEnsemble
+from zkfence_receivers import open_receiver
+from zkfence_receivers._urls._parse import absolute
 
 from ..tools.proxy import Proxy
 from ..tools.waiting import PATIENCE, Stopwatch, eventually
@@ -120,7 +122,8 @@ def test_the_command_is_told_its_token_and_its_status_is_passed_on(
         (["report-7", "--", "/etc/passwd"], 126, "'/etc/passwd' cannot be executed"),
         (["--no-wait", "--", "nice", "sleep", "6"], 2, "the lock's name is missing before `--`"),
         (["--", "-nightly", "no-such-command"], 127, "command not found: 'no-such-command'"),
-        (["report-7", "--store", "nowhere", "--", "true"], 2, "no store's address"),
+        (["report-7", "--store", "nowhere", "--", "true"], 2, "existing directory"),
+        (["a", "--hold-at-least", "soon", "--", "true"], 2, "1h30m"),
         (["a", "--acl", "world:anyone", "--", "true"], 2, "SCHEME:ID:PERMISSIONS"),
         (["a", "--acl", "digest:worker:password:cdrw", "--", "true"], 2, "digest:USER:HASH"),
         (["", "--", "true"], 2, "a lock name must not be empty"),
@@ -391,7 +394,7 @@ def test_every_signal_is_forwarded_and_a_reload_does_not_end_the_standby(start, 
 
 
 def test_a_warm_shutdown_spares_the_workers_and_skips_the_minimum_hold(start):
-    run = start("--signal-main-only", "--restart", "--hold-at-least", "3600", command=(sys.executable, "-c", SERVICE))
+    run = start("--signal-main-only", "--restart", "--hold-at-least", "1h", command=(sys.executable, "-c", SERVICE))
     assert run.line() == "ready\n"
     run.process.send_signal(signal.SIGHUP)
     assert run.line() == "1\n"
@@ -435,7 +438,7 @@ def test_a_reader_sees_the_end_of_output_that_the_command_closes(start):
 
 @pytest.mark.parametrize("ended_by", ["time", "signal", "loss"])
 def test_the_minimum_hold_preserves_the_exit_status(ended_by, start, lock, zkfence_zk):
-    run = start("--hold-at-least", "0.3" if ended_by == "time" else "3600", command=("sh", "-c", "echo $$; exit 7"))
+    run = start("--hold-at-least", "300ms" if ended_by == "time" else "1h", command=("sh", "-c", "echo $$; exit 7"))
     command = Path("/proc", run.line().strip())
     eventually(lambda: not command.exists(), "the command has exited")
     if ended_by == "signal":
@@ -446,3 +449,26 @@ def test_the_minimum_hold_preserves_the_exit_status(ended_by, start, lock, zkfen
         zkfence_zk.delete(lock.holder().path)
     assert run.end()[0] == 7
     assert lock.holder() is None
+
+
+@pytest.mark.parametrize("store", ["my data", "sqlite:marks.db?lock_timeout=5s"])
+def test_the_exported_store_url_works_from_another_directory(store, start, tmp_path, monkeypatch):
+    (tmp_path / "50%?" / "my data").mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "50%?")
+    Path("marks.db").touch()
+    run = start("--store", store, "--timeout", "1m", command=("printenv", "ZKFENCE_RUN_STORE", "ZKFENCE_TOKEN"))
+    url, token = run.end()[1].splitlines()
+    monkeypatch.chdir(tmp_path)
+    with open_receiver(url) as receiver:
+        assert receiver.mark("a").token == int(token)
+
+
+def test_files_in_the_exported_store_url_are_absolute(monkeypatch):
+    monkeypatch.chdir("/usr")
+    url = "rediss://localhost?password_file={0}secret&prefix=a&ssl_ca_certs={0}ca.pem&ssl_keyfile=/key"
+    assert absolute(url.format("")) == url.format("/usr/")
+
+
+def test_a_misspelled_store_is_not_created(start, tmp_path):
+    assert start("--store", str(tmp_path / "typo.db"), command=("true",)).end()[0] == 125
+    assert list(tmp_path.iterdir()) == []

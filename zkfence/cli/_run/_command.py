@@ -14,8 +14,9 @@ from typing import Annotated, Any, Final
 import typer
 import typer.core
 
-from .._acl_text import parse_acl
-from .._options import Auth, Namespace, Zk, read_credentials
+from ..._config import Config
+from .._options import read_duration
+from .._zookeeper import with_config
 from ._front import FAILED, Front, tell
 from ._hold import Wish
 from ._keeper import LOST, Keeper
@@ -30,8 +31,8 @@ Timeout = Annotated[
     float | None,
     typer.Option(
         "--timeout",
-        min=0.0,
-        metavar="SECONDS",
+        parser=read_duration,
+        metavar="DURATION",
         show_default="no limit",
         help="Exit with status 124 if the lock is not acquired within this time.",
     ),
@@ -45,16 +46,6 @@ Info = Annotated[
     str | None,
     typer.Option(
         "--info", metavar="TEXT", show_default="the command's name", help="Description shown by `zkfence locks`."
-    ),
-]
-SessionTimeout = Annotated[
-    float,
-    typer.Option(
-        "--session-timeout",
-        min=0.001,
-        metavar="SECONDS",
-        help="How long others wait after a crash. The command is ended when ZooKeeper has been away for a third of it, "
-        "or somewhat longer: set three times what a restart of ZooKeeper takes. A tenth is for the command to tidy up.",
     ),
 ]
 StoreAddress = Annotated[
@@ -75,22 +66,12 @@ Resource = Annotated[
         help="Resource to claim in --store. {slot} is replaced with the semaphore slot.",
     ),
 ]
-Acl = Annotated[
-    str | None,
-    typer.Option(
-        "--acl",
-        metavar="ACL",
-        envvar="ZKFENCE_ACL",
-        show_default="the namespace's",
-        help="ACL of new nodes, as in zkCli.sh: digest:worker:HASH:cdrw,digest:admin:HASH:cdrwa.",
-    ),
-]
 Restart = Annotated[
     bool, typer.Option("--restart", help="When the command exits, wait for the lock again and restart it.")
 ]
 HoldAtLeast = Annotated[
     float,
-    typer.Option(metavar="DURATION", help="Minimum time to hold the lock, even if the command exits earlier."),
+    typer.Option(parser=read_duration, metavar="DURATION", help="Hold the lock this long even if the command exits."),
 ]
 SignalMainOnly = Annotated[
     bool,
@@ -111,10 +92,11 @@ class Parser(typer.core.TyperCommand):
         return super().parse_args(ctx, args)
 
 
+@with_config
 def run(
     lock: LockName,
     words: Words,
-    zk: Zk,
+    config: Config,
     timeout: Timeout = None,
     no_wait: NoWait = False,
     permits: Permits = None,
@@ -124,15 +106,12 @@ def run(
     restart: Restart = False,
     hold_at_least: HoldAtLeast = 0,
     signal_main_only: SignalMainOnly = False,
-    session_timeout: SessionTimeout = 10.0,
-    path: Namespace = "/zkfence",
-    auth: Auth = None,
-    acl: Acl = None,
 ) -> None:
     """Run a command while holding a lock: zkfence run report-7 -- ./report.sh 7
 
-    If ZooKeeper becomes unreachable, the command and its descendants are terminated before another client can acquire
-    the lock. The fencing token is passed in ZKFENCE_TOKEN.
+    The fencing token is passed in ZKFENCE_TOKEN. If ZooKeeper becomes unreachable, the command and its descendants are
+    terminated before another client can acquire the lock. To survive an outage, set --session-timeout to three times
+    its expected duration.
 
     Exit status: the command's, or 128 + N if signal N terminated it; 123 if the lock was lost; 124 if it was not
     acquired in time; 125 on a ZooKeeper or store error; 126 if the command cannot be executed; 127 if it was not found;
@@ -153,14 +132,10 @@ def run(
         raise typer.Exit(FAILED) from None
     wish = Wish(
         lock=lock,
-        zk=zk,
-        auth=read_credentials(auth),
-        acl=None if acl is None else parse_acl(acl),
-        namespace=path,
+        config=config,
         info=Path(words[0]).name if info is None else info,
         permits=permits,
         timeout=0 if no_wait else timeout,
-        session_timeout=session_timeout,
         store=store,
         resource=resource,
         headers=headers,

@@ -3,26 +3,23 @@
 from __future__ import annotations
 
 import os
-import re
 import time
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 from urllib.parse import parse_qsl, urlencode
 
-from kazoo.security import ACL
-
-from zkfence_receivers import Receiver
-from zkfence_receivers._paths import local_path
+from zkfence_receivers._urls._open import gateway_key, open_url
+from zkfence_receivers._urls._parse import StoreUrl, absolute
 from zkfence_receivers.words import Stamp, check_name
 
-from ... import FencedLock, FencedSemaphore, connect
-from ..._client._hosts import read_hosts
+from ... import FencedLock, FencedSemaphore
+from ..._config import Config
+from ..._connect import open_client
 
 _SLOT: Final = "{slot}"
-_GATEWAY_KEY: Final = "ZKFENCE_GATEWAY_KEY"
 _HOLDERS: Final = "ZKFENCE_RUN_HOLDERS"  # of all enclosing runs, for deadlock detection
 _USUAL: Final = 0.45  # of the session timeout: what a healthy session always has left
 _LOOK: Final = 0.05  # seconds between two looks
@@ -33,14 +30,10 @@ class Wish:
     """Which lock is to be held, and how. ``headers``: the file that is to have the stamp, meanwhile."""
 
     lock: str
-    zk: str
-    auth: list[tuple[str, str]]
-    acl: list[ACL] | None
-    namespace: str
+    config: Config
     info: str
     permits: int | None
     timeout: float | None
-    session_timeout: float
     store: str | None
     resource: str | None
     headers: Path
@@ -49,15 +42,9 @@ class Wish:
 
     def check(self) -> None:
         """Raise ValueError for what can never be held."""
-        read_hosts(self.zk)
         check_name(self.lock, "lock")
-        if self.store is not None and not _is_gateway(self.store):
-            from .._stores import AddressError, store_at  # most commands need no store
-
-            try:
-                store_at(self.store)
-            except AddressError as error:
-                raise ValueError(str(error)) from error
+        if self.store is not None:
+            StoreUrl(self.store)
 
 
 class Hold:
@@ -69,31 +56,18 @@ class Hold:
     def __init__(self, wish: Wish) -> None:
         """Raises what `connect`, ``acquire`` and the store raise."""
         with ExitStack() as ends:
-            self._client = ends.enter_context(connect(wish.zk, session_timeout=wish.session_timeout, auth=wish.auth))
-            self.session_timeout = self._client.negotiated_timeout or wish.session_timeout
+            self._client = ends.enter_context(open_client(wish.config))
+            self.session_timeout = self._client.negotiated_timeout or wish.config.session_timeout
             lock = (
-                FencedLock(self._client, wish.lock, namespace=wish.namespace, info=wish.info, acl=wish.acl)
+                FencedLock(self._client, wish.lock, info=wish.info, acl=wish.config.acl)
                 if wish.permits is None
-                else FencedSemaphore(
-                    self._client,
-                    wish.lock,
-                    permits=wish.permits,
-                    namespace=wish.namespace,
-                    info=wish.info,
-                    acl=wish.acl,
-                )
+                else FencedSemaphore(self._client, wish.lock, permits=wish.permits, info=wish.info, acl=wish.config.acl)
             )
             self.grant = ends.enter_context(lock.acquire(timeout=wish.timeout))
             self.acquired_at = time.monotonic()
             slot = "" if self.grant.slot is None else str(self.grant.slot)
             resource = (wish.resource or wish.lock).replace(_SLOT, slot or _SLOT)
-            headers = {}
-            if wish.store is not None:
-                with _opened(wish.store) as receiver:
-                    receiver.claim(resource, self.grant)
-                headers["Fencing-Claimed"] = "yes"
-                if _is_gateway(wish.store) and _GATEWAY_KEY in os.environ:
-                    headers["Authorization"] = f"Bearer {os.environ[_GATEWAY_KEY]}"
+            headers = {} if wish.store is None else self._claim(StoreUrl(wish.store), resource)
             # Without the number of one request: the command may send several.
             stamp = replace(self.grant.stamp(resource), op=None)
             self.environment = {
@@ -103,12 +77,21 @@ class Hold:
                 "ZKFENCE_SENDER": _sender(stamp),
                 "ZKFENCE_SLOT": slot,
                 "ZKFENCE_RESOURCE": resource,
-                "ZKFENCE_RUN_STORE": _absolute(wish.store) if wish.store else "",
+                "ZKFENCE_RUN_STORE": absolute(wish.store) if wish.store else "",
                 _HOLDERS: urlencode([*parse_qsl(os.environ.get(_HOLDERS, "")), (wish.lock, stamp.holder)]),
                 "ZKFENCE_HEADERS": ends.enter_context(_written(wish.headers, stamp, headers)),
             }
             self._await_heartbeat()
             self._ends = ends.pop_all()
+
+    def _claim(self, store: StoreUrl, resource: str) -> dict[str, str]:
+        """Returns the additional headers for the command."""
+        if store.kind in ("file", "sqlite") and not Path(store.address).exists():  # a typo would create a new store
+            raise ValueError(f"{store.address} does not exist. Check the path, or create it first")
+        with open_url(store) as receiver:
+            receiver.claim(resource, self.grant)
+        key = gateway_key(store.options.get("key_file")) if store.kind == "gateway" else None
+        return {"Fencing-Claimed": "yes"} | ({"Authorization": f"Bearer {key}"} if key else {})
 
     def _await_heartbeat(self) -> None:
         """After a slow connect, the session is proved for a moment only, until the heartbeat has come twice: a command
@@ -122,34 +105,6 @@ class Hold:
         if not answered:
             self._client.stop()
         self._ends.close()
-
-
-def _absolute(url: str) -> str:
-    """A URL of the same store that stays valid when the command changes its working directory."""
-    if scheme := re.match("file:(//)?|sqlite:(///)?", url):
-        path = local_path(url[scheme.end() :]).absolute()
-        return f"{scheme[0]}{path}"
-    return str(local_path(url).absolute()) if os.path.exists(local_path(url)) else url  # noqa: PTH110  # never raises
-
-
-def _is_gateway(address: str) -> bool:
-    return address.startswith(("http://", "https://"))
-
-
-def _opened(address: str) -> AbstractContextManager[Receiver]:
-    if _is_gateway(address):
-        from zkfence_receivers import HttpReceiver
-
-        return closing(HttpReceiver(address, key=os.environ.get(_GATEWAY_KEY)))
-    return _opened_store(address)
-
-
-@contextmanager
-def _opened_store(address: str) -> Iterator[Receiver]:
-    from .._stores import store_at
-
-    with store_at(address).open() as (receiver, _):
-        yield receiver
 
 
 def _sender(stamp: Stamp) -> str:
