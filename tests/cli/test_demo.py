@@ -125,7 +125,7 @@ class TestOnRedisAsPlainText:
         text = on_redis.output.decode()
         places = [text.index(f"Act {number}: ") for number in ("1", "2", "3a", "3b")]
         assert places == sorted(places)
-        assert text.count("As told. ") == 4
+        assert text.count("As expected. ") == 4
         assert text.count("StaleToken: ") == 2
         assert "B1 is lost!" in text
         assert "A2 is lost!" in text

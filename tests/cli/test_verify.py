@@ -43,7 +43,7 @@ def broken(clean: Path) -> Path:
 def test_a_clean_history_ends_with_status_0(clean: Path) -> None:
     ended = run(clean)
     assert ended.exit_code == 0
-    assert "No promise was broken." in ended.output
+    assert "No violations" in ended.output
 
 
 def test_a_violation_is_shown_with_a_lane_for_each_process(broken: Path) -> None:
@@ -84,7 +84,7 @@ def test_half_a_line_is_told(clean: Path) -> None:
     path.write_bytes(path.read_bytes()[:-5])
     ended = run(path)
     assert ended.exit_code == 0
-    assert "ends in half a line" in ended.output
+    assert "incomplete line" in ended.output
 
 
 @pytest.mark.parametrize("content", [None, "", "something else\n"])

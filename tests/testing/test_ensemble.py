@@ -114,7 +114,7 @@ def test_without_a_majority_there_is_no_quorum(ensemble3: LocalEnsemble) -> None
     killed.kill()
     paused.pause()
     assert wait_until(lambda: left.role() is None, timeout=60.0)
-    with pytest.raises(ServerFailed, match="served no client for 1 s"):
+    with pytest.raises(ServerFailed, match="no client"):
         ensemble3.wait_for_quorum(timeout=1.0)
     with pytest.raises(ServerFailed, match="no leader"):
         ensemble3.leader(timeout=0.0)
@@ -190,7 +190,7 @@ def test_close_leaves_no_process_and_no_folder_whatever_letters_are_in_its_path(
 
 
 def test_a_second_start_is_refused(one_node: LocalEnsemble) -> None:
-    with pytest.raises(ServerFailed, match="started before"):
+    with pytest.raises(ServerFailed, match="already started"):
         one_node.start()
     with pytest.raises(ServerFailed, match="already running"):
         one_node.nodes[0].start()

@@ -166,7 +166,7 @@ if child == 0:
         try:
             control()
         except ServerFailed as error:
-            assert "a fork cannot control it" in str(error)
+            assert "cannot control" in str(error)
         else:
             os._exit(1)
     os._exit(0)

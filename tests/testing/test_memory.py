@@ -235,4 +235,4 @@ def test_who_does_not_speak_its_protocol_is_hung_up_on(
     with socket.create_connection((host, int(port)), timeout=PATIENCE) as browser:
         browser.sendall(b"GET / HTTP/1.1\r\n\r\n")
         assert browser.recv(1) == b""
-    assert "cannot read" in caplog.text
+    assert "malformed" in caplog.text

@@ -141,7 +141,7 @@ def test_close_leaves_no_process_and_no_folder() -> None:
 
 
 def test_a_second_start_is_refused(server: LocalRedis) -> None:
-    with pytest.raises(ServerFailed, match="started before"):
+    with pytest.raises(ServerFailed, match="already started"):
         server.start()
 
 
@@ -166,7 +166,7 @@ def test_another_server_on_the_port_does_not_pass_for_this_one(
 def test_a_configuration_that_redis_refuses_is_told_with_its_words() -> None:
     with pytest.raises(ServerFailed, match="no-such-setting") as failure:
         LocalRedis(config={"no-such-setting": "1"}).start()
-    assert "redis has ended with status 1" in str(failure.value)
+    assert "status 1" in str(failure.value)
 
 
 def test_a_missing_server_says_what_to_install(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

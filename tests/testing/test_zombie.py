@@ -116,7 +116,7 @@ def test_a_waiter_is_no_holder_and_can_be_made_a_zombie_too(
     with zkfence.FencedLock(zkfence_zk, LOCK, namespace=zkfence_namespace):
         worker = start(TAKES_THE_LOCK)
         with Zombie(worker) as zombie:
-            with pytest.raises(ZombieError, match="no such node"):
+            with pytest.raises(ZombieError, match="timed out"):
                 zombie.pause_past_session(zkfence_zk, holding(LOCK, namespace=zkfence_namespace), timeout=0.3)
             path = zombie.pause_past_session(zkfence_zk, waiting(LOCK, namespace=zkfence_namespace))
             assert zkfence_zk.exists(path) is None
@@ -166,7 +166,7 @@ def test_a_node_that_flickers_is_not_taken(
     names = itertools.cycle([f"{zkfence_namespace}/{number}" for number in range(2)])
     for _ in range(2):
         zkfence_zk.create(next(names), ephemeral=True, makepath=True)
-    with Zombie(sleeper) as zombie, pytest.raises(ZombieError, match="for long enough"):
+    with Zombie(sleeper) as zombie, pytest.raises(ZombieError, match="timed out"):
         zombie.pause_past_session(zkfence_zk, lambda zk, pid: next(names), timeout=0.5)
     assert not stands(sleeper.pid)
 
@@ -184,7 +184,7 @@ def test_a_session_that_does_not_end_in_time_is_an_error_and_the_worker_goes_on(
     sleeper: subprocess.Popen[bytes], zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     zkfence_zk.create(zkfence_namespace, ephemeral=True)  # the session of this test, and not of the worker
-    with pytest.raises(ZombieError, match=r"still there after 0\.5 s"):
+    with pytest.raises(ZombieError, match=r"after 0\.5 s"):
         Zombie(sleeper).pause_past_session(zkfence_zk, zkfence_namespace, timeout=0.5)
     assert not stands(sleeper.pid)
 
@@ -208,10 +208,10 @@ def test_a_process_that_has_ended_is_told_apart_from_a_paused_one(
         sleeper.kill()
         assert wait_until(lambda: has_ended(sleeper.pid), timeout=60.0)  # and its status is not collected yet
         for attempt in (zombie.pause, zombie.resume, lambda: zombie.pause_past_session(zkfence_zk, "/")):
-            with pytest.raises(ZombieError, match="has ended"):
+            with pytest.raises(ZombieError, match="exited"):
                 attempt()
         sleeper.wait()
-        with pytest.raises(ZombieError, match="has ended"):
+        with pytest.raises(ZombieError, match="exited"):
             zombie.pause()
 
 

@@ -89,12 +89,12 @@ def test_a_history_that_another_program_has_saved_is_read_as_it_was(tmp_path: Pa
 @pytest.mark.parametrize(
     ("wrong", "why"),
     [
-        ('{"event":"invoke","time":"noon","id":9,"action":"write"}', "'time' is a whole number, not 'noon'"),
-        ('{"event":"invoke","time":1,"id":9,"action":"write","token":"two"}', "'token' is a token, not 'two'"),
-        ('{"event":"invoke","time":1,"id":9,"action":"write","value":5}', "'value' is text, not 5"),
+        ('{"event":"invoke","time":"noon","id":9,"action":"write"}', "'time' must be an integer, got 'noon'"),
+        ('{"event":"invoke","time":1,"id":9,"action":"write","token":"two"}', "'token' must be a token, got 'two'"),
+        ('{"event":"invoke","time":1,"id":9,"action":"write","value":5}', "'value' must be a string, got 5"),
         ('{"event":"invoke","time":1,"id":9}', "the field 'action' is missing"),
-        ('{"event":"ok","time":1,"id":9}', "'ok', and no operation 9 is under way"),
-        ("half a li", "it is no JSON"),
+        ('{"event":"ok","time":1,"id":9}', "'ok' event for operation 9, which is not in progress"),
+        ("half a li", "invalid JSON"),
     ],
 )
 def test_the_very_line_that_is_wrong_is_named(tmp_path: Path, wrong: str, why: str) -> None:
@@ -120,7 +120,7 @@ def test_histories_of_different_machines_cannot_be_compared(tmp_path: Path) -> N
 
 
 def test_a_folder_without_histories_is_an_error(tmp_path: Path) -> None:
-    with pytest.raises(HistoryError, match="has no files"):
+    with pytest.raises(HistoryError, match="jsonl"):
         read_history(tmp_path)
 
 
@@ -138,7 +138,7 @@ def test_a_full_disk_leaves_no_half_line_behind(tmp_path: Path, monkeypatch: pyt
     with Recorder(tmp_path) as recorder:
         recorder.invoke("work").ok()
         monkeypatch.setattr(os, "write", lambda fd, data: write(fd, data[:10]))
-        with pytest.raises(OSError, match="could not be written"):
+        with pytest.raises(OSError, match="partially"):
             recorder.invoke("work")
         monkeypatch.undo()
         recorder.invoke("work").ok()

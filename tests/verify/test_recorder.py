@@ -168,10 +168,10 @@ def test_an_error_says_what_is_known_of_the_outcome(
 def test_who_does_not_append_where_all_append_is_told(recorder: Recorder, data: bytes) -> None:
     store = recorder.receiver(MemoryReceiver(), appending=True)
     report = store.claim("r", STAMP)
-    with pytest.raises(ValueError, match="is appended to"):
+    with pytest.raises(ValueError, match="append-only"):
         report.write(b"old\n")  # nothing was read yet
     report.read()
     report.write(b"old\n")
-    with pytest.raises(ValueError, match="is appended to"):
+    with pytest.raises(ValueError, match="append-only"):
         report.write(data)
     report.write(b"old\nnew\n")

@@ -22,28 +22,30 @@ _VIOLATED, _UNUSABLE = 1, 2
 _UNKNOWN: Final = "outcome unknown"
 _DETAIL: Final = 24  # characters of what a request has added
 
-Histories = Annotated[list[Path], typer.Argument(metavar="HISTORY", help="Files, or folders of them.")]
+Histories = Annotated[list[Path], typer.Argument(metavar="HISTORY", help="History files or directories.")]
 ZooKeeper = Annotated[
     list[Path] | None,
     typer.Option(
         "--zk-log",
         metavar="FOLDER",
         show_default=False,
-        help="The data folder of one ZooKeeper server, read after the end: then the order of grants is checked too. "
-        "Where servers were killed meanwhile: once for each server.",
+        help="Data directory of a ZooKeeper server, used to also check the order of grants. "
+        "If servers were killed during the run, repeat the option for each server.",
     ),
 ]
-Json = Annotated[bool, typer.Option("--json", help="Print one JSON object, at the end.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
 def verify(histories: Histories, zk_log: ZooKeeper = None, as_json: Json = False) -> None:
-    """Check what workers have recorded with zkfence.verify: were all tokens unique and rising, was every stale request
-    refused, is every acknowledged write there?
+    """Check a recorded history for safety violations.
 
-    HISTORY is a file, or a folder with a file of each process. They have to be of one machine. Each violation is shown
-    with the few operations that prove it.
+    Verifies that tokens were unique and increasing, stale requests were rejected, and no acknowledged write was lost.
+    Each violation is shown with the operations that prove it.
 
-    Exit status: 0 if no promise was broken; 1 if one was; 2 for wrong arguments, or what is no history.
+    HISTORY is a file written by zkfence.verify, or a directory with one file per process. All files must come from the
+    same machine.
+
+    Exit status: 0 if there are no violations, 1 if there are, 2 for invalid arguments or an invalid history.
     """
     try:
         history = read_history(*histories)
@@ -70,21 +72,19 @@ def _show(history: History, report: Report, zk_log: Sequence[Path]) -> None:
     for (action, outcome), count in sorted(report.counts.items()):
         console.print(f"  {action:<8} {outcome:<5} {count:>9}")
     for path in history.torn:
-        console.print(
-            f"  {path} ends in half a line: its process was killed while it wrote it. Nothing else is missing."
-        )
+        console.print(f"  {path} ends with an incomplete line because its process was killed. Nothing else is missing.")
     console.print(
-        f"The order of grants was checked against ZooKeeper's own log, folders: {len(zk_log)}."
+        f"The order of grants was checked against ZooKeeper's transaction log (directories: {len(zk_log)})."
         if zk_log
-        else "The order of grants was not checked: that takes --zk-log."
+        else "The order of grants was not checked. Pass --zk-log to check it."
     )
     if report.late:
-        console.print(f"  {report.late} grants returned after a newer one; whether rightly, only --zk-log can tell.")
+        console.print(f"  {report.late} grants returned after a newer one. Pass --zk-log to verify them.")
     show_violations(report, report.violations, console)
     if not report.violations:
-        console.print("No promise was broken.")
+        console.print("No violations found.")
         return
-    console.print("\nBroken promises:")
+    console.print("\nViolations:")
     for invariant, count in Counter(each.invariant for each in report.violations).most_common():
         console.print(f"  {invariant:<20} {count:>6}")
 
@@ -97,7 +97,7 @@ def show_violations(report: Report, violations: Sequence[Violation], console: Co
         console.print(f"   {violation.explanation}", markup=False)
         console.print(picture(violation.evidence, report.origins(violation)))
     if len(violations) > _SHOWN:
-        console.print(f"… and {len(violations) - _SHOWN} more; --json names them all")
+        console.print(f"… and {len(violations) - _SHOWN} more; use --json to list all of them")
 
 
 def _as_dict(history: History, report: Report) -> dict[str, object]:

@@ -1,8 +1,17 @@
-"""Servers for tests, yours of your own workers and ours: ZooKeeper and every store; and workers as zombies.
+"""Local servers and fault injection for testing workers.
 
-`MemoryZooKeeper` is a test double, for unit tests without Java. `LocalEnsemble`, `LocalEtcd`, `LocalRedis`,
-`LocalPostgres`, `LocalMariaDB`, `LocalS3`, `LocalMoto` start real servers, `Zombie` pauses a worker process past the
-end of its session. The pytest plugin ``zkfence.testing.plugin`` has fixtures for all of it. For POSIX systems.
+`MemoryZooKeeper` is a test double that needs no Java. `LocalEnsemble`, `LocalEtcd`, `LocalRedis`, `LocalPostgres`,
+`LocalMariaDB`, `LocalS3` and `LocalMoto` start server processes. `Zombie` pauses a worker until its session expires. A
+POSIX system is required.
+
+Modules:
+
+- ``plugin``: the pytest fixtures.
+- ``_ensemble``, ``_node``: real ZooKeeper servers. ``_installation`` locates ZooKeeper and Java.
+- ``_memory``: the test double, with its sessions in ``_memory_server``, its wire format in ``_memory_requests`` and its
+  nodes in ``_memory_tree``.
+- ``_etcd``: a real etcd server.
+- ``_zombie``: pauses and resumes workers.
 """
 
 # `_ensemble` starts servers, each a `_node` of what `_installation` has found; `_etcd` is etcd; `_memory` is the test

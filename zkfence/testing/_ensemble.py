@@ -34,7 +34,7 @@ _START_TIMEOUT: Final = 60.0
 
 
 class LocalEnsemble:
-    """Real ZooKeeper servers on free loopback ports: one alone, or a replicated ensemble of three (or five …).
+    """A standalone ZooKeeper server or a replicated ensemble, on free loopback ports.
 
     ::
 
@@ -43,26 +43,25 @@ class LocalEnsemble:
             ensemble.wait_for_quorum()
             with FencedLock(zk, "reports/7") as grant: ...
 
-    `close`, or the end of the ``with`` block, kills the servers and removes their folder; an interpreter that ends
-    without it, even by SIGKILL, leaves neither behind. Not to be shared by threads.
+    Calling `close` or leaving the ``with`` block kills the server processes and deletes their data. They are also
+    cleaned up if the interpreter exits or is killed. Instances are not thread-safe.
 
-    :param nodes: how many servers.
-    :param classpath: the ZooKeeper to run, as ``java -cp`` takes it. Without it: the environment's
-        ``ZKFENCE_ZOOKEEPER_CLASSPATH``, else the release in ``ZOOKEEPER_HOME``, else Debian's ``libzookeeper-java``.
-    :param tick_time: ZooKeeper's unit of time, in seconds. Short, so that sessions end and leaders are replaced
-        quickly: sessions are expired on a grid of ticks.
-    :param sync_limit: how many ticks a follower may be silent before its leader gives it up, and the other way round.
-    :param min_session_timeout: in seconds; shorter wishes of a client are raised to it.
-    :param max_session_timeout: in seconds; longer ones are lowered to it. (ZooKeeper's own default, 20 ticks, would be
-        4 seconds here.)
-    :param durable: whether a change is on disk before it is acknowledged (``forceSync``). Without it the tests run
-        faster, and a killed *machine* may lose changes; a killed server does not.
-    :param heap: the memory of each server, as ``java -Xmx`` takes it.
-    :param config: further lines of ``zoo.cfg``, or other values for those that are there.
-    :param jvm_options: further options for ``java``, such as ``-Djute.maxbuffer=…``.
+    :param nodes: The number of servers.
+    :param classpath: The ZooKeeper classpath, as for ``java -cp``. Defaults to ``ZKFENCE_ZOOKEEPER_CLASSPATH``, then
+        the release in ``ZOOKEEPER_HOME``, then Debian's ``libzookeeper-java``.
+    :param tick_time: ZooKeeper's time unit, in seconds. Sessions expire on tick boundaries. The short default speeds up
+        session expiry and leader election.
+    :param sync_limit: The number of ticks without a response after which a leader and a follower disconnect.
+    :param min_session_timeout: The lower limit for negotiated session timeouts, in seconds.
+    :param max_session_timeout: The upper limit, in seconds. ZooKeeper's default of 20 ticks would be only 4 seconds.
+    :param durable: Whether to flush each change to disk before acknowledging it (``forceSync``). Without it, tests run
+        faster and changes survive a server crash, but not a machine crash.
+    :param heap: The heap size of each server, as for ``java -Xmx``.
+    :param config: Settings to add to or override in ``zoo.cfg``.
+    :param jvm_options: Additional options for ``java``, such as ``-Djute.maxbuffer=…``.
 
-    `start` and the ``with`` block raise `ServerNotFound` where the machine has no Java or no ZooKeeper, and
-    `ServerFailed` with the end of the log of a server that does not start.
+    Starting raises `ServerNotFound` if Java or ZooKeeper is not installed, and `ServerFailed` if a server fails to
+    start.
     """
 
     def __init__(
@@ -80,7 +79,7 @@ class LocalEnsemble:
         jvm_options: Sequence[str] = (),
     ) -> None:
         if nodes < 1:
-            raise ValueError(f"an ensemble has at least one server, not {nodes}")
+            raise ValueError(f"an ensemble needs at least one server, got {nodes}")
         self._size = nodes
         self._classpath = classpath
         self._config: dict[str, str | int] = {
@@ -107,14 +106,14 @@ class LocalEnsemble:
         self.close()
 
     def start(self) -> None:
-        """Start all servers, and wait until each of them serves."""
+        """Start all servers and wait until they accept clients."""
         if self._workspace is not None:
-            raise ServerFailed("this ensemble was started before; restart() starts it again")
+            raise ServerFailed("this ensemble was already started; use restart() to restart it")
         installation = find_installation(self._classpath)
         with_free_ports(lambda: self._start_anew(installation))
 
     def close(self) -> None:
-        """Kill the servers and remove their folder. A second call does nothing; `start` begins afresh."""
+        """Kill the servers and delete their data. Safe to call twice; `start` then creates a new ensemble."""
         if self._workspace is not None:
             self._workspace.close()
             self._workspace = None
@@ -133,28 +132,29 @@ class LocalEnsemble:
         return ",".join(node.address for node in self.nodes)
 
     def leader(self, timeout: float = 30.0) -> LocalNode:
-        """The server that leads (or the only one), as soon as there is one. Raises `ServerFailed` after ``timeout``
-        seconds without any.
+        """Wait for a leader (or the standalone server) and return it.
+
+        Raises `ServerFailed` after ``timeout`` seconds.
         """
         leader = wait_until(self._find_leader, timeout)
         if leader is None:
-            raise ServerFailed(f"the ensemble has had no leader for {timeout:g} s", self._logs())
+            raise ServerFailed(f"the ensemble elected no leader within {timeout:g} s", self._logs())
         return leader
 
     def followers(self) -> list[LocalNode]:
-        """The servers that follow a leader at this moment."""
+        """Return the servers that are currently followers."""
         return [node for node in self.nodes if node.role() == "follower"]
 
     def wait_for_quorum(self, timeout: float = 30.0) -> None:
-        """Wait until the ensemble has really served a client: a majority has agreed to open a session for it.
+        """Wait until a client can open a session, which requires a quorum.
 
-        Raises `ServerFailed` after ``timeout`` seconds. A server that was just restarted may still be on its way:
-        `LocalNode.wait_until_serving`.
+        Raises `ServerFailed` after ``timeout`` seconds. A restarted server may not have rejoined yet; use
+        `LocalNode.wait_until_serving` to wait for it.
         """
         deadline = time.monotonic() + timeout
         while not self._serves_a_client(max(0.0, deadline - time.monotonic())):
             if time.monotonic() >= deadline:
-                raise ServerFailed(f"the ensemble has served no client for {timeout:g} s", self._logs())
+                raise ServerFailed(f"the ensemble accepted no client within {timeout:g} s", self._logs())
 
     @contextlib.contextmanager
     def client(
@@ -164,22 +164,22 @@ class LocalEnsemble:
         connect_timeout: float = 15.0,
         **options: Any,
     ) -> Iterator[KazooClient]:
-        """A started KazooClient, for a ``with`` block: its end ends the session.
+        """Return a context manager that yields a started KazooClient and closes its session on exit.
 
-        Both timeouts are in seconds; ``options`` go to ``KazooClient``. It comes back quickly after an outage (kazoo's
-        own pause between two attempts grows to a minute). Raises kazoo's ``KazooTimeoutError`` where no server has
-        answered within ``connect_timeout``.
+        Timeouts are in seconds, and ``options`` are passed to ``KazooClient``. The client reconnects quickly after an
+        outage, without kazoo's long backoff. Raises ``KazooTimeoutError`` if no server responds within
+        ``connect_timeout``.
         """
         with started_client(session_timeout, connect_timeout, {"hosts": self.hosts, **options}) as client:
             yield client
 
     def stop(self) -> None:
-        """End all servers in an orderly way. The folder stays: `restart` finds the data."""
+        """Shut down all servers gracefully, preserving their data for `restart`."""
         for node in self.nodes:
             node.stop()
 
     def restart(self) -> None:
-        """Stop all servers and start them again with the same data and ports, and wait until each of them serves."""
+        """Restart all servers with the same data and ports, and wait until they accept clients."""
         self.stop()
         self._start_nodes()
 

@@ -17,18 +17,17 @@ _PROBE_TIMEOUT: Final = 5.0
 
 
 class LocalEtcd(LocalServer):
-    """A real ``etcd``, a cluster of one, on a free loopback port, with a temporary folder of its own.
+    """A single-member etcd cluster on a free loopback port, with a temporary data directory.
 
     ::
 
         with LocalEtcd() as server, server.client() as etcd:
             lock = EtcdLock(etcd, "report-7")
 
-    :param options: further ones of its command line, such as ``"--quota-backend-bytes=16777216"``.
-    :param executable: the server's binary; without it, the environment's ``ZKFENCE_ETCD``, then ``etcd`` on the
-        ``PATH``.
+    :param options: Additional command-line options, such as ``"--quota-backend-bytes=16777216"``.
+    :param executable: The server binary. Defaults to ``ZKFENCE_ETCD``, then ``etcd`` on the ``PATH``.
 
-    `start` and the ``with`` block raise `ServerNotFound` or `ServerFailed`.
+    Starting raises `ServerNotFound` if the server is not installed, and `ServerFailed` if it fails to start.
     """
 
     _kind: ClassVar = "etcd"
@@ -41,13 +40,13 @@ class LocalEtcd(LocalServer):
 
     @property
     def endpoint(self) -> str:
-        """Where it is, as `EtcdClient` takes it."""
+        """The endpoint to pass to `EtcdClient`."""
         return f"{self.host}:{self.port}"
 
     def client(self, **options: Any) -> EtcdClient:
-        """A new `EtcdClient` for this server; ``options`` go to its constructor.
+        """Return a new `EtcdClient`, passing ``options`` to its constructor.
 
-        Raises ImportError where urllib3 is missing: it is in the extra ``zkfence[http]``.
+        Raises ImportError if the ``zkfence[http]`` extra is not installed.
         """
         from zkfence.etcd import EtcdClient
 
@@ -55,10 +54,7 @@ class LocalEtcd(LocalServer):
 
     def _find(self) -> str:
         asked = self._executable or os.environ.get(EXECUTABLE_VARIABLE)
-        advice = (
-            "Install it (Debian, Ubuntu: `apt install etcd-server`; macOS: `brew install etcd`), or name the binary "
-            f"in the environment's {EXECUTABLE_VARIABLE}"
-        )
+        advice = f"Install it (Debian, Ubuntu: `apt install etcd-server`), or set {EXECUTABLE_VARIABLE} to its path"
         return find_binary("etcd", asked, [], advice)
 
     def _prepare(self, binary: str) -> list[str]:

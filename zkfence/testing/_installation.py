@@ -15,8 +15,8 @@ HOME_VARIABLE: Final = "ZOOKEEPER_HOME"
 DEBIAN_JARS: Final = Path("/usr/share/java")
 
 _ADVICE: Final = f"""\
-Install them (Debian, Ubuntu: `apt install libzookeeper-java default-jre-headless`). Elsewhere install a Java, unpack a
-release from https://zookeeper.apache.org/releases.html, and let {HOME_VARIABLE} name its folder."""
+Install them (Debian, Ubuntu: `apt install libzookeeper-java default-jre-headless`). Otherwise install Java, unpack a
+release from https://zookeeper.apache.org/releases.html, and set {HOME_VARIABLE} to its directory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ def find_installation(classpath: str | None = None) -> Installation:
         return Installation(java, found)
     missing = []
     if java is None:
-        missing.append("  - no Java: neither JAVA_HOME has a bin/java, nor is there a `java` on the PATH")
+        missing.append("  - no Java: `java` was not found in JAVA_HOME/bin or on the PATH")
     if found is None:
         missing.append(f"  - no ZooKeeper: {looked_for}")
     raise ServerNotFound("\n".join(["This machine cannot run a ZooKeeper server.", *missing, _ADVICE]))
@@ -54,14 +54,14 @@ def _find_java() -> str | None:
 def _find_classpath(given: str | None) -> tuple[str | None, str]:
     """The classpath, or ``None`` and what was looked for."""
     if given:
-        return _checked(given), f"nothing is there of classpath={given!r}"
+        return _checked(given), f"no file matches classpath={given!r}"
     if named := os.environ.get(CLASSPATH_VARIABLE):
-        return _checked(named), f"nothing is there of {CLASSPATH_VARIABLE}={named!r}"
+        return _checked(named), f"no file matches {CLASSPATH_VARIABLE}={named!r}"
     if home := os.environ.get(HOME_VARIABLE):
         return _of_release(Path(home)), f"{HOME_VARIABLE}={home!r} has no lib/zookeeper-*.jar"
     return (
         _of_debian(),
-        f"{CLASSPATH_VARIABLE} and {HOME_VARIABLE} are not set, and there is no {DEBIAN_JARS / 'zookeeper.jar'}",
+        f"{CLASSPATH_VARIABLE} and {HOME_VARIABLE} are not set, and {DEBIAN_JARS / 'zookeeper.jar'} does not exist",
     )
 
 

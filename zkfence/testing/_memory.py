@@ -28,7 +28,7 @@ _PATIENCE: Final = 10.0  # with a client that has no connection, or a busy machi
 
 
 class MemoryZooKeeper:
-    """A ZooKeeper for unit tests: needs no Java, starts in milliseconds, and lives in this process.
+    """An in-process ZooKeeper for unit tests that needs no Java and starts in milliseconds.
 
     ::
 
@@ -36,13 +36,13 @@ class MemoryZooKeeper:
             with FencedLock(zk, "reports/7") as grant:
                 server.expire(zk)  # now the lock is lost
 
-    It speaks ZooKeeper's protocol on a free port of 127.0.0.1, so that any client can use it, also of other processes.
+    It serves the ZooKeeper protocol on a free port of 127.0.0.1, so clients in other processes can connect too.
 
-    **A test double, not for production**: a single server that keeps everything in memory. Anybody may do anything:
-    credentials are accepted unseen, ACLs are kept and not obeyed. There is no TLS, SASL or quota. A request that it
-    does not know is answered with kazoo's ``UnimplementedError``, and logged. `LocalEnsemble` runs the real one.
+    **This is a test double, not for production.** It is a single server without persistence. It accepts any
+    credentials, stores ACLs without enforcing them, and has no TLS, SASL or quotas. Unsupported requests are logged and
+    fail with kazoo's ``UnimplementedError``. Use `LocalEnsemble` for a real server.
 
-    `stop` and `start` make an outage. The end of the ``with`` block is a `stop`.
+    Call `stop` and `start` to simulate an outage. Leaving the ``with`` block stops the server.
     """
 
     def __init__(self) -> None:
@@ -60,11 +60,9 @@ class MemoryZooKeeper:
         self.stop()
 
     def start(self) -> None:
-        """Serve; after a `stop` at the same port, with the same nodes and sessions, each of which has its whole timeout
-        again.
-        """
+        """Start the server. After `stop`, the port, nodes and sessions are preserved and session timers restart."""
         if self._loop:
-            raise ServerFailed("this MemoryZooKeeper was started before; stop() ends it")
+            raise ServerFailed("this MemoryZooKeeper was already started; call stop() first")
         listener = self._listen()
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # asyncio only does it for sockets of its own
         runner, stopped = asyncio.Runner(loop_factory=asyncio.new_event_loop), asyncio.Event()
@@ -78,7 +76,7 @@ class MemoryZooKeeper:
         self._thread.start()
 
     def stop(self) -> None:
-        """Break all connections and accept no others. Sessions do not end meanwhile. A second call does nothing."""
+        """Close all connections and stop listening. Sessions do not expire while stopped. Safe to call twice."""
         if self._loop:
             self._loop.call_soon_threadsafe(self._stopped.set)
             self._thread.join()
@@ -94,14 +92,14 @@ class MemoryZooKeeper:
     def client(
         self, *, session_timeout: float = 10.0, connect_timeout: float = 15.0, **options: Any
     ) -> AbstractContextManager[KazooClient]:
-        """A started KazooClient, for a ``with`` block: the same as `LocalEnsemble.client`."""
+        """Return a context manager that yields a started KazooClient, like `LocalEnsemble.client`."""
         return started_client(session_timeout, connect_timeout, {"hosts": self.hosts, **options})
 
     def expire(self, client: KazooClient | None = None) -> None:
-        """End the session of ``client``, or of all clients, as ZooKeeper does after a long silence.
+        """Expire the session of ``client``, or of all clients.
 
-        When this returns, its ephemeral nodes are gone, and with them its locks. The grants of this process know it by
-        then; what else the client has hears of it a moment later.
+        On return, the session's ephemeral nodes are deleted and its grants in this process are marked as lost. The
+        client's other listeners are notified shortly afterwards.
         """
         sessions = [self._session(client)] if client else [*self._server.sessions.values()]
         losses = [(holding, threading.Event()) for holding in _held_on({session.id for session in sessions})]
@@ -116,7 +114,7 @@ class MemoryZooKeeper:
 
     @contextmanager
     def expired_unnoticed(self, client: KazooClient) -> Iterator[None]:
-        """Within the block, the session of ``client`` is over and ``client`` does not know, as when it was paused.
+        """Expire the session of ``client`` without notifying it, as if its process had been paused.
 
         ::
 
@@ -126,7 +124,8 @@ class MemoryZooKeeper:
                     ...  # others get the lock, and claim the report
                     report.write(b"late")  # raises StaleToken
 
-        It finds out at the end of the block, or by itself, but not before about half of its session timeout.
+        The client detects the loss when the block exits or its own timer fires, which takes at least about half of its
+        session timeout.
         """
 
         session = self._session(client)
@@ -139,7 +138,7 @@ class MemoryZooKeeper:
     def _session(self, client: KazooClient) -> Session:
         session = self._server.sessions.get(client.client_id[0]) if client.client_id else None
         if session is None:
-            raise ValueError("the client has no session here: it was closed, has just expired, or has another server")
+            raise ValueError("the client has no session here: it is closed, expired or connected to another server")
         return session
 
     def _call(self, function: Callable[[], object]) -> None:

@@ -166,14 +166,14 @@ class Connection(asyncio.Protocol):
             while len(self._unread) >= 4 and not self._transport.is_closing():
                 end = 4 + int.from_bytes(self._unread[:4], "big")
                 if end > _LONGEST_REQUEST:
-                    raise ValueError(f"ZooKeeper takes no request of {end} bytes")
+                    raise ValueError(f"invalid request size: {end} bytes")
                 if len(self._unread) < end:
                     return
                 message = Fields(bytes(self._unread[4:end]))
                 del self._unread[:end]
                 self._take(message)
         except (struct.error, ValueError, IndexError) as error:
-            _log.warning("MemoryZooKeeper hangs up on a client whose request it cannot read: %s", error)
+            _log.warning("MemoryZooKeeper closed a connection after a malformed request: %s", error)
             self.close()
 
     # --- what the server calls ------------------------------------------------------------------------------------
@@ -202,7 +202,7 @@ class Connection(asyncio.Protocol):
             answer, code = self._answer(self._session, kind, message), 0
         except ZookeeperError as error:
             if isinstance(error, UnimplementedError):
-                _log.warning("MemoryZooKeeper does not know %s; LocalEnsemble runs a real server", error)
+                _log.warning("MemoryZooKeeper does not support %s; use LocalEnsemble for a real server", error)
             answer, code = b"", error.code
         self._send(xid, code, answer)
         if kind == _CLOSE:

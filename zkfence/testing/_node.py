@@ -17,7 +17,7 @@ _PROBE_TIMEOUT: Final = 1.0
 
 
 class LocalNode:
-    """One server of a `LocalEnsemble`, which makes it; ``ensemble.nodes`` has them. Not to be shared by threads."""
+    """One server of a `LocalEnsemble`, obtained from ``ensemble.nodes``. Not thread-safe."""
 
     def __init__(self, process: ServerProcess, port: int, command: Sequence[str | Path]) -> None:
         self._process = process
@@ -29,86 +29,86 @@ class LocalNode:
 
     @property
     def name(self) -> str:
-        """``node-1``, ``node-2`` …"""
+        """The server name, such as ``node-1``."""
         return self._process.name
 
     @property
     def port(self) -> int:
-        """The port for clients; a restart keeps it."""
+        """The client port, which stays the same across restarts."""
         return self._port
 
     @property
     def address(self) -> str:
-        """Where clients find it, as a part of a connection string: ``127.0.0.1:port``."""
+        """The client address, in the form ``127.0.0.1:port``."""
         return f"{LOOPBACK}:{self._port}"
 
     @property
     def folder(self) -> Path:
-        """Its folder: ``zoo.cfg``, the log, and ``data`` with its transaction logs and snapshots."""
+        """The directory that contains ``zoo.cfg``, the log, and ``data`` (transaction logs and snapshots)."""
         return self._process.folder
 
     @property
     def running(self) -> bool:
-        """Whether there is a process, paused or not."""
+        """Whether the server process exists, even if it is paused."""
         return self._process.running
 
     @property
     def pid(self) -> int:
-        """Its process id. Raises `ServerFailed` where it is not running."""
+        """The process ID. Raises `ServerFailed` if the server is not running."""
         return self._process.pid
 
     def role(self) -> Role | None:
-        """What it says it is: ``"leader"``, ``"follower"`` or ``"standalone"``.
+        """The role that the server reports: ``"leader"``, ``"follower"`` or ``"standalone"``.
 
-        ``None`` where it serves nobody: it is paused, it is down, or it has no quorum. A leader that was paused or cut
-        off believes in itself until it notices: `LocalEnsemble.leader` knows the real one.
+        ``None`` if it is paused, down or without a quorum. A former leader can briefly report a stale role after a
+        pause or partition; `LocalEnsemble.leader` returns the current leader.
         """
         return _ROLES.get(self._says("srvr", "Mode: "))
 
     def pause(self) -> None:
-        """Stop it in its tracks (SIGSTOP): connections stay open and nobody answers. Returns when it stands still."""
+        """Send SIGSTOP and wait until the server is paused. Connections stay open but get no response."""
         self._process.pause()
 
     def resume(self) -> None:
-        """Let a paused one go on (SIGCONT)."""
+        """Resume a paused server with SIGCONT."""
         self._process.resume()
 
     def kill(self) -> None:
-        """End it without warning (SIGKILL), paused or not. Its folder stays: `restart` finds the data."""
+        """Kill the server with SIGKILL, even if it is paused, preserving its data for `restart`."""
         self._process.kill()
 
     def stop(self) -> None:
-        """End it in an orderly way (SIGTERM). Its folder stays: `restart` finds the data."""
+        """Shut down the server with SIGTERM, preserving its data for `restart`."""
         self._process.stop()
 
     def restart(self, *, timeout: float = 60.0) -> None:
-        """Start it again, with the same folder and ports; a running one is stopped first.
+        """Restart the server with the same data and ports, stopping it first if necessary.
 
-        Returns when it is up. It may serve only later, with a quorum: `wait_until_serving`.
+        It may not have joined a quorum when this returns; see `wait_until_serving`.
         """
         self.stop()
         self.start()
         self.wait_until_up(timeout)
 
     def wait_until_serving(self, timeout: float = 30.0) -> None:
-        """Wait until it serves clients, as a member of a quorum or alone. Raises `ServerFailed`."""
+        """Wait until the server accepts clients. Raises `ServerFailed` if it exits or times out."""
         self._process.wait_until_ready(lambda _: self.role() is not None, timeout)
 
     def start(self) -> None:
-        """Start the process, and wait for nothing."""
+        """Start the process without waiting for it."""
         self._process.start(self._command)
 
     def wait_until_up(self, timeout: float = 60.0) -> None:
-        """Wait until it answers on its port, with or without a quorum. Raises `ServerFailed`."""
+        """Wait until the server responds, with or without a quorum. Raises `ServerFailed` if it exits or times out."""
         # Another server that has taken the port would answer too, but not from this folder.
         self._process.wait_until_ready(lambda _: self._says("envi", "user.dir=") == str(self.folder), timeout)
 
     def log_tail(self) -> str:
-        """The last lines that it has logged since its last start."""
+        """Return the last lines logged since the most recent start."""
         return self._process.log_tail()
 
     def epoch(self) -> int:
-        """The epoch of the last leader that it has heard of; 0 where it does not answer."""
+        """The latest leader epoch known to the server, or 0 if it does not respond."""
         zxid = self._says("srvr", "Zxid: ")
         return int(zxid, 16) >> 32 if zxid else 0
 

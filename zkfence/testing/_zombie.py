@@ -29,12 +29,14 @@ class HasPid(Protocol):
 
 
 class ZombieError(ZkfenceError):
-    """The worker could not be made a zombie: it has ended, had no such node, or its session did not end in time."""
+    """The worker has exited, has no matching node, or its session did not expire in time."""
 
 
 class Zombie:
-    """Turns a worker *process* of yours into a zombie, as a long garbage collection, a suspended machine or an
-    overloaded host does, so that you can see what your storage says to it when it wakes up.
+    """Pause a worker process until its session expires, to test how your storage treats a stale holder.
+
+    This reproduces a long garbage collection pause, a suspended machine or an overloaded host. It uses SIGSTOP, so the
+    worker needs no changes and is not notified.
 
     ::
 
@@ -42,19 +44,17 @@ class Zombie:
 
         worker = subprocess.Popen([sys.executable, "worker.py", ensemble.hosts])  # writes to what `store` reads
         with Zombie(worker) as zombie, zkfence.connect(ensemble.hosts) as zk:
-            zombie.pause_past_session(zk, holding("reports/7"))  # stopped in its tracks while it holds the lock
-            with FencedLock(zk, "reports/7") as grant:           # its session is over: the lock is free
+            zombie.pause_past_session(zk, holding("reports/7"))  # paused while it holds the lock
+            with FencedLock(zk, "reports/7") as grant:           # its session has expired: the lock is free
                 store.claim("report-7", grant).write(b"new")
             zombie.resume()                                      # it may still believe that it holds the lock
             worker.wait()
             with FencedLock(zk, "reports/7") as grant:
                 assert store.claim("report-7", grant).read() == b"new"
 
-    ``process`` is a process id, or an object that has one as ``.pid``. It has to be the very process that owns the
-    ZooKeeper session: not a shell or a launcher around it, and its children are not stopped with it. The end of the
-    ``with`` block resumes it: no stopped process stays behind. A ``kill()`` of its own object ends it in any state.
-
-    The pause is real (SIGSTOP): no co-operation of the worker is needed, and nothing tells it that there was one.
+    ``process`` is a process ID or an object with a ``pid`` attribute. It must be the process that owns the ZooKeeper
+    session, not a shell or launcher, because child processes are not paused. Leaving the ``with`` block resumes it. You
+    can also kill it while it is paused.
     """
 
     def __init__(self, process: int | HasPid) -> None:
@@ -71,14 +71,14 @@ class Zombie:
             self.resume()
 
     def pause(self) -> None:
-        """Stop it in its tracks, wherever it is. Returns when it stands still. Raises `ZombieError` if it has ended."""
+        """Pause the process and wait until it has stopped. Raises `ZombieError` if it has exited."""
         try:
             freeze(self.pid)
         except ProcessLookupError:
             raise self._has_ended() from None
 
     def resume(self) -> None:
-        """Let it go on; one that is not paused does not mind. Raises `ZombieError` if it has ended."""
+        """Resume the process if it is paused. Raises `ZombieError` if it has exited."""
         try:
             thaw(self.pid)
         except ProcessLookupError:
@@ -87,21 +87,18 @@ class Zombie:
     def pause_past_session(
         self, zk: KazooClient, node: str | FindNode, *, timeout: float = 60.0, settle: float = 0.1
     ) -> str:
-        """Pause it while it has an ephemeral node, and wait until ZooKeeper has ended the session of that node.
+        """Pause the worker while it owns an ephemeral node, and wait until that node's session expires.
 
-        ``node`` is the node's path, or a function that finds it: `holding` and `waiting` do so for a zkfence lock;
-        your own is called as ``find(zk, pid)`` until it returns a path. ``zk`` is a started client with a session of
-        its own.
+        ``node`` is a path, or a function that is polled as ``find(zk, pid)`` until it returns one. `holding` and
+        `waiting` create such functions for zkfence locks. ``zk`` is a started client with a separate session.
 
-        A node is in ZooKeeper a moment before its worker knows: it has to be there for ``settle`` seconds before the
-        worker is stopped. That moment has no upper bound. Where the worker must have come to a certain point, let it
-        leave a trace there (a file, another node), and look for that in a function of your own.
-        A node that the worker removes just before it stands still does not count: it goes on, and the next one is
-        awaited. ``timeout``, in seconds, is for all of it.
+        The node must exist for ``settle`` seconds before the pause, to give the worker time to receive the response.
+        That delay is not guaranteed to be enough. To pause at a specific point, have the worker create a file or node
+        there and check for it in a custom function. If the worker deletes its node just before the pause, it is resumed
+        until it creates another. ``timeout`` limits the whole call, in seconds.
 
-        Returns the path of the node. It is gone then, after a ``sync`` of ``zk``, and the worker is still paused.
-        Raises `ZombieError`, with the worker resumed, if the time is up, the process has ended, or the node is not
-        ephemeral.
+        Returns the path of the deleted node, after a ``sync`` of ``zk``, with the worker still paused. Resumes the
+        worker and raises `ZombieError` on timeout, if the process has exited, or if the node is not ephemeral.
         """
         deadline = time.monotonic() + timeout
         find: FindNode = (lambda zk, _: node if zk.exists(node) else None) if isinstance(node, str) else node
@@ -109,8 +106,8 @@ class Zombie:
             path, session = self._pause_with_node(zk, find, settle, deadline)
             if not wait_until(lambda: _is_over(zk, path, session), deadline - time.monotonic(), every=_EVERY):
                 raise ZombieError(
-                    f"{path} is still there after {timeout:g} s: its session {session:#x} has a longer timeout, or "
-                    f"another process than {self.pid} keeps it"
+                    f"{path} still exists after {timeout:g} s: its session {session:#x} has a longer timeout, or "
+                    f"belongs to a process other than {self.pid}"
                 )
         except BaseException:
             self.__exit__()
@@ -127,11 +124,11 @@ class Zombie:
             self.pause()
             owner = _owner(zk, path)
             if owner == 0:
-                raise ZombieError(f"{path} is not ephemeral: it does not end with a session")
+                raise ZombieError(f"{path} is not ephemeral, so session expiry would not delete it")
             if owner is not None:
                 return path, owner
             self.resume()
-        raise ZombieError(f"process {self.pid} had no such node for long enough before the time was up")
+        raise ZombieError(f"timed out waiting for process {self.pid} to own a matching node for `settle` seconds")
 
     def _look_for(self, zk: KazooClient, find: FindNode) -> str | None:
         from kazoo.exceptions import ConnectionLoss
@@ -144,7 +141,7 @@ class Zombie:
         return None
 
     def _has_ended(self) -> ZombieError:
-        return ZombieError(f"process {self.pid} has ended")
+        return ZombieError(f"process {self.pid} has exited")
 
 
 def _is_over(zk: KazooClient, path: str, session: int) -> bool:
@@ -163,10 +160,10 @@ def _owner(zk: KazooClient, path: str) -> int | None:
 
 
 def holding(lock_name: str, *, namespace: str = "/zkfence") -> FindNode:
-    """Finds the node with which a process is the first in line for a lock: it holds it, or will in a moment.
+    """Return a function for `Zombie.pause_past_session` that finds the worker's node at the front of a lock's queue.
 
-    Made for `Zombie.pause_past_session`. Contenders tell their pid but not always which machine it is from: on an
-    ensemble that other machines use too, one of theirs may have the same.
+    The worker then holds the lock or is about to. Nodes are matched by process ID, so on a shared ensemble a process on
+    another machine may match too.
     """
 
     def find(zk: KazooClient, pid: int) -> str | None:
@@ -177,7 +174,7 @@ def holding(lock_name: str, *, namespace: str = "/zkfence") -> FindNode:
 
 
 def waiting(lock_name: str, *, namespace: str = "/zkfence") -> FindNode:
-    """Finds the node with which a process waits for a lock, behind others. See `holding`."""
+    """Like `holding`, but for a worker that is queued behind other contenders."""
 
     def find(zk: KazooClient, pid: int) -> str | None:
         _, *behind = [*_contenders(zk, lock_name, namespace)] or [""]

@@ -1,26 +1,26 @@
-"""The pytest plugin: fixtures with servers. Installed with zkfence, it is there without being asked for.
+"""Server fixtures for pytest. The plugin is loaded automatically when zkfence is installed.
 
 ==========================  ========  =========================================================================
 ``zkfence_ensemble``        session   `LocalEnsemble`, one ZooKeeper server
-``zkfence_ensemble3``       session   `LocalEnsemble`, three of them
+``zkfence_ensemble3``       session   `LocalEnsemble`, three ZooKeeper servers
 ``zkfence_etcd``            session   `LocalEtcd`, an etcd server
 ``zkfence_redis``           session   `LocalRedis`, a durable Redis server
 ``zkfence_s3``              session   `LocalS3`, a SeaweedFS server with a bucket
 ``zkfence_moto``            session   `LocalMoto`, moto's S3 server with a bucket
 ``zkfence_postgres``        session   `LocalPostgres`, a durable PostgreSQL server
 ``zkfence_mariadb``         session   `LocalMariaDB`, a durable MariaDB server
-``zkfence_namespace``       function  a path of the test's own, ``"/t-…"``, for ``namespace=`` or as a prefix
+``zkfence_namespace``       function  a unique path, ``"/t-…"``, for ``namespace=`` or as a prefix
 ``zkfence_memory``          function  `MemoryZooKeeper`, a new one for each test: needs no Java
 ``zkfence_zk``              function  a started KazooClient on ``zkfence_ensemble``, stopped after the test
 ==========================  ========  =========================================================================
 
-A server lives from the first test that asks for it to the end of the session, and tests share it: use names of your
-own (``zkfence_namespace``), and leave the servers running. A test that leaves one of them dead should start its own.
+Session-scoped servers start on first use and are shared between tests. Use unique names (``zkfence_namespace``) and
+leave the servers running. A test that shuts a server down should start a dedicated one.
 
-Where the machine has no such server, a test that asks for it fails and says what to install. With
-``ZKFENCE_SKIP_MISSING=1`` in the environment it is skipped instead, for machines where that is no news.
+If a server is not installed, the test fails with installation instructions. Set ``ZKFENCE_SKIP_MISSING=1`` to skip
+such tests instead.
 
-Everybody's pytest loads this file: it imports nothing heavy until a fixture is used.
+Every pytest run loads this module, so expensive imports are deferred until a fixture is used.
 """
 
 from __future__ import annotations
@@ -107,13 +107,13 @@ def zkfence_mariadb() -> Iterator[LocalMariaDB]:
 
 @pytest.fixture
 def zkfence_namespace() -> str:
-    """A ZooKeeper path (not made yet), or a prefix of keys, that no other test has."""
+    """A ZooKeeper path or key prefix that is unique to the test. The path is not created."""
     return f"/t-{uuid.uuid4().hex[:12]}"
 
 
 @pytest.fixture
 def zkfence_memory() -> Iterator[MemoryZooKeeper]:
-    """A test double of ZooKeeper, in this process and empty."""
+    """An empty in-process ZooKeeper test double."""
     from . import MemoryZooKeeper
 
     with MemoryZooKeeper() as server:
@@ -122,7 +122,7 @@ def zkfence_memory() -> Iterator[MemoryZooKeeper]:
 
 @pytest.fixture
 def zkfence_zk(zkfence_ensemble: LocalEnsemble) -> Iterator[KazooClient]:
-    """A started KazooClient on ``zkfence_ensemble``; its session ends with the test."""
+    """A started KazooClient for ``zkfence_ensemble``, closed after the test."""
     with zkfence_ensemble.client() as zk:
         yield zk
 

@@ -1,6 +1,14 @@
-"""Verification: record what workers do with locks and receivers, and check afterwards that every promise was kept.
+"""Record a history of lock and receiver operations, and check it for safety violations.
 
-``zkfence docs verify`` has the format of a history and the invariants; ``zkfence verify`` is the checker.
+``zkfence verify`` runs the checker. ``zkfence docs verify`` describes the invariants and the history format.
+
+Modules:
+
+- ``_recorder``: the recorder, with its proxies in ``_recorded_locks`` and ``_recorded_receivers``.
+- ``_history``: reads and writes history files.
+- ``_operation``: operations, invariants and violations.
+- ``_check``: the checker, with lock invariants in ``_grants`` and store invariants in ``_resource``.
+- ``_zookeeper_log``: parses ZooKeeper's transaction log.
 """
 
 # `_recorder` records, with the stand-ins of `_recorded_locks` and `_recorded_receivers`; `_history` and `_operation`

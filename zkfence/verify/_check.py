@@ -16,12 +16,12 @@ from ._zookeeper_log import Nodes
 
 @dataclass(frozen=True)
 class Report:
-    """What was found.
+    """The result of `check`.
 
-    ``counts``: how many operations there were, by action and outcome.
-    ``late``: grants that returned after a newer one, of which only ZooKeeper's log could tell whether that was right; 0
-    where the log was given.
-    ``grants``: the acquisition that each token comes from, by lock.
+    - ``counts``: the number of operations, by action and outcome.
+    - ``late``: the number of grants that returned after a newer one and cannot be verified without ZooKeeper's log. It
+      is 0 if the log was provided.
+    - ``grants``: the acquisition of each token, by lock.
     """
 
     violations: list[Violation]
@@ -30,7 +30,7 @@ class Report:
     grants: Grants = field(default_factory=dict)
 
     def origins(self, violation: Violation) -> list[Operation]:
-        """The acquisitions of the tokens that a violation is about, as far as they are no evidence themselves."""
+        """Return the acquisitions of the tokens in a violation, except those already in its evidence."""
         origins = {
             id(grant): grant
             for each in violation.evidence
@@ -41,11 +41,11 @@ class Report:
 
 
 def check(history: History, nodes: Nodes | None = None) -> Report:
-    """Check a history; with ``nodes`` from ZooKeeper's transaction log, read after the history's end, also whether each
-    grant was the first in line.
+    """Check a history for violations.
 
-    Every violation is proved by the operations that it names, whatever happened in between, and whatever became of
-    requests of unknown outcome.
+    To also verify that each grant was at the front of its queue, pass ``nodes``, read from ZooKeeper's transaction log
+    after the run. The evidence of a violation proves it regardless of other operations and of requests with unknown
+    outcomes.
     """
     was_enabled = gc.isenabled()
     gc.disable()

@@ -97,7 +97,7 @@ def check_queue(
             continue  # the log does not go back so far
         node = nodes.by_owner.get((path, int(grant.fields["session"], 16)))
         if node is None or node.token != grant.token:
-            text = f"token {dotted(grant.token)} is the number of no node that its session has made"
+            text = f"token {dotted(grant.token)} does not match any node created by its session"
             yield violation(Invariant.TOKEN_OWNED, lock, text, grant)
         else:
             owned.append((grant, node))
@@ -141,7 +141,7 @@ def _not_alone(lock: str, owned: Sequence[tuple[Operation, Node]], nodes: Nodes)
         proof = youngest[witness] if witness >= 0 else None
         is_late = proof is not None and proof.invoked > grant.completed
         if is_late or blocker.deleted >= node.deleted != ALWAYS:
-            text = f"token {dotted(grant.token)} was granted while {dotted(blocker.token)} was still there"
+            text = f"token {dotted(grant.token)} was granted while the node of {dotted(blocker.token)} still existed"
             evidence = granted.get(blocker.path), grant, proof if is_late else None
             yield violation(Invariant.ALONE, lock, text, *evidence)
 

@@ -28,15 +28,15 @@ _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 class HistoryError(ZkfenceError):
-    """A file is no history, is damaged in its middle, or does not go with the others; the message says where."""
+    """A history file is invalid, corrupt or incompatible with the other files. The message gives the location."""
 
 
 @dataclass
 class History:
-    """What several processes of one machine have recorded.
+    """The operations recorded by the processes of one machine.
 
-    ``torn``: files whose last line is half a line, because their process was killed while it wrote it. Nothing is
-    missing: what is not recorded was not begun, or its outcome is unknown.
+    ``torn`` lists the files whose last line is incomplete because the process was killed. The history is still valid:
+    the affected operation either never started or has an unknown outcome.
     """
 
     operations: list[Operation] = field(default_factory=list)
@@ -45,7 +45,7 @@ class History:
 
 
 def read_history(*sources: str | os.PathLike[str]) -> History:
-    """Read files, and all ``*.jsonl`` of folders, which belong together. Raises `HistoryError` and `OSError`."""
+    """Read one history from files and directories of ``*.jsonl`` files. Raises `HistoryError` or `OSError`."""
     history = History()
     clocks: dict[object, Path] = {}
     was_enabled = gc.isenabled()
@@ -59,7 +59,7 @@ def read_history(*sources: str | os.PathLike[str]) -> History:
             gc.enable()
     if len(clocks) > 1:
         one, other, *_ = clocks.values()
-        raise HistoryError(f"{one} and {other} are of different machines, or of one before and after it was restarted")
+        raise HistoryError(f"{one} and {other} were recorded on different machines or across a reboot")
     return history
 
 
@@ -68,7 +68,7 @@ def _files(sources: Iterable[str | os.PathLike[str]]) -> list[Path]:
     for source in map(local_path, sources):
         inside = sorted(source.glob(f"*{SUFFIX}")) if source.is_dir() else [source]
         if not inside:
-            raise HistoryError(f"{source} has no files *{SUFFIX}")
+            raise HistoryError(f"{source} contains no *{SUFFIX} files")
         found |= dict.fromkeys(inside)
     return list(found)
 
@@ -97,7 +97,9 @@ def _read_file(path: Path, history: History) -> object:
                     elif event["id"] in under_way:
                         under_way.pop(event["id"]).complete(event)
                     else:
-                        raise ValueError(f"{event['event']!r}, and no operation {event['id']!r} is under way")
+                        raise ValueError(
+                            f"{event['event']!r} event for operation {event['id']!r}, which is not in progress"
+                        )
                 except KeyError as error:
                     raise HistoryError(f"{path}, line {number}: the field {error} is missing") from error
                 except (ValueError, TypeError) as error:
@@ -115,7 +117,7 @@ def _start(path: Path, line: bytes) -> dict[str, Any]:
             return start  # type: ignore[no-any-return]
     except (ValueError, KeyError, TypeError):
         pass
-    raise HistoryError(f"{path} is no history: its first line is no event 'start'")
+    raise HistoryError(f"{path} is not a history file: the first line must be a 'start' event")
 
 
 def _parse(lines: list[bytes]) -> Iterator[dict[str, Any] | None]:
@@ -133,7 +135,7 @@ def _event(line: bytes) -> dict[str, Any] | None:
     try:
         return json.loads(line, parse_float=_number)  # type: ignore[no-any-return]
     except ValueError as error:
-        raise ValueError("it is no JSON") from error
+        raise ValueError("invalid JSON") from error
 
 
 def _number(text: str) -> float:
@@ -196,12 +198,12 @@ class Journal:
             written = os.write(self._fd, line)
             if written < len(line):
                 os.ftruncate(self._fd, self._size)
-                raise OSError(errno.ENOSPC, "an event of the history could not be written as a whole")
+                raise OSError(errno.ENOSPC, "a history event was only partially written")
             self._size += written
 
 
 class Invocation:
-    """An operation that has begun. Say how it ended; one that says nothing counts as unknown."""
+    """An operation in progress. Its outcome counts as unknown until you record one."""
 
     def __init__(self, journal: Journal, action: str, fields: dict[str, object]) -> None:
         self._journal = journal
@@ -211,11 +213,11 @@ class Invocation:
         self._journal.end(self._number, "ok", fields)
 
     def fail(self, error: str, **fields: object) -> None:
-        """It has surely not been done."""
+        """Record that the operation definitely had no effect."""
         self._journal.end(self._number, "fail", {"error": error, **fields})
 
     def info(self, error: str, **fields: object) -> None:
-        """Nobody knows whether it has been done, or will be."""
+        """Record that the outcome is unknown: the operation may have taken effect, or may do so later."""
         self._journal.end(self._number, "info", {"error": error, **fields})
 
 

@@ -14,7 +14,7 @@ FOREVER: Final = 2**63  # microseconds; when something ends whose end is not kno
 NOTHING: Final = "-"  # the value of a resource without data
 
 Outcome: TypeAlias = Literal["ok", "fail", "info"]
-"""As Jepsen's histories have them: done; surely not done; unknown, for it may be done by now, later, or never."""
+"""As in Jepsen: applied, definitely not applied, or unknown (it may be applied at any time, or never)."""
 
 
 _JUDGED: Final = frozenset(
@@ -32,7 +32,9 @@ def _check_types(event: dict[str, Any]) -> None:
     """Raise ValueError for a field that is not what the format says."""
     for name, value in event.items():
         if name in _TYPES and type(value) not in _TYPES[name]:
-            raise ValueError(f"{name!r} is {'a whole number' if _TYPES[name] is _WHOLE else 'text'}, not {value!r}")
+            raise ValueError(
+                f"{name!r} must be {'an integer' if _TYPES[name] is _WHOLE else 'a string'}, got {value!r}"
+            )
 
 
 def _token(event: dict[str, Any], name: str) -> int:
@@ -45,15 +47,15 @@ def _token(event: dict[str, Any], name: str) -> int:
     except (ValueError, TypeError):
         token = 0
     if not 1 <= token <= MAX_TOKEN:
-        raise ValueError(f"{name!r} is a token, not {value!r}")
+        raise ValueError(f"{name!r} must be a token, got {value!r}")
     return token
 
 
 class Operation:
-    """What the events of one operation say together; ``zkfence docs verify`` has the fields.
+    """An invocation and its outcome. ``zkfence docs verify`` describes the fields.
 
-    Times are microseconds of the machine's clock. ``completed`` is ``2**63`` where the outcome is not known: what was
-    sent may still arrive.
+    Times are in microseconds on the machine's clock. If the outcome is unknown, ``completed`` is ``2**63``, because the
+    request may still arrive.
     """
 
     __slots__ = (
@@ -88,7 +90,7 @@ class Operation:
     def complete(self, completion: dict[str, Any]) -> None:
         outcome = completion["event"]
         if outcome not in _OUTCOMES:
-            raise ValueError(f"an event is no {outcome!r}")
+            raise ValueError(f"unknown event type {outcome!r}")
         self.outcome = outcome
         if outcome != "info":
             self.completed = completion["time"]
@@ -110,7 +112,7 @@ class Operation:
             self.holder, self.reads = completion.get("holder", ""), completion.get("mode") == "read"
 
     def to_dict(self) -> dict[str, object]:
-        """For JSON: what is known of it, under the names that the format has."""
+        """Return a JSON-serializable dictionary with the field names of the history format."""
         fields: dict[str, object] = {
             "process": self.process,
             "id": self.id,
@@ -137,7 +139,7 @@ _BARE: Final = 3  # event, time, id
 
 
 class Invariant(StrEnum):
-    """What is checked. ``zkfence docs verify`` explains each."""
+    """The invariants that are checked. ``zkfence docs verify`` explains each one."""
 
     TOKEN_UNIQUE = "token-unique"
     TOKEN_RISING = "token-rising"
@@ -160,8 +162,11 @@ class Invariant(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """``subject``: the lock or the resource. ``evidence``: as few operations as prove it, in the order in which they
-    began."""
+    """A violated invariant.
+
+    ``subject`` is the lock or resource. ``evidence`` is a minimal set of operations that proves the violation, in order
+    of invocation.
+    """
 
     invariant: Invariant
     subject: str

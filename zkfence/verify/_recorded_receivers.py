@@ -85,7 +85,9 @@ class _Requests:
         key, payload = (request.resource, request.stamp.token), request.payload
         base = self._last.get(key) or b""
         if key not in self._last or not payload.startswith(base) or not payload.endswith(b"\n"):
-            raise ValueError(f"{request.resource!r} is appended to: write what you have read, and further lines")
+            raise ValueError(
+                f"{request.resource!r} is append-only: write the data that you read, followed by new lines"
+            )
         fields: dict[str, object] = {
             "base": value_of(self._last[key]),
             "added": payload[len(base) :].decode(errors="backslashreplace"),

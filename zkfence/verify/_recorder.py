@@ -16,7 +16,7 @@ R = TypeVar("R")
 
 
 class Recorder:
-    """Records a history for `check` and ``zkfence verify``: one file per process, in a folder that all of them share.
+    """Record a history for `check` and ``zkfence verify``, as one file per process in a shared directory.
 
     ::
 
@@ -24,8 +24,9 @@ class Recorder:
         lock = recorder.lock(FencedLock(zk, "reports/7"))
         store = recorder.receiver(FileReceiver("/srv/reports"))
 
-    All who use a resource have to record, from its first claim on: what is not in the history cannot excuse anything.
-    A forked child gets a file of its own. Threads may share a recorder. ``name``: what the process is called.
+    Every client of a resource must be recorded from the first claim onwards, or the checker may report false
+    violations. A recorder is thread-safe, and a forked child writes a separate file. ``name`` identifies the process in
+    reports.
     """
 
     def __init__(self, folder: str | os.PathLike[str], name: str = "worker") -> None:
@@ -42,13 +43,13 @@ class Recorder:
         self.close()
 
     def close(self) -> None:
-        """Close the file; nothing can be recorded after that."""
+        """Close the history file. No further operations can be recorded."""
         self._journal.close()
 
     def lock(self, lock: L) -> L:
-        """A stand-in for a lock of zkfence, for threads or asyncio, that records its grants and what is asked of them.
+        """Wrap a blocking or asyncio lock in a proxy that records its grants and the calls made on them.
 
-        It does all that the lock does, but is no instance of its class.
+        The proxy has the same interface as the lock, but is not an instance of its class.
         """
         from ._recorded_locks import RecordedAsyncLock, RecordedLock
 
@@ -56,13 +57,13 @@ class Recorder:
         return cast(L, (RecordedAsyncLock if is_async else RecordedLock)(self.invoke, lock))
 
     def receiver(self, receiver: R, *, store: str = "", appending: bool = False) -> R:
-        """A stand-in for a receiver, for threads or asyncio, that records its requests.
+        """Wrap a blocking or asyncio receiver in a proxy that records its requests.
 
-        It has what every receiver has: ``claim``, ``adopt``, ``apply_stamped``, ``mark``; not what only some have, such
-        as transactions and pipelines. ``store``: tells resources of one name in several stores apart.
+        The proxy supports ``claim``, ``adopt``, ``apply_stamped`` and ``mark``, but not store-specific features such as
+        transactions and pipelines. Set ``store`` to distinguish resources with the same name in different stores.
 
-        ``appending``: each resource is a list of lines, each of which is written once, and holders only append to what
-        they have read. Then it is checked that no line is lost; the recorder raises `ValueError` for other writes.
+        Pass ``appending=True`` if holders only append unique lines to the data that they read. The checker then detects
+        lost lines, and any other write raises `ValueError`.
         """
         from ._recorded_receivers import RecordedAsyncReceiver, RecordedReceiver
 
@@ -71,7 +72,7 @@ class Recorder:
         return cast(R, (RecordedAsyncReceiver if is_async else RecordedReceiver)(self.invoke, inner, store, appending))
 
     def invoke(self, action: str, **fields: object) -> Invocation:
-        """Record by hand that an operation begins, where no stand-in does. ``zkfence docs verify`` has the fields."""
+        """Record the start of an operation that no proxy covers. ``zkfence docs verify`` describes the fields."""
         if self._journal.pid != os.getpid():
             self._journal = Journal(self._folder, self._name)
         return Invocation(self._journal, action, fields)

@@ -138,7 +138,7 @@ class ResourceCheck:
 
     def _failed(self, request: Operation, before: _Known) -> None:
         if request.error == "MarkCorrupt":
-            self._tell(Invariant.MARK_KEPT, "the store says that its mark is damaged", before.marked_by, request)
+            self._tell(Invariant.MARK_KEPT, "the store reported a corrupt mark", before.marked_by, request)
         elif request.error in REFUSALS:
             if not self._has_reason(request):
                 text = f"{request.error} for a {request.action} with token {dotted(request.token)}, without a reason"
@@ -234,13 +234,13 @@ class ResourceCheck:
     def _misread(self, read: Operation, before: _Known, older: Operation | None) -> None:
         last = before.changed_by
         if last is not None and (older is not None or read.value in (self._initial, NOTHING)):
-            text = f"a read found {_what(older) if older else 'what was there at first'}, after {_what(last)}"
+            text = f"a read found {_what(older) if older else 'the initial data'}, after {_what(last)}"
             self._tell(Invariant.WRITE_KEPT, text, older, last, read)
         elif failed := self._failures.get(read.value or NOTHING):
-            text = f"a read found {_what(failed)}, of which its writer was told that it is not there ({failed.error})"
+            text = f"a read found {_what(failed)}, which was reported to its writer as failed ({failed.error})"
             self._tell(Invariant.REFUSED_INVISIBLE, text, failed, read)
         else:
-            self._tell(Invariant.NOTHING_INVENTED, "a read found data that nobody had sent", read)
+            self._tell(Invariant.NOTHING_INVENTED, "a read found data that no client had written", read)
 
     @cached_property
     def _failures(self) -> Mapping[str, Operation]:
@@ -310,12 +310,12 @@ def check_appends(resource: str, operations: Sequence[Operation]) -> Iterator[Vi
         yield violation(Invariant.APPENDS_KEPT, resource, text, each, *links[after : after + 1])
     for each in missing:
         if each.added is None:
-            text = f"a read with token {dotted(each.token)} found what is no beginning of the last state"
+            text = f"a read with token {dotted(each.token)} returned data that is not a prefix of the final state"
             yield violation(Invariant.READS_ARE_PREFIXES, resource, text, each)
     yield from _repeated(resource, links)
     for earlier, later in pairwise(links):
         if later.token < earlier.token:
-            text = f"{later.added!r} of token {dotted(later.token)} stands behind a line of {dotted(earlier.token)}"
+            text = f"{later.added!r} of token {dotted(later.token)} follows a line of token {dotted(earlier.token)}"
             yield violation(Invariant.APPENDS_IN_ORDER, resource, text, earlier, later)
 
 
@@ -348,5 +348,5 @@ def _repeated(resource: str, links: Sequence[Operation]) -> Iterator[Violation]:
     for link in links:
         for line in (link.added or "").splitlines():
             if line in first:
-                yield violation(Invariant.APPENDED_ONCE, resource, f"{line!r} is there twice", first[line], link)
+                yield violation(Invariant.APPENDED_ONCE, resource, f"{line!r} appears twice", first[line], link)
             first[line] = link

@@ -67,10 +67,11 @@ class Nodes:
 
     @classmethod
     def read(cls, *folders: str | os.PathLike[str]) -> Nodes:
-        """Read all ``log.*`` of a server's data folder, or of the ``version-2`` in it. Raises `HistoryError`.
+        """Read the ``log.*`` files in a server's data directory or its ``version-2`` subdirectory.
 
-        Where servers were killed or cut off, give the folders of all: one that was given a snapshot when it came back
-        has a gap in its log, and perhaps before it what the others have never heard of. What most of them have counts.
+        If servers were killed or partitioned, pass the directories of all of them: a server that recovered from a
+        snapshot has a gap in its log and may have uncommitted transactions. The majority decides. Raises `HistoryError`
+        if a log is missing or unreadable.
         """
         nodes = cls()
         logs = heapq.merge(*map(_log, folders), key=attrgetter("zxid"))
@@ -143,7 +144,7 @@ def _log(folder: str | os.PathLike[str]) -> Iterator[_Transaction]:
     root = local_path(folder)
     files = list(root.glob("log.*")) or list(root.glob("version-2/log.*"))
     if not files:
-        raise HistoryError(f"{root} has no transaction log of ZooKeeper: no file log.* and no version-2/log.*")
+        raise HistoryError(f"{root} contains no transaction log (log.* or version-2/log.*)")
     last = 0
     for path in sorted(files, key=lambda path: int(path.suffix[1:], 16)):
         try:
@@ -160,7 +161,7 @@ def _transactions(path: Path) -> Iterator[_Transaction]:
     log = path.read_bytes()
     magic, version, _ = _FILE_HEADER.unpack_from(log)
     if magic != _MAGIC or version != _VERSION:
-        raise ValueError("it is no transaction log")
+        raise ValueError("not a ZooKeeper transaction log")
     at = _FILE_HEADER.size
     while at + _RECORD.size <= len(log):
         _, size = _RECORD.unpack_from(log, at)

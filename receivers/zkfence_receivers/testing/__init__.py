@@ -1,6 +1,14 @@
-"""Real servers for tests, yours of your own workers and ours: Redis, PostgreSQL, MariaDB, object stores.
+"""Local Redis, PostgreSQL, MariaDB and S3 servers for tests.
 
-The worker's side has ``zkfence.testing``: ZooKeeper ensembles, the pytest fixtures and a helper for zombies.
+See ``zkfence.testing`` for ZooKeeper servers, pytest fixtures and pausing workers.
+
+Modules:
+
+- ``_redis``, ``_postgres``, ``_mariadb``, ``_s3``: the servers for each store.
+- ``_server``: their base class, binary lookup and port allocation.
+- ``_process``: server processes, temporary directories and their cleanup.
+- ``_signals``: pauses and resumes processes.
+- ``_wait``: polls a condition with a timeout.
 """
 
 # `_redis`, `_postgres`, `_mariadb` and `_s3` are the servers; `_server` has what they share, `_process` what any server

@@ -21,8 +21,8 @@ DATABASE: Final = "test"
 # Where Debian and Homebrew keep the server.
 _FOLDERS: Final = (Path("/usr/sbin"), Path("/usr/libexec"), Path("/opt/homebrew/bin"), Path("/usr/local/bin"))
 _ADVICE: Final = (
-    "Install it (Debian, Ubuntu: `apt install mariadb-server-core mariadb-client-core`, which start no service; macOS: "
-    f"`brew install mariadb`), or name the binary in the environment's {EXECUTABLE_VARIABLE}"
+    "Install it (Debian, Ubuntu: `apt install mariadb-server-core mariadb-client-core`, which start no service), "
+    f"or set {EXECUTABLE_VARIABLE} to its path"
 )
 
 _CONFIG: Final[Mapping[str, str | int]] = {
@@ -39,24 +39,23 @@ _CONFIG: Final[Mapping[str, str | int]] = {
 
 
 class LocalMariaDB(UnprivilegedServer):
-    """A real MariaDB server on a free loopback port, with a temporary folder of its own.
+    """A MariaDB server on a free loopback port, with a temporary data directory.
 
     ::
 
         with LocalMariaDB() as server, MySQLReceiver(server.url) as receiver:
             receiver.migrate()
 
-    Durable unless told otherwise. ``config`` has further lines of ``my.cnf``, or other values for its own. Who connects
-    needs the password that `url` has, made anew each time. The database ``test`` is there, and empty.
+    The server is durable by default and has an empty database named ``test``. It requires a randomly generated
+    password, which `url` includes.
 
-    MariaDB does not run as root. Where we are root, the server is the process of ``user``, or of ``postgres`` or
-    ``nobody``.
+    If the caller is root, the server runs as ``user``, which defaults to ``postgres`` or ``nobody``.
 
-    :param config: names and values as in ``my.cnf``.
-    :param executable: the binary; without it, the environment's ``ZKFENCE_MARIADB_BIN``, then the ``PATH`` and where
-        systems keep it. ``mariadb-install-db`` is beside it or on the ``PATH``.
+    :param config: Settings to add to or override in ``my.cnf``.
+    :param executable: The server binary. Defaults to ``ZKFENCE_MARIADB_BIN``, then the ``PATH`` and the usual system
+        locations. ``mariadb-install-db`` must be in the same directory or on the ``PATH``.
 
-    `start` and the ``with`` block raise `ServerNotFound` or `ServerFailed`.
+    Starting raises `ServerNotFound` if the server is not installed, and `ServerFailed` if it fails to start.
     """
 
     _kind = "MariaDB"
@@ -75,11 +74,11 @@ class LocalMariaDB(UnprivilegedServer):
 
     @property
     def url(self) -> str:
-        """Where it is, as `MySQLReceiver` takes it, with the superuser's password."""
+        """The URL to pass to `MySQLReceiver`, including the superuser's password."""
         return self.url_at(self.port)
 
     def url_at(self, port: int, database: str = DATABASE) -> str:
-        """`url` through something that stands before the server at another ``port``, or of another database."""
+        """Return `url` with a different port, such as that of a proxy, or a different database."""
         return f"mysql://{USER}:{self._password}@{self.host}:{port}/{database}?ssl_disabled=true"
 
     @property
@@ -88,9 +87,9 @@ class LocalMariaDB(UnprivilegedServer):
         return self._password
 
     def connect(self, **options: Any) -> pymysql.Connection[Any]:
-        """A new ``pymysql.Connection``; ``options`` go to ``pymysql.connect``. Close it when you are done.
+        """Return a new connection, passing ``options`` to ``pymysql.connect``. The caller must close it.
 
-        Raises ImportError where PyMySQL is missing: it is in the extra ``zkfence[mysql]``.
+        Raises ImportError if the ``zkfence[mysql]`` extra is not installed.
         """
         try:
             import pymysql

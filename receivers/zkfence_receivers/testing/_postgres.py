@@ -27,13 +27,12 @@ DATABASE: Final = "postgres"
 # Where Debian, Red Hat and Homebrew keep the server, which is not on the PATH there.
 _FOLDERS: Final = ("/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/opt/homebrew/opt/postgresql@*/bin")
 _ADVICE: Final = (
-    "Install one (Debian, Ubuntu: `apt install postgresql`; macOS: `brew install postgresql`), or name the folder of "
-    f"its binaries in the environment's {EXECUTABLE_VARIABLE}"
+    "Install one (Debian, Ubuntu: `apt install postgresql`), "
+    f"or set {EXECUTABLE_VARIABLE} to the directory that contains its binaries"
 )
 
 _PGBOUNCER_ADVICE: Final = (
-    "Install it (Debian, Ubuntu: `apt install pgbouncer`; macOS: `brew install pgbouncer`), or name the binary in the "
-    f"environment's {PGBOUNCER_VARIABLE}"
+    f"Install it (Debian, Ubuntu: `apt install pgbouncer`), or set {PGBOUNCER_VARIABLE} to its path"
 )
 
 _CONFIG: Final[Mapping[str, str | int]] = {
@@ -54,28 +53,26 @@ _SSL_REQUEST: Final = struct.pack("!ii", 8, 80877103)
 
 
 class LocalPostgres(UnprivilegedServer):
-    """A real PostgreSQL server on a free loopback port, with a temporary folder of its own.
+    """A PostgreSQL server on a free loopback port, with a temporary data directory.
 
     ::
 
         with LocalPostgres() as server, PostgresReceiver(server.dsn) as receiver:
             receiver.migrate()
 
-    Durable unless told otherwise (``fsync``, ``full_page_writes``, ``synchronous_commit``). ``config`` has further
-    lines of ``postgresql.conf``, or other values for these. Who connects needs the password that `dsn` has, made anew
-    each time.
+    The server is durable by default (``fsync``, ``full_page_writes``, ``synchronous_commit``). It requires a randomly
+    generated password, which `dsn` includes.
 
-    PostgreSQL does not run as root. Where we are root, the server is the process of ``user``, or of ``postgres`` or
-    ``nobody``.
+    If the caller is root, the server runs as ``user``, which defaults to ``postgres`` or ``nobody``.
 
-    `close`, or the end of the ``with`` block, kills the server and removes the folder; an interpreter that ends
-    without it, even by SIGKILL, leaves neither behind. Not to be shared by threads.
+    Calling `close` or leaving the ``with`` block kills the server processes and deletes their data. They are also
+    cleaned up if the interpreter exits or is killed. Instances are not thread-safe.
 
-    :param config: names and values as in ``postgresql.conf``, values without quotes.
-    :param folder_of_binaries: where ``postgres`` and ``initdb`` are; without it, the environment's
-        ``ZKFENCE_POSTGRES_BIN``, then the ``PATH`` and where systems keep them.
+    :param config: Settings to add to or override in ``postgresql.conf``, with unquoted values.
+    :param folder_of_binaries: The directory that contains ``postgres`` and ``initdb``. Defaults to
+        ``ZKFENCE_POSTGRES_BIN``, then the ``PATH`` and the usual system locations.
 
-    `start` and the ``with`` block raise `ServerNotFound` or `ServerFailed`.
+    Starting raises `ServerNotFound` if the server is not installed, and `ServerFailed` if it fails to start.
     """
 
     _kind = "PostgreSQL"
@@ -94,11 +91,11 @@ class LocalPostgres(UnprivilegedServer):
 
     @property
     def dsn(self) -> str:
-        """Where it is, as ``psycopg.connect`` takes it, with the superuser's password."""
+        """The connection string for ``psycopg.connect``, including the superuser's password."""
         return self.dsn_at(self.port)
 
     def dsn_at(self, port: int) -> str:
-        """`dsn` through something that stands before the server at another ``port``."""
+        """Return `dsn` with a different port, such as that of a proxy."""
         return f"host={self.host} port={port} user={USER} password={self._password} dbname={DATABASE}"
 
     @property
@@ -107,9 +104,9 @@ class LocalPostgres(UnprivilegedServer):
         return self._password
 
     def connect(self, **options: Any) -> psycopg.Connection[tuple[Any, ...]]:
-        """A new ``psycopg.Connection``; ``options`` go to ``psycopg.connect``. Close it when you are done.
+        """Return a new connection, passing ``options`` to ``psycopg.connect``. The caller must close it.
 
-        Raises ImportError where psycopg is missing: it is in the extra ``zkfence[postgres]``.
+        Raises ImportError if the ``zkfence[postgres]`` extra is not installed.
         """
         try:
             import psycopg
@@ -153,18 +150,18 @@ class LocalPostgres(UnprivilegedServer):
 
 
 class LocalPgBouncer(UnprivilegedServer):
-    """A real PgBouncer on a free loopback port before a `LocalPostgres`, which has to be running.
+    """A PgBouncer on a free loopback port, in front of a running `LocalPostgres`.
 
     ::
 
         with LocalPostgres() as server, LocalPgBouncer(server) as pooler, PostgresReceiver(pooler.dsn) as receiver: ...
 
-    ``pool_mode=transaction``, with few connections to the server, unless ``config`` says otherwise: it has further
-    lines of PgBouncer's section, or other values for these. It does not run as root; see `LocalPostgres`.
+    It defaults to ``pool_mode=transaction`` with a small pool. Use ``config`` to add or override settings. Like
+    `LocalPostgres`, it does not run as root.
 
-    :param executable: the binary; without it, the environment's ``ZKFENCE_PGBOUNCER``, the ``PATH``, ``/usr/sbin``.
+    :param executable: The binary. Defaults to ``ZKFENCE_PGBOUNCER``, then the ``PATH``, then ``/usr/sbin``.
 
-    `start` and the ``with`` block raise `ServerNotFound` or `ServerFailed`.
+    Starting raises `ServerNotFound` if the server is not installed, and `ServerFailed` if it fails to start.
     """
 
     _kind = "PgBouncer"
@@ -184,7 +181,7 @@ class LocalPgBouncer(UnprivilegedServer):
 
     @property
     def dsn(self) -> str:
-        """Where it is, as ``psycopg.connect`` takes it."""
+        """The connection string for ``psycopg.connect``."""
         return self._server.dsn_at(self.port)
 
     def _find(self) -> str:

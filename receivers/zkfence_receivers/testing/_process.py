@@ -117,7 +117,7 @@ class ServerProcess:
         """What it is doing now; a process that ended by itself is noticed here."""
         if os.getpid() != self._owner:
             # To a fork, which is not its parent, it looks as if it had ended: its pid would be forgotten.
-            raise ServerFailed(f"{self.name} belongs to process {self._owner}: a fork cannot control it")
+            raise ServerFailed(f"{self.name} belongs to process {self._owner}: a forked child cannot control it")
         if self._popen is not None and self._popen.poll() is not None:
             self._ended()
         return self._state
@@ -158,7 +158,7 @@ class ServerProcess:
             raise ServerFailed(f"{self.name} was not started")
         wait_until(lambda: not self.running or ready(popen.pid), timeout)
         if not self.running:
-            raise ServerFailed(f"{self.name} has ended with status {popen.returncode}", self.log_tail())
+            raise ServerFailed(f"{self.name} exited with status {popen.returncode}", self.log_tail())
         if not ready(popen.pid):
             raise ServerFailed(f"{self.name} was not ready within {timeout:g} s", self.log_tail())
 
@@ -223,7 +223,7 @@ class ServerProcess:
         try:
             change(self._running_popen().pid)
         except ProcessLookupError:
-            raise ServerFailed(f"{self.name} has just ended", self.log_tail()) from None
+            raise ServerFailed(f"{self.name} has exited", self.log_tail()) from None
         self._state = state
 
     def _thaw_children(self) -> None:
@@ -346,25 +346,25 @@ def unprivileged_user(asked: str | None) -> User | None:
         except KeyError:
             continue
         return User(entry.pw_name, entry.pw_uid, entry.pw_gid)
-    raise ServerFailed(f"this server does not run as root, and there is no user {asked or ' or '.join(_HARMLESS)!r}")
+    raise ServerFailed(f"this server cannot run as root, and there is no user {asked or ' or '.join(_HARMLESS)!r}")
 
 
 class LocalServerError(ZkfenceError):
-    """The root of what the local servers raise."""
+    """Base class for errors raised by local servers."""
 
 
 class ServerNotFound(LocalServerError):
-    """The machine has no such server (or no Java). The message says what was looked for and what to install."""
+    """The server, or Java, is not installed. The message includes installation instructions."""
 
 
 class ServerFailed(LocalServerError):
-    """A server did not start, ended by itself, or did not answer in time. ``log`` is the end of its log."""
+    """A server failed to start, exited unexpectedly or timed out. ``log`` contains the last lines of its log."""
 
     def __init__(self, message: str, log: str = "") -> None:
-        super().__init__(f"{message}\n--- the end of its log:\n{log}" if log else message)
+        super().__init__(f"{message}\n--- last lines of the server log:\n{log}" if log else message)
         self.log = log
 
     @property
     def port_was_taken(self) -> bool:
-        """Whether somebody else had one of its ports: a start with other ports may succeed."""
+        """Whether a port was already in use, in which case a retry with other ports may succeed."""
         return "address already in use" in self.log.lower()

@@ -33,24 +33,24 @@ _SAFE: Final[Mapping[str, str]] = {
 
 
 class LocalRedis(LocalServer):
-    """A real ``redis-server`` on a free loopback port, with a temporary folder of its own.
+    """A Redis or Valkey server on a free loopback port, with a temporary data directory.
 
     ::
 
         with LocalRedis() as server:
             receiver = RedisReceiver(server.client())
 
-    Durable unless told otherwise: ``appendonly yes``, ``appendfsync always``, ``maxmemory-policy noeviction``, no
-    snapshots. ``config`` has further lines of ``redis.conf``, or other values for these. A Valkey server does as well.
+    The server is durable by default: ``appendonly yes``, ``appendfsync always``, ``maxmemory-policy noeviction`` and no
+    snapshots.
 
-    `close`, or the end of the ``with`` block, kills the server and removes the folder; an interpreter that ends
-    without it, even by SIGKILL, leaves neither behind. Not to be shared by threads.
+    Calling `close` or leaving the ``with`` block kills the server processes and deletes their data. They are also
+    cleaned up if the interpreter exits or is killed. Instances are not thread-safe.
 
-    :param config: names and values as in ``redis.conf``; a value with blanks is several arguments, as there.
-    :param executable: the server's binary; without it, the environment's ``ZKFENCE_REDIS_SERVER``, then
-        ``redis-server`` and ``valkey-server`` on the ``PATH``.
+    :param config: Settings to add to or override in ``redis.conf``. Spaces in a value separate arguments.
+    :param executable: The server binary. Defaults to ``ZKFENCE_REDIS_SERVER``, then ``redis-server`` or
+        ``valkey-server`` on the ``PATH``.
 
-    `start` and the ``with`` block raise `ServerNotFound` or `ServerFailed`.
+    Starting raises `ServerNotFound` if the server is not installed, and `ServerFailed` if it fails to start.
     """
 
     _kind: ClassVar = "Redis"
@@ -65,13 +65,13 @@ class LocalRedis(LocalServer):
 
     @property
     def url(self) -> str:
-        """Where it is, as ``redis.from_url`` takes it (without a password)."""
+        """The URL for ``redis.from_url``, without a password."""
         return f"redis://{self.host}:{self.port}/0"
 
     def client(self, **options: Any) -> redis.Redis:
-        """A new ``redis.Redis`` for this server; ``options`` go to its constructor. Close it when you are done.
+        """Return a new ``redis.Redis``, passing ``options`` to its constructor. The caller must close it.
 
-        Raises ImportError where redis-py is missing: it is in the extra ``zkfence[redis]``.
+        Raises ImportError if the ``zkfence[redis]`` extra is not installed.
         """
         try:
             import redis
@@ -104,14 +104,14 @@ class LocalRedis(LocalServer):
 
 
 class LocalRedisCluster:
-    """Masters on free loopback ports that share the slots; no replicas. Redis 7 or newer, or Valkey.
+    """A Redis Cluster without replicas, on free loopback ports. Requires Redis 7 or later, or Valkey.
 
     ::
 
         with LocalRedisCluster() as cluster:
             receiver = RedisReceiver(cluster.client())
 
-    Each node is a `LocalRedis`, as durable. `close`, or the end of the ``with`` block, kills them.
+    Each node is a durable `LocalRedis`. Calling `close` or leaving the ``with`` block kills the nodes.
     """
 
     def __init__(
@@ -139,7 +139,7 @@ class LocalRedisCluster:
         self.close()
 
     def start(self) -> None:
-        """Start the nodes, and wait until they are one cluster. Raises `ServerNotFound` or `ServerFailed`."""
+        """Start the nodes and wait until they form a cluster. Raises `ServerNotFound` or `ServerFailed`."""
         try:
             for node in self.nodes:
                 node.start()
@@ -149,12 +149,12 @@ class LocalRedisCluster:
             raise
 
     def close(self) -> None:
-        """Kill the nodes and remove their folders. A second call does nothing."""
+        """Kill the nodes and delete their data. Safe to call twice."""
         for node in self.nodes:
             node.close()
 
     def client(self, **options: Any) -> RedisCluster:
-        """A new ``redis.cluster.RedisCluster``; ``options`` go to its constructor. Close it when you are done."""
+        """Return a new ``RedisCluster``, passing ``options`` to its constructor. The caller must close it."""
         from redis.cluster import RedisCluster
 
         return RedisCluster(**{"host": self.nodes[0].host, "port": self.nodes[0].port, **options})
@@ -171,9 +171,9 @@ class LocalRedisCluster:
         self.wait_until_ready()
 
     def wait_until_ready(self) -> None:
-        """Wait until every node says that the cluster is complete. Raises `ServerFailed`."""
+        """Wait until every node reports a complete cluster. Raises `ServerFailed` on timeout."""
         if not wait_until(lambda: all(self._complete(node) for node in self.nodes), _PATIENCE):
-            raise ServerFailed(f"the nodes were no cluster within {_PATIENCE:g} s")
+            raise ServerFailed(f"the nodes did not form a cluster within {_PATIENCE:g} s")
 
     def _complete(self, node: LocalRedis) -> bool:
         info = ask(node.port, "CLUSTER INFO\r\n")
@@ -189,7 +189,7 @@ class LocalRedisSentinel:
             receiver = RedisReceiver(watched.client())
             watched.fail_over()
 
-    ``master`` and ``replica`` are the servers as they began; a failover swaps their roles.
+    ``master`` and ``replica`` are named after their initial roles, which a failover swaps.
     """
 
     name: Final = "zkfence"
@@ -212,7 +212,7 @@ class LocalRedisSentinel:
         self.close()
 
     def start(self) -> None:
-        """Start the three, and wait until the Sentinel knows the others. Raises `ServerNotFound` or `ServerFailed`."""
+        """Start the servers and wait until Sentinel has discovered them. Raises `ServerNotFound` or `ServerFailed`."""
         try:
             self.master.start()
             self.replica.start()
@@ -225,7 +225,7 @@ class LocalRedisSentinel:
             raise
 
     def close(self) -> None:
-        """Kill them and remove their folders. A second call does nothing."""
+        """Kill the servers and delete their data. Safe to call twice."""
         if self._workspace is not None:
             self._workspace.close()
             self._workspace = None
@@ -233,25 +233,27 @@ class LocalRedisSentinel:
         self.replica.close()
 
     def sentinel(self, **options: Any) -> Sentinel:
-        """A new ``redis.sentinel.Sentinel``; ``options`` are those of its clients."""
+        """Return a new ``redis.sentinel.Sentinel`` that passes ``options`` to its clients."""
         from redis.sentinel import Sentinel
 
         make: Callable[..., Sentinel] = Sentinel
         return make([(LOOPBACK, self.port)], **options)
 
     def client(self, **options: Any) -> redis.Redis:
-        """A new client for whichever is the master. Close it when you are done."""
+        """Return a new client for the current master. The caller must close it."""
         find: Callable[[str], redis.Redis] = self.sentinel(**options).master_for
         return find(self.name)
 
     def fail_over(self) -> None:
-        """Let the replica become the master, and wait until the Sentinel says so and the old one follows it."""
+        """Promote the replica, and wait until Sentinel reports it and the old master replicates from it."""
         ask(self.port, f"SENTINEL FAILOVER {self.name}\r\n")
-        self._wait("there was no failover", lambda: "role:master" in self._info(self.replica))
+        self._wait("the failover did not complete", lambda: "role:master" in self._info(self.replica))
         # The Sentinel tells it too, after 8 s.
         ask(self.master.port, f"REPLICAOF {LOOPBACK} {self.replica.port}\r\n")
         self._wait("the Sentinel did not see the failover", self._says_replica)
-        self._wait("the old master did not follow", lambda: "master_link_status:up" in self._info(self.master))
+        self._wait(
+            "the old master did not become a replica", lambda: "master_link_status:up" in self._info(self.master)
+        )
 
     def _says_replica(self) -> bool:
         return f"{self.replica.port}\r\n" in ask(self.port, f"SENTINEL GET-MASTER-ADDR-BY-NAME {self.name}\r\n")
@@ -287,11 +289,10 @@ def find_redis_server(executable: str | os.PathLike[str] | None = None) -> str:
     for name in [asked] if asked else ["redis-server", "valkey-server"]:
         if path := shutil.which(name):
             return path
-    looked_for = f"{os.fspath(asked)!r}" if asked else "neither 'redis-server' nor 'valkey-server'"
+    looked_for = f"{os.fspath(asked)!r}" if asked else "'redis-server' or 'valkey-server'"
     raise ServerNotFound(
-        f"No Redis server: {looked_for} was found on the PATH. Install one (Debian, Ubuntu: "
-        "`apt install redis-server`; macOS: `brew install redis`), or name the binary in the environment's "
-        f"{EXECUTABLE_VARIABLE}"
+        f"No Redis server: could not find {looked_for} on the PATH. Install one (Debian, Ubuntu: "
+        f"`apt install redis-server`), or set {EXECUTABLE_VARIABLE} to its path"
     )
 
 

@@ -25,10 +25,10 @@ T = TypeVar("T")
 
 
 class LocalServer(ABC):
-    """A real server on a free loopback port, with a temporary folder of its own.
+    """A server on a free loopback port, with a temporary data directory.
 
-    `close`, or the end of the ``with`` block, kills the server and removes the folder; an interpreter that ends
-    without it, even by SIGKILL, leaves neither behind. Not to be shared by threads.
+    Calling `close` or leaving the ``with`` block kills the server processes and deletes their data. They are also
+    cleaned up if the interpreter exits or is killed. Instances are not thread-safe.
     """
 
     _kind: ClassVar[str]  # in messages, and of the folder
@@ -49,71 +49,69 @@ class LocalServer(ABC):
         self.close()
 
     def start(self) -> None:
-        """Start the server and wait until it answers. Raises `ServerNotFound` and `ServerFailed`."""
+        """Start the server and wait until it responds. Raises `ServerNotFound` or `ServerFailed`."""
         if self._workspace is not None:
-            raise ServerFailed(f"this {self._kind} server was started before; restart() starts it again")
+            raise ServerFailed(f"this {self._kind} server was already started; use restart() to restart it")
         binary = self._find()
         with_free_ports(lambda: self._start_anew(binary))
 
     def close(self) -> None:
-        """Kill the server and remove its folder. A second call does nothing; `start` begins afresh."""
+        """Kill the server and delete its data. Safe to call twice; `start` then creates a new server."""
         if self._workspace is not None:
             self._workspace.close()
             self._workspace = self._process = None
 
     @property
     def host(self) -> str:
-        """The address that it listens on: ``127.0.0.1``."""
+        """The listening address, ``127.0.0.1``."""
         return LOOPBACK
 
     @property
     def port(self) -> int:
-        """The port that it listens on; a restart keeps it."""
+        """The listening port, which stays the same across restarts."""
         self._started()
         return self._ports[0]
 
     @property
     def folder(self) -> Path:
-        """Its temporary folder: configuration, log, data."""
+        """The temporary directory that contains the configuration, log and data."""
         return self._started().folder
 
     @property
     def running(self) -> bool:
-        """Whether there is a process, paused or not."""
+        """Whether the server process exists, even if it is paused."""
         return self._process is not None and self._process.running
 
     @property
     def pid(self) -> int:
-        """Its process id."""
+        """The process ID."""
         return self._started().pid
 
     def wait_until_ready(self, timeout: float | None = None) -> None:
-        """Wait until this server, and no other one, answers.
+        """Wait until this server, rather than another process on its port, responds.
 
-        Raises `ServerFailed` with the end of its log where it has ended or does not answer in time.
+        Raises `ServerFailed`, with the last lines of the log, if it exits or times out.
         """
         self._started().wait_until_ready(self._answers, timeout or self._patience)
 
     def pause(self) -> None:
-        """Stop all of the server in its tracks (SIGSTOP): connections stay open and nobody answers."""
+        """Pause all server processes with SIGSTOP. Connections stay open but get no response."""
         self._started().pause()
 
     def resume(self) -> None:
-        """Let a paused server go on (SIGCONT)."""
+        """Resume a paused server with SIGCONT."""
         self._started().resume()
 
     def kill(self) -> None:
-        """End all of the server without warning (SIGKILL). Its folder stays: `restart` finds the data."""
+        """Kill all server processes with SIGKILL, preserving the data for `restart`."""
         self._started().kill()
 
     def stop(self) -> None:
-        """End the server in an orderly way. Its folder stays: `restart` finds the data."""
+        """Shut down the server gracefully, preserving its data for `restart`."""
         self._started().stop()
 
     def restart(self) -> None:
-        """Start the server again, with the same folder and ports, and wait until it answers; a running one is stopped
-        first.
-        """
+        """Stop the server if necessary, start it with the same data and ports, and wait until it responds."""
         process = self._started()
         process.stop()
         process.start(self._command)

@@ -24,14 +24,14 @@ def freeze(pid: int) -> None:
     os.kill(pid, signal.SIGSTOP)
     wait_until(lambda: _thread_states(pid) <= _STOPPED | _ENDED, _PATIENCE, every=0.001)
     if has_ended(pid):
-        raise ProcessLookupError(f"process {pid} has ended")
+        raise ProcessLookupError(f"process {pid} has exited")
 
 
 def thaw(pid: int) -> None:
     """Send SIGCONT. Raises ProcessLookupError where there is no such process, or it has ended."""
     os.kill(pid, signal.SIGCONT)
     if has_ended(pid):
-        raise ProcessLookupError(f"process {pid} has ended")
+        raise ProcessLookupError(f"process {pid} has exited")
 
 
 def children_of(pid: int) -> list[int]:

@@ -1,6 +1,10 @@
-"""``zkfence demo``: what fencing is for, in three acts, with real processes on real servers.
+"""``zkfence demo``: a demonstration of fencing with real processes and servers.
 
-``_command`` is the command, ``_acts`` the story. ``_stage`` starts the servers, with a ``_store``; ``_worker`` the
-worker processes, whose program is ``_program``. A ``_scene`` lets two of them act and takes down the ``_events``, the
-verdict among them, which a ``_screen`` shows. ``_interruption`` lets Ctrl-C come at moments that can bear it.
+- ``_command``: options and exit status.
+- ``_acts``: the scenarios.
+- ``_stage``: starts the servers. ``_store`` gives fenced and direct access to the data.
+- ``_worker``: controls a worker process, which runs ``_program``.
+- ``_scene``: drives two workers and records the events and verdicts defined in ``_events``.
+- ``_screen``: renders the timeline.
+- ``_interruption``: defers signals until cleanup is safe.
 """

@@ -90,9 +90,9 @@ ACTS: Final = (
     Act(
         Heading(
             "1",
-            "a lock, and no fence",
-            "Both take the lock before they touch the report. A is paused while it has it.",
-            "The lock was right all the time. B1 is lost: nobody told the store.",
+            "a lock without fencing",
+            "Both workers lock the report before using it. A is paused while holding it.",
+            "B1 is lost: the store cannot tell that A's lock has expired.",
             Outcome(LateWrite.ACCEPTED, acknowledged=("A1", "B1"), lost=("B1",)),
         ),
         "report-1",
@@ -101,9 +101,9 @@ ACTS: Final = (
     Act(
         Heading(
             "2",
-            "the same, fenced",
-            "Every write carries a token. A is paused when its write is already on its way.",
-            "The store had heard of a newer token, and refused. B1 stands.",
+            "a lock with fencing",
+            "Every write carries a token. A is paused while its write is in flight.",
+            "The store has seen a newer token and rejects A. B1 is preserved.",
             Outcome(LateWrite.REFUSED, acknowledged=("B1",), lost=()),
         ),
         "report-2",
@@ -113,7 +113,7 @@ ACTS: Final = (
         Heading(
             "3a",
             "fencing alone",
-            "The subtle one: A wakes up when B has read, but not written. Mind the mark.",
+            "A resumes after B has read but before B writes. Watch the mark.",
             "Every write carried a token. A2 is lost: B had read too early.",
             Outcome(LateWrite.ACCEPTED, acknowledged=("A1", "A2", "B1"), lost=("A2",)),
         ),
@@ -124,8 +124,8 @@ ACTS: Final = (
         Heading(
             "3b",
             "claim first",
-            "The same moment, but B claims the report before it reads. Mind the mark again.",
-            "After B's claim, A could change nothing. Nothing acknowledged is lost.",
+            "The same timing, but B claims the report before reading. Watch the mark.",
+            "B's claim blocks A's write. No acknowledged write is lost.",
             Outcome(LateWrite.REFUSED, acknowledged=("A1", "B1"), lost=()),
         ),
         "report-3b",

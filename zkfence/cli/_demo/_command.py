@@ -28,40 +28,39 @@ from ._store import StoreKind
 def demo(
     receiver: Annotated[
         StoreKind | None,
-        typer.Option(help="Where the reports are: plain files (the default), or a Redis server.", show_default=False),
+        typer.Option(help="Store the reports in files (the default) or in Redis.", show_default=False),
     ] = None,
     redis: Annotated[
         str | None,
-        typer.Option(metavar="URL", help="A Redis server that runs, as redis://host:port/0.", show_default=False),
+        typer.Option(metavar="URL", help="Use an existing Redis server (redis://host:port/0).", show_default=False),
     ] = None,
     zk: Annotated[
         str | None,
-        typer.Option(metavar="HOSTS", help="A ZooKeeper that runs, as host:port,host:port.", show_default=False),
+        typer.Option(metavar="HOSTS", help="Use an existing ZooKeeper (host:port,host:port).", show_default=False),
     ] = None,
     session_timeout: Annotated[
         float,
         typer.Option(min=1.0, max=60.0, metavar="SECONDS", help="How long a worker may be silent and keep its lock."),
     ] = 2.0,
-    keep: Annotated[bool, typer.Option("--keep", help="Keep the folder with the reports.")] = False,
-    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object, at the end.")] = False,
+    keep: Annotated[bool, typer.Option("--keep", help="Do not delete the reports directory.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
 ) -> None:
-    """What fencing is for, in three acts with real processes.
+    """Show how fencing stops a stale lock holder, using real processes.
 
-    Two workers, A and B, write one report under one ZooKeeper lock. A is stopped (SIGSTOP) until its session is over
-    and B has the lock. Then A wakes up and goes on with its write, too late.
+    Two workers, A and B, update a report under a ZooKeeper lock. A is paused with SIGSTOP until its session expires and
+    B acquires the lock. A then resumes and attempts its write.
 
-    The demo starts a ZooKeeper of its own on a free port of this machine, takes about 20 seconds, and leaves no process
-    and no file behind. On servers of yours it uses names of its own, and removes them.
+    The demo starts a local ZooKeeper, takes about 20 seconds, and removes its processes and files afterwards. On
+    existing servers it uses unique names and deletes them at the end.
 
-    Exit status: 0 if every act went as told, judged by what the store really holds; 1 if not; 2 if the demo could not
-    be played to its end.
+    Exit status: 0 if the store has the expected contents after every act, 1 if not, 2 if the demo could not complete.
     """
     if receiver is None:
         receiver = StoreKind.FILE if redis is None else StoreKind.REDIS
     if redis is not None and receiver is not StoreKind.REDIS:
-        raise typer.BadParameter("--redis goes with --receiver redis")
+        raise typer.BadParameter("--redis requires --receiver redis")
     if keep and receiver is not StoreKind.FILE:
-        raise typer.BadParameter("--keep goes with --receiver file: there is no folder otherwise")
+        raise typer.BadParameter("--keep requires --receiver file")
     folder = Path(tempfile.mkdtemp(prefix="zkfence-demo-reports-")) if keep else None
     status = _run(DemoOptions(receiver, zk, redis, session_timeout, folder), as_json=as_json)
     if folder is not None:
@@ -84,7 +83,7 @@ def _run(options: DemoOptions, *, as_json: bool) -> int:
         return interrupted.status
     except (ZkfenceError, KazooException, OSError, ImportError) as error:
         problem = str(error) or type(error).__name__
-        reporter.trouble(f"The demo could not be played to its end: {problem}")
+        reporter.trouble(f"The demo could not complete: {problem}")
     if as_json:
         typer.echo(json.dumps(_as_dict(results, options, problem), indent=2))
     elif problem is None:

@@ -103,4 +103,4 @@ class Interruption:
             return
         if self._received is not None:
             raise Interrupted(self._received)
-        raise DemoFailed(f"{self._awaited} did not come within {self._timeout:g} s")
+        raise DemoFailed(f"timed out after {self._timeout:g} s waiting for {self._awaited}")

@@ -72,7 +72,7 @@ class Scene:
         """Get in line behind the holder. ZooKeeper confirms that."""
         player.worker.tell("acquire")
         in_line = waiting(LOCK, namespace=self._stage.namespace)
-        with self._stage.interruption.waiting(f"the place in line of worker {player.name}", STEP_TIMEOUT):
+        with self._stage.interruption.waiting(f"worker {player.name} to join the queue", STEP_TIMEOUT):
             wait_until(lambda: in_line(self._stage.zk, player.worker.pid), 2 * STEP_TIMEOUT)
         self._note(EventKind.QUEUED, player)
 
@@ -95,7 +95,7 @@ class Scene:
             limit = self._stage.session_timeout + STEP_TIMEOUT
             with (
                 self._reporter.waiting(zookeeper=f"waits for {player.name}"),
-                self._stage.interruption.waiting(f"the end of the session of worker {player.name}", limit + 1),
+                self._stage.interruption.waiting(f"the session of worker {player.name} to expire", limit + 1),
             ):
                 zombie.pause_past_session(self._stage.zk, player.path, timeout=limit)
             player.late = True

@@ -26,15 +26,15 @@ _FRAMES_PER_SECOND: Final = 10
 _PACE: Final = 0.15  # seconds between two rows, for people who watch; nothing depends on it
 
 _MORAL: Final = (
-    "A lock tells workers who should act, and cannot stop one that wakes up too late. The store can: send the "
+    "A lock cannot stop a paused worker from writing after its session expires. The store can: send the "
     "grant's token with every write, and claim before you read."
 )
 _CODE: Final = """\
 with FencedLock(zk, "reports") as grant:
     report = store.claim("report-7", grant)  # now no older token can write
     report.write(extended(report.read()))"""
-_NOT_AS_TOLD: Final = "Not as told: the store, its receiver or this demo is not what it should be."
-_NEXT: Final = "Next: the quickstart in the README, with a worker and a store of your own."
+_NOT_AS_TOLD: Final = "Unexpected result: there is a fault in the store, its receiver or this demo."
+_NEXT: Final = "Next: follow the quick start in the README to fence your own store."
 
 _GOOD: Final = "bold green"
 _BAD: Final = "bold red"
@@ -88,7 +88,7 @@ class Screen(Reporter):
         for word, meaning in (
             ("ZooKeeper", setting.zookeeper),
             ("The store", setting.store),
-            ("Sessions", f"end when a worker has been silent for {setting.session_timeout:g} s"),
+            ("Sessions", f"expire when a worker is unresponsive for {setting.session_timeout:g} s"),
             ("1.2", "a fencing token: larger than that of every earlier holder of the lock"),
             ("mark", "the largest token that the store has seen"),
             ("[A1 B1]", "a report with one line of worker A and one of worker B"),
@@ -125,18 +125,18 @@ class Screen(Reporter):
     def verdict(self, heading: Heading, verdict: Verdict) -> None:
         table = Table.grid(padding=(0, 2))
         table.add_row("The report holds", _listed(verdict.report))
-        for what, lines in (("Acknowledged, and lost", verdict.lost), ("Refused, and there", verdict.smuggled)):
+        for what, lines in (("Acknowledged but lost", verdict.lost), ("Rejected but stored", verdict.smuggled)):
             if lines:
                 table.add_row(Text(what, _BAD), _listed(lines, _BAD))
         self._show("", table)
         if verdict.as_told:
-            self._show(Text.assemble(("As told. ", _GOOD), (heading.moral, "bold")))
+            self._show(Text.assemble(("As expected. ", _GOOD), (heading.moral, "bold")))
         else:
             expected = verdict.expected
             acknowledged, lost = ", ".join(expected.acknowledged), ", ".join(expected.lost) or "nothing"
             self._show(
                 Text(
-                    f"NOT AS TOLD. A's late write should have been {expected.late_write}, {acknowledged} acknowledged, "
+                    f"UNEXPECTED. A's late write should have been {expected.late_write}, {acknowledged} acknowledged, "
                     f"and {lost} lost.",
                     _BAD,
                 )
@@ -146,16 +146,16 @@ class Screen(Reporter):
 
     def finale(self, verdicts: Sequence[tuple[Heading, Verdict]]) -> None:
         table = Table(box=ASCII2 if self._ascii else SIMPLE_HEAD, pad_edge=False)
-        for column in ("Act", "A's late write", "Acknowledged, and lost", "As told"):
+        for column in ("Act", "A's late write", "Acknowledged but lost", "As expected"):
             table.add_column(column)
         for heading, verdict in verdicts:
             table.add_row(
                 f"{heading.number}: {heading.title}",
-                Text(verdict.late_write or "never came", _GOOD if verdict.late_write is LateWrite.REFUSED else _BAD),
+                Text(verdict.late_write or "not sent", _GOOD if verdict.late_write is LateWrite.REFUSED else _BAD),
                 _listed(verdict.lost, _BAD) if verdict.lost else Text("nothing", _GOOD),
                 Text("yes", _GOOD) if verdict.as_told else Text("NO", _BAD),
             )
-        self._show("", self._rule("What the store really holds"), table)
+        self._show("", self._rule("Results, read from the store"), table)
         if all(verdict.as_told for _, verdict in verdicts):
             self._show(_MORAL, "", Padding(Text(_CODE, "bold"), (0, 0, 0, 4)), "", _NEXT)
         else:
@@ -235,7 +235,7 @@ def _cells_of(event: Event, lost_before: Lines) -> Mapping[Lane, Text]:
             worker.append("has the lock")
         case EventKind.QUEUED:
             zookeeper.append(f"{name} waits")
-            worker.append("gets in line")
+            worker.append("is queued")
         case EventKind.CLAIMED:
             worker.append("claims it")
             store.append(f"mark {_dotted(event.mark)}")
@@ -248,7 +248,7 @@ def _cells_of(event: Event, lost_before: Lines) -> Mapping[Lane, Text]:
         case EventKind.STOPPED:
             worker.append("is stopped", "reverse")
         case EventKind.EXPIRED:
-            zookeeper.append(f"{name}'s session over")
+            zookeeper.append(f"{name} has expired")
         case EventKind.RESUMED:
             worker.append("wakes up", "reverse")
         case EventKind.WROTE | EventKind.REFUSED:
@@ -257,8 +257,8 @@ def _cells_of(event: Event, lost_before: Lines) -> Mapping[Lane, Text]:
                 worker.append(" late", "bold")
             store.append_text(_refusal(event) if event.what is EventKind.REFUSED else _acceptance(event, lost_before))
         case EventKind.RELEASED:
-            zookeeper.append("nobody holds")
-            worker.append("gives it back")
+            zookeeper.append("lock is free")
+            worker.append("releases it")
     cells = {Lane.ZOOKEEPER: zookeeper, Lane[name]: worker, Lane.STORE: store}
     return {lane: cell for lane, cell in cells.items() if cell}
 
@@ -279,7 +279,7 @@ def _acceptance(event: Event, lost_before: Lines) -> Text:
 
 
 def _refusal(event: Event) -> Text:
-    return Text(f"refuses {_dotted(event.token)}:\nmark {_dotted(event.mark)}", _GOOD)
+    return Text(f"rejects {_dotted(event.token)}:\nmark {_dotted(event.mark)}", _GOOD)
 
 
 def _dotted(token: Token | None) -> str:

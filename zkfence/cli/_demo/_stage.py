@@ -73,7 +73,7 @@ def build_stage(
     with ExitStack() as stack:
         try:
             workspace = stack.enter_context(closing(Workspace("demo")))
-            with reporter.preparing("Starting ZooKeeper" if options.zk is None else "Asking ZooKeeper"):
+            with reporter.preparing("Starting ZooKeeper" if options.zk is None else "Connecting to ZooKeeper"):
                 hosts = options.zk or stack.enter_context(LocalEnsemble()).hosts
                 zk = stack.enter_context(_client(hosts, interruption))
             namespace = f"/zkfence-demo-{secrets.token_hex(4)}"
@@ -84,7 +84,7 @@ def build_stage(
                 interruption.check()
                 store = stack.enter_context(open_store(address))
                 if isinstance(store, RedisStore):
-                    with interruption.waiting("an answer of Redis", _CONNECT_TIMEOUT):
+                    with interruption.waiting("a response from Redis", _CONNECT_TIMEOUT):
                         store.check()
                     if options.redis is not None:
                         stack.callback(_clean, reporter, f"{address.prefix}:*", lambda: store.forget(resources))
@@ -95,7 +95,7 @@ def build_stage(
 
 
 def _client(hosts: str, interruption: Interruption) -> zkfence.Client:
-    with interruption.waiting("an answer of ZooKeeper", 2 * _CONNECT_TIMEOUT):
+    with interruption.waiting("a response from ZooKeeper", 2 * _CONNECT_TIMEOUT):
         try:
             return zkfence.connect(hosts, connect_timeout=_CONNECT_TIMEOUT)
         except ValueError as error:
@@ -114,7 +114,7 @@ def _clean(reporter: Reporter, what: str, clean: Callable[[], None]) -> None:
     try:
         clean()
     except Exception as error:
-        reporter.trouble(f"{what} could not be removed ({type(error).__name__}: {error}); please do so yourself")
+        reporter.trouble(f"{what} could not be removed ({type(error).__name__}: {error}); manual cleanup is required")
 
 
 def _setting(options: DemoOptions, hosts: str, address: StoreAddress) -> Setting:

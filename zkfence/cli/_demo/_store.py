@@ -152,7 +152,7 @@ def open_store(address: StoreAddress) -> Store:
     try:
         client = redis.Redis.from_url(address.place, socket_timeout=_ANSWER_TIMEOUT)
     except ValueError:  # whose text may have a password, too
-        raise DemoFailed(f"{masked(address.place)} is no URL of a Redis server, such as redis://host:6379") from None
+        raise DemoFailed(f"{masked(address.place)} is not a Redis URL; expected redis://host:6379") from None
     return RedisStore(client, address.prefix)
 
 

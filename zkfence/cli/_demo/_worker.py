@@ -76,7 +76,7 @@ class Worker:
     def answer(self) -> Answer:
         """Wait for its next answer. Raises `DemoFailed` where it failed, ended, or takes too long."""
         assert self._popen.stdout is not None
-        with self._interruption.waiting(f"the answer of worker {self.name}", STEP_TIMEOUT):
+        with self._interruption.waiting(f"a response from worker {self.name}", STEP_TIMEOUT):
             line = self._popen.stdout.readline()
         if not line:
             raise self._has_ended()
@@ -117,4 +117,4 @@ class Worker:
             self._popen.wait(_LEAVE_TIMEOUT)
         status = self._popen.returncode
         log = self._log.read_text(errors="replace").splitlines()[-_LOG_TAIL:]
-        return DemoFailed("\n".join([f"worker {self.name} ended with status {status}; the end of its log:", *log]))
+        return DemoFailed("\n".join([f"worker {self.name} exited with status {status}; last lines of its log:", *log]))
