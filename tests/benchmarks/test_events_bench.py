@@ -7,6 +7,7 @@ import pytest
 from benchmarks.events import main
 
 
+@pytest.mark.long
 def test_a_round_tells_what_each_kind_of_listener_costs(capsys: pytest.CaptureFixture[str]) -> None:
     main(rounds=1)
     _, *rows = capsys.readouterr().out.splitlines()

@@ -24,6 +24,7 @@ ROOT = Path(__file__).parents[2]
 ALONE = ROWS[0]
 
 
+@pytest.mark.long
 def test_a_quick_run_tells_every_figure_of_every_contender(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "benchmarks.locks", "--quick", "--seconds", "0.1", "--only", "zkfence,kazoo,raw"]
     command += ["--link", "10"]

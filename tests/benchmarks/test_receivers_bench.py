@@ -23,6 +23,7 @@ ROOT = Path(__file__).parents[2]
 ALONE = Row(1, False, 100)
 
 
+@pytest.mark.long
 def test_a_quick_run_tells_every_figure_of_every_pair(tmp_path: Path) -> None:
     paths = [str(ROOT), *filter(None, [os.environ.get("PYTHONPATH")])]
 

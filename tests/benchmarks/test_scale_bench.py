@@ -12,6 +12,7 @@ from benchmarks import scale
 from benchmarks.scale import Cost, main
 
 
+@pytest.mark.long
 def test_a_quick_run_tells_time_and_memory_for_both_sizes_and_how_they_grow(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--quick", "--only", "data"]) == 0
     told = capsys.readouterr().out

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from campaign._bounds_servers import start_servers
 from campaign.bounds import measure
 from zkfence import NotConnected
+
+pytestmark = pytest.mark.long
 
 
 def test_each_bound_is_measured() -> None:

@@ -27,6 +27,7 @@ def campaign(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.long
 def test_the_fence_holds_and_its_control_does_not(tmp_path: Path) -> None:
     faults = ["stale-writers", "killed-worker", "killed-leader", "killed-gateway", "wrong-worker-clocks"]
     faults += ["cut-off-server"]

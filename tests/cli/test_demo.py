@@ -150,6 +150,7 @@ def broken(on_broken_store: Demo) -> Acts:
     return {act["act"]: act for act in told["acts"]}
 
 
+@pytest.mark.long
 class TestOnABrokenStore:
     """The verdict is read from the store, whatever was acknowledged and refused on the way."""
 

@@ -19,6 +19,7 @@ def test_no_rule_is_broken_with_one_deviation(name: str) -> None:
         assert not each.rule, f"{each.text}\n{command(CONFIGURATIONS[NUMBERS[name]], each.deviations)}"
 
 
+@pytest.mark.long
 def test_each_run_comes_once_and_none_is_missing() -> None:
     """Each option of each decision has been taken, after every run with one deviation less."""
     runs = list(every_run(NUMBERS["two"], 2))

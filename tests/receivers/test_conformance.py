@@ -102,16 +102,23 @@ PASSED: Final[Mapping[str, list[str]]] = {
     "GoodInAFile": [PROCESSES, KILLED],
 }
 
+# `make test` runs this sample; `make long` runs all of them.
+SAMPLE: Final = ("ForgetsOnRestart", "DoesNotClaim", "AppliesCopiesAgain", "ComparesAsFloats")
+
 Outcomes = Mapping[str, Mapping[str, bool]]
 
 
 @pytest.fixture(scope="module")
 def outcomes(tmp_path_factory: pytest.TempPathFactory) -> Outcomes:
-    """For each receiver, which tests passed, from one run of the kit over all of them."""
-    report = tmp_path_factory.mktemp("kit") / "report.xml"
     tests = [f"{BAD}::Test{bad}::{test}" for bad, tests in CAUGHT.items() for test in tests]
     tests += [f"{BAD}::Test{good}" for good in ("Good", "GoodForTasks")]
     tests += [f"{BAD}::TestGoodInAFile::{test}" for test in (PROCESSES, KILLED)]
+    return run_kit(tests, tmp_path_factory.mktemp("kit"))
+
+
+def run_kit(tests: list[str], directory: Path) -> Outcomes:
+    """Return, for each receiver, which tests passed."""
+    report = directory / "report.xml"
     command = [
         sys.executable,
         "-m",
@@ -136,17 +143,26 @@ def outcomes(tmp_path_factory: pytest.TempPathFactory) -> Outcomes:
     return found
 
 
+def test_the_kit_rejects_a_sample_of_bad_receivers_and_accepts_a_good_one(tmp_path: Path) -> None:
+    expected = {(kit, test): kit == "Good" for bad in SAMPLE for test in CAUGHT[bad] for kit in (bad, "Good")}
+    found = run_kit([f"{BAD}::Test{kit}::{test}" for kit, test in expected], tmp_path)
+    assert {(kit, test): found[kit][test] for kit, test in expected} == expected
+
+
 @pytest.mark.parametrize("bad", CAUGHT)
+@pytest.mark.long
 def test_a_bad_receiver_fails_the_kit(outcomes: Outcomes, bad: str) -> None:
     assert {test: outcomes[bad][test] for test in CAUGHT[bad]} == dict.fromkeys(CAUGHT[bad], False)
 
 
+@pytest.mark.long
 def test_a_good_one_passes(outcomes: Outcomes) -> None:
     assert [test for test, passed in outcomes["Good"].items() if not passed] == []
     assert len(outcomes["Good"]) > 50
 
 
 @pytest.mark.parametrize("good", PASSED)
+@pytest.mark.long
 def test_a_good_one_passes_what_the_bad_ones_fail(outcomes: Outcomes, good: str) -> None:
     assert {test: outcomes[good][test] for test in PASSED[good]} == dict.fromkeys(PASSED[good], True)
 

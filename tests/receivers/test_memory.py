@@ -70,6 +70,7 @@ class TestMemory(ReceiverConformance):
         return MemoryHarness()
 
 
+@pytest.mark.long
 class TestMemoryInThreads(Variant, TestMemory):
     @pytest.fixture
     def harness(self) -> Harness:

@@ -36,6 +36,7 @@ def litter_of(folder: Path) -> list[Path]:
     return [Path(path) for path in listed.read_text().split()] if listed.exists() else []
 
 
+@pytest.mark.long
 def test_seaweedfs_has_after_a_kill_what_it_had_acknowledged() -> None:
     with LocalS3() as server, closing(server.client()) as client:
         for number in range(20):
@@ -49,6 +50,7 @@ def test_seaweedfs_has_after_a_kill_what_it_had_acknowledged() -> None:
 
 
 @BOTH
+@pytest.mark.long
 def test_there_is_room_in_every_bucket(kind: Kind) -> None:
     with kind() as server, closing(server.client(retries={"total_max_attempts": 1})) as client:
         for number in range(12):
@@ -56,6 +58,7 @@ def test_there_is_room_in_every_bucket(kind: Kind) -> None:
             client.put_object(Bucket=f"bucket-{number}", Key="key", Body=b"data")
 
 
+@pytest.mark.long
 def test_moto_is_empty_after_a_restart() -> None:
     with LocalMoto() as server, closing(server.client()) as client:
         client.put_object(Bucket=server.bucket, Key="key", Body=b"data")
@@ -64,6 +67,7 @@ def test_moto_is_empty_after_a_restart() -> None:
         assert [entry["Key"] for entry in client.list_objects_v2(Bucket=server.bucket)["Contents"]] == [".ready"]
 
 
+@pytest.mark.long
 def test_an_interpreter_that_is_killed_leaves_no_server_behind() -> None:
     code = """
 import sys, time

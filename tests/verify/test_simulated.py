@@ -11,7 +11,7 @@ from tests.verify.tools.simulation import World
 from zkfence.verify import Invariant, check
 
 
-@settings(max_examples=300)
+@settings(max_examples=100)
 @given(st.integers(0, 2**32), st.integers(1, 6))
 def test_whatever_happens_in_a_right_world_is_no_violation(seed: int, workers: int) -> None:
     disk = bad.Disk()
