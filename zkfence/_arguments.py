@@ -9,19 +9,19 @@ from functools import lru_cache
 from numbers import Real
 from typing import Final
 
-_WAITING: Final = "the timeout belongs to lock.acquire(timeout=5)"
-_LASTING: Final = "a lock lasts until its release, or the end of its session: zkfence.connect(…, session_timeout=10)"
-_PERMITS: Final = "how many may hold it at a time is FencedSemaphore(…, permits=3)"
+_WAITING: Final = "pass the timeout to lock.acquire(timeout=5)"
+_LASTING: Final = "a lock is held until it is released or its session expires: zkfence.connect(session_timeout=10)"
+_PERMITS: Final = "to allow several holders, use FencedSemaphore(…, permits=3)"
 
 # What the locks of kazoo, redis-py, etcd and the standard library are given, and what it is here.
 OF_OTHER_LOCKS: Final = {
     "timeout": _WAITING,
     "blocking_timeout": _WAITING,
-    "blocking": "lock.acquire() waits, lock.try_acquire() does not",
+    "blocking": "use lock.acquire() to wait, or lock.try_acquire() to return immediately",
     "lease": _LASTING,
     "ttl": _LASTING,
     "expire": _LASTING,
-    "identifier": "what others are shown of the holder is info=",
+    "identifier": "describe the holder with info=",
     "max_leases": _PERMITS,
     "permits": _PERMITS,
     "value": _PERMITS,
@@ -38,7 +38,7 @@ def check_arguments(
     for name in given:
         if name not in known:
             near = get_close_matches(name, known, 1)
-            advice = f"did you mean {near[0]}=?" if near else f"it takes {', '.join(sorted(known))}"
+            advice = f"did you mean {near[0]}=?" if near else f"valid arguments are {', '.join(sorted(known))}"
             raise TypeError(f"{call} has no argument {name}=: {(elsewhere or {}).get(name, advice)}")
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from ssl import SSLEOFError
 from typing import Any, Final
 
 from kazoo.client import KazooClient
@@ -102,8 +103,8 @@ def connect(
     return open_client(load(arguments, environment=hosts is None), read_only=read_only, **options)
 
 
-def open_client(config: Config, /, **options: Any) -> Client:
-    """Like `connect`, with settings that are already loaded. ``options`` are passed to `Client`."""
+def open_client(config: Config, ip: str = "", /, **options: Any) -> Client:
+    """Like `connect`, with settings that are already loaded. ``ip`` selects one address of the host."""
     context = config.tls_context()
     options = {"connection_retry": _RECONNECT, "default_acl": config.acl, **options}
     sasl = config.sasl and dict(config.sasl)  # kazoo modifies it
@@ -115,6 +116,7 @@ def open_client(config: Config, /, **options: Any) -> Client:
         check_arguments("connect()", options, _KNOWN | arguments_of(connect))
         raise
     client._zkfence_namespace = config.namespace
+    client._connection.pinned_ip = ip
     Session.of(client)  # which sees when the session begins
     try:
         client.start(timeout=config.connect_timeout)
@@ -145,7 +147,7 @@ def _tries(failures: Mapping[str, Exception]) -> str:
             continue
         met.append(f"{server}: {why}")
         if isinstance(error, ConnectionDropped) and (
-            why is error or isinstance(why, ConnectionResetError | BrokenPipeError)
+            why is error or isinstance(why, ConnectionResetError | BrokenPipeError | SSLEOFError)
         ):
             hints.append(_CLOSED)
     return " ".join([f". Last attempt: {'; '.join(met)}.", *dict.fromkeys(hints)]) if met else ""

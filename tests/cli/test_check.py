@@ -16,6 +16,7 @@ from typer.testing import CliRunner
 
 import zkfence
 from zkfence import FencedLock
+from zkfence._acl_text import format_acl, parse_acl
 from zkfence.cli._app import app
 from zkfence.testing import LocalEnsemble
 
@@ -103,14 +104,14 @@ def test_a_chroot_that_is_missing_is_wrong_and_a_namespace_that_is_missing_is_no
     assert (told.status, "chroot" in told.says("namespace")) == (1, True)
     zkfence_zk.create(zkfence_namespace)
     told = check("--zk", hosts)
-    assert (told.status, "the first lock makes it" in told.says("namespace")) == (0, True)
+    assert (told.status, "will be created" in told.says("namespace")) == (0, True)
     assert zkfence_zk.get_children(zkfence_namespace) == []
 
 
 def test_a_session_timeout_that_is_not_granted_is_a_warning(zkfence_ensemble: LocalEnsemble) -> None:
     told = check("--zk", zkfence_ensemble.hosts, "--session-timeout", "100")
     assert told.status == 0
-    assert "warning ends after 60 s of silence, and not after 100 s" in told.says("session")
+    assert "warning timeout 60 s instead of the requested 100 s" in told.says("session")
     assert "maxSessionTimeout" in told.says("session")
 
 
@@ -118,7 +119,7 @@ def test_a_clock_that_is_wrong_is_a_warning(zkfence_ensemble: LocalEnsemble, mon
     now = time.time
     monkeypatch.setattr(time, "time", lambda: now() - 7200)
     told = check("--zk", zkfence_ensemble.hosts)
-    assert (told.status, "warning this machine's is 7200 s behind" in told.says("clocks")) == (0, True)
+    assert (told.status, "warning the local clock is 7200 s behind" in told.says("clocks")) == (0, True)
 
 
 def test_servers_that_are_down_or_misspelt_are_told_while_the_others_are_enough(
@@ -137,9 +138,9 @@ def test_servers_that_are_down_or_misspelt_are_told_while_the_others_are_enough(
         down = f"127.0.0.1:{silent.getsockname()[1]}"
         told = check("--zk", f"zk1.exmaple:2181,{down},{zkfence_ensemble.hosts}")
         assert told.status == 0
-        assert "warning this name has no address here" in told.says("zk1.exmaple:2181")
+        assert "warning cannot resolve" in told.says("zk1.exmaple:2181")
         assert "warning refuses connections" in told.says(down)
-        assert "1 of 3 servers serve" in told.says("quorum")
+        assert "1 of 3 servers" in told.says("quorum")
         assert check("--zk", f"zk1.exmaple:2181,{down}").status == 1
 
 
@@ -157,7 +158,7 @@ def test_a_server_that_listens_at_one_address_of_its_name_is_well(
         silent.bind(("::1", port))  # and does not listen
         told = check("--zk", f"both.example:{port}")
     assert (told.status, "ok 127.0.0.1, standalone" in told.says(f"both.example:{port}")) == (0, True)
-    assert "1 of 1 servers serve" in told.says("quorum")
+    assert "1 of 1 servers" in told.says("quorum")
 
 
 def test_without_a_quorum_there_are_no_locks() -> None:
@@ -168,8 +169,8 @@ def test_without_a_quorum_there_are_no_locks() -> None:
         eventually(lambda: left.role() is None, "it notices that it is alone")
         told = check("--zk", ensemble.hosts, timeout=12)
     assert (told.status, told.findings["quorum"]["status"]) == (1, "wrong")
-    assert "says nothing" in told.says(hanging.address)
-    assert "cut off" in told.says(left.address)
+    assert "does not respond" in told.says(hanging.address)
+    assert "no quorum" in told.says(left.address)
 
 
 @pytest.fixture(scope="module")
@@ -182,7 +183,7 @@ def test_servers_that_do_not_belong_together_are_wrong(
     zkfence_ensemble: LocalEnsemble, another_ensemble: LocalEnsemble
 ) -> None:
     told = check("--zk", f"{zkfence_ensemble.hosts},{another_ensemble.hosts}")
-    assert (told.status, "do not belong together" in told.says("quorum")) == (1, True)
+    assert (told.status, "separate ensembles" in told.says("quorum")) == (1, True)
 
 
 def test_connections_that_run_out_are_told_where_the_server_tells_them(another_ensemble: LocalEnsemble) -> None:
@@ -191,7 +192,7 @@ def test_connections_that_run_out_are_told_where_the_server_tells_them(another_e
         for _ in range(8):
             clients.enter_context(zkfence.connect(hosts, session_timeout=30))
         told = check("--zk", hosts)
-    assert (told.status, "warning this machine has 8 of 10" in told.says("connections")) == (0, True)
+    assert (told.status, "warning this host uses 8 of 10" in told.says("connections")) == (0, True)
 
     settings = node.folder / "zoo.cfg"
     settings.write_text(settings.read_text().replace("whitelist=*", "whitelist=srvr,envi"))
@@ -208,7 +209,7 @@ def test_a_store_is_judged_and_one_that_hangs_does_not_keep_anybody_waiting(
     assert (told.status, "does not exist yet. FileReceiver makes it" in told.says("store")) == (1, True)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         told = check("--zk", zkfence_ensemble.hosts, f"redis://127.0.0.1:{silent.getsockname()[1]}", timeout=1)
-    assert (told.status, "does not answer in time" in told.says("store")) == (1, True)
+    assert (told.status, "timed out" in told.says("store")) == (1, True)
 
 
 def test_for_people_each_finding_is_a_line(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
@@ -216,7 +217,7 @@ def test_for_people_each_finding_is_a_line(zkfence_ensemble: LocalEnsemble, zkfe
     told = CliRunner().invoke(app, ["check", *zk, "--session-timeout", "100"])
     lines = told.stdout.splitlines()
     assert [line.split()[1] for line in lines if line.startswith("warning")] == ["session"]
-    assert lines[-1] == "Fit."
+    assert lines[-1] == "Healthy."
 
 
 def test_what_cannot_be_meant_is_a_wrong_argument(zkfence_ensemble: LocalEnsemble) -> None:
@@ -244,3 +245,26 @@ def test_a_session_that_cannot_outlast_a_hung_leader_is_a_warning():
     assert short.findings["failover"]["status"] == "warning"
     assert "at least 30 s" in short.says("failover")
     assert long.findings["failover"]["status"] == "ok"
+
+
+@pytest.mark.parametrize("source", ["configured", "inherited"])
+@pytest.mark.parametrize(
+    ("granted", "missing"), [("drw", "CREATE"), ("crw", "DELETE"), ("cdr", "WRITE"), ("cdw", "READ")]
+)
+def test_an_acl_that_makes_new_locks_unusable_fails(
+    zkfence_ensemble, zkfence_zk, zkfence_namespace, source, granted, missing
+):
+    acl = f"world:anyone:{granted}"
+    zkfence_zk.create(zkfence_namespace, acl=parse_acl(acl) if source == "inherited" else None)
+    flags = ["--acl", acl] if source == "configured" else []
+    told = check("--zk", zkfence_ensemble.hosts, "--namespace", zkfence_namespace, *flags)
+    assert told.status == 1
+    assert f"no {missing} permission" in told.says("namespace")
+    zkfence_zk.delete(zkfence_namespace)  # fails if the check left a node behind
+
+
+def test_an_acl_that_cannot_be_inherited_fails_until_it_is_configured(zkfence_ensemble, guard):
+    others = [make_digest_acl(user, "pw", create=True, delete=True, read=True, write=True) for user in "ab"]
+    flags = "--zk", zkfence_ensemble.hosts, "--namespace", guard(*others), "--zk-auth", "digest:a:pw"
+    assert check(*flags).status == 1
+    assert check(*flags, "--acl", format_acl(others)).status == 0

@@ -68,23 +68,23 @@ def test_a_password_among_the_hosts_is_told_to_nobody(hosts: str) -> None:
     assert "heim" not in "".join(traceback.format_exception(caught.value))
 
 
-@pytest.mark.parametrize("hosts", [None, 2181, b"zk1:2181", ["zk1:2181"]])
+@pytest.mark.parametrize("hosts", [2181, b"zk1:2181", ["zk1:2181"]])
 def test_hosts_are_a_text(hosts: Any) -> None:
-    with pytest.raises(TypeError, match="hosts is a text"):
+    with pytest.raises(TypeError, match="hosts must be a string"):
         zkfence.connect(hosts)
 
 
 @pytest.mark.parametrize("name", ["session_timeout", "connect_timeout"])
 @pytest.mark.parametrize("value", [0, -1, math.nan, math.inf, 1e300])
 def test_a_timeout_is_positive_and_finite(name: str, value: float) -> None:
-    with pytest.raises(ValueError, match=f"{name} is in seconds"):
+    with pytest.raises(ValueError, match=name):
         zkfence.connect("zk1", **{name: value})
 
 
 @pytest.mark.parametrize("name", ["session_timeout", "connect_timeout"])
-@pytest.mark.parametrize("value", ["10", None, True, [1]])
+@pytest.mark.parametrize("value", [b"10", True, [1]])
 def test_a_timeout_is_a_number(name: str, value: Any) -> None:
-    with pytest.raises(TypeError, match=f"{name} is in seconds"):
+    with pytest.raises(TypeError, match=name):
         zkfence.connect("zk1", **{name: value})
 
 
@@ -92,12 +92,14 @@ def test_a_timeout_is_a_number(name: str, value: Any) -> None:
     ("theirs", "ours"), [("use_ssl", "tls"), ("verify_certs", "verify"), ("auth_data", "auth"), ("timeout", "session_")]
 )
 def test_kazoos_names_are_answered_with_ours(theirs: str, ours: str) -> None:
-    with pytest.raises(TypeError, match=f"calls it {ours}"):
+    with pytest.raises(TypeError, match=f"takes {ours}"):
         zkfence.connect("zk1", **{theirs: 1})
 
 
 def test_an_option_that_nobody_knows_and_a_handler_are_refused() -> None:
-    with pytest.raises(TypeError, match=r"connect\(\) has no argument nonsense=: it takes auth, .*, client_id, "):
+    with pytest.raises(
+        TypeError, match=r"connect\(\) has no argument nonsense=: valid arguments are acl, auth, .*, client_id, "
+    ):
         zkfence.connect("zk1", nonsense=1)
     with pytest.raises(TypeError, match=r"has no argument sesion_timeout=: did you mean session_timeout=\?"):
         zkfence.connect("zk1", sesion_timeout=1)
@@ -107,7 +109,7 @@ def test_an_option_that_nobody_knows_and_a_handler_are_refused() -> None:
 
 @pytest.mark.parametrize("auth", ["digest", ["ab"], [("digest",)], [("digest", b"anna:geheim")], 7, [("digest", 1)]])
 def test_credentials_of_the_wrong_kind_are_refused_and_not_told(auth: Any) -> None:
-    with pytest.raises(TypeError, match="auth is a list of pairs") as caught:
+    with pytest.raises(TypeError, match="auth must be a list of pairs") as caught:
         zkfence.connect("zk1", auth=auth)
     assert "geheim" not in str(caught.value)
 
@@ -234,7 +236,7 @@ def test_credentials_are_used_from_the_first_request_on(
 
 
 def test_credentials_that_are_refused_are_told(connect: Callable[..., zkfence.Client]) -> None:
-    with pytest.raises(zkfence.AccessDenied, match="refuses the credentials"):
+    with pytest.raises(zkfence.AccessDenied, match="rejected the credentials"):
         connect(auth=[("nonsense", "x")])
 
 

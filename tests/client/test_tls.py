@@ -18,12 +18,14 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
     load_pem_private_key,
 )
+from typer.testing import CliRunner
 
 import zkfence
-from tests.tools.waiting import raised
+from tests.tools.waiting import eventually, raised
 from zkfence import NotConnected
 from zkfence._client import _server_search
 from zkfence._client._tls import tls_context
+from zkfence.cli._app import app
 from zkfence.testing import LocalEnsemble
 from zkfence.testing._installation import DEBIAN_JARS, find_installation
 from zkfence_receivers.testing._server import free_ports
@@ -140,7 +142,7 @@ def test_a_server_of_another_authority_is_refused(secured: Secured) -> None:
 
 def test_a_client_without_the_right_certificate_is_told_that_it_was_refused(secured: Secured) -> None:
     for certfile in (None, secured.folder / "strange-client.pem"):
-        secured.refused(r"The last try: localhost:\d+: .*(alert|EOF|reset)", certfile=certfile)
+        secured.refused(r"Last attempt: localhost:\d+: .*(alert|EOF|reset)", certfile=certfile)
 
 
 def test_an_encrypted_key(secured: Secured) -> None:
@@ -148,17 +150,17 @@ def test_an_encrypted_key(secured: Secured) -> None:
     with secured.connect(**key, keyfile_password=_PASSWORD) as client:
         assert client.connected
         assert _PASSWORD not in repr(vars(client))
-    with pytest.raises(ValueError, match="password must be right") as caught:
+    with pytest.raises(ValueError, match="password must be correct") as caught:
         secured.connect(**key, keyfile_password="falsch")
     assert "falsch" not in str(caught.value)
-    with pytest.raises(ValueError, match="say keyfile_password="):
+    with pytest.raises(ValueError, match="keyfile_password="):
         secured.connect(**key)
 
 
 def test_plain_and_tls_do_not_understand_each_other_and_that_is_told(secured: Secured) -> None:
-    with pytest.raises(NotConnected, match="The last try: localhost:"):
+    with pytest.raises(NotConnected, match="Last attempt: localhost:"):
         zkfence.connect(secured.localhost, connect_timeout=0.7)
-    secured.refused("The last try: 127.0.0.1:", secured.ensemble.hosts)
+    secured.refused("Last attempt: 127.0.0.1:", secured.ensemble.hosts)
 
 
 def test_tls_is_1_2_or_later_and_checks_by_default() -> None:
@@ -170,24 +172,48 @@ def test_tls_is_1_2_or_later_and_checks_by_default() -> None:
 
 def test_a_file_may_be_named_from_the_users_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
-    with pytest.raises(FileNotFoundError, match=f"^{tmp_path}/ca.pem is not there$"):
+    with pytest.raises(FileNotFoundError, match=f"^{tmp_path}/ca.pem does not exist$"):
         tls_context(ca="~/ca.pem")
     with pytest.raises(ValueError, match="path is empty"):  # and not the current folder
         tls_context(ca="")
 
 
 def test_what_does_not_fit_together_is_refused(secured: Secured, tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="ca, keyfile_password: say tls=True too"):
+    with pytest.raises(ValueError, match="TLS is required for ca, keyfile_password"):
         zkfence.connect("zk1", ca="x", keyfile_password=_PASSWORD)
     with pytest.raises(ValueError, match="check_hostname=False"):
         secured.connect(verify=False)
-    with pytest.raises(ValueError, match="belong to a certfile="):
+    with pytest.raises(ValueError, match="require certfile"):
         secured.connect(certfile=None, keyfile=secured.folder / "client.pem")
     with pytest.raises(FileNotFoundError, match="nowhere"):
         secured.connect(ca=tmp_path / "nowhere")
     nonsense = tmp_path / "nonsense.pem"
     nonsense.write_text("nonsense")
-    with pytest.raises(ValueError, match="no certificates in PEM form"):
+    with pytest.raises(ValueError, match="no PEM certificates"):
         secured.connect(ca=nonsense)
     with pytest.raises(ValueError, match="both must be PEM"):
         secured.connect(certfile=nonsense)
+
+
+@pytest.mark.parametrize(
+    ("flags", "status", "finding"),
+    [
+        ("localhost:{port} --zk-tls --zk-ca ca.pem --zk-certfile client.pem", 0, "standalone"),
+        ("localhost:{port}", 1, "requires TLS"),
+        ("{plain} --zk-tls --zk-ca ca.pem", 1, "does not use TLS"),
+        ("{without_netty} --zk-tls --zk-ca ca.pem", 1, "does not use TLS"),
+        ("localhost:{port} --zk-tls --zk-ca ca.pem", 1, "--zk-certfile"),
+        ("localhost:{port} --zk-tls --zk-ca stranger.pem", 1, "--zk-ca"),
+        ("127.0.0.1:{port} --zk-tls --zk-ca ca.pem --zk-certfile client.pem", 1, "address mismatch"),
+    ],
+)
+def test_the_health_check_names_the_tls_problem(secured, zkfence_ensemble, monkeypatch, flags, status, finding):
+    monkeypatch.chdir(secured.folder)
+    flags = flags.format(port=secured.port, plain=secured.ensemble.hosts, without_netty=zkfence_ensemble.hosts)
+
+    def is_reported():
+        result = CliRunner().invoke(app, ["check", "--timeout=4s", "--zk", *flags.split()])
+        print(result.output)
+        return result.exit_code == status and finding in result.output
+
+    eventually(is_reported, finding)  # on a busy machine, the short check can time out first

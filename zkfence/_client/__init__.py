@@ -1,6 +1,14 @@
-"""What makes `zkfence.connect` cheap, quick to stop, and discreet: kazoo's handler and connection, replaced in part.
+"""The client behind `zkfence.connect`: kazoo's, with a faster connection loop and a bounded shutdown time.
 
-``_client`` is the client, ``_connection`` its loop, ``_socket`` and ``_tls`` the way to a server. ``_handler`` wakes
-the loop, ``_result`` whoever waits for an answer. ``_session_timeout`` is what the servers have granted, ``_compat``
-says which versions of kazoo this is for.
+- ``_client``: the client class, shutdown, fork handling and the redaction of secrets in logs.
+- ``_connection``: the loop that sends requests, reads responses and pings the server.
+- ``_hosts``: parsing the connection string.
+- ``_server_search``: which server is tried next, and for how long.
+- ``_handler``: waking the loop and running callbacks.
+- ``_result``: waiting for one response.
+- ``_socket``: connecting with a timeout, and buffering.
+- ``_tls``: loading certificates.
+- ``_outage``: logging while disconnected, and abandoning a session.
+- ``_session_timeout``: the timeout that the servers granted.
+- ``_compat``: the kazoo internals that this package relies on.
 """

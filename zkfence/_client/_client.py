@@ -21,6 +21,7 @@ from kazoo.exceptions import (
     AuthFailedError,
     ConnectionClosedError,
     ConnectionLoss,
+    NoAuthError,
     SessionExpiredError,
     ThrottledOpError,
 )
@@ -54,10 +55,10 @@ _REFUSALS: Final[dict[str, Callable[[], Exception]]] = {
 
 
 class Client(KazooClient):
-    """A KazooClient whose connection is cheap, and which ends quickly: what `zkfence.connect` returns.
+    """The KazooClient that `zkfence.connect` returns, with less overhead per request and a bounded shutdown time.
 
-    A context manager: leaving it ends the session, and with it every lock that it holds. So does the normal end of the
-    process. A forked child has no part in it: there the client is a closed one.
+    Use it as a context manager: leaving the block closes the session, which releases all its locks. So does a normal
+    process exit. A forked child does not share the session and sees a closed client.
     """
 
     handler: Handler
@@ -72,7 +73,7 @@ class Client(KazooClient):
         logger: logging.Logger | None = None,
         **options: Any,
     ) -> None:
-        """``timeout`` is the session's, in seconds; the others are KazooClient's. It is not started."""
+        """Create an unstarted client. ``timeout`` is the session timeout in seconds; ``options`` go to KazooClient."""
         super().__init__(
             hosts=hosts,
             timeout=timeout,
@@ -93,15 +94,15 @@ class Client(KazooClient):
         follow(self, self._negotiation)
 
     def set_hosts(self, hosts: str | list[str], randomize_hosts: bool | None = None) -> None:
-        """Use these servers from the next connect on; the chroot has to be the same."""
+        """Use these servers for future connections. The chroot must not change."""
         super().set_hosts(read_hosts(hosts) if isinstance(hosts, str) else hosts, randomize_hosts)
 
     @property
     def negotiated_timeout(self) -> float | None:
-        """The session timeout, in seconds, that the servers have agreed to; ``None`` before the first connect.
+        """The session timeout that the servers granted, in seconds, or ``None`` before the first connection.
 
-        They allow only what their ``minSessionTimeout`` and ``maxSessionTimeout`` allow; a wish that they change is
-        logged as a warning. It is told anew at each connect, before anybody hears that the client is connected.
+        The servers clamp the requested value to their ``minSessionTimeout`` and ``maxSessionTimeout``, which is logged
+        as a warning. The value is updated on every connection, before state listeners are notified.
         """
         return self._negotiation.timeout
 
@@ -120,14 +121,15 @@ class Client(KazooClient):
 
     def start(self, timeout: float = 15.0) -> None:
         """Connect. Raises the handler's timeout exception after ``timeout`` seconds without success, and kazoo's
-        AuthFailedError if the servers refuse the credentials."""
+        AuthFailedError if the servers reject the credentials."""
         deadline = time.monotonic() + timeout
         self._connection.start_timeout = timeout
         try:
             if not self.start_async().wait(timeout):
                 raise KazooTimeoutError("Connection time-out")
-            if self._first_answer(deadline) is None:
-                warnings.warn("the chroot does not exist; create it before normal use", stacklevel=2)
+            with suppress(NoAuthError):  # newer servers require READ for exists(), and locks may not need the root
+                if self._first_answer(deadline) is None:
+                    warnings.warn("the chroot does not exist; create it before normal use", stacklevel=2)
         except BaseException:
             self._end(grace=0)
             self.close()
@@ -157,8 +159,7 @@ class Client(KazooClient):
         return None if self.call_all([(request, async_object)]) else False
 
     def call_all(self, calls: Sequence[tuple[Any, Any]]) -> bool:
-        """Put several requests, each with its result, into the queue, and wake the connection once, so that they leave
-        together. Tells whether they are taken."""
+        """Queue several requests with their results, to be sent together. Returns whether they were accepted."""
         refusal = _REFUSALS.get(self._state)
         if refusal is None:
             try:
@@ -199,17 +200,17 @@ class Client(KazooClient):
         return self._has_own_loop
 
     def leave_server(self) -> None:
-        """Go on at another server, if ``hosts`` has any: this one is silent, and there is no time to wait for it."""
+        """Drop the connection to an unresponsive server and fail over, if ``hosts`` has another server."""
         if self._connection.has_choice:
             self._call(_CONNECTION_DROP, None)
 
     # --- ending ---------------------------------------------------------------------------------------------------
 
     def stop(self) -> None:
-        """End the session on the server, and the client. Its locks go at once.
+        """Close the session, which releases its locks immediately, and stop the client.
 
-        Where the server does not answer, it gives up after about two seconds, whatever the session timeout is: the
-        session and its locks then last until the servers find out.
+        If the server does not respond, this returns after about two seconds, regardless of the session timeout. The
+        locks then remain until the session expires.
         """
         self._end(_GRACE)
 
@@ -225,7 +226,7 @@ class Client(KazooClient):
             self.await_end(deadline)
 
     def ask_to_end(self, grace: float) -> bool:
-        """Have the session closed, in ``grace`` seconds at most. Does not wait. ``False``: it is closed already."""
+        """Start closing the session within ``grace`` seconds, without waiting. Returns ``False`` if it is closed."""
         if self._stopped.is_set():
             return False
         try:
@@ -238,13 +239,12 @@ class Client(KazooClient):
         return True
 
     def await_end(self, deadline: float) -> None:
-        """Wait until the connection has ended, until ``deadline`` (monotonic) at most."""
+        """Wait until the connection is closed or ``deadline`` (monotonic clock) has passed."""
         if not self._connection.stop(max(deadline - time.monotonic(), 0)):
-            _log.warning("a ZooKeeper client could not be stopped in time: its thread goes on until it can end")
+            _log.warning("a ZooKeeper client could not be stopped in time: its thread is still running")
 
     def forget(self) -> None:
-        """In a forked child: become a client that was never started. The session, the threads and what the threads
-        had locked are the parent's."""
+        """Reset the client to its unstarted state in a forked child. The session and threads belong to the parent."""
         self._connection.forget()
         self.handler.forget()
         for event in ("_live", "_stopped", "_writer_stopped"):
@@ -273,9 +273,7 @@ def _warned_of(found: list[str]) -> bool:
     global _warned
     if found and not _warned:
         _warned = True
-        _log.warning(
-            "this kazoo is not one that zkfence knows (%s): its clients work, and are slower", "; ".join(found)
-        )
+        _log.warning("untested kazoo version (%s): falling back to its slower connection loop", "; ".join(found))
     return bool(found)
 
 

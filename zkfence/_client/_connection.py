@@ -251,7 +251,7 @@ class Connection(StoppableConnection):
             if request is _SESSION_EXPIRED:
                 raise SessionExpiredError("Session expired: Testing")
             if request is _CONNECTION_DROP:
-                raise ConnectionDropped("the server was left")
+                raise ConnectionDropped("switching to another server")
             try:
                 body = request.serialize()
             except Exception as error:  # nothing that can be sent: the fault of this one request
@@ -277,7 +277,7 @@ class Connection(StoppableConnection):
         for beginning in beginnings:
             xid, zxid, err = _REPLY.unpack_from(data, beginning)
             if err == _WANTS_SASL:  # and closes the session, as it would each further one
-                raise AuthFailedError("the server takes only clients that authenticate themselves")
+                raise AuthFailedError("the server requires authentication")
             body = beginning + _REPLY.size
             if xid not in (WATCH_XID, AUTH_XID) and self._send_times:
                 self.on_response(self._send_times.popleft())
@@ -297,7 +297,7 @@ class Connection(StoppableConnection):
         if not pending or pending[0][2] != header.xid:
             # The server has left out an answer. What became of that request is unknown, as where a connection is lost;
             # kazoo would call it a RuntimeError.
-            raise ConnectionDropped("invalid server response: an answer to another request")
+            raise ConnectionDropped("invalid server response: it does not match the pending request")
         request, result, _ = pending[0]
         try:
             if header.err or verbose or result is None or type(request) not in _SIMPLE:
@@ -313,7 +313,7 @@ class Connection(StoppableConnection):
             return None
         except Exception as error:
             # Kazoo does not know the error: with its own loop this would be the end of the client.
-            self.logger.exception("an answer that cannot be understood")
+            self.logger.exception("cannot parse a server response")
             if result is not None and not result.ready():
                 result.set_exception(error)
             raise ConnectionDropped("invalid server response") from error
@@ -323,7 +323,7 @@ class Connection(StoppableConnection):
         pending = self.client._pending
         place = next((place for place, (_, _, xid) in enumerate(pending) if xid == AUTH_XID), None)
         if place is None:
-            raise ConnectionDropped("invalid server response: an answer to credentials that were not sent")
+            raise ConnectionDropped("invalid server response: unexpected authentication result")
         _, result, _ = pending[place]
         del pending[place]
         if err:

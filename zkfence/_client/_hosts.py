@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from .._core._layout import UNUSABLE
 
-_FORM: Final = "it is host:port,host:port/chroot, an IPv6 address in brackets"
+_FORM: Final = "expected host:port,host:port/chroot, with IPv6 addresses in brackets"
 
 
 def read_hosts(hosts: str) -> str:
@@ -18,7 +18,7 @@ def read_hosts(hosts: str) -> str:
     Raises ValueError, or TypeError, for what cannot mean anything. The message has no password.
     """
     if not isinstance(hosts, str):
-        raise TypeError(f"hosts is a text such as 'zk1:2181,zk2:2181', not {type(hosts).__name__}")
+        raise TypeError(f"hosts must be a string such as 'zk1:2181,zk2:2181', got {type(hosts).__name__}")
     named, slash, chroot = hosts.strip().removeprefix("zk://").partition("/")
     servers = [server.strip() for server in named.split(",") if server.strip()]
     objection = _objection(servers, chroot)
@@ -26,8 +26,7 @@ def read_hosts(hosts: str) -> str:
         return ",".join(servers) + slash + chroot
     if "@" in hosts:  # then any part of it may be one of a password
         raise ValueError(
-            "hosts= says where the servers are, and not who asks them: name and password go into "
-            'auth=[("digest", "user:password")] or sasl='
+            'hosts= must not contain credentials: use auth=[("digest", "user:password")], sasl= or ZKFENCE_ZK_AUTH'
         )
     raise ValueError(f"hosts={hosts!r}: {objection}; {_FORM}")
 
@@ -40,13 +39,13 @@ def host_and_port(host: str, port: int) -> str:
 def _objection(servers: Sequence[str], chroot: str) -> str:
     """What is wrong; empty: nothing."""
     if not servers:
-        return "it names no server"
+        return "no server is given"
     for server in servers:
         if objection := _objection_to(server):
             return f"{server!r} {objection}"
     if any(part in (".", "..") for part in chroot.split("/")):
-        return "a chroot has no relative parts"
-    return "ZooKeeper takes no path with these characters" if UNUSABLE.search(chroot) else ""
+        return "the chroot must not contain '.' or '..'"
+    return "the chroot contains characters that ZooKeeper does not allow" if UNUSABLE.search(chroot) else ""
 
 
 def _objection_to(server: str) -> str:
@@ -55,7 +54,7 @@ def _objection_to(server: str) -> str:
         name, port = place.hostname or "", place.port
         name.encode("idna")  # as each lookup does
     except ValueError as error:
-        return f"is no server ({error})"
+        return f"is not a valid address ({error})"
     if not name or "@" in server or place.path or place.query or place.fragment or any(map(str.isspace, server)):
-        return "is no server"
-    return "has no port that a server can have" if port == 0 or place.netloc.endswith(":") else ""
+        return "is not a valid address"
+    return "has an invalid port" if port == 0 or place.netloc.endswith(":") else ""

@@ -55,7 +55,7 @@ class Outage:
     def ends(self, server: str) -> None:
         self._next_line = time.monotonic() + _UNREST if self._is_told else -math.inf
         if self._is_told:
-            self._client.logger.warning("connected to ZooKeeper again after %.0f s: %s", self.seconds, server)
+            self._client.logger.warning("reconnected to ZooKeeper after %.0f s: %s", self.seconds, server)
         self._since, self._is_told = None, False
 
     @property
@@ -83,11 +83,11 @@ def end_session(connection: ConnectionHandler, address: tuple[str, int]) -> None
     answer, _ = connection._invoke(timeout, request)
     if answer.time_out > 0:
         if (connection._invoke(timeout, PingInstance, xid=PING_XID) or 0) >= client.last_zxid:
-            raise ConnectionDropped("the server has only now begun to serve")  # and takes the session up next time
+            raise ConnectionDropped("the server has just started serving")  # and takes the session up next time
         with suppress(Exception):  # whatever keeps it from being ended: left alone, it ends by itself
             connection._invoke(timeout, CloseInstance, xid=1)
     _log.warning(
-        "ZooKeeper knows less than this client has seen of it: was it restored, or made anew? The client's session is "
-        "over, and a new one begins. If stores refuse its tokens: `zkfence docs repair`"
+        "ZooKeeper's data is older than what this client has seen, so it was probably restored or rebuilt. Starting a "
+        "new session. If stores reject its tokens, see `zkfence docs repair`"
     )
-    raise SessionExpiredError("ZooKeeper has gone back")
+    raise SessionExpiredError("ZooKeeper was rolled back")

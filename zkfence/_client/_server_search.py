@@ -43,6 +43,7 @@ class SearchingConnection(ConnectionHandler):
     handler: Handler
     start_timeout = math.inf  # seconds for which somebody waits for the first connection
     has_choice = False  # of several addresses
+    pinned_ip = ""  # used instead of DNS; TLS and Kerberos still see the host name
     _give_up_at = 0.0
     _last: Place | None = None
     _writer: Place | None = None
@@ -78,7 +79,7 @@ class SearchingConnection(ConnectionHandler):
         places, unknown = list[Place](), list[tuple[str, int, Exception]]()
         for host, port in self.client.hosts:
             try:
-                found = socket.getaddrinfo(host, port, 0, 0, socket.IPPROTO_TCP)
+                found = socket.getaddrinfo(self.pinned_ip or host, port, 0, 0, socket.IPPROTO_TCP)
             except (OSError, UnicodeError) as error:
                 unknown.append((host, port, error))
                 if isinstance(error, OSError) and error.errno == socket.EAI_AGAIN:  # name servers fail, not ZooKeeper

@@ -34,8 +34,8 @@ class Negotiation:
         if self._warn and answer != wish and answer not in self._told:
             self._told.add(answer)
             _log.warning(
-                "ZooKeeper made the session timeout %g s instead of %g s: its minSessionTimeout and maxSessionTimeout "
-                "allow no other",
+                "ZooKeeper granted a session timeout of %g s instead of %g s, because of its minSessionTimeout and "
+                "maxSessionTimeout settings",
                 answer / 1000,
                 wish / 1000,
             )

@@ -25,13 +25,13 @@ def tls_context(
     Raises ValueError for what does not fit together or cannot be used, FileNotFoundError for a file that is missing.
     """
     if check_hostname and not verify:
-        raise ValueError("verify=False cannot check host names: say check_hostname=False as well, if you mean it")
+        raise ValueError("verify=False also requires check_hostname=False")
     if certfile is None and (keyfile is not None or keyfile_password is not None):
-        raise ValueError("keyfile= and keyfile_password= belong to a certfile=")
+        raise ValueError("keyfile and keyfile_password require certfile")
     ca, certfile, keyfile = (None if file is None else local_path(file) for file in (ca, certfile, keyfile))
     for file in (ca, certfile, keyfile):
         if file is not None and not file.exists():
-            raise FileNotFoundError(f"{file} is not there")
+            raise FileNotFoundError(f"{file} does not exist")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if ca is None:
         context.load_default_certs(ssl.Purpose.SERVER_AUTH)
@@ -40,7 +40,7 @@ def tls_context(
         try:
             context.load_verify_locations(cafile=None if folder else ca, capath=ca if folder else None)
         except ssl.SSLError as error:
-            raise ValueError(f"ca={fspath(ca)!r} has no certificates in PEM form ({error.reason})") from None
+            raise ValueError(f"ca={fspath(ca)!r} contains no PEM certificates ({error.reason})") from None
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.check_hostname = check_hostname
     context.verify_mode = ssl.CERT_REQUIRED if verify else ssl.CERT_NONE
@@ -49,12 +49,12 @@ def tls_context(
             context.load_cert_chain(certfile, keyfile, keyfile_password or _no_password)
         except ssl.SSLError as error:
             raise ValueError(
-                f"certfile={fspath(certfile)!r} and its key cannot be used ({error.reason}): both must be PEM and "
-                "belong together, and the password must be right"
+                f"certfile={fspath(certfile)!r} and its key cannot be used ({error.reason}): both must be PEM, the key "
+                "must match the certificate, and its password must be correct"
             ) from None
     return context
 
 
 def _no_password() -> NoReturn:
     # Without this OpenSSL would ask for it on the terminal.
-    raise ValueError("the key is encrypted: say keyfile_password=")
+    raise ValueError("the key is encrypted: set keyfile_password= or ZKFENCE_ZK_KEYFILE_PASSWORD")

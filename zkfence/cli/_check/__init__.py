@@ -1,1 +1,9 @@
-"""``zkfence check``. `_servers` looks at each server by itself, `_worker` at all of them as a worker meets them."""
+"""``zkfence check``.
+
+- ``_command``: options, the store check and the output.
+- ``_finding``: one result.
+- ``_probe``: four-letter commands, and the diagnosis of network and TLS failures.
+- ``_servers``: role, latency and settings of each server, and the quorum.
+- ``_worker``: session, namespace, permissions and clocks, as a worker sees them.
+- ``_access``: nodes that are world-writable or more open than their namespace.
+"""

@@ -9,6 +9,7 @@ from typing import Final
 
 from kazoo.security import ACL
 
+from ..._acl_text import format_acl
 from ..._core._layout import Layout
 from ..._core._operations import BATCH, Children, GetAcl, NoNode, SessionLost, Steps, read, unwrap
 from ..._errors import AccessDenied
@@ -16,7 +17,6 @@ from ..._session._acl import open_permissions
 from ..._session._driver import DeadlinePassed, Driver
 from ..._session._inherited_acl import inheritable, masked, permissions_of
 from ..._session._session import Session
-from .._acl_text import format_acl
 from ._finding import Finding, Status
 
 _EXAMPLES: Final = 3
@@ -72,7 +72,7 @@ class _Scan:
             return Finding(
                 "access",
                 Status.WARNING,
-                f"any client of ZooKeeper may {', '.join(self._world_permissions)} in {namespace}, and so break locks",
+                f"any client can break locks: world:anyone may {', '.join(self._world_permissions)} in {namespace}",
                 f"Run `setAcl -R {namespace} ACL` in zkCli.sh; create namespaces with acl=: `zkfence docs security`",
             )
         if self._too_open:

@@ -4,25 +4,27 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from concurrent.futures import Future
 from dataclasses import asdict
 from itertools import chain
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import typer
 from kazoo.hosts import collect_hosts
+from kazoo.protocol.paths import normpath
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
 from zkfence_receivers.words import ZkfenceError
 
-from ..._client._hosts import read_hosts
+from ..._config import Config
 from ..._core._layout import Layout
-from .._options import Auth, Json, Namespace, Zk, read_credentials
+from .._options import Json, read_duration
 from .._output import REFUSED, Output
 from .._stores import AddressError, Findings, store_at
+from .._zookeeper import with_config
 from ._finding import Finding, Status, begin
 from ._servers import judge_quorum, look_at_servers
 from ._worker import look_as_worker
@@ -34,50 +36,34 @@ _NAME_WIDTH: Final = 18  # columns
 
 Address = Annotated[
     str | None,
-    typer.Argument(
-        metavar="ADDRESS", show_default=False, help="The store, as `zkfence receiver check ADDRESS` takes it."
-    ),
-]
-SessionTimeout = Annotated[
-    float, typer.Option("--session-timeout", min=0.001, max=_DAY, metavar="SECONDS", help="What your workers ask for.")
+    typer.Argument(metavar="ADDRESS", show_default=False, help="URL or path of a store to check as well."),
 ]
 Timeout = Annotated[
-    float, typer.Option("--timeout", min=0.1, max=_DAY, metavar="SECONDS", help="How long it may take, in all.")
+    float, typer.Option("--timeout", parser=read_duration, metavar="DURATION", help="Time limit for the whole check.")
 ]
 
 
-def check(
-    zk: Zk,
-    address: Address = None,
-    namespace: Namespace = "/zkfence",
-    auth: Auth = None,
-    session_timeout: SessionTimeout = 10.0,
-    timeout: Timeout = 10.0,
-    as_json: Json = False,
-) -> None:
-    """Tell whether workers on this machine can take locks, and whether a store keeps what it acknowledges.
+@with_config
+def check(config: Config, address: Address = None, timeout: Timeout = 10.0, as_json: Json = False) -> None:
+    """Run a health check on ZooKeeper and, optionally, a store.
 
-    Nothing that it writes stays. What is not well has a line that says what to do.
+    Checks that workers on this host can acquire locks with the given settings, and that the store is usable and
+    durable. Reports each problem and how to fix it, and leaves no data behind.
 
-    Exit status: 0 if they can, warnings or not; 1 if something is wrong; 2 for wrong arguments.
+    Exit status: 0 if healthy, even with warnings; 1 if a check failed; 2 for invalid arguments.
 
     \b
     Example:
       zkfence check --zk zk1:2181,zk2:2181,zk3:2181 /srv/reports
     """
     logging.basicConfig(level=logging.CRITICAL)  # what the client would log is among the findings
-    try:
-        addresses, chroot = collect_hosts(read_hosts(zk))
-        chroot = (chroot or "").rstrip("/")
-        layout = Layout(chroot + namespace)
-    except (ValueError, ZkfenceError) as error:
-        raise typer.BadParameter(str(error)) from error
-    options = {"session_timeout": session_timeout, "auth": read_credentials(auth)}
+    if not 0.1 <= timeout <= _DAY:
+        raise typer.BadParameter("--timeout must be between 0.1s and 1d")
     deadline = time.monotonic() + timeout
     checking = None if address is None else _begin_check(address)
     found = []
     for finding in chain(
-        _of_zookeeper(addresses, layout, chroot, deadline, options),
+        _of_zookeeper(config, deadline),
         () if checking is None else _of_store(checking, deadline),
     ):
         found.append(finding)
@@ -85,24 +71,20 @@ def check(
     wrong = sum(finding.status is Status.WRONG for finding in found)
     output = Output(as_json)
     output.put({"fit": not wrong, "findings": [asdict(finding) for finding in found]})
-    output.tell(f"Not fit: {wrong} wrong." if wrong else "Fit.")
+    output.tell(f"Unhealthy: {wrong} of {len(found)} checks failed." if wrong else "Healthy.")
     if wrong:
         raise typer.Exit(REFUSED)
 
 
-def _of_zookeeper(
-    addresses: Sequence[tuple[str, int]],
-    layout: Layout,
-    chroot: str,
-    deadline: float,
-    options: Mapping[str, Any],
-) -> Iterator[Finding]:
-    servers = look_at_servers(addresses, _left(deadline) / 2, options)
+def _of_zookeeper(config: Config, deadline: float) -> Iterator[Finding]:
+    addresses, chroot = collect_hosts(config.hosts)
+    chroot = normpath(chroot or "").rstrip("/")
+    servers = look_at_servers(addresses, _left(deadline) / 2, config)
     yield from (server.finding for server in servers)
     quorum = judge_quorum(servers)
     yield quorum
     if quorum.status is not Status.WRONG:
-        yield from look_as_worker(servers, layout, chroot, _left(deadline), options)
+        yield from look_as_worker(servers, Layout(chroot + config.namespace), chroot, _left(deadline), config)
 
 
 def _begin_check(address: str) -> Future[Findings]:
@@ -119,7 +101,7 @@ def _of_store(checking: Future[Findings], deadline: float) -> Iterator[Finding]:
     try:
         found = checking.result(_left(deadline))
     except TimeoutError:
-        yield Finding("store", Status.WRONG, "does not answer in time", "Is it up? --timeout gives it more time")
+        yield Finding("store", Status.WRONG, "timed out", "Check that it is running, or increase --timeout")
     except (AddressError, ImportError, OSError) as error:
         yield Finding("store", Status.WRONG, str(error))
     except ZkfenceError as error:

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 T = TypeVar("T")
 
-FORBIDDEN: Final = "4lw.commands.whitelist does not have {}"
+FORBIDDEN: Final = "4lw.commands.whitelist does not include {}"
 
 
 class Status(StrEnum):

@@ -7,17 +7,20 @@ import socket
 import statistics
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
-from kazoo.exceptions import KazooException
+from kazoo.exceptions import KazooException, NoAuthError
 
 from ..._client._client import Client
 from ..._client._hosts import host_and_port
-from ..._connect import connect
+from ..._config import Config
+from ..._connect import open_client
 from ..._errors import LockError
 from ._finding import FORBIDDEN, Finding, Status, begin
+from ._probe import Probe, Unhealthy
 
 _TRIES: Final = 3  # of a round trip, whose median is told
 _SLOW: Final = 1.0  # seconds for a write
@@ -37,11 +40,11 @@ class Server:
     connections: int | None = None
 
 
-def look_at_servers(hosts: Sequence[tuple[str, int]], seconds: float, options: Mapping[str, Any]) -> list[Server]:
-    """All at once, for so many seconds at most. ``options`` are those of `connect`."""
+def look_at_servers(hosts: Sequence[tuple[str, int]], seconds: float, config: Config) -> list[Server]:
+    """All at once, for so many seconds at most."""
     deadline = time.monotonic() + seconds
     looks = {
-        host_and_port(host, port): begin(partial(_look_at, host, port, patience=seconds / 2, options=options))
+        host_and_port(host, port): begin(partial(_look_at, host, port, patience=seconds / 2, config=config))
         for host, port in hosts
     }
     servers = []
@@ -49,7 +52,7 @@ def look_at_servers(hosts: Sequence[tuple[str, int]], seconds: float, options: M
         try:
             servers += look.result(max(deadline - time.monotonic(), 0))
         except TimeoutError:
-            servers.append(Server(Finding(name, Status.WARNING, f"nothing was heard of it for {seconds:g} s")))
+            servers.append(Server(Finding(name, Status.WARNING, f"did not respond within {seconds:g} s")))
     return servers
 
 
@@ -60,35 +63,30 @@ def judge_quorum(servers: Sequence[Server]) -> Finding:
         return Finding(
             "quorum",
             Status.WRONG,
-            "no server serves this client, so it gets no locks",
-            "Mend what is said of them. More than half of an ensemble's servers have to run, and to reach each other",
+            "no server is available to this client, so it cannot acquire locks",
+            "Fix the problems above. A majority of the servers must be running and able to reach each other",
         )
     if len(leaders) > 1:
         return Finding(
             "quorum",
             Status.WRONG,
-            f"{' and '.join(leaders)} do not belong together: each leads an ensemble of its own, and two workers can "
-            "hold one lock",
-            "Give all servers the same server.N lines in zoo.cfg, or name those of one ensemble only",
+            f"{' and '.join(leaders)} lead separate ensembles, so two workers can hold the same lock",
+            "Give all servers the same server.N lines in zoo.cfg, or list the servers of only one ensemble",
         )
-    leader = f", {leaders[0]} leads" if leaders else ""
-    return Finding("quorum", Status.OK, f"{len(serving)} of {len(servers)} servers serve{leader}")
+    leader = f", the leader is {leaders[0]}" if leaders else ""
+    return Finding("quorum", Status.OK, f"{len(serving)} of {len(servers)} servers are available{leader}")
 
 
-class _Unwell(Exception):
-    """A server that serves nobody: what was found, and what to do."""
-
-
-def _look_at(host: str, port: int, patience: float, options: Mapping[str, Any]) -> list[Server]:
+def _look_at(host: str, port: int, patience: float, config: Config) -> list[Server]:
     """At each address that the name has."""
     name = host_and_port(host, port)
     try:
         found = socket.getaddrinfo(host, port, 0, 0, socket.IPPROTO_TCP)
     except (OSError, UnicodeError) as error:
-        advice = "Correct it in --zk, or make it known to this machine's name service"
-        return [Server(Finding(name, Status.WARNING, f"this name has no address here ({error})", advice))]
+        advice = "Correct the connection string, or add the name to DNS"
+        return [Server(Finding(name, Status.WARNING, f"cannot resolve the host name ({error})", advice))]
     looks = [
-        begin(partial(_look_at_address, name, str(ip), port, patience, options))
+        begin(partial(_look_at_address, name, Probe(host, str(ip), port, config.tls_context(), patience), config))
         for ip in dict.fromkeys(address[0] for *_, address in found)
     ]
     servers = [look.result() for look in looks]
@@ -97,20 +95,20 @@ def _look_at(host: str, port: int, patience: float, options: Mapping[str, Any]) 
     return [server for server in servers if server.serves or families <= {":" in server.ip}]
 
 
-def _look_at_address(name: str, ip: str, port: int, patience: float, options: Mapping[str, Any]) -> Server:
-    place = host_and_port(ip, port)
-    address = "" if place == name else f"{ip}, "
+def _look_at_address(name: str, probe: Probe, config: Config) -> Server:
+    ip = probe.ip
+    address = "" if ip == probe.host else f"{ip}, "
     try:
-        said = _facts_in(_ask(ip, port, "srvr", patience)[0], ": ")
-        mode = said.get("Mode", f"role not known ({FORBIDDEN.format('srvr')})")
+        said = _facts_in(probe.ask("srvr")[0], ": ")
+        mode = said.get("Mode", f"role unknown ({FORBIDDEN.format('srvr')})")
         try:
-            with connect(place, connect_timeout=patience, **options) as zk:
+            with open_client(replace(config, hosts=name, connect_timeout=probe.timeout), ip) as zk:
                 reading, writing = _round_trip(lambda: zk.exists("/")), _round_trip(partial(_write_nothing, zk))
         except (LockError, KazooException) as error:
-            raise _Unwell(str(error), "") from error
-        settings = _facts_in(_ask(ip, port, "conf", patience)[0], "=")
-        connections = _connections_in(*_ask(ip, port, "cons", patience))
-    except _Unwell as unwell:
+            raise Unhealthy(str(error), "") from error
+        settings = _facts_in(probe.ask("conf")[0], "=")
+        connections = _connections_in(*probe.ask("cons"))
+    except Unhealthy as unwell:
         found, advice = unwell.args
         return Server(Finding(name, Status.WARNING, f"{address}{found}", advice), ip)
     release = re.search(r"\d+(\.\d+)+", said.get("Zookeeper version", ""))
@@ -118,41 +116,10 @@ def _look_at_address(name: str, ip: str, port: int, patience: float, options: Ma
     if release and tuple(map(int, release[0].split("."))) < _OLDEST:
         advice = "zkfence needs ZooKeeper 3.6 or later"
     elif writing > _SLOW:
-        advice = "Writes are slow. Is the disk of its dataLogDir busy, or the network between the servers?"
+        advice = "Writes are slow. Check the disk of its dataLogDir and the network between the servers"
     facts = f"{mode}, {f'ZooKeeper {release[0]}, ' if release else ''}reads in {_ms(reading)}, writes in {_ms(writing)}"
     finding = Finding(name, Status.WARNING if advice else Status.OK, f"{address}{facts}", advice)
     return Server(finding, ip, True, mode in ("leader", "standalone"), settings, connections)
-
-
-def _ask(ip: str, port: int, word: str, patience: float) -> tuple[str, int]:
-    """A server's answer to one of ZooKeeper's four-letter words, and from which port it was asked. Raises `_Unwell`."""
-    answer = b""
-    try:
-        with socket.create_connection((ip, port), patience) as server:
-            own_port: int = server.getsockname()[1]
-            try:
-                server.sendall(word.encode())
-                while chunk := server.recv(2**16):
-                    answer += chunk
-            except TimeoutError:
-                raise _Unwell("takes connections, and says nothing", "Does it hang? See its log; restart it") from None
-            except ConnectionError:
-                pass  # why it is closed is told to a session
-    except ConnectionRefusedError:
-        raise _Unwell(
-            "refuses connections", "Start ZooKeeper there, or correct the port: it is clientPort in zoo.cfg"
-        ) from None
-    except TimeoutError:
-        raise _Unwell("cannot be reached", "Is the machine up, and does a firewall let this port through?") from None
-    except OSError as error:
-        raise _Unwell(f"cannot be reached: {error}", "Is the network up?") from error
-    text = answer.decode(errors="replace")
-    if "not currently serving" in text or "Mode: read-only" in text:
-        raise _Unwell(
-            "runs, and is cut off from the others",
-            "Start them, and let the servers reach each other at the ports of the server.N lines in zoo.cfg",
-        )
-    return text, own_port
 
 
 def _facts_in(answer: str, separator: str) -> dict[str, str]:
@@ -180,7 +147,8 @@ def _round_trip(request: Callable[[], object]) -> float:
     times = []
     for _ in range(_TRIES):
         begun = time.monotonic()
-        request()
+        with suppress(NoAuthError):  # workers need no access to the root
+            request()
         times.append(time.monotonic() - begun)
     return statistics.median(times)
 

@@ -4,22 +4,25 @@ from __future__ import annotations
 
 import time
 import uuid
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from importlib.metadata import version
-from typing import Any, Final
+from typing import Final
 
 from kazoo.exceptions import KazooException, NoAuthError
 from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import ACL, Id
 
 from ..._client._client import Client
-from ..._connect import connect
+from ..._config import Config
+from ..._connect import open_client
 from ..._core._layout import EPOCHS, Layout
-from ..._core._operations import BadVersion, Check, Create, Exists, Multi, NoNode, SetData, Steps, ask, read
+from ..._core._operations import BadVersion, Check, Create, Delete, Exists, Multi, NoNode, SetData, Steps, ask, read
 from ..._core._repair import survey
 from ..._errors import AccessDenied, LockError, MissingChroot
 from ..._session._driver import DeadlinePassed, Driver
+from ..._session._inherited_acl import with_acl
 from ..._session._session import Session
 from ._access import judge_access
 from ._finding import FORBIDDEN, Finding, Status
@@ -32,7 +35,7 @@ _NO_VERSION: Final = 2**31 - 1  # of a node: no change has it
 
 
 def look_as_worker(
-    servers: Sequence[Server], layout: Layout, chroot: str, seconds: float, options: Mapping[str, Any]
+    servers: Sequence[Server], layout: Layout, chroot: str, seconds: float, config: Config
 ) -> Iterator[Finding]:
     """Connected to those ``servers`` that serve. The paths of ``layout`` begin with the ``chroot``, which may be
     missing."""
@@ -43,30 +46,31 @@ def look_as_worker(
         return max(deadline - time.monotonic(), 0.001)
 
     try:
-        with connect(serving, connect_timeout=left(), **options) as client:
-            yield _judge_timeout(client, options["session_timeout"], servers)
+        with open_client(replace(config, hosts=serving, connect_timeout=left())) as client:
+            yield _judge_timeout(client, config.session_timeout, servers)
             yield from _judge_failover(Session.of(client).session_timeout, servers)
             yield _judge_connections(servers)
             session = Session.of(client)
-            with Driver(session, session.now() + left()) as driver:
-                situation = driver.run(survey(layout))
-                parent = driver.run(_try_to_lock(layout, chroot, is_there=situation is not None))
+            acl = session.inherited_acl(layout)
+            with Driver(session, session.now() + left(), acl) as driver:
+                situation = driver.run(with_acl(acl, survey(layout)))
+                parent = driver.run(with_acl(acl, _try_to_lock(layout, chroot, is_there=situation is not None)))
             if situation is None:
-                yield Finding("namespace", Status.OK, f"{layout.namespace} is not there yet: the first lock makes it")
+                yield Finding("namespace", Status.OK, f"{layout.namespace} will be created by the first lock")
             else:
                 found = f"{layout.namespace}, id {situation.identity.id}, {situation.issued} epochs used"
-                advice = "More than half of all: use lock names again (`zkfence docs locks`)"
+                advice = "More than half of the epochs are used: reuse lock names (`zkfence docs locks`)"
                 many = situation.issued >= EPOCHS // 2
                 yield Finding("namespace", Status.WARNING if many else Status.OK, found, advice if many else "")
                 yield judge_access(session, layout, left() / 2)
             yield _compare_clocks(client, parent, left)
             yield _judge_versions(client)
     except AccessDenied as error:
-        yield Finding("namespace", Status.WRONG, str(error), "Here, --zk-auth or ZKFENCE_ZK_AUTH has the credentials")
+        yield Finding("namespace", Status.WRONG, str(error), "Check --zk-auth or ZKFENCE_ZK_SASL, and --acl")
     except LockError as error:
         yield Finding("namespace", Status.WRONG, str(error))
     except (DeadlinePassed, KazooTimeoutError, KazooException) as error:
-        yield Finding("namespace", Status.WRONG, f"ZooKeeper does not answer as it should: {type(error).__name__}")
+        yield Finding("namespace", Status.WRONG, f"a ZooKeeper request failed: {type(error).__name__}")
 
 
 def _judge_timeout(client: Client, wish: float, servers: Sequence[Server]) -> Finding:
@@ -79,12 +83,12 @@ def _judge_timeout(client: Client, wish: float, servers: Sequence[Server]) -> Fi
         )
         allowed = f"; the servers allow {least:g} to {most:g} s, with a tick of {tick:g} s"
     if granted == wish:
-        return Finding("session", Status.OK, f"ends after {wish:g} s of silence{allowed}")
+        return Finding("session", Status.OK, f"timeout {wish:g} s{allowed}")
     return Finding(
         "session",
         Status.WARNING,
-        f"ends after {granted:g} s of silence, and not after {wish:g} s{allowed}",
-        "Ask for one that the servers allow, or change their minSessionTimeout and maxSessionTimeout (zoo.cfg)",
+        f"timeout {granted:g} s instead of the requested {wish:g} s{allowed}",
+        "Request a timeout that the servers allow, or change their minSessionTimeout and maxSessionTimeout (zoo.cfg)",
     )
 
 
@@ -114,15 +118,15 @@ def _judge_connections(servers: Sequence[Server]) -> Finding:
         if server.connections is not None and "maxClientCnxns" in server.settings
     ]
     if not known:
-        return Finding("connections", Status.UNKNOWN, f"not known: {FORBIDDEN.format('conf and cons')}")
+        return Finding("connections", Status.UNKNOWN, f"unknown: {FORBIDDEN.format('conf and cons')}")
     used, most, name = max(known, key=lambda each: each[0] / (each[1] or float("inf")))
     if not most:
-        return Finding("connections", Status.OK, "as many as this machine likes")
+        return Finding("connections", Status.OK, "no limit per host")
     is_full = used >= 0.8 * most
     return Finding(
         "connections",
         Status.WARNING if is_full else Status.OK,
-        f"this machine has {used} of {most} at {name}",
+        f"this host uses {used} of {most} at {name}",
         "Share one client in each process, or raise maxClientCnxns in zoo.cfg" if is_full else "",
     )
 
@@ -135,16 +139,17 @@ def _try_to_lock(layout: Layout, chroot: str, *, is_there: bool) -> Steps[str]:
     it carries out none.
     """
     name = f"zkfence-check-{uuid.uuid4().hex}"
-    changes: tuple[Create | SetData | Check, ...]
     if is_there:
-        parent = layout.namespace
-        changes = Create(layout.lock(name)), SetData(layout.epoch, b"", _NO_VERSION)
+        parent, lock = layout.namespace, layout.lock(name)
     else:
         inside = (path for path in (*layout.ancestors, layout.namespace) if len(path) > len(chroot))
         parent = yield from _lowest_of(chroot or "/", *inside)
-        changes = Create(_inside(parent, name)), Check(parent, _NO_VERSION)
+        lock = _inside(parent, name)
+    # The ACL of new nodes must let this client use them too.
+    use = Create(lock), Check(lock, -1), SetData(lock, b"", -1), Create(f"{lock}/1"), Delete(f"{lock}/1")
+    written = layout.epoch if is_there else parent if parent == layout.namespace else lock
     with suppress(BadVersion):
-        yield from ask(Multi(changes))
+        yield from ask(Multi((*use, SetData(written, b"", _NO_VERSION))))
     return parent
 
 
@@ -165,16 +170,16 @@ def _compare_clocks(client: Client, parent: str, left: Callable[[], float]) -> F
             _inside(parent, f"zkfence-check-{uuid.uuid4().hex}"), acl=_NO_ACCESS, ephemeral=True, include_data=True
         ).get(timeout=left())
     except NoAuthError:
-        return Finding("clocks", Status.UNKNOWN, f"not known: that takes the permission CREATE on {parent}")
+        return Finding("clocks", Status.UNKNOWN, f"comparing them requires CREATE permission on {parent}")
     trip = time.time() - begun
     ahead = begun + trip / 2 - stat.ctime / 1000
     if abs(ahead) <= _APART + trip / 2:
-        return Finding("clocks", Status.OK, "this machine's and ZooKeeper's agree")
+        return Finding("clocks", Status.OK, "the local clock matches ZooKeeper's")
     return Finding(
         "clocks",
         Status.WARNING,
-        f"this machine's is {abs(ahead):.0f} s {'ahead of' if ahead > 0 else 'behind'} ZooKeeper's",
-        "Locks do not mind; people who compare logs do. Let NTP set both",
+        f"the local clock is {abs(ahead):.0f} s {'ahead of' if ahead > 0 else 'behind'} ZooKeeper's",
+        "Clock skew does not affect lock safety, but makes logs hard to compare. Use NTP on both hosts",
     )
 
 
@@ -182,7 +187,7 @@ def _judge_versions(client: Client) -> Finding:
     found = f"zkfence {version('zkfence')}, kazoo {version('kazoo')}"
     if client._has_own_loop:
         return Finding("versions", Status.OK, found)
-    return Finding("versions", Status.WARNING, found, "Locks are slower with this kazoo: use one that zkfence knows")
+    return Finding("versions", Status.WARNING, found, "Locks are slower with this untested kazoo version")
 
 
 def _inside(parent: str, name: str) -> str:

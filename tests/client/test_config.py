@@ -1,0 +1,138 @@
+"""The same settings reach the library and the commands from arguments, flags, variables and secret files."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import subprocess
+import sys
+import traceback
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from kazoo.security import OPEN_ACL_UNSAFE, make_digest_acl
+from typer.testing import CliRunner
+
+import zkfence
+import zkfence.aio
+from zkfence._config import VARIABLES, load
+from zkfence.cli._app import app
+from zkfence.testing import MemoryZooKeeper
+
+ACL = make_digest_acl("worker", "s3:cret ", all=True)
+
+
+@pytest.fixture(autouse=True)
+def environment(monkeypatch, zkfence_ensemble, zkfence_namespace, tmp_path):
+    (tmp_path / "auth").write_bytes(b"digest:worker:s3:cret \r\n")
+    monkeypatch.setenv("ZKFENCE_ZK", zkfence_ensemble.hosts)
+    monkeypatch.setenv("ZKFENCE_NAMESPACE", zkfence_namespace)
+    monkeypatch.setenv("ZKFENCE_SESSION_TIMEOUT", "0.5m")
+    monkeypatch.setenv("ZKFENCE_ACL", f"digest:{ACL.id.id}:cdrwa")
+    monkeypatch.setenv("ZKFENCE_ZK_AUTH_FILE", str(tmp_path / "auth"))
+    monkeypatch.setenv("ZKFENCE_ZK_TLS", "")
+
+
+def invoke(line):
+    return CliRunner().invoke(app, line.split())
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda zk: zkfence.FencedLock(zk, "job"),
+        lambda zk: zkfence.FencedSemaphore(zk, "job", permits=2),
+        lambda zk: zkfence.FencedLocks(zk, ["job"]),
+        lambda zk: zkfence.FencedReadLock(zk, "job"),
+    ],
+)
+def test_locks_and_commands_share_the_environment(make, zkfence_namespace):
+    with zkfence.connect() as zk, make(zk).acquire():
+        assert zk.negotiated_timeout == 30
+        assert zk.get_acls(f"{zkfence_namespace}/locks/job")[0] == [ACL]
+        assert len(json.loads(invoke("locks show job --json").stdout)["contenders"]) == 1
+
+
+def test_asyncio_and_lease_checks_use_the_environment(zkfence_namespace):
+    async def main():
+        async with zkfence.aio.connect() as zk, zkfence.aio.FencedLock(zk, "job") as grant:
+            assert zk.negotiated_timeout == 30
+            assert zk.get_acls(f"{zkfence_namespace}/locks/job")[0] == [ACL]
+            assert await asyncio.to_thread(zkfence.is_current, zk, grant.stamp("job"))
+
+    asyncio.run(main())
+
+
+def test_a_call_with_hosts_ignores_the_environment(monkeypatch):
+    for variable in VARIABLES.values():
+        monkeypatch.setenv(variable, "not valid")
+    with MemoryZooKeeper() as server, zkfence.connect(server.hosts) as zk, zkfence.FencedLock(zk, "job"):
+        assert (zk.negotiated_timeout, zk.default_acl, list(zk.auth_data)) == (10, None, [])
+        assert zk.exists("/zkfence/locks/job")
+
+
+def test_arguments_and_flags_override_the_environment(monkeypatch, zkfence_namespace):
+    monkeypatch.setenv("ZKFENCE_ZK_TLS", "true")
+    monkeypatch.setenv("ZKFENCE_ZK_CA", "missing.pem")
+    first, second = f"{zkfence_namespace}/a", f"{zkfence_namespace}/b"
+    with (
+        zkfence.connect(tls=False, namespace=first, session_timeout=timedelta(seconds=40)) as zk,
+        zkfence.FencedLock(zk, "job"),
+        zkfence.FencedLock(zk, "job", namespace=second, acl=OPEN_ACL_UNSAFE),
+    ):
+        assert zk.negotiated_timeout == 40
+        assert (zk.get_acls(first)[0], zk.get_acls(second)[0]) == ([ACL], OPEN_ACL_UNSAFE)
+        assert invoke(f"locks show job --no-zk-tls --namespace {first}").exit_code == 0
+
+
+def test_a_trailing_newline_is_not_part_of_a_secret(monkeypatch):
+    with zkfence.connect() as zk, zkfence.FencedLock(zk, "job"):
+        monkeypatch.delenv("ZKFENCE_ZK_AUTH_FILE")
+        monkeypatch.setenv("ZKFENCE_ZK_AUTH", "digest:worker:s3:cret \n")
+        assert invoke("locks show job").exit_code == 0
+
+
+def test_commands_accept_durations_and_a_rebuilt_namespace_gets_the_acl(zkfence_namespace):
+    for line in (
+        "namespace adopt --id abc --above 1.0 --wait 1m30s --yes",
+        "check --timeout 1m --session-timeout 30s",
+        "locks tidy --idle 1h30m --connect-timeout 1m",
+    ):
+        assert invoke(line).exit_code == 0, line
+    with zkfence.connect() as zk:
+        assert zk.get_acls(zkfence_namespace)[0] == [ACL]
+
+
+@pytest.mark.parametrize(
+    ("variable", "value"),
+    [
+        ("ZKFENCE_ZK", ""),
+        ("ZKFENCE_ZK", "worker:hunter2@127.0.0.1"),
+        ("ZKFENCE_NAMESPACE", "relative"),
+        ("ZKFENCE_SESSION_TIMEOUT", "0s"),
+        ("ZKFENCE_CONNECT_TIMEOUT", "soon"),
+        ("ZKFENCE_ZK_TLS", "maybe"),
+        ("ZKFENCE_ACL", "digest:worker:hunter2:cdrw"),
+        ("ZKFENCE_ZK_AUTH", "digest:worker:hunter2"),  # conflicts with the file
+        ("ZKFENCE_ZK_AUTH_FILE", "digest:worker:hunter2"),
+        ("ZKFENCE_ZK_SASL", "worker:hunter2"),
+    ],
+)
+def test_errors_name_the_variable_and_hide_secrets(monkeypatch, variable, value):
+    monkeypatch.setenv(variable, value)
+    with pytest.raises(ValueError, match=variable) as caught:
+        zkfence.connect()
+    result = invoke("locks list")
+    assert (result.exit_code, variable in result.output) == (2, True)
+    assert "hunter2" not in result.output + "".join(traceback.format_exception(caught.value))
+
+
+def test_the_repr_hides_secrets():
+    assert "worker" not in repr(load({}, environment=True))
+
+
+def test_a_program_under_run_sees_the_same_configuration():
+    program = "from zkfence._config import load; print(load({}, environment=True))"
+    command = [Path(sys.executable).with_name("zkfence"), "run", "job", "--", sys.executable, "-c", program]
+    assert subprocess.check_output(command, text=True).strip() == repr(load({}, environment=True))

@@ -1,0 +1,72 @@
+"""Sends ZooKeeper's four-letter commands to one address, and diagnoses network and TLS failures."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, replace
+
+
+class Unhealthy(Exception):
+    """A server that this client cannot use. The arguments are the finding and the advice."""
+
+
+@dataclass(frozen=True, slots=True)
+class Probe:
+    host: str
+    ip: str
+    port: int
+    tls: ssl.SSLContext | None
+    timeout: float
+
+    def ask(self, word: str) -> tuple[str, int]:
+        """Return the response and the local port. The response is empty if the server just closes the connection."""
+        try:
+            text, own_port = self._exchange(word)
+        except ssl.SSLCertVerificationError as error:
+            found = f"TLS certificate verification failed: {error.verify_message.rstrip('.')}"
+            raise Unhealthy(found, "Check --zk-ca, and use the host name that is in the certificate") from None
+        except TimeoutError:
+            self._check_mismatch()
+            raise Unhealthy("accepts connections but does not respond", "It may be hung: check its log") from None
+        except OSError as error:
+            self._check_mismatch()
+            advice = "If the server requires a client certificate, check --zk-certfile" if self.tls else ""
+            raise Unhealthy(f"{'TLS ' if self.tls else ''}connection failed: {error}", advice) from None
+        if not text:
+            self._check_mismatch()
+        if "not currently serving" in text or "Mode: read-only" in text:
+            advice = "Start the other servers, and open the ports of the server.N lines in zoo.cfg between them"
+            raise Unhealthy("is running but has no quorum", advice)
+        return text, own_port
+
+    def _check_mismatch(self) -> None:
+        """Try the other protocol, without credentials. A context that trusts no CA fails on any certificate."""
+        other = replace(
+            self, tls=None if self.tls else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), timeout=self.timeout / 2
+        )
+        try:
+            text, _ = other._exchange("srvr")
+        except ssl.SSLCertVerificationError:
+            raise Unhealthy("requires TLS", "Pass --zk-tls or set ZKFENCE_ZK_TLS=1") from None
+        except OSError:
+            return
+        if text[:1].isalpha():  # not a TLS alert
+            raise Unhealthy("does not use TLS on this port", "Use its secureClientPort, or pass --no-zk-tls")
+
+    def _exchange(self, word: str) -> tuple[str, int]:
+        try:
+            server = socket.create_connection((self.ip, self.port), self.timeout)
+        except ConnectionRefusedError:
+            raise Unhealthy("refuses connections", "Start ZooKeeper, or use the client port from zoo.cfg") from None
+        except OSError as error:
+            raise Unhealthy(f"is unreachable: {error}", "Check the host, the network and any firewall") from None
+        response, own_port = b"", server.getsockname()[1]
+        with server, ExitStack() as stack, suppress(ConnectionError):
+            if self.tls:
+                server = stack.enter_context(self.tls.wrap_socket(server, server_hostname=self.host))
+            server.sendall(word.encode())
+            while chunk := server.recv(2**16):
+                response += chunk
+        return response.decode(errors="replace"), own_port
