@@ -26,7 +26,7 @@ install_engine() {
 
 start_engine() {
     if [ "$(id -u)" != 0 ]; then
-        say 'no Docker engine answers, and only root can start one'
+        say 'no Docker engine is running, and only root can start one'
         return 1
     fi
     if ! { have docker && have dockerd && have debootstrap && have iptables; }; then
@@ -61,7 +61,7 @@ if ! answers; then
     : >"$log"
     start_engine || {
         tail -n 5 "$log" >&2
-        say "NO DOCKER ENGINE, so there will be no tests on containers. Its log: $log"
+        say "NO DOCKER ENGINE, so the container tests will be skipped. See $log"
     }
 fi
 "$@"

@@ -40,7 +40,7 @@ NAVIGATION = {
     "The locks": ["locks", "asyncio", "delegates", "run", "containers", "leaving-kazoo"],
     "The stores": ["receivers", "files", "redis", "postgres", "mysql", "orm", "sqlite", "s3", "own-receiver", "tokens"],
     "Services": ["gateway", "endpoints", "outbox"],
-    "In operation": ["deploy", "errors", "security", "monitoring", "operations", "repair"],
+    "In operation": ["configuration", "deploy", "errors", "security", "monitoring", "operations", "repair"],
     "Trying and testing": ["demo", "../docker/README", "../examples/README", "testing", "verify"],
     "API reference": ["api/zkfence/index", "api/zkfence/*", "api/zkfence_receivers/index", "api/zkfence_receivers/*"],
     "For maintainers": ["architecture", "internals/*", "../CONTRIBUTING", "../tests/README", "../CHANGELOG"],

@@ -9,9 +9,9 @@ say() {
 
 # make SUITE IMAGE: small like the official one, without documentation, and quick to install packages in.
 make() {
-    say "$2 cannot be pulled here; making it from Debian's packages"
+    say "$2 cannot be pulled; building it from Debian's packages"
     if [ "$(id -u)" != 0 ] || ! command -v debootstrap >/dev/null; then
-        say 'that needs root and debootstrap: run `apt-get install debootstrap`, and this again, as root'
+        say 'this requires root and debootstrap: run `apt-get install debootstrap`, then retry as root'
         exit 1
     fi
     mkdir -p "$root/etc/dpkg/dpkg.cfg.d" "$root/etc/apt/apt.conf.d"
