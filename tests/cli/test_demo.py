@@ -22,7 +22,10 @@ BROKEN_STORE = Path(__file__).with_name("tools") / "broken_store"
 @pytest.fixture(scope="module")
 def started(start_demo: StartDemo) -> dict[str, Demo]:
     """Both at once: most of their time they wait."""
-    return {"files": start_demo("--json"), "redis": start_demo("--receiver", "redis")}
+    return {
+        "files": start_demo("--json", "--session-timeout", "2s"),
+        "redis": start_demo("--receiver", "redis", ZKFENCE_ZK_TLS="1"),  # ignored for the demo's own server
+    }
 
 
 @pytest.fixture(scope="module")

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from kazoo.client import KazooClient
+from kazoo.security import make_digest_acl
 
 from zkfence.testing import LocalEnsemble, LocalRedis
 from zkfence_receivers.testing._wait import wait_until
@@ -61,6 +62,17 @@ class TestSigterm:
             assert demo.leftovers() == []
             assert set(zkfence_zk.get_children("/")) <= nodes
             assert set(redis.keys()) <= keys
+
+
+def test_credentials_for_an_existing_zookeeper_come_from_the_environment(
+    start_demo: StartDemo, zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, zkfence_namespace: str
+) -> None:
+    zkfence_zk.create(zkfence_namespace, acl=[make_digest_acl("demo", "secret", all=True)])
+    demo = start_demo("--zk", zkfence_ensemble.hosts + zkfence_namespace, ZKFENCE_ZK_AUTH="digest:demo:secret")
+    demo.read_until(PAUSED)
+    demo.process.send_signal(signal.SIGTERM)
+    assert demo.wait() == 143
+    zkfence_zk.delete(zkfence_namespace)  # fails unless the demo has removed its nodes
 
 
 class TestSigkill:

@@ -16,6 +16,7 @@ from kazoo.exceptions import KazooException
 
 from zkfence_receivers.words import ZkfenceError
 
+from .._options import read_duration
 from ._acts import ACTS, Act
 from ._events import Clock, Event, Reporter, Verdict
 from ._interruption import Interrupted, Interruption
@@ -40,7 +41,7 @@ def demo(
     ] = None,
     session_timeout: Annotated[
         float,
-        typer.Option(min=1.0, max=60.0, metavar="SECONDS", help="How long a worker may be silent and keep its lock."),
+        typer.Option(parser=read_duration, metavar="DURATION", help="Session timeout of the workers, from 1s to 60s."),
     ] = 2.0,
     keep: Annotated[bool, typer.Option("--keep", help="Do not delete the reports directory.")] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
@@ -51,10 +52,13 @@ def demo(
     B acquires the lock. A then resumes and attempts its write.
 
     The demo starts a local ZooKeeper, takes about 20 seconds, and removes its processes and files afterwards. On
-    existing servers it uses unique names and deletes them at the end.
+    existing servers it uses unique names and deletes them at the end. With --zk, TLS and authentication
+    settings come from the ZKFENCE_ZK_* environment variables.
 
     Exit status: 0 if the store has the expected contents after every act, 1 if not, 2 if the demo could not complete.
     """
+    if not 1 <= session_timeout <= 60:
+        raise typer.BadParameter("--session-timeout must be between 1s and 60s")
     if receiver is None:
         receiver = StoreKind.FILE if redis is None else StoreKind.REDIS
     if redis is not None and receiver is not StoreKind.REDIS:

@@ -15,7 +15,9 @@ import threading
 from collections.abc import Callable
 from typing import IO, Any, Final, TypeAlias
 
-from zkfence import FencedLock, Grant, Stamp, ZkfenceError, connect
+from zkfence import FencedLock, Grant, Stamp, ZkfenceError
+from zkfence._config import load
+from zkfence._connect import open_client
 from zkfence_receivers import Handle, StaleToken
 
 from ._events import Lines, body_of, lines_of
@@ -131,9 +133,10 @@ def main() -> None:
     threading.Thread(target=_listen, args=(orders,), daemon=True).start()
 
     assignment = Assignment.from_json(orders.get())
+    settings = {"hosts": assignment.hosts, "session_timeout": assignment.session_timeout}
     with (
         open_store(assignment.store) as store,
-        connect(assignment.hosts, session_timeout=assignment.session_timeout) as zk,
+        open_client(load(settings, environment=assignment.use_environment)) as zk,
     ):
         lock = FencedLock(zk, assignment.lock, namespace=assignment.namespace, info=assignment.name)
         program = Program(assignment, lock, store)

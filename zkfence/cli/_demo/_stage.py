@@ -16,6 +16,8 @@ from kazoo.exceptions import NoNodeError, NotEmptyError
 from kazoo.interfaces import IAsyncResult
 
 import zkfence
+from zkfence._config import load
+from zkfence._connect import open_client
 from zkfence.testing import LocalEnsemble, LocalRedis
 from zkfence_receivers.testing._process import Workspace
 
@@ -48,6 +50,7 @@ class Stage:
 
     zk: KazooClient
     hosts: str
+    use_environment: bool
     namespace: str
     session_timeout: float
     store: Store
@@ -58,7 +61,9 @@ class Stage:
 
     def start_worker(self, name: str, resource: str) -> Worker:
         """A worker process, for a ``with`` block. It is not ready yet: its first answer says so."""
-        assignment = Assignment(name, self.hosts, self.session_timeout, self.namespace, LOCK, resource, self.address)
+        assignment = Assignment(
+            name, self.hosts, self.use_environment, self.session_timeout, self.namespace, LOCK, resource, self.address
+        )
         return Worker(assignment, self.workspace, self.interruption)
 
 
@@ -70,14 +75,15 @@ def build_stage(
 
     Raises `LocalServerError`, `NotConnected`, a receiver's error where the store is not fit, and ImportError.
     """
+    existing = options.zk is not None  # the TLS and authentication variables do not apply to a server that we start
     with ExitStack() as stack:
         try:
             workspace = stack.enter_context(closing(Workspace("demo")))
             with reporter.preparing("Starting ZooKeeper" if options.zk is None else "Connecting to ZooKeeper"):
                 hosts = options.zk or stack.enter_context(LocalEnsemble()).hosts
-                zk = stack.enter_context(_client(hosts, interruption))
+                zk = stack.enter_context(_client(hosts, interruption, use_environment=existing))
             namespace = f"/zkfence-demo-{secrets.token_hex(4)}"
-            if options.zk is not None:
+            if existing:
                 stack.callback(_clean, reporter, namespace, lambda: _remove_namespace(zk, namespace))
             with reporter.preparing("Preparing the store"):
                 address = _store_address(options, workspace, stack)
@@ -89,15 +95,17 @@ def build_stage(
                     if options.redis is not None:
                         stack.callback(_clean, reporter, f"{address.prefix}:*", lambda: store.forget(resources))
             reporter.opening(_setting(options, hosts, address))
-            yield Stage(zk, hosts, namespace, options.session_timeout, store, address, workspace, clock, interruption)
+            yield Stage(
+                zk, hosts, existing, namespace, options.session_timeout, store, address, workspace, clock, interruption
+            )
         finally:
             interruption.end()
 
 
-def _client(hosts: str, interruption: Interruption) -> zkfence.Client:
+def _client(hosts: str, interruption: Interruption, *, use_environment: bool) -> zkfence.Client:
     with interruption.waiting("a response from ZooKeeper", 2 * _CONNECT_TIMEOUT):
         try:
-            return zkfence.connect(hosts, connect_timeout=_CONNECT_TIMEOUT)
+            return open_client(load({"hosts": hosts, "connect_timeout": _CONNECT_TIMEOUT}, environment=use_environment))
         except ValueError as error:
             raise DemoFailed(str(error)) from None
 

@@ -40,6 +40,7 @@ class Assignment:
 
     name: str
     hosts: str
+    use_environment: bool
     session_timeout: float
     namespace: str
     lock: str
