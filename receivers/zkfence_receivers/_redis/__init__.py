@@ -1,9 +1,16 @@
-"""RedisReceiver: mark and data in Redis or Valkey, judged and changed in one step by a function on the server.
+"""RedisReceiver: a function on a Redis or Valkey server checks the token and changes the data atomically.
 
-``_protocol`` is one request, ``_wire`` its bytes, ``_connections`` carries it, to a cluster too; for asyncio,
-``_event_loops`` gives the connections. ``_library`` makes the functions of ``core.lua`` (the rule), ``calls.lua`` and
-``change.lua``, and loads them; ``_server`` calls them. ``_settings`` looks whether a server keeps what it acknowledges.
-``_keys`` names the keys, ``_admin`` is for operators, ``_pipelines`` for redis-py's own commands.
+- ``_receiver``, ``_receiver_async``: the public receivers and their handles.
+- ``_pipelines``: fenced pipelines of redis-py commands. ``_scripts``: users' Lua scripts.
+- ``_protocol``: one request, its wait for replicas, and what its failure means.
+- ``_keys``: key names. ``_wire``: the encoding of requests, responses and marks.
+- ``_connections``, ``_connections_async``: sending, retries and cluster redirections.
+- ``_event_loops``: reuse of an asyncio client across event loops.
+- ``_server``: calls a server's functions, or scripts if it has none.
+- ``_settings``: the durability check. ``_errors``: translation of redis-py's exceptions.
+- ``_admin``: the ``check`` and ``deploy`` commands.
+- ``_library``: assembles and loads the Lua code. ``core.lua`` is the admission rule, ``calls.lua`` has the basic calls,
+  ``change.lua`` runs pipelines with the help of ``undo.lua`` and ``streams.lua``, and ``script.lua`` runs scripts.
 """
 
 from __future__ import annotations

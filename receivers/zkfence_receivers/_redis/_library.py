@@ -7,6 +7,7 @@ import re
 import warnings
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import lru_cache
 from importlib.resources import files
 from itertools import takewhile
 from typing import Final
@@ -18,17 +19,17 @@ from ._errors import may_not_ask
 from ._wire import Ask, Steps, pack
 
 PROTOCOL: Final = 1
-REVISION: Final = 6  # raise it with every change of the Lua code: a server's older revision gives way to a newer one
+REVISION: Final = 7  # raise it with every change of the Lua code: a server's older revision gives way to a newer one
 NAME: Final = f"zkfence_{PROTOCOL}"  # of the library, and the beginning of its functions' names
 OUTDATED: Final = (
     f"the function library {NAME} is outdated: it may admit stale writes from clients that do not percent-encode "
     "resource names. Run `zkfence receiver redis deploy URL` as a user who may load functions"
 )
 
-# What each file makes calls of; core.lua is the rule, which all of them need.
+# The files that define each group of calls. All of them also need core.lua.
 _CALLS: Final = {
-    "calls.lua": ("claim", "adopt", "read", "write", "delete", "reset"),
-    "change.lua": ("change",),
+    ("calls.lua",): ("claim", "adopt", "read", "write", "delete", "reset"),
+    ("undo.lua", "streams.lua", "change.lua"): ("change",),
 }
 
 # The functions are made once, when the library is loaded, and a script is run from its first line each time.
@@ -117,8 +118,8 @@ class Script:
     sha: str
 
     @classmethod
-    def of(cls, action: str, body: str) -> Script:
-        source = (_SCRIPT % action + body + _RUN).encode()
+    def of(cls, action: str, body: str, prelude: bytes = b"") -> Script:
+        source = prelude + (_SCRIPT % action + body + _RUN).encode()
         return cls(source, hashlib.sha1(source, usedforsecurity=False).hexdigest())
 
 
@@ -127,11 +128,19 @@ def _text(name: str) -> str:
 
 
 RULE: Final = _text("core.lua")
-_BODIES: Final = {name: _text(name) for name in _CALLS}
+_BODIES: Final = {names: "".join(map(_text, names)) for names in _CALLS}
 LIBRARY: Final = (_FUNCTIONS + RULE + "".join(_BODIES.values())).encode()
 SCRIPTS: Final = {
-    action: Script.of(action, RULE + _BODIES[name]) for name, actions in _CALLS.items() for action in actions
+    action: Script.of(action, RULE + _BODIES[names]) for names, actions in _CALLS.items() for action in actions
 }
+
+
+@lru_cache(maxsize=256)
+def fenced_script(source: bytes) -> Script:
+    """Wrap a user's script in the token check. Its shebang stays first, and errors keep their line numbers."""
+    start = source.find(b"\n") + 1 if source.startswith(b"#!") else 0
+    prelude = b"%blocal function user_script(KEYS, ARGV, redis, server) %b\nend\n" % (source[:start], source[start:])
+    return Script.of("script", RULE + _text("script.lua"), prelude)
 
 
 def contract() -> str:

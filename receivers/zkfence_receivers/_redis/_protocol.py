@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, Generic, NoReturn, TypeVar
+from typing import Any, Final, Generic, NoReturn, TypeVar
 
 from redis.exceptions import ConnectionError, NoPermissionError, RedisError, ResponseError
 
@@ -24,6 +25,7 @@ from ..words import (
 )
 from ._errors import ANSWERS, refusing_master, translate
 from ._keys import Keys, unencoded_mark
+from ._library import Script
 from ._server import Server
 from ._settings import DurabilityOptions, ask_largest_value
 from ._wire import Answer, Answers, Ask, Steps, arguments, can_answer, pack, read_answer, read_mark, texts, write_mark
@@ -34,6 +36,7 @@ MAX_VALUE: Final = 512 * 2**20  # bytes, the server's proto-max-bulk-len unless 
 _ALWAYS_FITS: Final = 2**20  # … to no less than this
 
 _IN_FILES: Final = "They confirm what is in their append-only files: `appendonly yes` is for them too"
+_NOT_COMPILED: Final = re.compile("Error compiling script|shebang|scripting engine")
 _WITH_PAYLOAD: Final = frozenset({Action.WRITE, Action.CHANGE})
 _CHANGES: Final = frozenset({Action.WRITE, Action.DELETE, Action.CHANGE})
 
@@ -85,10 +88,12 @@ class Call(Exchange[T]):
         words: Sequence[bytes],
         *,
         resend: bool,
+        script: Script | None = None,
     ) -> None:
         super().__init__(resource, keys[0], resend=resend)
         self._options = options
         self._action = action
+        self._script = script
         self._words = [b"%d" % len(keys), *keys, *words]
         self._waits = bool(options.replicas) and action != Action.READ
         self._confirmations: Answers = []
@@ -96,8 +101,12 @@ class Call(Exchange[T]):
     def steps(self, server: Server, *, new_connection: bool) -> Steps[T]:
         if new_connection:
             yield from server.check(self.resource)
-        answers = yield from server.call(self.resource, self._action, self._send, checked=new_connection)
+        answers = yield from server.call(
+            self.resource, self._action, self._send, checked=new_connection, script=self._script
+        )
         answer, *self._confirmations = answers
+        if isinstance(answer, ResponseError) and _NOT_COMPILED.search(str(answer)):
+            raise StoreFailed(self.resource, f"{self.resource!r}: the script is invalid and did not run: {answer}")
         if isinstance(answer, Exception):
             raise answer
         if not can_answer(answer, self._action):
@@ -141,22 +150,27 @@ class Call(Exchange[T]):
 
 @dataclass(frozen=True, slots=True)
 class Change(Request):
-    """A pipeline as one request. ``keys``: all that it touches beside the resource's own. ``commands``: their names."""
+    """A pipeline or a user's ``script``. ``keys``: those besides the resource's own. ``commands``: their names."""
 
     keys: tuple[bytes, ...] = ()
     commands: tuple[str, ...] = ()
+    script: Script | None = None
 
     def raise_failed(self, answer: object) -> None:
         """Raise `StoreFailed` where a command would fail or has failed."""
         if not isinstance(answer, list | tuple) or not answer or answer[0] != b"not-done":
             return
-        _, number, reason = answer
-        which = f"command {int(number)} of {len(self.commands)}, {self.commands[int(number) - 1]}, "
-        raise StoreFailed(
-            self.resource,
-            f"{self.resource!r}: the pipeline was not applied, nothing was changed: "
-            f"{which if int(number) else ''}{reason.decode(errors='replace')}",
-        )
+        number, reason = int(answer[1]), answer[2].decode(errors="replace")
+        which = f"command {number} of {len(self.commands)}, {self.commands[number - 1]}, " if number else ""
+        what = "the script did not run" if self.script else "the pipeline was not applied"
+        raise StoreFailed(self.resource, f"{self.resource!r}: {what} and nothing was changed: {which}{reason}")
+
+
+@dataclass(frozen=True, slots=True)
+class ScriptReply(Reply):
+    """``outcome``: the result or the error of a user's script, as script.lua sends it."""
+
+    outcome: Sequence[Any] = ()
 
 
 class Perform(Call[Reply]):
@@ -173,6 +187,7 @@ class Perform(Call[Reply]):
             (keys.mark, keys.data, *(request.keys if isinstance(request, Change) else ())),
             (*words, request.payload) if request.action in _WITH_PAYLOAD else words,
             resend=request.stamp.op is not None or request.action not in _CHANGES,
+            script=request.script if isinstance(request, Change) else None,
         )
         self._request = request
 
@@ -189,11 +204,14 @@ class Perform(Call[Reply]):
     def read(self, answer: object) -> Reply:
         if isinstance(self._request, Change):
             self._request.raise_failed(answer)
+        outcome = answer.pop() if self._script and isinstance(answer, list) and answer[2:] else ()
         found = read_answer(self.resource, answer)
         self._request.raise_refusal(found.verdict, found.mark)
         missing = self._unconfirmed()
         if missing is not None:
             raise self._unknown(missing)
+        if self._script:
+            return ScriptReply(duplicate=found.verdict is Verdict.DUPLICATE, outcome=outcome)
         return self._reply(found)
 
     def _reply(self, answer: Answer) -> Reply:

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Literal, TypeVar
+from collections.abc import Iterable
+from typing import Any, Literal, TypeVar
 
 import redis
 from redis.cluster import RedisCluster
 from redis.exceptions import RedisError
 
 from .._receiver import Handle, Receiver, Reply, Request, Reset
-from ..words import Action, Claimant, Mark, ReceiverError, Stamp, Stamps, check_name
+from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, check_name
 from ._connections import ClusterConnections, Connections
 from ._keys import AllowedKeys, check_prefix, further_key
 from ._pipelines._pipeline import DEFAULT_UNDO_LIMIT, Pipeline
 from ._pipelines._recorder import Encoder, encoder_of
 from ._protocol import CheckServer, CheckSpelling, Exchange, Perform, PutReset, ReadMark, ReadSize
+from ._scripts import Scripts, Source
 from ._settings import Durability, DurabilityOptions
 
 T = TypeVar("T")
@@ -154,6 +156,7 @@ class RedisHandle(Handle):
         self._prefix = receiver.prefix
         self._allowed = territory
         self._encoder = encoder
+        self._scripts = Scripts(stamps, territory, encoder)
 
     def key(self, name: str) -> str:
         """The name of a further key of the resource, in the slot of its mark: ``<prefix>:{<resource>}:key:<name>``,
@@ -179,3 +182,31 @@ class RedisHandle(Handle):
         that the server may have to keep for that; a pipeline that needs more is refused whole. More in ``help(pipe)``.
         """
         return Pipeline(self._receiver._perform_told, self._stamps, self._allowed, self._encoder, undo_limit)
+
+    def run_script(
+        self, script: Source, keys: Iterable[Any] = (), args: Iterable[Any] = (), *, retry: OutcomeUnknown | None = None
+    ) -> Any:
+        """Run a Lua script atomically with the token check, and return its result.
+
+        ::
+
+            left = handle.run_script("return redis.call('DECRBY', KEYS[1], ARGV[1])", ["stock"], [3])
+
+        If the token is rejected, or `StoreFailed` is raised, the script did not start. If the script raises or returns
+        an error, ``redis.ResponseError`` is raised and its earlier writes remain: Redis does not roll back scripts.
+        The mark is written first, so ``SCRIPT KILL`` cannot stop the script and the ``no-writes`` flag is rejected.
+
+        :param script: the source, as for ``EVAL``, or the result of redis-py's ``register_script``. It must not access
+            marks or call ``SELECT``, ``SWAPDB``, ``FLUSHDB`` or ``FLUSHALL``.
+        :param keys: the script's ``KEYS``. The same keys are allowed as in a `pipeline`. Undeclared keys are not
+            checked for belonging to another resource.
+        :param args: the script's ``ARGV``.
+        :param retry: the `OutcomeUnknown` that this handle raised for the same script, keys and arguments. The script
+            runs only if the first attempt did not; otherwise its stored result or error is reported, or
+            `AlreadyApplied` if the result exceeded about 250 bytes. If the retry is rejected, for example with
+            `OutOfOrder` after a later change, the outcome of the first attempt remains unknown.
+        """
+        request = self._scripts.prepare(script, keys, args, retry)
+        with self._stamps.turn:
+            reply = self._receiver._perform_told(request())
+        return self._scripts.result(reply)

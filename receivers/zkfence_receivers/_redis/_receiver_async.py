@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Literal, TypeVar
+from collections.abc import Iterable
+from typing import Any, Literal, TypeVar
 
 import redis.asyncio
 from redis.asyncio.cluster import RedisCluster
 from redis.exceptions import RedisError
 
 from .._receiver import Reply, Request, Reset
-from .._receiver_async import Handle, Receiver
-from ..words import Action, Claimant, Mark, ReceiverError, Stamp, Stamps, check_name
+from .._receiver_async import Handle, Receiver, turn_of
+from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, check_name
 from ._connections_async import ClusterConnections, Connections
 from ._event_loops import ClientPool
 from ._keys import AllowedKeys, check_prefix, further_key
@@ -18,6 +19,7 @@ from ._pipelines._pipeline import DEFAULT_UNDO_LIMIT
 from ._pipelines._pipeline_async import Pipeline
 from ._pipelines._recorder import Encoder, encoder_of
 from ._protocol import CheckServer, CheckSpelling, Exchange, Perform, PutReset, ReadMark, ReadSize
+from ._scripts import Scripts, Source
 from ._settings import Durability, DurabilityOptions
 
 T = TypeVar("T")
@@ -115,6 +117,7 @@ class RedisHandle(Handle):
         self._prefix = receiver.prefix
         self._allowed = territory
         self._encoder = encoder
+        self._scripts = Scripts(stamps, territory, encoder)
 
     def key(self, name: str) -> str:
         """The name of a further key of the resource, in the slot of its mark. Nothing is sent."""
@@ -124,3 +127,12 @@ class RedisHandle(Handle):
         """A block of redis-py's own commands, carried out all together or not at all, under one check of the mark: see
         `zkfence_receivers.RedisHandle.pipeline`."""
         return Pipeline(self._receiver._perform_told, self._stamps, self._allowed, self._encoder, undo_limit)
+
+    async def run_script(
+        self, script: Source, keys: Iterable[Any] = (), args: Iterable[Any] = (), *, retry: OutcomeUnknown | None = None
+    ) -> Any:
+        """Run a Lua script under the fence. See `zkfence_receivers.RedisHandle.run_script`."""
+        request = self._scripts.prepare(script, keys, args, retry)
+        async with turn_of(self._stamps):
+            reply = await self._receiver._perform_told(request())
+        return self._scripts.result(reply)

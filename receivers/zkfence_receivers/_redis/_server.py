@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 
 from redis.exceptions import NoPermissionError, NoScriptError, ResponseError
 
-from ._library import NAME, SCRIPTS, load_functions
+from ._library import NAME, SCRIPTS, Script, load_functions
 from ._settings import DurabilityOptions, Info, ask_info, check_durability, version
 from ._wire import Answers, Steps
 
@@ -51,19 +51,19 @@ class Server:
         elif self._has_functions is None or anew:
             self._has_functions = yield from load_functions(resource)
 
-    def call(self, resource: str, action: str, send: Send, *, checked: bool) -> Steps[Answers]:
+    def call(self, resource: str, action: str, send: Send, *, checked: bool, script: Script | None) -> Steps[Answers]:
         """Call the function ``action``, or its script; the answers, of which the first is the call's.
 
-        ``checked``: the server has just been checked.
+        ``checked``: the server has just been checked. ``script``: a user's script to run instead.
         """
         send_source, answers = False, []
         for _ in range(_ATTEMPTS):
-            functions = self._has_functions is not False
+            functions = script is None and self._has_functions is not False
             if functions:
                 words = _FUNCTIONS[action]
             else:
-                script = SCRIPTS[action]
-                words = (b"EVAL", script.source) if send_source else (b"EVALSHA", script.sha.encode())
+                code = script or SCRIPTS[action]
+                words = (b"EVAL", code.source) if send_source else (b"EVALSHA", code.sha.encode())
             answers = yield from send(words, self._waits_for_files)
             answer = answers[0]
             if not isinstance(answer, ResponseError):

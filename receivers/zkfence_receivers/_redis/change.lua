@@ -1,23 +1,11 @@
 
--- A change: commands of the store's own, all or none of them, under one check.
+-- A pipeline: several commands under one check, applied completely or not at all. The Python client appends a plan to
+-- the documented payload, [limit, commands], so that less is logged. Keys and commands are numbered from 1.
 --
---   FCALL zkfence_1_change <keys> <mark> <data> <key> ... <mode> <sender> <number> <payload>
---
---   keys      after the resource's own two, every key that the commands touch
---   payload   MessagePack of [limit, commands] or [limit, commands, expectations, endangered, risky]
---               limit         bytes: where more would have to be kept to undo it, nothing is done
---               commands      [[name, argument, ...], ...], all of them texts, names in upper case
---               expectations  [[key, type, command], ...]: looked at before anything is done: the key, by its number
---                             in the call, is of this type or absent, or else this command (from 1) would fail
---               endangered    [key, ...]: the keys whose content has to be kept until the last command that can fail
---                             all the same, which is risky (from 1)
---             Without the last three, all keys are kept.
---
---   [admitted, replies]           the replies as MessagePack; integers above 2^53 as texts
---   [not-done, command, reason]   this command (from 1, or 0) would fail or has failed: nothing is changed
---
--- What a command may be is the caller's matter, but no argument may be the mark's key: choose those that touch the keys
--- of the call only, and do not wait. Replies are those of RESP2.
+--   expectations  [[key, type, command], ...]: the command would fail unless the key is absent or has this type
+--   endangered    [key, ...]: the keys that are written before the risky command
+--   risky         the last command that can fail although the expectations are met
+--   uses          [[[key, ...], [written key, ...]], ...] of each command up to the risky one; since revision 7
 
 local EXACT = 9007199254740992
 local READ_BACK = {INCR = 'GET', INCRBY = 'GET', DECR = 'GET', DECRBY = 'GET', HINCRBY = 'HGET'}
@@ -52,6 +40,7 @@ local function read_change(payload, keys)
   end
   return {
     limit = change[1], commands = change[2], expectations = change[3] or {}, endangered = change[4], risky = change[5] or 0,
+    uses = change[6],
   }
 end
 
@@ -79,62 +68,31 @@ local function obstacle(change, keys)
   end
 end
 
--- The keys whose content has to be kept, by their numbers. Older servers cannot tell beforehand what a user may do, so
--- that every command can fail.
-local function endangered(change, keys)
-  if change.endangered and redis.acl_check_cmd then
-    return change.endangered
+-- The distinct values that `map` has for the items.
+local function look_up(items, map)
+  local found, seen = {}, {}
+  for _, item in ipairs(items) do
+    local value = map[item]
+    if value and not seen[value] then
+      found[#found + 1], seen[value] = value, true
+    end
   end
-  local list = {}
-  for number = 2, #keys do
-    list[number - 1] = number
-  end
-  return list
+  return found
 end
 
--- When a key expires, in milliseconds since 1970; 0 where it does not.
-local function expiry(key)
-  local at = redis.pcall('PEXPIRETIME', key)
-  if error_of(at) then -- older servers
-    local time, left = redis.call('TIME'), redis.call('PTTL', key)
-    at = left < 0 and left or time[1] * 1000 + math.floor(time[2] / 1000) + left
+-- For each command up to the last that can fail: its keys, and the written ones that must be logged. Without a plan,
+-- every argument that names a key counts. Older servers cannot check permissions in advance, so any command can fail.
+local function uses_of(change, keys)
+  local planned, logged, uses = change.endangered and redis.acl_check_cmd, {}, {}
+  for _, key in ipairs(planned and look_up(change.endangered, keys) or keys) do
+    logged[key] = key
   end
-  return at < 0 and 0 or at
-end
-
--- What is needed to undo the change; or nil and why it is too much.
-local function keep(change, keys)
-  local kept, size = {}, 0
-  for i, number in ipairs(endangered(change, keys)) do
-    local key = keys[number]
-    if redis.acl_check_cmd and not redis.acl_check_cmd('RESTORE', key, '0', '') then
-      return nil, 'NOPERM it can fail, and the user may not RESTORE ' .. key
-    end
-    local memory = redis.call('MEMORY', 'USAGE', key) or 0 -- an estimate, without making a copy
-    local content = memory <= 4 * change.limit and redis.call('DUMP', key)
-    size = size + (content and #content or memory)
-    if size > change.limit then
-      return nil, 'TOOLARGE it can fail, and to undo what comes before it, more than ' .. string.format('%d', change.limit)
-        .. ' bytes would have to be kept, ' .. key .. ' among them'
-    end
-    kept[i] = {key = key, content = content, expiry = content and string.format('%d', expiry(key))}
+  local given = planned and change.uses
+  for number = 1, next(logged) and (given and #given or #change.commands) or 0 do
+    local used = given and look_up(given[number][1], keys) or look_up(change.commands[number], logged)
+    uses[number] = {keys = used, written = given and look_up(given[number][2], keys) or used}
   end
-  return kept
-end
-
--- The error, where it fails.
-local function undo(kept)
-  for _, old in ipairs(kept) do
-    local undone
-    if old.content then
-      undone = redis.pcall('RESTORE', old.key, old.expiry, old.content, 'REPLACE', 'ABSTTL')
-    else
-      undone = redis.pcall('DEL', old.key)
-    end
-    if error_of(undone) then
-      return undone
-    end
-  end
+  return uses
 end
 
 -- A reply, with texts for statuses. An integer that Lua has rounded is read back as text.
@@ -151,32 +109,37 @@ local function exact(command, reply)
     elseif read_back then
       return redis.call('GET', command[2])
     end
-    error('rounded')
+    error('ERR its reply is an integer above 2^53, which Lua would round', 0)
   end
   return reply
 end
 
--- The replies; or nil, the command that has failed, and its error.
-local function run(commands)
-  local replies = {}
-  for number, command in ipairs(commands) do
-    local reply = redis.pcall(unpack(command))
+-- Fills `replies`. If it raises, `log.current` is the number of the command that failed.
+local function run(commands, uses, log, replies)
+  local function execute(number, written)
+    log.current = number
+    for _, key in ipairs(written) do
+      record(log, key, commands[number], number)
+    end
+    local reply = redis.pcall(unpack(commands[number]))
     if error_of(reply) then
-      return nil, number, reply.err
+      error(reply.err, 0)
     end
-    local kind = type(reply)
-    if kind == 'table' and reply.ok then
-      reply = reply.ok
-    elseif kind == 'table' or kind == 'number' then
-      local done
-      done, reply = pcall(exact, command, reply)
-      if not done then
-        return nil, number, 'ERR its reply is an integer above 2^53, which a script would round'
-      end
-    end
-    replies[number] = reply
+    replies[number] = reply -- the command took effect, even if the next line raises
+    replies[number] = exact(commands[number], reply)
   end
-  return replies
+  local postponed = postponable(log, commands, uses)
+  for number, use in ipairs(uses) do
+    if not postponed[use.keys[1]] then
+      execute(number, use.written)
+    end
+  end
+  for number = 1, #commands do
+    if replies[number] == nil then
+      execute(number, {})
+      log.incomplete = #uses > 0
+    end
+  end
 end
 
 define('change', {}, function(keys, argv)
@@ -192,19 +155,16 @@ define('change', {}, function(keys, argv)
   if blocked then
     return {'not-done', tostring(blocked), reason}
   end
-  local kept, too_much = keep(change, keys)
-  if not kept then
-    return {'not-done', tostring(change.risky), too_much}
-  end
-  local replies, failed, err = run(change.commands)
-  if failed and takes_no_writes(err) then
-    return redis.error_reply(err)
-  elseif failed then
-    local stuck = failed > 1 and undo(kept)
-    if stuck then
-      return redis.error_reply('HALFDONE a pipeline could not be undone: ' .. stuck.err .. ', after ' .. err)
+  local log, replies = {limit = change.limit, size = 0, copied = {}, current = 0, placeholder = after}, {}
+  local finished, caught = pcall(run, change.commands, uses_of(change, keys), log, replies)
+  if not finished then
+    local err = message_of(caught)
+    if takes_no_writes(err) then
+      return redis.error_reply(err)
+    elseif next(replies) and (not pcall(roll_back, log, replies) or log.incomplete) then
+      return redis.error_reply('HALFDONE the pipeline could not be rolled back after this error: ' .. err)
     end
-    return {'not-done', tostring(failed), err}
+    return {'not-done', tostring(log.current), err}
   end
   local packed = cmsgpack.pack(replies)
   local unsaved = save(keys[1], with_reply(after, argv, packed))

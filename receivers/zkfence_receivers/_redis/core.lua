@@ -121,6 +121,11 @@ local function error_of(result)
   return type(result) == 'table' and result.err
 end
 
+-- The text of an error that Lua's pcall caught: a string or a table, depending on the server.
+local function message_of(caught)
+  return tostring(error_of(caught) or caught)
+end
+
 -- Token, lock and holder of the sender that begins at `start`, and where it ends; nil where none does.
 local function sender_at(text, start)
   local token, locks, holders, at = text:match('^(%S+) (%d+) (%d+) ()', start)

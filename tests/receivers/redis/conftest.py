@@ -8,8 +8,20 @@ import pytest
 
 from zkfence_receivers.testing import LocalRedis
 
+from .tools.places import WITHOUT_FUNCTIONS, Place
+from .tools.wire import valkey
+
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[LocalRedis]:
     with LocalRedis() as server:
         yield server
+
+
+@pytest.fixture(scope="module", params=["redis, function", "redis, script", "valkey, function"])
+def place(request: pytest.FixtureRequest) -> Iterator[Place]:
+    kind, _, how = request.param.partition(", ")
+    with LocalRedis(executable=valkey() if kind == "valkey" else None) as server:
+        with server.client() as client:
+            client.execute_command("ACL", "SETUSER", "scripts", *WITHOUT_FUNCTIONS)
+        yield Place(server, "scripts" if how == "script" else "default")

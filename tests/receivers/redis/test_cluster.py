@@ -14,7 +14,7 @@ from redis.cluster import RedisCluster
 from redis.crc import key_slot
 from redis.retry import Retry
 
-from zkfence_receivers import OutcomeUnknown, RedisReceiver, StaleToken, StoreFailed, UnsafeStore, aio
+from zkfence_receivers import OutcomeUnknown, ReceiverError, RedisReceiver, StaleToken, StoreFailed, UnsafeStore, aio
 from zkfence_receivers._redis import _connections
 from zkfence_receivers.conformance import stamp
 from zkfence_receivers.testing import LocalRedis, LocalRedisCluster, LocalRedisSentinel
@@ -118,6 +118,23 @@ def test_a_slot_that_moves_is_followed(cluster: LocalRedisCluster, client: Redis
         assert at_target.get(key) == b"four"
     move(cluster, slot, target, source)
     assert handle.read() == b"four"
+
+
+def test_a_script_follows_its_slot_and_stays_in_it(
+    cluster: LocalRedisCluster, client: RedisCluster, prefix: str
+) -> None:
+    handle = RedisReceiver(client, prefix=prefix).claim("r", stamp(7))
+    handle.write(b"data")
+    key, count = f"{{r}}:{prefix}", "return redis.call('INCR', KEYS[1])"
+    assert handle.run_script(count, [key]) == 1
+    with pytest.raises(ReceiverError, match="slot"):
+        handle.run_script(count, ["elsewhere"])
+    source = node_of(cluster, client, key)
+    target = next(node for node in cluster.nodes if node is not source)
+    for steps in (2, 3):  # ASK to a node that has not cached the script, then MOVED
+        move(cluster, key_slot(b"r"), source, target, steps=steps)
+        assert handle.run_script(count, [key]) == steps
+    move(cluster, key_slot(b"r"), target, source)
 
 
 def test_the_documented_user_is_enough_on_a_cluster(cluster: LocalRedisCluster, client: RedisCluster) -> None:

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 import os
 import random
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -36,29 +34,9 @@ from zkfence_receivers.testing import LocalRedis
 from zkfence_receivers.testing._wait import wait_until
 from zkfence_receivers.words import Token
 
-from .tools.wire import valkey
+from .tools.places import WITHOUT_FUNCTIONS, Place
 
-PLACES = ["redis, function", "redis, script", "valkey, function"]
-WITHOUT_FUNCTIONS = ["on", "nopass", "~*", "&*", "+@all", "-fcall", "-function"]
 Step = Callable[[Any], object]
-
-
-@dataclass
-class Place:
-    server: LocalRedis
-    user: str
-
-    def client(self, **options: Any) -> redis.Redis:
-        return self.server.client(username=self.user, password="-", **options)  # both users have `nopass`
-
-
-@pytest.fixture(scope="module", params=PLACES)
-def place(request: pytest.FixtureRequest) -> Iterator[Place]:
-    kind, _, how = request.param.partition(", ")
-    with LocalRedis(executable=valkey() if kind == "valkey" else None) as server:
-        with server.client() as client:
-            client.execute_command("ACL", "SETUSER", "scripts", *WITHOUT_FUNCTIONS)
-        yield Place(server, "scripts" if how == "script" else "default")
 
 
 @pytest.fixture
@@ -183,6 +161,7 @@ FAILING: dict[str, tuple[Step, str]] = {
     "wrong arity": (lambda p: p.execute_command("GET", "a", "b"), "GET.*[Ww]rong number of arg"),
     "bad syntax": (lambda p: p.execute_command("SET", "a", "b", "WHAT"), "SET.*syntax"),
     "not known to the server": (lambda p: p.execute_command("HGETEX", "h"), "HGETEX"),
+    "negative zero": (lambda p: p.rpush("list", 1).lrange("list", "-0", 1), "LRANGE.*not an integer"),
     "no such key": (lambda p: p.rename("nothing", "b"), "RENAME.*no such key"),
 }
 
@@ -598,14 +577,14 @@ def test_what_would_take_too_much_to_undo_is_refused_and_says_the_key_and_the_li
     client.set("large", os.urandom(200_000))
     before = contents(client)
     with (
-        pytest.raises(StoreFailed, match=r"INCRBY.*more than 100000 bytes would have to be kept, large among them"),
+        pytest.raises(StoreFailed, match=r"RENAME, TOOLARGE.* large.* 100000 bytes"),
         handle.pipeline(undo_limit=100_000) as pipe,
     ):
-        pipe.append("large", "x").incr("n")
+        pipe.rename("large", "moved").incr("n")
     assert contents(client) == before
     with handle.pipeline() as pipe:
-        pipe.append("large", "x").incr("n")
-    assert pipe.results == [200_001, 1]
+        pipe.rename("large", "moved").incr("n")
+    assert pipe.results == [True, 1]
     for wrong in (-1, 2**32, 1.5, True):
         with pytest.raises(ValueError, match="undo limit"):
             handle.pipeline(undo_limit=wrong)  # type: ignore[arg-type]
@@ -731,13 +710,24 @@ def test_on_a_cluster_every_key_must_be_in_the_slot_of_the_mark() -> None:
             assert not node.exists("{r}")
 
 
-def test_random_bytes_are_no_replies() -> None:
-    chance = random.Random(7)
-    for size in itertools.islice(itertools.cycle(range(1, 30)), 500):
+def test_random_bytes_are_no_replies(client: redis.Redis) -> None:
+    """Whatever is accepted is exactly one value, and the server's MessagePack decoder reads the same one."""
+    chance, accepted = random.Random(7), 0
+    for size in [*range(1, 6), 29] * 100:
+        packed = chance.randbytes(size)
         try:
-            unpack(chance.randbytes(size))
+            value = unpack(packed)
         except ValueError:
             continue
+        accepted += 1
+        assert client.eval("return {cmsgpack.unpack(ARGV[1]) or false}", 0, packed) == [value]
+        for damaged in (packed[:-1], packed + b"\0"):
+            with pytest.raises(ValueError, match="MessagePack"):
+                unpack(damaged)
+    assert 50 < accepted < 100
+    for unsupported in (b"\x80", b"\xc1", b"\xc3", b"\xca\0\0\0\0"):  # map, reserved, true, float
+        with pytest.raises(ValueError, match="MessagePack"):
+            unpack(unsupported)
 
 
 def test_a_listener_hears_of_pipelines(store: RedisReceiver, handle: RedisHandle) -> None:

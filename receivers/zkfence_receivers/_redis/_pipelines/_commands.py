@@ -5,7 +5,8 @@ there. To add one, look at ``COMMAND INFO name`` on a server that has it, and pu
 type and for what it writes, or make a new line where its keys are elsewhere. Give it patterns of arguments only if it
 surely cannot fail with them; without any it is right too, and dearer, because it is kept what the pipeline would have
 to undo. Leave out what waits, what finds its keys by itself, and what leaves the database. Then give it a step in
-``ALL_KINDS`` of test_pipeline.py, which compares it with redis-py's own pipeline.
+``ALL_KINDS`` of test_pipeline.py, which compares it with redis-py's own pipeline. A command that changes part of a
+collection also needs an entry in ``INVERSES`` of undo.lua; otherwise the whole key is copied.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from ._msgpack import pack_text
 
 Arguments = Sequence[bytes]  # what follows the command's name
 
-INTEGER: Final = re.compile(rb"-?(0|[1-9][0-9]{0,17})")
+INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,17}")
 _LETTERS: Final = {
     "i": INTEGER,
     "f": re.compile(rb"[-+]?[0-9]{1,20}(\.[0-9]{1,30})?([eE][-+]?[0-9]{1,2})?"),
-    "t": re.compile(rb"-?(0|[1-9][0-9]{0,14})"),  # no overflow, neither in seconds nor in milliseconds
+    "t": re.compile(rb"0|-?[1-9][0-9]{0,14}"),  # no overflow, neither in seconds nor in milliseconds
     "p": re.compile(rb"[1-9][0-9]{0,14}"),
     "N": re.compile(rb"NX"),
     "X": re.compile(rb"XX"),

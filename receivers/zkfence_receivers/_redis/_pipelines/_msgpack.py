@@ -40,9 +40,9 @@ def unpack(packed: bytes) -> Unpacked:
     try:
         value, end = _value(packed, 0)
     except IndexError:
-        raise ValueError("it ends too early") from None
+        raise ValueError("truncated MessagePack value") from None
     if end != len(packed):
-        raise ValueError("something follows it")
+        raise ValueError("trailing bytes after the MessagePack value")
     return value
 
 
@@ -65,7 +65,7 @@ def _value(packed: bytes, at: int) -> tuple[Unpacked, int]:
             if kinds is _TEXTS:
                 return _text(packed, at, number)
             return _items(packed, at, number) if kinds is _LISTS else (number, at)
-    raise ValueError(f"a byte {first:#x} is none of a pipeline's")
+    raise ValueError(f"unsupported MessagePack type {first:#x}")
 
 
 def _number(packed: bytes, at: int, size: int, *, signed: bool) -> tuple[int, int]:

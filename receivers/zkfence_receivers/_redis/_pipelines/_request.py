@@ -49,6 +49,7 @@ def to_request(
             pack_list([_expectation(each, numbers) for each in plan.expectations]),
             pack_list([numbers[key] for key in plan.endangered]),
             pack_integer(plan.risky + 1),
+            *([_uses(recorded[: plan.risky + 1], numbers)] if plan.endangered else []),
         ]
     )
     names = tuple(each.parser for each in recorded)
@@ -112,6 +113,12 @@ def _expectation(expectation: Expectation, numbers: Mapping[bytes, bytes]) -> by
     return pack_list([numbers[expectation.key], kind, pack_integer(expectation.command + 1)])
 
 
+def _uses(recorded: Sequence[RecordedCommand], numbers: Mapping[bytes, bytes]) -> bytes:
+    """Each command's keys and written keys. Nothing can fail after the last one, so its writes need no logging."""
+    uses = [(each.keys, each.written) for each in recorded[:-1]] + [(recorded[-1].keys, ())]
+    return pack_list([pack_list([pack_list([numbers[key] for key in keys]) for keys in use]) for use in uses])
+
+
 def read_results(packed: bytes, recorded: Sequence[RecordedCommand], encoder: Encoder) -> list[Any]:
     """The replies as redis-py gives them with RESP2, whatever the connection speaks: a script's replies are RESP2's."""
     replies = cast(list[Unpacked], unpack(packed))
@@ -121,7 +128,7 @@ def read_results(packed: bytes, recorded: Sequence[RecordedCommand], encoder: En
 def _result(recorded: RecordedCommand, reply: Unpacked, encoder: Encoder) -> Any:
     if recorded.parser in _EXACT and isinstance(reply, bytes):
         return int(reply)
-    decoded = _decoded(reply, encoder)
+    decoded = decode_reply(reply, encoder)
     parse = _parsers().get(recorded.parser)
     if parse is None:
         return decoded
@@ -134,9 +141,11 @@ def _result(recorded: RecordedCommand, reply: Unpacked, encoder: Encoder) -> Any
         return decoded
 
 
-def _decoded(reply: Unpacked, encoder: Encoder) -> Any:
+def decode_reply(reply: object, encoder: Encoder) -> Any:
+    if isinstance(reply, dict):
+        return {encoder.decode(key): decode_reply(value, encoder) for key, value in reply.items()}
     if isinstance(reply, list):
-        return [_decoded(item, encoder) for item in reply]
+        return [decode_reply(item, encoder) for item in reply]
     return encoder.decode(reply)
 
 

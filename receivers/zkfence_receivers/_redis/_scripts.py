@@ -1,0 +1,68 @@
+"""A user's Lua script as a fenced request. script.lua is the server's side."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from redis.commands.core import AsyncScript, Script
+from redis.exceptions import ResponseError
+
+from .._receiver import Reply
+from ..words import Action, OutcomeUnknown, ReceiverError, Stamps
+from ._keys import AllowedKeys
+from ._library import fenced_script
+from ._pipelines._msgpack import pack_list, pack_text
+from ._pipelines._recorder import Encoder
+from ._pipelines._request import decode_reply
+from ._protocol import Change, ScriptReply
+
+Source = str | bytes | Script | AsyncScript
+
+
+class Scripts:
+    """Builds the script requests of one handle and reads their replies, without I/O."""
+
+    def __init__(self, stamps: Stamps, allowed: AllowedKeys, encoder: Encoder) -> None:
+        self._stamps, self._allowed, self._encoder = stamps, allowed, encoder
+        # Another process that counts from the same stamp must not have its call mistaken for a retry of ours.
+        self._nonce = secrets.token_bytes(16)
+
+    def prepare(
+        self, source: Source, keys: Iterable[object], args: Iterable[object], retry: OutcomeUnknown | None
+    ) -> Callable[[], Change]:
+        """Validate the arguments. Call the result under the grant's turn: it takes the request number."""
+        resource, stamps = self._allowed.resource, self._stamps
+        text = source.script if isinstance(source, Script | AsyncScript) else source
+        if not isinstance(text, str | bytes) or any(isinstance(each, str | bytes | int) for each in (keys, args)):
+            raise TypeError("run_script() takes the Lua source, a list of keys and a list of arguments")
+        [code], names, values = ([bytes(self._encoder.encode(v)) for v in each] for each in ([text], keys, args))
+        for name in names:
+            if why := self._allowed.objection(name):
+                raise ReceiverError(resource, f"{resource!r}: {why}. Nothing was sent")
+        stamps.check()  # before the turn too: in a forked child it may never come
+        if retry is not None:
+            if not isinstance(retry, OutcomeUnknown) or (retry.resource, retry.stamp.token) != (resource, stamps.token):
+                raise ValueError("retry must be the OutcomeUnknown error that this handle raised for the script")
+            if retry.stamp.op is None:
+                why = "a script without a request number, such as a delegate's, could run twice if it were retried"
+                raise ReceiverError(resource, f"{resource!r}: {why}. Read the keys to find out whether it ran")
+        script = fenced_script(code)
+        identity = [script.sha.encode(), self._nonce if stamps._may_collide else b""]  # only for the digest
+        payload = pack_list([pack_list([*map(pack_text, each)]) for each in (names, values, identity)])
+        return lambda: Change(
+            resource, Action.CHANGE, retry.stamp if retry else stamps.take(), payload, True, tuple(names), script=script
+        )
+
+    def result(self, reply: Reply) -> Any:
+        """Return the script's result or raise its error. Call it after the turn: a failed script used its number."""
+        assert isinstance(reply, ScriptReply)
+        if reply.duplicate:
+            self._stamps._note_duplicate(self._allowed.resource)
+        succeeded, *values = reply.outcome
+        if not succeeded:
+            error = ResponseError(values[0].decode(errors="replace").removeprefix("ERR "))
+            error.add_note("Redis does not roll back scripts: any writes before this error remain.")
+            raise error
+        return decode_reply(values[0], self._encoder) if values else None  # Lua omits a trailing nil

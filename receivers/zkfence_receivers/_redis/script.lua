@@ -1,0 +1,42 @@
+
+-- Runs `user_script`, which _library.py defines ahead of core.lua so that it cannot see these locals. The payload is
+-- MessagePack of [KEYS, ARGV, ...]. The third element of an admitted or duplicate reply is [1, result] or [0, error].
+-- The error is a plain string, because redis-py takes some error replies for connection errors.
+
+local WHOLE_DATABASE = {SELECT = true, SWAPDB = true, FLUSHDB = true, FLUSHALL = true}
+
+-- Catches accidents, such as a cleanup that deletes keys by pattern. It is not a sandbox.
+local function guarded(call, prefix)
+  return function(name, ...)
+    local forbidden = WHOLE_DATABASE[tostring(name):upper()] and name
+    for _, word in ipairs({...}) do
+      forbidden = forbidden or type(word) == 'string' and word:sub(-6) == '}:mark' and word:sub(1, #prefix) == prefix and word
+    end
+    if forbidden then
+      error('a fenced script must not use ' .. forbidden, 2)
+    end
+    return call(name, ...)
+  end
+end
+
+define('script', {}, function(keys, argv)
+  local after, answer = judge('change', keys, argv)
+  if answer then
+    answer[3] = answer[1] == 'duplicate' and cmsgpack.unpack(parse(answer[2]).reply:sub(2)) or nil
+    return answer
+  end
+  -- The mark goes first: the script's writes cannot be rolled back, so it must not start unless the request is recorded.
+  local unsaved = save(keys[1], after)
+  if unsaved then
+    return takes_no_writes(unsaved.err) and unsaved or {'not-done', '0', unsaved.err}
+  end
+  local input, prefix = cmsgpack.unpack(argv[4]), keys[1]:match('^[^{]*{')
+  local api = setmetatable({call = guarded(redis.call, prefix), pcall = guarded(redis.pcall, prefix)}, {__index = redis})
+  local finished, result = pcall(user_script, input[1], input[2], api, api)
+  local err = (not finished or type(error_of(result)) == 'string') and message_of(result)
+  redis.set_repl(redis.REPL_ALL) -- the script may have changed it
+  -- An error is truncated to fit: otherwise a retry would report that the script had been applied.
+  local stored = cmsgpack.pack(err and {0, err:sub(1, MAX_REPLY - 4)} or {1, result})
+  unsaved = save(keys[1], with_reply(after, argv, stored))
+  return unsaved and half_done(unsaved) or {'admitted', '', err and {0, err} or {1, result}}
+end)

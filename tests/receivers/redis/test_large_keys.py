@@ -1,0 +1,177 @@
+"""A pipeline that changes part of a key does not copy it, and is still applied completely or not at all."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+import redis
+
+from zkfence_receivers import RedisHandle, RedisReceiver, StoreFailed
+from zkfence_receivers.conformance import stamp
+
+from .tools.places import Place
+
+FAILS = "INCR text"
+FUTURE = 4 * 10**12  # milliseconds
+# Commands on the keys that FILL creates. Each one changes a few members at most.
+CHANGES = {
+    "hash": "HSET h 1 2 new 1; HMSET h 2 x; HSETNX h new 1; HDEL h 1 2 3 4; HINCRBY h 1 5; HINCRBYFLOAT h new 0.5; "
+    f"HGET h 1; PERSIST h; PEXPIREAT h {FUTURE + 1}; EXPIRE h 1 GT",
+    "set": "SADD s 1 new; SREM s 1 2 3 4 absent; SMOVE s s2 1; SMOVE s s 2; SMOVE s2 new 3; SPOP s 0",
+    "sorted set": "ZADD z GT CH 9 1 9 new; ZINCRBY z 0.1 2; ZINCRBY z inf new; ZREM z 1 2; ZPOPMIN z; ZPOPMAX z 4; "
+    "ZPOPMIN z 0; ZMPOP 2 absent z max COUNT 2; ZREMRANGEBYRANK z 0 1; ZREMRANGEBYSCORE z -inf (1; ZREVRANK z 1; "
+    "ZREMRANGEBYLEX lex [1 [1; GEOADD z 13.3 38.1 1; ZRANGESTORE new z 0 1",
+    "list": "LPUSH l 1 2; RPUSH l 1; LPUSHX l 3; RPUSHX l 2 2; LPOP l; LPOP l 3; RPOP l; RPOP l 9; LPOP l 0; "
+    "LSET l -2 x; LTRIM l 1 -2; LTRIM l 3 -4; LTRIM l -9999 9999; LREM l 0 1; LREM l -1 2; LREM l 2 2; "
+    "LINSERT l BEFORE 1 2; LINSERT l after 2 1; LINSERT l AFTER absent 1; LMOVE l l2 LEFT RIGHT; RPOPLPUSH l l; "
+    "LMOVE l l left left; LMOVE l l LEFT RIGHT; RPOPLPUSH l2 l; RPOPLPUSH absent l; LMPOP 3 l l l2 RIGHT COUNT 2",
+    "string": "APPEND b tail; SETRANGE b 2 abc; SETRANGE b 9000 x; SETBIT b 9 1; SETBIT b 99999 0; "
+    "BITFIELD b SET u8 #2 7 OVERFLOW SAT INCRBY i50 7 -1",
+    "stream": "XADD x 9000-1 f v; XADD x MAXLEN 2 9001 f v; XADD x2 MINID ~ 2 LIMIT 9 NOMKSTREAM 9000-* f v; "
+    f"XADD x 9000-* f v; XDEL x 1-1 2; XACK x g 1-1; XTRIM x MINID = 3; XLEN x; XRANGE x 1 2; PEXPIREAT x2 {FUTURE}",
+}
+UNPREDICTABLE = "SPOP s; SPOP s 3; XADD x * f v; XADD x MAXLEN ~ 5 * f v; EXPIRE z 100; LTRIM l 0 1; LTRIM l 2 0"
+# Commands that fail, or that need a copy.
+OTHERS = {
+    "hash": "HINCRBY h 1 x; HSET h 1; DEL h; EXPIRE h 0; PEXPIREAT h 5; SADD h 1; RENAME h new",
+    "set": "SMOVE s h 1; SPOP s -1; SUNIONSTORE s s s2",
+    "sorted set": "ZINCRBY z -inf new; ZADD z x 1; ZPOPMAX z -1; ZREMRANGEBYSCORE z a b",
+    "list": "LSET l 99 x; LMOVE l h LEFT LEFT; LPOP l -1; LTRIM l a 1; LTRIM l 1 2; LTRIM l -2 -9; RENAME l2 l",
+    "string": "SETBIT b -1 1; SETBIT b 1 2; SETRANGE b -1 x; SET b 1",
+    "stream": "XADD x 1-1 f v; XADD x 9002 f; XADD x MAXLEN -1 * f v; XADD x MAXLEN 1 LIMIT 1 * f v; XDEL x y; "
+    "XACK x g; XTRIM x MAXLEN 1 2; XGROUP DESTROY x g; RENAME x x2; XADD full * f v; XADD h * f v; XRANGE x a b",
+}
+FILL = """
+redis.call('DEL', 'h', 's', 's2', 'z', 'lex', 'l', 'l2', 'b', 'x', 'x2', 'full', 'new', 'n')
+for i = 1, ARGV[1] do
+  for _, command in ipairs({
+    {'HSET', 'h', i, i}, {'SADD', 's', i}, {'SADD', 's2', i + 1}, {'ZADD', 'z', i / 3, i}, {'ZADD', 'lex', 0, i},
+    {'RPUSH', 'l', i, i + 1}, {'RPUSH', 'l2', i}, {'APPEND', 'b', i}, {'XADD', 'x', i .. '-1', 'f', i},
+    {'XADD', 'x2', i .. '-1', 'f', i},
+  }) do redis.call(unpack(command)) end
+end
+redis.call('XGROUP', 'CREATE', 'x', 'g', 0)
+redis.call('XCLAIM', 'x', 'g', 'consumer', 0, '1-1', 'FORCE')
+redis.call('XADD', 'full', '18446744073709551615-18446744073709551615', 'f', string.rep('v', 2000))
+redis.call('SET', 'text', 'text')
+for _, key in ipairs({'h', 's', 'z', 'l', 'b', 'x'}) do redis.call('PEXPIREAT', key, ARGV[2]) end
+"""
+# The logical content of every key but the mark. DUMP would also compare the internal encoding.
+CONTENT = """
+local found = {}
+for _, key in ipairs(redis.call('KEYS', '*')) do
+  local kind, value = redis.call('TYPE', key).ok, {}
+  if kind == 'hash' then
+    local flat = redis.call('HGETALL', key)
+    for i = 1, #flat, 2 do table.insert(value, flat[i] .. '=' .. flat[i + 1]) end
+  elseif kind == 'set' then value = redis.call('SMEMBERS', key)
+  elseif kind == 'zset' then value = redis.call('ZRANGE', key, 0, -1, 'WITHSCORES')
+  elseif kind == 'list' then value = redis.call('LRANGE', key, 0, -1)
+  elseif kind == 'stream' then value = {redis.call('XINFO', 'STREAM', key), redis.call('XINFO', 'GROUPS', key)}
+  elseif not key:find(':mark') then value = redis.call('GET', key) end
+  if kind == 'hash' or kind == 'set' then table.sort(value) end
+  table.insert(found, key .. ' ' .. redis.call('PEXPIRETIME', key) .. ' ' .. redis.sha1hex(cmsgpack.pack(value)))
+end
+table.sort(found)
+return found
+"""
+
+
+@pytest.fixture
+def client(place: Place) -> Iterator[redis.Redis]:
+    with place.client(protocol=2) as client:
+        client.flushdb()
+        yield client
+
+
+@pytest.fixture
+def handle(client: redis.Redis) -> RedisHandle:
+    return RedisReceiver(client).claim("r", stamp(7))
+
+
+def run(handle: RedisHandle, *commands: str, **options: int) -> list[Any]:
+    with handle.pipeline(**options) as pipe:
+        for command in commands:
+            pipe.execute_command(*command.split())
+    return pipe.results
+
+
+def test_no_large_key_is_copied_and_every_change_is_rolled_back(client: redis.Redis, handle: RedisHandle) -> None:
+    client.eval(FILL, 0, 600, FUTURE)
+    before = client.eval(CONTENT, 0)
+    for command in "; ".join([*CHANGES.values(), UNPREDICTABLE]).split("; "):
+        with pytest.raises(StoreFailed, match="command 2 of 2, INCR, ERR"):
+            run(handle, command, FAILS, undo_limit=0)
+        assert client.eval(CONTENT, 0) == before, command
+
+
+def test_large_keys_are_not_copied_even_if_the_limit_allows_it(client: redis.Redis, handle: RedisHandle) -> None:
+    client.eval(FILL, 0, 2000, FUTURE)
+    client.config_resetstat()
+    commands = [each.split("; ")[0] for each in CHANGES.values()]
+    results = run(handle, *commands, "XACK x g 1-1", "XADD x2 * f v", "XADD x2 * f v", "XLEN x2", "INCR n")
+    assert results[-2:] == [2002, 1]
+    assert "cmdstat_dump" not in client.info("commandstats")
+
+
+@pytest.mark.parametrize("kind", CHANGES)
+@pytest.mark.parametrize("rounds", [30, pytest.param(1500, marks=pytest.mark.long)])
+def test_random_pipelines_match_a_transaction_or_change_nothing(
+    client: redis.Redis, handle: RedisHandle, kind: str, rounds: int
+) -> None:
+    """The keys are tiny, so that commands empty them. A low limit makes the server treat them as large."""
+    chance, applied = random.Random(kind), 0
+    for _ in range(rounds):
+        commands = chance.choices(CHANGES[kind].split("; ") * 4 + OTHERS[kind].split("; "), k=chance.randint(1, 5))
+        limit = chance.choice([0, 0, 60, 2000])
+        client.eval(FILL, 0, 4, FUTURE)
+        with client.pipeline() as transaction:
+            for command in [*commands, "INCR n"]:
+                transaction.execute_command(*command.split())
+            try:
+                expected = transaction.execute(), client.eval(CONTENT, 0)
+            except redis.ResponseError:
+                expected = None
+        client.eval(FILL, 0, 4, FUTURE)
+        before = client.eval(CONTENT, 0)
+        with pytest.raises(StoreFailed):
+            run(handle, *commands, FAILS, undo_limit=limit)
+        assert client.eval(CONTENT, 0) == before, commands
+        try:
+            results = run(handle, *commands, "INCR n", undo_limit=limit)
+        except StoreFailed as error:
+            assert expected is None or "TOOLARGE" in str(error), commands  # noqa: PT017
+            assert client.eval(CONTENT, 0) == before, commands
+        else:
+            applied += 1
+            assert (results, client.eval(CONTENT, 0)) == expected, commands
+    assert applied > rounds / 5
+
+
+def test_the_expiry_of_a_hash_field_is_rolled_back(client: redis.Redis, handle: RedisHandle) -> None:
+    if "valkey_version" not in client.info("server"):
+        pytest.skip("needs a server with hash field expiry")
+    client.hset("h", mapping={"a": 1, "b": 2})
+    client.set("text", "text")
+    client.hpexpireat("h", FUTURE, "a")
+    for command in ("HSET h a 5", "HDEL h a b", "HPERSIST h FIELDS 1 a", "HEXPIRE h 99 FIELDS 2 a b"):
+        with pytest.raises(StoreFailed, match="INCR, ERR"):
+            run(handle, command, FAILS, undo_limit=0)
+        assert (client.hmget("h", ["a", "b"]), client.hpexpiretime("h", "a", "b")) == ([b"1", b"2"], [FUTURE, -1])
+
+
+def test_a_user_without_the_inverse_command_gets_a_copy_or_learns_what_is_missing(
+    place: Place, client: redis.Redis, handle: RedisHandle
+) -> None:
+    client.eval(FILL, 0, 600, FUTURE)
+    client.execute_command("ACL", "SETUSER", "limited", "reset", "on", "nopass", "~*", "+@all", "-srem")
+    before = client.eval(CONTENT, 0)
+    with place.server.client(username="limited", password="-") as limited:
+        handle = RedisReceiver(limited).claim("r", stamp(8))
+        for limit, reason in ((0, "permission to run SREM"), (2**20, "INCR, ERR")):
+            with pytest.raises(StoreFailed, match=reason):
+                run(handle, "HSET h 1 2", "SADD s new", FAILS, undo_limit=limit)
+            assert client.eval(CONTENT, 0) == before

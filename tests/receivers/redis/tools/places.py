@@ -1,0 +1,21 @@
+"""A server, and a user whose permissions decide whether the receiver calls functions or scripts."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+import redis
+
+from zkfence_receivers.testing import LocalRedis
+
+WITHOUT_FUNCTIONS = ["on", "nopass", "~*", "&*", "+@all", "-fcall", "-function"]
+
+
+@dataclass
+class Place:
+    server: LocalRedis
+    user: str
+
+    def client(self, **options: Any) -> redis.Redis:
+        return self.server.client(username=self.user, password="-", **options)  # both users have `nopass`
