@@ -35,9 +35,10 @@ test: test-setup ## Run the linters and all tests except those marked long
 	@$(MAKE) --no-print-directory --jobs 2 lint build/zookeeper.jsa build/collected
 	JDK_JAVA_OPTIONS='-XX:SharedArchiveFile="$(CURDIR)/build/zookeeper.jsa"' $(BIN)/python -m pytest $(PARALLEL) $(ARGS)
 
+# Old releases use deprecated parts of their own dependencies.
 test-lowest: test-setup build/uv/bin/uv ## Run TESTS=tests/receivers with the lowest allowed dependency versions (needs the network)
 	scripts/lowest.sh
-	build/lowest/bin/python -m pytest $(PARALLEL) $(TESTS) $(ARGS)
+	build/lowest/bin/python -m pytest -W default::DeprecationWarning $(PARALLEL) $(TESTS) $(ARGS)
 
 # Only the targets that resolve versions need uv, so it has a separate environment.
 build/uv/bin/uv: | setup

@@ -11,4 +11,5 @@ python=$("$uv" python find --system 3.11 2>/dev/null) || python=.venv/bin/python
 "$uv" venv --quiet --clear --python "$python" build/lowest
 "$uv" pip compile pyproject.toml --python build/lowest --all-extras --resolution lowest-direct --no-deps \
     --no-header --no-annotate --output-file build/lowest/versions.txt
-"$uv" pip install --quiet --python build/lowest --requirements build/lowest/versions.txt --group dev --editable .
+# Old Starlette releases need httpx for their test client.
+"$uv" pip install --quiet --python build/lowest --requirements build/lowest/versions.txt --group dev --editable . httpx
