@@ -36,7 +36,9 @@ class _SecureConnection(HTTPSConnection):
         try:
             super().connect()
         except ssl.SSLError as error:
-            raise NewConnectionError(self, f"no server with TLS that is trusted: {error}") from error
+            raise NewConnectionError(
+                self, f"TLS handshake failed (no TLS, or an untrusted certificate): {error}"
+            ) from error
 
 
 class _PlainPool(urllib3.HTTPConnectionPool):

@@ -1,8 +1,8 @@
-"""For a web service of your own that has a receiver, and is called by workers that have the lock.
+"""Fencing for your own web service, when lock holders call it and it writes through a receiver.
 
-Each call brings the worker's stamp as headers. `caller` claims with it. What is wrong with the stamp, and what the
-receiver refuses, becomes the answer that a gateway would give, a problem of RFC 9457: in Starlette and FastAPI by
-`answer_refusal`, in Django by `RefusalMiddleware`. ``zkfence docs endpoints`` has examples.
+Each request carries the worker's stamp in its headers, and the endpoint claims with `caller`. Invalid stamps and
+receiver errors become RFC 9457 problem responses, as in a gateway: use `answer_refusal` in Starlette and FastAPI, and
+`RefusalMiddleware` in Django. See ``zkfence docs endpoints`` for examples.
 """
 
 from __future__ import annotations

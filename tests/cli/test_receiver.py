@@ -38,7 +38,7 @@ def token_of(receiver: FileReceiver, resource: str) -> Token | None:
 
 def test_show_shows_the_mark_and_how_much_data_there_is(receiver: FileReceiver, root: Path) -> None:
     nothing = run("file", "show", str(root), "report 7")
-    assert (nothing.status, "nobody has claimed it" in nothing.stdout) == (3, True)
+    assert (nothing.status, "never claimed" in nothing.stdout) == (3, True)
     receiver.claim("report 7", stamp(OLD)).write(b"x" * 1234)
 
     shown = run("file", "show", str(root), "report 7")
@@ -57,10 +57,10 @@ def test_nothing_is_made_by_looking_at_it(root: Path) -> None:
     for command in (["show", str(root), "r"], ["check", str(root)]):
         for kind in ([], ["file"]):
             looked = run(*kind, *command)
-            assert (looked.status, "does not exist yet. FileReceiver makes it" in looked.stderr) == (1, True)
+            assert (looked.status, "does not exist" in looked.stderr) == (1, True)
     assert not root.exists()
     root.mkdir()
-    assert "no file store" in run("file", "show", str(root), "r").stderr
+    assert "not a file store" in run("file", "show", str(root), "r").stderr
     (root / "r").write_bytes(b"older")
     adopt = ["file", "adopt", str(root), "r", "--lock", LOCK]
     assert "5 bytes, stays" in run(*adopt, "--dry-run").stdout
@@ -84,7 +84,7 @@ def test_adopt_puts_data_under_a_lock_which_the_next_grant_can_claim(receiver: F
     assert token_of(receiver, "r") == 1
     assert receiver.claim("r", stamp(OLD)).read() == b"old"
     again = run(*adopt, "--lock", LOCK, "--yes")
-    assert (again.status, "has a mark already" in again.stderr) == (1, True)
+    assert (again.status, "already has a mark" in again.stderr) == (1, True)
 
 
 def test_adopt_takes_a_grant_s_stamp(receiver: FileReceiver, root: Path) -> None:
@@ -122,5 +122,5 @@ def test_reset_mark_undoes_a_forged_token_and_keeps_a_record(receiver: FileRecei
 def test_a_folder_of_files_is_told_as_one(receiver: FileReceiver, root: Path) -> None:
     receiver.claim_folder("job", stamp(OLD)).write("a.csv", b"1,2")
     assert json.loads(run("file", "show", str(root), "job", "--json").stdout)["data"] == {
-        "bytes": None, "instead": "a folder with 1 files",
+        "bytes": None, "instead": "a directory with 1 files",
     }  # fmt: skip

@@ -201,7 +201,7 @@ def test_clients_that_stay_connected_keep_nobody_out(files: list[str]) -> None:
         for _ in range(32):
             begun = ask("PUT /data?resource=r", "Fencing-Token: 7", "Content-Length: 9", "Expect: 100-continue")
             assert begun.startswith(b"HTTP/1.1 100 ")
-        with pytest.raises(StoreBusy, match="takes no more"):
+        with pytest.raises(StoreBusy, match="at its limit"):
             receiver.claim("r", Grant(8))
         assert ask("GET /health").startswith(b"HTTP/1.1 204 ")
         assert process.stderr is not None

@@ -127,9 +127,13 @@ def stamp(token: int) -> Stamp:
 def test_every_kind_of_store_is_checked_shown_adopted_and_repaired(case: Case) -> None:
     checked = json.loads(case.run("check", "--json"))
     assert (checked["safe"], checked["problems"]) == (True, [])
+    assert case.receiver.mark("zkfence-health") is not None
     case.run("show", "r", status=3)
     case.receiver.claim("r", stamp(OLD)).write(b"12345")
     assert json.loads(case.run("show", "r", "--json"))["data"]["bytes"] == 5
+    if case.options and "://" in case.address:
+        flag, value = case.options
+        assert "5 bytes" in run("show", f"{case.address}?{flag[2:].replace('-', '_')}={value}", "r").stdout
 
     case.receiver.claim("r", stamp(FORGED))
     case.run("reset-mark", "r", "--expect", str(FORGED), "--to", "2.9", "--reason", "forged, ticket 4711", "--yes")
@@ -178,7 +182,7 @@ def test_an_address_tells_which_kind_of_store_it_is(
     assert type(store_at(address)) is STORES[kind]
 
 
-@pytest.mark.parametrize("address", ["http://me:secret@host/", "host:6379", "/no/such/secret", "~nobody-secret/x", ""])
+@pytest.mark.parametrize("address", ["ftp://me:secret@host/", "host:6379", "/no/such/secret", "~nobody-secret/x", ""])
 def test_what_is_no_address_is_told_with_what_to_type_instead(address: str) -> None:
     with pytest.raises(AddressError, match=r"redis://.*s3://") as raised:
         store_at(address)
@@ -237,13 +241,11 @@ def test_an_sqlite_that_can_damage_its_database_is_told(
     assert (checked.status, f"SQLite {version} can damage" in checked.stdout) == (0, told)
 
 
-def test_a_database_without_tables_is_told_how_to_get_them(zkfence_postgres: LocalPostgres) -> None:
-    assert "zkfence receiver postgres migration" in run("postgres", "check", zkfence_postgres.dsn).stdout
-
-
 def test_a_database_whose_settings_are_better_than_they_look_is_taken_as_it_is(zkfence_postgres: LocalPostgres) -> None:
-    checked = run("postgres", "check", zkfence_postgres.dsn, "--asserted")
-    assert (checked.status, "not looked at" in checked.stdout) == (3, True)
+    with PostgresReceiver(zkfence_postgres.dsn, schema="asserted") as store:
+        store.migrate()
+    checked = run("postgres", "check", zkfence_postgres.dsn, "--asserted", "--schema", "asserted")
+    assert (checked.status, "not checked" in checked.stdout) == (3, True)
     with PostgresStore(zkfence_postgres.dsn, asserted=True).open() as (receiver, _):
         assert isinstance(receiver, PostgresReceiver)
         assert receiver.durability == "asserted"
@@ -252,7 +254,7 @@ def test_a_database_whose_settings_are_better_than_they_look_is_taken_as_it_is(z
 @pytest.mark.parametrize("name", ["", "\udcff"])
 def test_what_names_no_schema_is_a_wrong_argument(name: str) -> None:
     ended = run("postgres", "migration", "--schema", name)
-    assert (ended.status, "a schema's name is text" in ended.stderr) == (2, True)
+    assert (ended.status, "schema name must be" in ended.stderr) == (2, True)
 
 
 def test_a_server_that_is_not_there_is_told_without_its_password(zkfence_postgres: LocalPostgres, nobody: str) -> None:

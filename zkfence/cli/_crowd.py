@@ -76,7 +76,7 @@ class Crowd:
 
         async def serve(scope: Scope, receive: Receive, send: Send) -> None:
             if len(self._connections) > self._most and scope["path"] != HEALTH:
-                busy = StoreBusy("", f"the gateway has {self._most} requests under way, and takes no more now")
+                busy = StoreBusy("", f"the gateway is at its limit of {self._most} concurrent requests")
                 await refusal(busy, Connection="close")(scope, receive, send)
             else:
                 await application(scope, receive, send)
@@ -89,8 +89,8 @@ class Crowd:
         if not self._told:
             self._told = True
             typer.echo(
-                f"{self._most} clients are connected, as many as may be where a process can open {self._files} files "
-                "(ulimit -n). New ones take the place of those that are silent. This is told once",
+                f"{self._most} clients are connected, the maximum for a limit of {self._files} open files "
+                "(ulimit -n). New connections now replace idle ones. This message is logged only once",
                 err=True,
             )
         for each in list(self._connections):

@@ -28,9 +28,9 @@ _LOWEST: Final = "1"
 
 
 def show(store: Store, resource: options.Resource, as_json: options.Json = False) -> None:
-    """Show a resource's mark, and how much data it has. Further keys and tables of yours are not counted.
+    """Show a resource's mark and the size of its data. Your own keys and tables are not counted.
 
-    Exit status: 0; 1 if it could not be read; 2 for wrong arguments; 3 if it has no mark.
+    Exit status: 0 on success, 1 if the store cannot be read, 2 for invalid arguments, 3 if the resource has no mark.
     """
     output = Output(as_json)
     with store.open(as_it_is=True) as (receiver, where):
@@ -45,10 +45,12 @@ def show(store: Store, resource: options.Resource, as_json: options.Json = False
 
 
 def check(store: Store, as_json: options.Json = False) -> None:
-    """Check whether a store keeps what it acknowledges, as receivers do before they use it.
+    """Check that a store is durable and accepts claims.
 
-    Exit status: 0 if it does; 1 if it is known not to, or cannot be reached; 2 for wrong arguments; 3 if not
-    everything could be found out.
+    The check claims the reserved resource zkfence-health, so run it with the workers' URL and credentials.
+
+    Exit status: 0 if the store is healthy, 1 if it is unsafe or the claim fails, 2 for invalid arguments, 3 if some
+    settings could not be verified.
     """
     output = Output(as_json)
     found = store.check()
@@ -64,12 +66,14 @@ def check(store: Store, as_json: options.Json = False) -> None:
         for text in texts:
             output.tell(f"  {word}: {text}")
     if not safe:
-        output.tell("It does not keep what it acknowledges: receivers refuse to use it.")
+        output.tell("Unhealthy: workers cannot use this store.")
         raise typer.Exit(REFUSED)
     if found.unknown:
-        output.tell("Whether it keeps what it acknowledges could not be found out in full.")
+        output.tell("The store accepts claims, but its durability could not be fully verified.")
         raise typer.Exit(_NOTHING)
-    output.tell("Its settings are safe, but see the warnings." if found.warnings else "It keeps what it acknowledges.")
+    output.tell(
+        "Healthy, but see the warnings." if found.warnings else "Healthy: the store is durable and accepts claims."
+    )
 
 
 def adopt(
@@ -82,36 +86,34 @@ def adopt(
     yes: options.Yes = False,
     as_json: options.Json = False,
 ) -> None:
-    """Put data that was there before zkfence under a lock, on purpose (Unfenced). It stays as it is.
+    """Put existing data under a lock without changing it. This resolves the Unfenced error.
 
-    Under --lock, the mark starts at the lowest token, so that the lock's next grant can claim it. It refuses a resource
-    that has a mark already, or no data. Stop those who write without zkfence first.
+    Stop all unfenced writers first. With --lock, the mark starts at the lowest token, so the lock's next holder can
+    claim it. A resource that already has a mark, or has no data, is rejected.
 
-    Exit status: 0; 1 if it was refused or has failed; 2 for wrong arguments.
+    Exit status: 0 on success, 1 if the adoption is rejected or fails, 2 for invalid arguments.
     """
     output = Output(as_json)
     using = _stamp(stamp, lock, Token(token))
     with store.preview() as (receiver, where):
         mark, data = receiver.mark(resource), _data(store, receiver, resource)
         if mark is not None:
-            refuse(
-                f"{resource!r} has a mark already (token {mark.token.dotted}, lock {mark.lock!r}). Nothing was done."
-            )
+            refuse(f"{resource!r} already has a mark (token {mark.token.dotted}, lock {mark.lock!r}). Nothing changed.")
         if data == _NO_DATA:
-            refuse(f"{resource!r} has no data to adopt; the first worker can just claim it. Nothing was done.")
+            refuse(f"{resource!r} has no data to adopt; workers can claim it directly. Nothing changed.")
         output.tell(f"resource  {resource!r} in {where}")
-        output.tell(f"data      {_text(data)}, stays as it is")
+        output.tell(f"data      {_text(data)} (unchanged)")
         output.tell(f"lock      {using.lock}: from now on, only its grants are accepted. This cannot be changed later")
-        output.tell(f"token     {using.token.dotted}: older ones are refused")
+        output.tell(f"token     {using.token.dotted}: older tokens are rejected")
         if not dry_run:
-            output.tell("Does anybody still write it without zkfence? They would not be stopped.")
+            output.tell("Make sure that no program still writes this data without zkfence: it would not be fenced.")
             confirm(yes)
     if not dry_run:
         store.make()  # the data may be older than the store
         with store.open(as_it_is=True) as (receiver, _):
             receiver.adopt(resource, using)
     output.put({"resource": resource, "lock": using.lock, "token": str(using.token), "dry_run": dry_run})
-    output.tell("Nothing was done: --dry-run" if dry_run else "Done: it has a mark.")
+    output.tell("Nothing changed (--dry-run)." if dry_run else "The resource was adopted.")
 
 
 def reset_mark(
@@ -125,11 +127,12 @@ def reset_mark(
     yes: options.Yes = False,
     as_json: options.Json = False,
 ) -> None:
-    """Lower a mark: the way out after a forged token that nothing can exceed. Stop all who may hold a grant before.
+    """Lower a mark, to recover from a forged token that no grant can exceed. Stop all possible holders first.
 
-    Exit status: 0; 1 if it was refused, for example because the mark is not at --expect; 2 for wrong arguments.
+    Exit status: 0 on success, 1 if the reset is rejected (for example, the mark differs from --expect), 2 for invalid
+    arguments.
     """
-    expect = options.check_expected(expect, "`show` in the place of `reset-mark` tells the token of the mark")
+    expect = options.check_expected(expect, "`zkfence receiver show` prints the mark's current token")
     output = Output(as_json)
     with store.open(as_it_is=True) as (receiver, where):
         try:
@@ -137,16 +140,16 @@ def reset_mark(
         except ValueError as error:
             refuse(str(error))
         output.tell(f"resource  {resource!r} in {where}")
-        output.tell(f"lock      {planned.before.lock}, stays")
+        output.tell(f"lock      {planned.before.lock} (unchanged)")
         output.tell(f"token     {planned.before.token.dotted}  ->  {planned.after.token.dotted}")
         output.tell(f"record    by {planned.who}: {planned.reason}")
         if not dry_run:
-            output.tell("From now on, grants from the new token on are accepted, also of holders that were refused")
-            output.tell("before. Are all stopped who may hold one?")
+            output.tell("Grants above the new token will be accepted, including those that were rejected before.")
+            output.tell("Make sure that every worker that may hold one is stopped.")
             confirm(yes)
             receiver.reset_mark(resource, expect=expect, to=to, reason=reason)
     output.put(json.loads(planned.to_json()) | {"dry_run": dry_run})
-    output.tell("Nothing was done: --dry-run" if dry_run else "Done, and kept on record.")
+    output.tell("Nothing changed (--dry-run)." if dry_run else "The mark was reset, and the reset was recorded.")
 
 
 def _data(store: Store, receiver: Receiver, resource: str) -> dict[str, Any]:
@@ -168,7 +171,7 @@ def _text(data: dict[str, Any]) -> str:
 
 def _stamp(text: str | None, lock: str | None, token: Token) -> Stamp:
     if (text is None) == (lock is None):
-        raise typer.BadParameter("either --stamp or --lock says under which lock")
+        raise typer.BadParameter("pass exactly one of --stamp and --lock")
     if text is not None:
         stamp = Stamp.from_json(sys.stdin.read() if text == "-" else text)
         if stamp.mode is not Mode.WRITE:
@@ -177,7 +180,7 @@ def _stamp(text: str | None, lock: str | None, token: Token) -> Stamp:
     assert lock is not None
     namespace_id, slash, name = lock.partition("/")
     if not (namespace_id and slash and name):
-        raise typer.BadParameter(f"a lock is <namespace id>/<lock name>, not {lock!r}")
+        raise typer.BadParameter(f"--lock must be <namespace id>/<lock name>, got {lock!r}")
     return Stamp(token, lock, f"adopted by {getpass.getuser()}@{socket.gethostname()}", op=1)
 
 
@@ -187,14 +190,14 @@ def _fields(mark: Mark) -> dict[str, Any]:
 
 def _described(mark: Mark | None) -> Iterator[str]:
     if mark is None:
-        yield "mark      none: nobody has claimed it"
+        yield "mark      none (never claimed)"
         return
-    written = "nothing was written yet" if mark.written is None else f"last written by {mark.written.dotted}"
+    written = "not written yet" if mark.written is None else f"last written by {mark.written.dotted}"
     yield f"mark      token {mark.token.dotted} ({mark.token}), {written}"
     yield f"lock      {mark.lock or '-'}"
     yield f"holder    {mark.holder or '-'}"
-    reply = "too large to keep" if mark.reply is None else f"{len(mark.reply)} bytes"
-    yield f"last op   {mark.op or '-'}" + (f", its reply {reply}" if mark.op else "")
+    reply = "too large to store" if mark.reply is None else f"{len(mark.reply)} bytes"
+    yield f"last op   {mark.op or '-'}" + (f", reply {reply}" if mark.op else "")
 
 
 # The commands, each with what its example has behind the store's address.
@@ -237,11 +240,11 @@ def _add_commands(group: typer.Typer, words: str, kind: type[Store] | None = Non
     for name, (command, rest) in _COMMANDS.items():
         summary, _, more = (inspect.getdoc(command) or "").partition("\n\n")
         if kind is not None and command is check:
-            summary = inspect.getdoc(kind.check) or summary
+            summary = inspect.getdoc(kind.inspect) or summary
         elif kind is not None and command is adopt:
             if kind.adopts is None:
                 continue
-            summary += f" Here that is {kind.adopts}."
+            summary += f" The data is {kind.adopts}."
         example = f"{words} {name} {kind.example if kind else '/srv/reports'} {rest}".rstrip()
         run = _refusing()(_with_store(command, kind or store_at))
         group.command(name, help=f"{summary}\n\n{more}\n\n\b\nExample:\n  {example}")(run)
@@ -249,8 +252,8 @@ def _add_commands(group: typer.Typer, words: str, kind: type[Store] | None = Non
 
 receiver: Final = typer.Typer(
     no_args_is_help=True,
-    help="Stores that refuse a stale holder: look at them, repair them.\n\nThe address says which kind of store it is. "
-    "Where there is more to say, such as a prefix or a schema, name the kind too: zkfence receiver redis show …",
+    help="Inspect, check, repair and serve fenced stores.\n\nThe store URL selects the kind of store and carries its "
+    "options (`zkfence docs configuration`). The group for each kind has additional flags and commands.",
 )
 _add_commands(receiver, "zkfence receiver")
 for _name, _kind in STORES.items():

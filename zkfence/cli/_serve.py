@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio.constants
 import ipaddress
-import os
 import signal
 import socket
 import ssl
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
@@ -19,13 +18,16 @@ import typer
 from zkfence_receivers import Receiver, Stamp
 from zkfence_receivers._http import _wire
 from zkfence_receivers._paths import local_path
+from zkfence_receivers._urls._open import GATEWAY_KEY, gateway_key
 
-from . import _options as options
+from .._admin import is_current
+from .._config import Config
+from .._connect import open_client
 from ._metrics import serve_metrics
 from ._output import refuse
 from ._stores import Store
+from ._zookeeper import with_config
 
-KEY: Final = "ZKFENCE_GATEWAY_KEY"
 _GRACE: Final = 20  # seconds for the requests that are under way when it is told to end: Kubernetes waits for 30
 
 Listen = Annotated[
@@ -33,77 +35,56 @@ Listen = Annotated[
     typer.Option(
         "--listen",
         metavar="HOST:PORT",
-        help="Where it listens; [::1]:8700 for IPv6; port 0 takes a free one.",
+        help="Address to listen on ([::1]:8700 for IPv6). Port 0 selects a free port.",
         show_default=True,
     ),
 ]
 Tls = Annotated[
     Path | None,
-    typer.Option("--tls", metavar="PEM", show_default=False, help="Serve HTTPS: a file with certificate and key."),
+    typer.Option("--tls", metavar="PEM", show_default=False, help="Serve HTTPS with this certificate and key file."),
 ]
 Metrics = Annotated[
     str | None,
-    typer.Option("--metrics", metavar="HOST:PORT", help="Serve metrics for Prometheus, there.", show_default=False),
+    typer.Option(
+        "--metrics", metavar="HOST:PORT", help="Serve Prometheus metrics at this address.", show_default=False
+    ),
 ]
-MaxBytes = Annotated[int, typer.Option("--max-bytes", min=1, help="The largest data that is taken; memory holds it.")]
+MaxBytes = Annotated[
+    int, typer.Option("--max-bytes", min=1, help="Maximum request body size. Bodies are buffered in memory.")
+]
 
 CheckLease = Annotated[
     bool,
     typer.Option(
         "--check-lease",
-        help="Ask ZooKeeper (--zk) before each claim and change whether its sender still has the lock: `zkfence docs "
-        "gateway`.",
+        help="Before each claim and write, verify in ZooKeeper that the client still holds the lock.",
     ),
 ]
 
 
+@partial(with_config, only_if="check_lease")
 def serve(
     store: Store,
-    context: typer.Context,
+    config: Config | None,
     listen: Listen = "127.0.0.1:8700",
     tls: Tls = None,
     max_bytes: MaxBytes = _wire.MAX_BYTES,
     metrics: Metrics = None,
     check_lease: CheckLease = False,
-    zk: options.Zk = "",
-    auth: options.Auth = None,
-    namespace: options.Namespace = "/zkfence",
 ) -> None:
-    """Serve the store over HTTP, to workers in any language that have none of its credentials: HttpReceiver is the
-    client, `zkfence docs gateway` has what others send.
+    """Serve the store over HTTP, for workers in any language and without the store's credentials. See `zkfence docs
+    gateway`.
 
-    Whoever can reach it can write, and forge tokens. So that only yours can, put a secret into the environment as
-    ZKFENCE_GATEWAY_KEY, and give it to them: HttpReceiver(…, key=…). Without one it listens on this machine only.
+    Any client that can reach the gateway can write and forge tokens. To require authentication, set a secret in
+    ZKFENCE_GATEWAY_KEY or ZKFENCE_GATEWAY_KEY_FILE, for the gateway and its clients. Without a key, the gateway only
+    listens on loopback addresses.
 
-    SIGTERM ends it after the requests that are under way.
+    On SIGTERM, it completes the requests in progress and exits.
 
-    Exit status: 0; 1 if the store is refused or the address is not free; 2 for wrong arguments.
+    Exit status: 0 on success, 1 if the store is unusable or the address is in use, 2 for invalid arguments.
     """
-    source = context.get_parameter_source("zk")  # ZKFENCE_ZK in the environment is there for other commands
-    if not check_lease and source is not None and source.name == "COMMANDLINE":
-        raise typer.BadParameter("--zk does nothing without --check-lease: add that, or leave --zk out")
-    with store.open() as (receiver, where), _asking(zk, auth, namespace, wanted=check_lease) as is_current:
-        _serve(receiver, where, listen, tls, max_bytes, metrics, is_current)
-
-
-@contextmanager
-def _asking(zk: str, auth: str | None, namespace: str, *, wanted: bool) -> Iterator[Callable[[Stamp], bool] | None]:
-    """The gateway's ``is_current``, while it lasts."""
-    if not wanted:
-        yield None
-        return
-    if not zk:
-        raise typer.BadParameter("--check-lease needs --zk, the workers' ZooKeeper")
-    from .. import connect, is_current  # a gateway needs no ZooKeeper otherwise
-    from .._core._layout import Layout
-
-    Layout(namespace)  # or each request would be told that this is none
-    try:
-        client = connect(zk, auth=options.read_credentials(auth))
-    except ValueError as error:
-        raise typer.BadParameter(str(error), param_hint="--zk") from error
-    with client:
-        yield partial(is_current, client, namespace=namespace)
+    with store.open() as (receiver, where), open_client(config) if config else nullcontext() as client:
+        _serve(receiver, where, listen, tls, max_bytes, metrics, partial(is_current, client) if client else None)
 
 
 def _serve(
@@ -117,11 +98,14 @@ def _serve(
 ) -> None:
     host, port = _address(listen, "--listen")
     counted_at = None if metrics is None else _address(metrics, "--metrics")
-    key = os.environ.get(KEY) or None
+    try:
+        key = gateway_key()
+    except ValueError as error:
+        refuse(str(error))
     if key is None and not _is_local(host):
         refuse(
-            f"{host} is not this machine alone: everybody who reaches it could write. Put a secret into the "
-            f"environment as {KEY}, or listen on 127.0.0.1. Nothing was started."
+            f"{host} is not a loopback address, so any client on the network could write. Set a secret in "
+            f"{GATEWAY_KEY}, or listen on 127.0.0.1."
         )
     try:
         import uvicorn
@@ -137,7 +121,7 @@ def _serve(
     try:
         application = gateway(receiver, key=key, max_bytes=max_bytes, is_current=is_current)
     except ValueError as error:
-        refuse(f"{KEY}: {error}")
+        refuse(f"{GATEWAY_KEY}: {error}")
     receiver.mark("health")  # a store that is not there, or is refused, is told now
     with _listening(host, port) as listener:
         address = f"{listen.rpartition(':')[0]}:{listener.getsockname()[1]}"
@@ -172,7 +156,7 @@ def _check_certificate(path: Path) -> None:
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(path)
     except OSError as error:  # OpenSSL's too
-        refuse(f"--tls: {path} is no file with a certificate and its key, one after the other, in PEM ({error})")
+        refuse(f"--tls: {path} must be a PEM file with a certificate and its private key ({error})")
 
 
 def _listening(host: str, port: int) -> socket.socket:
@@ -190,7 +174,7 @@ def _listening(host: str, port: int) -> socket.socket:
 def _address(text: str, option: str) -> tuple[str, int]:
     host, _, port = text.rpartition(":")
     if not host or not port.isdecimal() or int(port) >= 2**16:
-        raise typer.BadParameter(f"an address is HOST:PORT, not {text!r}", param_hint=option)
+        raise typer.BadParameter(f"expected HOST:PORT, got {text!r}", param_hint=option)
     return host.removeprefix("[").removesuffix("]"), int(port)
 
 

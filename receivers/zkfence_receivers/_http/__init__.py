@@ -1,5 +1,6 @@
-"""Receivers over HTTP: a gateway that owns a store, and `HttpReceiver`, its client.
+"""Receivers over HTTP.
 
-``_gateway`` is the service, ``_receiver`` the client, ``_wire`` what both say. ``_errors`` is for the client, where no
-gateway answers.
+``_gateway`` is the ASGI application that serves a store, and ``_receiver`` is its client, `HttpReceiver`. ``_wire``
+maps requests, replies and errors to HTTP for both. ``_errors`` translates the client's connection errors.
+``_endpoints`` provides stamp parsing, lease validation and error responses for other web services.
 """

@@ -15,16 +15,17 @@ if TYPE_CHECKING:
 
 
 def caller(headers: Mapping[str, str], *, is_current: Callable[[Stamp], bool] | None = None) -> Claimant:
-    """Who claims, in a call with these headers: ``store.claim("report-7", caller(request.headers))``.
+    """Return the claimant for a request's headers: ``store.claim("report-7", caller(request.headers))``.
 
     Call it once per request. The stamp's number goes to the first change that succeeds, so the endpoint may retry a
-    failed change, and a retried call changes nothing a second time (unless its stamp has no number). Several changes
-    in one call are not atomic: make them in one ``transaction()``.
+    failed change, and a retried call changes nothing a second time (unless its stamp has no number). Several changes in
+    one call are not atomic: make them in one ``transaction()``.
 
-    ``is_current``: asked first whether the worker still has its lock, ``functools.partial(zkfence.is_current, zk)``. It
-    may take up to twice the session timeout: from an event loop, call this with `asyncio.to_thread`.
+    Pass ``is_current=functools.partial(zkfence.is_current, zk)`` to verify first that the worker still holds its lock.
+    This can block for up to twice the session timeout, so use `asyncio.to_thread` in an event loop.
 
-    Raises `InvalidStamp` and `InvalidToken`; with ``is_current`` also `LeaseOver`, and `StoreFailed` where it fails.
+    Raises `InvalidStamp` or `InvalidToken` for malformed headers, `LeaseOver` if the worker has lost its lock, and
+    `StoreFailed` if ``is_current`` fails.
     """
     stamp = Stamp.from_headers(headers)
     check_lease(is_current, stamp)
@@ -38,22 +39,22 @@ def check_lease(is_current: Callable[[Stamp], bool] | None, stamp: Stamp, resour
     try:
         current = is_current(stamp)
         if not isinstance(current, bool):  # a coroutine would let everybody through
-            raise TypeError(f"is_current returns True or False, and is no async function; here {current!r}")
+            raise TypeError(f"is_current must be synchronous and return a bool, got {current!r}")
     except InvalidStamp:
         raise
     except Exception as error:
-        what = f"nobody can tell whether the sender still has lock {stamp.lock!r}, and nothing was changed"
-        raise StoreFailed(resource, f"{what}. Try again later ({type(error).__name__}: {error})") from error
+        what = f"cannot verify that the client still holds lock {stamp.lock!r}, so nothing was changed"
+        raise StoreFailed(resource, f"{what}. Retry later ({type(error).__name__}: {error})") from error
     if not current:
         raise LeaseOver(resource, stamp, None)
 
 
 async def answer_refusal(request: Request, error: Exception) -> Response:
-    """For Starlette and FastAPI::
+    """Exception handler for Starlette and FastAPI that turns receiver and stamp errors into HTTP responses::
 
         app.add_exception_handler(ZkfenceError, answer_refusal)
 
-    Other errors, those of locks among them, go on to the framework.
+    Other errors, including lock errors, are re-raised.
     """
     from starlette.responses import JSONResponse
 
@@ -65,7 +66,10 @@ async def answer_refusal(request: Request, error: Exception) -> Response:
 
 
 class RefusalMiddleware:
-    """For Django: ``MIDDLEWARE = [..., "zkfence_receivers.endpoints.RefusalMiddleware"]``."""
+    """Django middleware that turns receiver and stamp errors into HTTP responses.
+
+    Add ``"zkfence_receivers.endpoints.RefusalMiddleware"`` to ``MIDDLEWARE``.
+    """
 
     sync_capable = True
     async_capable = True
@@ -81,7 +85,7 @@ class RefusalMiddleware:
         return self._get_response(request)
 
     def process_exception(self, request: HttpRequest, error: Exception) -> HttpResponse | None:
-        """Django asks it for what a view has raised."""
+        """Return the response for a receiver or stamp error, and ``None`` for other exceptions."""
         from django.http import JsonResponse
 
         problem = refusal_problem(error, request.headers)

@@ -23,15 +23,15 @@ def translate(resource: str, error: HTTPError) -> StoreFailed | Lost:
     if isinstance(error, ClosedPoolError):
         return StoreFailed(resource, f"{resource!r}: the receiver is closed")
     if isinstance(error, NewConnectionError | ConnectTimeoutError):
-        return StoreFailed(resource, f"{resource!r}: no gateway answers, and nothing was sent ({error})")
+        return StoreFailed(resource, f"{resource!r}: cannot connect to the gateway, so nothing was sent ({error})")
     return Lost(f"{type(error).__name__}: {error}", again=isinstance(error, ProtocolError))
 
 
 def no_gateway(resource: str, answer: BaseHTTPResponse) -> StoreFailed | Lost:
     """For an answer that no gateway gives: of a proxy before it, or of another service."""
-    what = f"{answer.status} {answer.reason}, which is no answer of a gateway"
+    what = f"{answer.status} {answer.reason}, which is not a gateway's response"
     if 400 <= answer.status < 500 and answer.status != 408:
-        return StoreFailed(resource, f"{resource!r}: {what}: is its URL right? Nothing was changed")
+        return StoreFailed(resource, f"{resource!r}: {what}. Check the URL and any proxy. Nothing was changed")
     return Lost(what)
 
 
@@ -44,4 +44,5 @@ def unanswered(request: Request, lost: Lost) -> ReceiverError:
 
 def read_failed(resource: str, lost: Lost) -> StoreFailed:
     """A read that was not answered is no unknown outcome: it has changed nothing."""
-    return StoreFailed(resource, f"{resource!r}: the gateway did not answer; nothing was changed ({lost})")
+    hint = ". If this persists, it may require TLS (https://) or a client certificate" if lost.again else ""
+    return StoreFailed(resource, f"{resource!r}: the gateway did not respond; nothing was changed ({lost}){hint}")

@@ -5,13 +5,17 @@ from __future__ import annotations
 import asyncio
 import hmac
 import logging
+import threading
+import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from .._health import LOCK, RESOURCE, check_health
 from .._receiver import Receiver, Reply, Request
 from .._telling import telling
-from ..words import Action, InvalidStamp, Stamp, ZkfenceError
+from ..words import Action, InvalidStamp, Stamp, StoreFailed, Token, ZkfenceError
 from ._endpoints import answer_refusal, check_lease
 from ._wire import (
     CLAIMED,
@@ -41,10 +45,11 @@ try:
     from starlette.responses import JSONResponse, Response
     from starlette.routing import Route
 except ImportError as error:
-    raise ImportError("gateway needs starlette, and a server for it: pip install 'zkfence[gateway]'") from error
+    raise ImportError("gateway needs Starlette and an ASGI server: pip install 'zkfence[gateway]'") from error
 
 # A part of the data, conditions, and data that is to be unpacked: to ignore them would store something else.
 _NOT_KEPT: Final = ("Content-Range", "Content-Encoding", "If-Match", "If-None-Match", "If-Unmodified-Since")
+_HEALTH_TTL: Final = 1.0  # seconds; limits the writes that clients without a key can cause
 _log: Final = logging.getLogger("zkfence.gateway")
 
 
@@ -55,21 +60,21 @@ def gateway(
     max_bytes: int = MAX_BYTES,
     is_current: Callable[[Stamp], bool] | None = None,
 ) -> Starlette:
-    """An ASGI application that passes stamped requests on to ``receiver``, and its answers back.
+    """Return an ASGI application that serves ``receiver`` over HTTP.
 
-    What the receiver guarantees, it guarantees to everybody who reaches it this way; the one gap is who else has the
-    store's credentials, and with a gateway nobody needs them. `HttpReceiver` is its client; ``zkfence docs gateway``
-    has what others send.
+    Clients get the receiver's guarantees without having the store's credentials, so they cannot bypass the fence.
+    `HttpReceiver` is the Python client; ``zkfence docs gateway`` describes the HTTP API and the health check.
 
-    ``key``: a secret that every request has to bring (``Authorization: Bearer …``); without it, whoever reaches the
-    gateway can read, write, and forge tokens. ``max_bytes``: the largest data that is taken; it is held in memory.
+    ``key`` is a secret that requests must send as ``Authorization: Bearer …``. Without it, any client that can reach
+    the gateway can read, write and forge tokens. ``max_bytes`` limits the request body, which is buffered in memory.
 
-    ``is_current``: asked, in a thread, before each claim and change, whether its sender still has the lock:
-    ``functools.partial(zkfence.is_current, zk)``. Who has not is refused with `LeaseOver`. While it fails, all of
-    them are told to come back later. It adds to the marks: a lock may end between its answer and the change.
+    ``is_current``, usually ``functools.partial(zkfence.is_current, zk)``, is called in a thread before each claim and
+    write. A client that has lost its lock gets `LeaseOver`; if the function raises, the response is 503. Marks are
+    still checked, because a lock can be lost between the call and the write. The health check calls it with a stamp
+    that belongs to no lock.
 
-    The receiver stays open when the application ends. Run it with any ASGI server, ``uvicorn`` for example, or with
-    ``zkfence receiver … serve``. Several processes may serve one store where its receiver permits several clients.
+    Run the application with any ASGI server, such as uvicorn, or use ``zkfence receiver serve``. It does not close the
+    receiver. Several processes can serve one store if its receiver supports several clients.
     """
     endpoints = _Endpoints(receiver, key, max_bytes, is_current)
     actions: dict[str, dict[str, Action]] = {}
@@ -90,6 +95,9 @@ class _Endpoints:
         self._authorization = None if key is None else authorization(key).encode()
         self._max_bytes = max_bytes
         self._is_current = is_current
+        self._health_lock = threading.Lock()
+        self._health_expires = 0.0
+        self._failure: str | None = None
 
     async def perform(self, actions: Mapping[str, Action], asked: requests.Request) -> Response:
         self._authorize(asked)
@@ -133,37 +141,57 @@ class _Endpoints:
         return Response(mark.to_json(), media_type="application/json", headers={EXISTED: YES} | FRESH)
 
     async def health(self, _: requests.Request) -> Response:
-        """Whether the store answers, for load balancers: they have no key, and learn nothing else."""
-        await asyncio.to_thread(self._receiver.mark, "health")  # not behind requests that wait for a busy resource
+        """Whether a claim would succeed. Load balancers call it, so it requires no key."""
+        # Not behind requests that wait for a busy resource.
+        if failure := await asyncio.to_thread(self._health_failure, time.monotonic()):
+            raise StoreFailed(RESOURCE, failure)
         return Response(status_code=204, headers=FRESH)
+
+    def _health_failure(self, asked_at: float) -> str | None:
+        with self._health_lock:
+            if asked_at >= self._health_expires:
+                try:
+                    check_health(self._receiver)
+                    check_lease(self._lease_check_works, Stamp(Token(1), LOCK, "gateway"), RESOURCE)
+                    self._failure = None
+                except ZkfenceError as error:
+                    self._failure = f"{type(error).__name__}: {error}"
+                self._health_expires = time.monotonic() + _HEALTH_TTL
+            return self._failure
+
+    def _lease_check_works(self, stamp: Stamp) -> bool:
+        if self._is_current is not None:
+            with suppress(InvalidStamp, LookupError, ValueError):  # rejecting a made-up stamp is a response too
+                self._is_current(stamp)
+        return True
 
     def _authorize(self, asked: requests.Request) -> None:
         given = asked.headers.get("Authorization", "").encode("latin-1")
         if self._authorization is not None and not hmac.compare_digest(given, self._authorization):
-            raise HTTPException(401, "the gateway's key is missing, or is another", {"WWW-Authenticate": "Bearer"})
+            raise HTTPException(401, "the gateway key is missing or wrong", {"WWW-Authenticate": "Bearer"})
 
     async def _body(self, asked: requests.Request) -> bytes:
         """All of it, or none."""
         if "Content-Length" not in asked.headers and "Transfer-Encoding" not in asked.headers:
-            raise HTTPException(411, "a write has a body; an empty one says so with Content-Length: 0")
+            raise HTTPException(411, "a write requires a body; send Content-Length: 0 for an empty one")
         for header in _NOT_KEPT:
             if header in asked.headers:
-                raise HTTPException(400, f"a gateway does not do what {header} asks for. Nothing was changed")
+                raise HTTPException(400, f"the {header} header is not supported. Nothing was changed")
         body = bytearray()
         try:
             async for piece in asked.stream():
                 body += piece
                 if len(body) > self._max_bytes:
-                    raise HTTPException(413, f"this gateway takes up to {self._max_bytes:,} bytes. Nothing was changed")
+                    raise HTTPException(413, f"the body can be up to {self._max_bytes:,} bytes. Nothing was changed")
         except requests.ClientDisconnect:
-            raise HTTPException(400, "the client has gone in the middle of its data") from None
+            raise HTTPException(400, "the client disconnected before sending the whole body") from None
         return bytes(body)
 
 
 def _is_claimed(asked: requests.Request) -> bool:
     claimed = asked.headers.get(CLAIMED, NO)
     if claimed not in (YES, NO):
-        raise InvalidStamp(f"{CLAIMED} is {YES} or {NO}, not {claimed!r}")
+        raise InvalidStamp(f"{CLAIMED} must be {YES} or {NO}, got {claimed!r}")
     return claimed == YES
 
 

@@ -14,34 +14,38 @@ from urllib.parse import urlsplit
 
 from urllib3.exceptions import HTTPError
 
+from .._durations import Duration, seconds
+from .._health import RESOURCE
 from .._http_connections import open_connections
 from .._receiver import Receiver, Reply, Request, read_beside_holder
 from ..words import CLAIMS, Action, Mark, ReceiverError, Refused, StoreFailed, check_name
 from ._errors import Lost, no_gateway, read_failed, translate, unanswered
-from ._wire import CLAIMED, EXISTED, MARK, METHODS, YES, authorization, query_for, read_problem, read_reply
+from ._wire import CLAIMED, EXISTED, HEALTH, MARK, METHODS, YES, authorization, query_for, read_problem, read_reply
 
 _CHANGES: Final = frozenset({Action.WRITE, Action.DELETE})
 
 
 class HttpReceiver(Receiver):
-    """The store behind a `gateway`, as if it were here: the same guarantees, the same errors.
+    """A client for the store behind a `gateway`, with the same guarantees and errors as the store itself.
 
-    ``url``: where the gateway is. ``key``: its secret, if it wants one. ``tls``: for a certificate authority of your
-    own, or a client certificate. ``timeout``: seconds for a connection, and for each silence until the answer has come.
+    ``url`` is the gateway's base URL, and ``key`` its secret, if it requires one. Pass an SSL context as ``tls`` for a
+    private CA or a client certificate. ``timeout`` is the connect and read timeout, in seconds or as a duration such as
+    ``"30s"``.
 
-    A change whose connection was lost is sent a second time, if its stamp is numbered, as those of handles are: it is
-    applied once. Marks are reset where the store is, with ``zkfence receiver … reset-mark``.
+    If the connection is lost, a write with a numbered stamp (as handles send) is retried once and applied at most once.
+    Marks cannot be reset through a gateway: run ``zkfence receiver reset-mark`` on the store.
     """
 
     def __init__(
-        self, url: str, *, key: str | None = None, tls: ssl.SSLContext | None = None, timeout: float = 60.0
+        self, url: str, *, key: str | None = None, tls: ssl.SSLContext | None = None, timeout: Duration = 60.0
     ) -> None:
         scheme, self._host, self._port, self._path = _parts(url)
         if tls is not None and scheme != "https":
-            raise ValueError("tls is for https://, and this gateway's URL begins with http://")
+            raise ValueError("tls and the ssl_* options require an https:// URL")
         self._headers = {} if key is None else {"Authorization": authorization(key)}
         self._tls = tls or ssl.create_default_context() if scheme == "https" else None
-        self._timeout = urllib3.Timeout(connect=timeout, read=timeout)
+        limit = None if timeout is None else seconds(timeout, "timeout")  # None has always meant no limit
+        self._timeout = urllib3.Timeout(connect=limit, read=limit)
         self._connect()
 
     def _connect(self) -> None:
@@ -49,7 +53,7 @@ class HttpReceiver(Receiver):
         self._owner = os.getpid()
 
     def close(self) -> None:
-        """Later requests raise `StoreFailed`."""
+        """Close the connections. Later requests raise `StoreFailed`."""
         self._connections.close()
 
     def mark(self, resource: str) -> Mark | None:
@@ -81,7 +85,7 @@ class HttpReceiver(Receiver):
 
     def perform(self, request: Request) -> Reply:
         if request.action not in METHODS:
-            raise StoreFailed(request.resource, "a gateway has single requests only. Nothing was sent")
+            raise StoreFailed(request.resource, "gateways do not support transactions or pipelines. Nothing was sent")
         numbered = request.stamp.op is not None or request.action not in _CHANGES
         lost = None
         while True:
@@ -97,8 +101,18 @@ class HttpReceiver(Receiver):
                 if isinstance(error, Refused) and request.action in CLAIMS:
                     raise
                 # The first copy may have been applied, and the mark or the store have changed since.
-                second = Lost(f"the request was sent twice, and this answers the second: {error}")
+                second = Lost(f"the request was sent twice, and the second attempt failed: {error}")
                 raise unanswered(request, second) from error
+
+    def _check_health(self) -> None:
+        """The gateway makes the test claim: with lease validation, it would reject ours."""
+        self.mark(RESOURCE)  # verifies the key, which /health does not require
+        try:
+            answer = self._send("GET", HEALTH, RESOURCE, {})
+            if answer.status != 204:
+                raise read_problem(answer.data, RESOURCE) or no_gateway(RESOURCE, answer)
+        except Lost as lost:
+            raise read_failed(RESOURCE, lost) from lost
 
     def _ask_mark(self, resource: str) -> Mark | None:
         answer = self._send("GET", MARK, resource, {})
@@ -145,5 +159,5 @@ def _parts(url: str) -> tuple[str, str, int | None, str]:
             return parts.scheme, parts.hostname, parts.port, parts.path.rstrip("/")
     except ValueError:
         pass  # a port that is none
-    given = "this" if "@" in url else repr(url)  # it may have a password
-    raise ValueError(f"a gateway's URL is https://host:port, or with a path behind it, not {given}")
+    given = "" if "@" in url or "?" in url else f", got {url!r}"  # it may have a secret
+    raise ValueError(f"a gateway's URL must be http(s)://host:port with an optional path{given}")

@@ -90,7 +90,7 @@ def refusal_headers(status: int) -> dict[str, str]:
 def authorization(key: str) -> str:
     """The value of the header. Raises ValueError for a key that no header can carry; it is not in the message."""
     if not (key and key.isascii() and key.isprintable() and " " not in key):
-        raise ValueError("a gateway's key is printable ASCII without spaces and line ends, as it travels in a header")
+        raise ValueError("the gateway key is sent in a header, so it must be printable ASCII without whitespace")
     return f"Bearer {key}"
 
 
@@ -104,13 +104,13 @@ def resource_in(query: bytes) -> str:
     """Undo `query_for`, written by anybody. Raises `InvalidName` for what could mean two names."""
     name = query.removeprefix(_PARAMETER.encode())
     if name == query or b"&" in name:
-        raise InvalidName("the query names one resource, and nothing else: ?resource=report-7")
+        raise InvalidName("the query must have exactly one parameter: ?resource=report-7")
     if b"+" in name or _TORN_ESCAPE.search(name):
-        raise InvalidName("in a resource's name a plus is written %2B, a space %20, and a percent sign %25")
+        raise InvalidName("percent-encode the resource name: + as %2B, a space as %20 and % as %25")
     try:
         return check_name(unquote_to_bytes(name).decode(), "resource")
     except UnicodeDecodeError as error:
-        raise InvalidName(f"a resource's name is UTF-8: {error}") from error
+        raise InvalidName(f"the resource name must be UTF-8: {error}") from error
 
 
 def reply_headers(reply: Reply) -> dict[str, str]:
@@ -148,7 +148,7 @@ def refusal_problem(error: Exception, headers: Iterable[str]) -> dict[str, Any] 
     """The problem with which a service answers a request that had these ``headers``; ``None`` for an error that is
     neither a receiver's nor a stamp's."""
     if isinstance(error, InvalidToken) and not _TOKEN & {name.lower() for name in headers}:
-        detail = "a request carries the grant's stamp, Fencing-Token above all: `zkfence docs gateway`"
+        detail = "the Fencing-Token header is missing: send the grant's stamp (`zkfence docs gateway`)"
         return {"title": REJECTED, "status": 428, "detail": detail}
     return problem(error) if isinstance(error, ReceiverError | InvalidName | InvalidStamp | InvalidToken) else None
 

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
 from .._delivery import BlockRequest
+from .._health import RESOURCE, trial_claim
 from .._orm import OWN_LEVEL, Claim, DjangoConnection, Joined, Session, orm_block, watch_orms
 from .._receiver import Handle, Receiver, Reply, Request, Reset
 from .._telling import telling
@@ -119,6 +120,10 @@ class MySQLReceiver(Receiver):
 
     def put_reset(self, reset: Reset) -> None:
         self._requests.put_reset(reset)
+
+    def _check_health(self) -> None:
+        trial_claim(self)  # inserts a row only the first time, so that privilege is checked separately
+        self._requests._look(f"EXPLAIN {_tables.MAKE}", RESOURCE)
 
 
 class MySQLHandle(Handle):

@@ -10,6 +10,7 @@ from typing import Any, Literal, TypeVar, overload
 import psycopg
 
 from .._delivery import BlockRequest
+from .._health import RESOURCE, trial_claim
 from .._open_blocks import OpenBlock
 from .._orm import Claim, DjangoConnection, Joined, Session, orm_block, warning_of_orm_writes, watch_orms
 from .._receiver import Handle, Receiver, Reply, Request, Reset
@@ -129,6 +130,11 @@ class PostgresReceiver(Receiver):
 
     def put_reset(self, reset: Reset) -> None:
         self._run(self._protocol.put_reset(reset))
+
+    def _check_health(self) -> None:
+        trial_claim(self)  # inserts a row only the first time, so that privilege is checked separately
+        insert = self._protocol.tables.statement("EXPLAIN INSERT INTO {marks} (resource) VALUES (%s)", RESOURCE)
+        self._run(self._protocol.look(RESOURCE, insert))
 
     def _run(self, steps: Steps[T]) -> T:
         borrowed = BorrowedConnection(self._connections)

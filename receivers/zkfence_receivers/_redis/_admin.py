@@ -40,10 +40,9 @@ class Survey:
     library: int | None
     hints: Sequence[str]
 
-    @property
-    def warnings(self) -> Iterator[str]:
+    def warnings(self, replicas: int) -> Iterator[str]:
         """Risks that depend on how clients use the server."""
-        if risk := failover_risk(self.info):
+        if risk := failover_risk(self.info, replicas):
             yield risk
         if self.library and self.library < REVISION:
             yield OUTDATED
@@ -73,7 +72,8 @@ def _masters(client: Redis | RedisCluster) -> Iterator[tuple[str, Connections]]:
     )
     for master in connections.masters():
         address = master.pool.connection_kwargs
-        yield str(address.get("path") or f"{address.get('host', 'localhost')}:{address.get('port', 6379)}"), master
+        name = getattr(master.pool, "service_name", None) or address.get("path")  # behind Sentinel, or a Unix socket
+        yield str(name or f"{address.get('host', 'localhost')}:{address.get('port', 6379)}"), master
 
 
 class _Deploy(Question[Deployed]):
@@ -84,7 +84,7 @@ class _Deploy(Question[Deployed]):
             if "unknown command" not in str(error).lower():
                 raise
             raise StoreFailed(
-                "", "the server is older than Redis 7 and has no functions; receivers send it scripts by themselves"
+                "", "the server is older than Redis 7 and has no functions; receivers use scripts automatically"
             ) from error
         if there >= REVISION:
             return Deployed.NEWER if there > REVISION else Deployed.THERE
@@ -116,5 +116,5 @@ def _hints() -> Steps[Sequence[str]]:
         if answer == b"OK":
             permitted.append(b" ".join(command[:2]).decode())
     if permitted:
-        hints.append(f"the user {name.decode(errors='replace')!r} may {', '.join(permitted)}: a worker's should not")
+        hints.append(f"user {name.decode(errors='replace')!r} can run {', '.join(permitted)}: deny this to workers")
     return hints

@@ -206,13 +206,13 @@ class ClusterConnections:
                 host, port = target.asked
                 node = self._client.get_node(host=host, port=port)
                 if node is None:
-                    raise ConnectionError(f"the cluster names a node that it does not have: {host}:{port}")
+                    raise ConnectionError(f"the cluster redirected to an unknown node: {host}:{port}")
             else:
                 node = self._client.get_node_from_key(key)
                 if node is None:
-                    raise ConnectionError("no node of the cluster has the resource's slot")
+                    raise ConnectionError("no cluster node serves the resource's slot")
         except RedisClusterException as error:
-            raise ConnectionError(f"the cluster could not be asked: {error}") from error
+            raise ConnectionError(f"cannot read the cluster topology: {error}") from error
         return self._connections_to(node)
 
     def _connections_to(self, node: ClusterNode) -> Connections:

@@ -29,28 +29,28 @@ from ..words import ReceiverError, StoreFailed, UnsafeStore
 # answered, and did nothing.
 ANSWERS: Final = (ResponseError, AuthenticationError, AuthorizationError, BusyLoadingError)
 
-_CLUSTER: Final = "the server is a node of a cluster; give the receiver a redis.cluster.RedisCluster"
-_MOVING: Final = "the cluster is moving the resource to another node just now; try again"
+_CLUSTER: Final = "the server is a cluster node; use a redis.cluster.RedisCluster, or ?cluster=true in a store URL"
+_MOVING: Final = "the cluster is moving the resource to another node; retry later"
 
 # The server's error codes with which it says that it has done nothing.
 _DID_NOTHING: Final = {
     "ASK": _MOVING,
-    "BUSY": "another script keeps the server busy; look for it, SCRIPT KILL ends it",
-    "CLUSTERDOWN": "the cluster is down, or a part of it is",
-    "CROSSSLOT": "the keys are in several slots of the cluster",
-    "LOADING": "the server is still loading its data; try again when it is up",
+    "BUSY": "the server is busy with another script; SCRIPT KILL stops it",
+    "CLUSTERDOWN": "the cluster is down, fully or in part",
+    "CROSSSLOT": "the keys are in different cluster slots",
+    "LOADING": "the server is still loading its data; retry later",
     "MASTERDOWN": "the server is a replica that has lost its master; connect to the master",
-    "MISCONF": "the server cannot save its data and takes no writes; its log says why (a full disk?)",
+    "MISCONF": "the server cannot save its data and rejects writes; check its log and its disk space",
     "MOVED": _CLUSTER,
-    "NOAUTH": "the server wants a password; give the client one",
-    "NOPERM": "the client's user may not do this; `zkfence docs redis` has the lines that make one who may",
-    "NOREPLICAS": "the server has fewer replicas than its min-replicas-to-write and takes no writes",
-    "OOM": "the server is at maxmemory; give it more, or remove something",
+    "NOAUTH": "authentication failed; check the user name and password",
+    "NOPERM": "the Redis user lacks a permission; check the key prefix and the ACL (`zkfence docs redis`)",
+    "NOREPLICAS": "the server has fewer replicas than its min-replicas-to-write and rejects writes",
+    "OOM": "the server is at maxmemory; raise the limit or delete data",
     "READONLY": "the server is a replica; connect to the master",
-    "BULKLEN": "the data are more than the server takes; divide them, or raise its proto-max-bulk-len",
+    "BULKLEN": "the value is too large for the server; split it, or raise proto-max-bulk-len",
     "TRYAGAIN": _MOVING,
-    "WRONGPASS": "the server does not know the client's user or password",
-    "WRONGTYPE": "a key has another type than the receiver's",
+    "WRONGPASS": "the server rejected the user name or password",
+    "WRONGTYPE": "a key has a different type than the receiver expects",
 }
 # Some servers put the code into the middle of a script's message, or have words of their own for it, and redis-py cuts
 # some codes off.

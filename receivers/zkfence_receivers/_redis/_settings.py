@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
+from .._durations import Duration, seconds
 from ..words import UnsafeStore, UnverifiedStore
 from ._errors import may_not_ask
 from ._wire import Ask, Steps, pack
@@ -16,13 +17,13 @@ Info = Mapping[str, str]
 
 # What an acknowledged mark needs to survive a crash of the machine, and what is lost otherwise.
 _REQUIRED: Final = {
-    "appendonly": ("yes", "marks are lost when the server ends"),
+    "appendonly": ("yes", "marks are lost when the server stops"),
     "appendfsync": (
         "always",
-        "marks that were acknowledged a moment ago are lost with the machine",
+        "a power loss can erase recently acknowledged marks",
     ),
-    "no-appendfsync-on-rewrite": ("no", "nothing is made durable while the append-only file is rewritten"),
-    "maxmemory-policy": ("noeviction", "a mark can be evicted when memory is short, and then nobody is stale any more"),
+    "no-appendfsync-on-rewrite": ("no", "writes are not synced while the append-only file is rewritten"),
+    "maxmemory-policy": ("noeviction", "marks can be evicted under memory pressure, which admits stale writers"),
 }
 _HARMLESS: Final = "volatile-"  # policies that evict only what expires, which no mark does
 _PATTERNS: Final = (b"*append*", b"maxmemory-policy")
@@ -30,7 +31,7 @@ _LARGEST: Final = "proto-max-bulk-len"
 _OLDEST: Final = (6, 2)
 _PAUSE: Final = 0.1  # seconds between two looks whether the first append-only file is made …
 LOOKS: Final = 50  # … and how many there are: a new server's is done in a second
-_KNOW_BETTER: Final = 'If you know better, say RedisReceiver(…, durability="asserted")'
+_KNOW_BETTER: Final = 'To skip this check, pass durability="asserted" (?durability=asserted in a store URL)'
 
 
 @dataclass(slots=True)
@@ -46,14 +47,15 @@ class DurabilityOptions:
     warned: set[str] = field(default_factory=set)
 
     @classmethod
-    def of(cls, durability: str, replicas: int, replicas_timeout: float) -> DurabilityOptions:
+    def of(cls, durability: str, replicas: int, replicas_timeout: Duration) -> DurabilityOptions:
         """From a receiver's arguments; raises ValueError and TypeError."""
         if durability not in ("verify", "asserted"):
-            raise ValueError(f"durability is 'verify' or 'asserted', not {durability!r}")
+            raise ValueError(f"durability must be 'verify' or 'asserted', got {durability!r}")
         if type(replicas) is not int or replicas < 0:
-            raise ValueError(f"replicas is how many are waited for, 0 or more, not {replicas!r}")
+            raise ValueError(f"replicas must be a non-negative integer, got {replicas!r}")
+        replicas_timeout = seconds(replicas_timeout, "replicas_timeout")
         if not replicas_timeout > 0:
-            raise ValueError(f"replicas_timeout is in seconds, more than 0, not {replicas_timeout!r}")
+            raise ValueError(f"replicas_timeout must be positive, got {replicas_timeout!r}")
         return cls("asserted" if durability == "asserted" else "unverified", replicas, replicas_timeout)
 
     def warn_once(self, message: str) -> None:
@@ -73,14 +75,13 @@ def check_durability(resource: str, info: Info, options: DurabilityOptions) -> S
         problems = "; ".join(findings.problems)
         raise UnsafeStore(
             resource,
-            f"this Redis server does not keep what it acknowledges, so nothing was sent to it: {problems}. "
-            + _KNOW_BETTER,
+            f"this Redis server is not safe for fencing, so the request was not sent: {problems}. " + _KNOW_BETTER,
         )
     options.durability = "unverified" if findings.unknown else "verified"
     if findings.unknown:
         options.warn_once(
-            f"this Redis server does not let its {', '.join(findings.unknown)} be read: whether it keeps what it "
-            f"acknowledges is unverified. {_KNOW_BETTER}"
+            f"cannot read {', '.join(findings.unknown)} from this Redis server, so its durability is "
+            f"unverified. {_KNOW_BETTER}"
         )
     if risk := failover_risk(info, options.replicas):
         options.warn_once(risk)
@@ -93,7 +94,7 @@ def failover_risk(info: Info, awaited: int = 0) -> str | None:
         return None
     return (
         "this Redis master has replicas: a failover, even a planned one, can lose acknowledged writes and admit stale "
-        f"ones unless every writer waits for all replicas. Use RedisReceiver(…, replicas={connected})"
+        f"ones unless every writer waits for all replicas. Set replicas={connected} on the receiver or in the URL"
     )
 
 
@@ -102,24 +103,24 @@ class Findings:
 
     def __init__(self, settings: Mapping[str, str], info: Info) -> None:
         self.problems = [
-            f"{name} is {settings[name]!r}: {loss}. CONFIG SET {name} {value} mends the running server, "
-            f"the line `{name} {value}` in redis.conf the next one"
+            f"{name} is {settings[name]!r}: {loss}. Run CONFIG SET {name} {value}, "
+            f"and add `{name} {value}` to redis.conf"
             for name, (value, loss) in _REQUIRED.items()
             if settings.get(name, value) != value and not settings[name].startswith(_HARMLESS)
         ]
         self.unknown = [name for name in _REQUIRED if name not in settings]
         if info.get("redis_mode") == "sentinel":
-            self.problems = ["it is a Sentinel, which has no data: give the receiver Sentinel(…).master_for(…)"]
+            self.problems = ["it is a Sentinel: use Sentinel(…).master_for(…), or ?sentinel=NAME in the store URL"]
         elif "role" not in info:
             self.unknown.append("role")
         elif info["role"] != "master":
-            self.problems.append(f"its role is {info['role']}: connect to the master")
+            self.problems.append(f"it is a replica (its role is {info['role']}): connect to the master")
         if (found := version(info)) and found < _OLDEST:
-            self.problems.append(f"its version is {info['redis_version']}: 6.2 is the oldest that does")
+            self.problems.append(f"its version is {info['redis_version']}: 6.2 or newer is required")
         if _makes_first_file(info):
             self.problems.append(
-                "its append-only file is still being made, or rewritten for the first time, which looks the same: wait "
-                "until INFO persistence says aof_rewrite_in_progress:0"
+                "its append-only file is still being created, or rewritten for the first time: wait "
+                "until INFO persistence shows aof_rewrite_in_progress:0"
             )
 
 

@@ -178,9 +178,8 @@ def test_the_status_tells_whether_anything_may_have_changed(
     monkeypatch.setattr(store, "perform", fail)
     assert send("PUT", "/data?resource=r", b"x").problem["title"] == type(error).__name__
     assert send("PUT", "/data?resource=r", b"x").status == status
-    assert send("GET", "/health").status == 204
-    monkeypatch.setattr(store, "mark", fail)
-    assert send("GET", "/health").status == status
+    health = send("GET", "/health")
+    assert (health.status, type(error).__name__ in health.problem["detail"]) == (503, True)
 
 
 def test_a_look_at_the_head_is_judged_as_a_read_and_fetches_no_data(

@@ -1,7 +1,7 @@
-"""Stores as people name them: an address becomes an opened receiver.
+"""The stores on the command line: their flags, health checks and special commands.
 
-`_store.py` has what every kind of store tells of itself, and each kind a module. A new kind is a module and a line in
-`STORES`.
+``_store`` is the base class. ``_file``, ``_gateway``, ``_mysql``, ``_objects``, ``_postgres``, ``_redis``, ``_s3`` and
+``_sqlite`` each describe one kind of store. URLs are parsed and opened by ``zkfence_receivers._urls``.
 """
 
 from __future__ import annotations
@@ -10,33 +10,32 @@ from typing import Annotated, Final
 
 import typer
 
+from zkfence_receivers._urls._parse import kind_of
+
 from ._file import FileStore
+from ._gateway import GatewayStore
 from ._mysql import MySQLStore
 from ._objects import ObjectsStore
 from ._postgres import PostgresStore
 from ._redis import RedisStore
 from ._s3 import S3Store
 from ._sqlite import SqliteStore
-from ._store import AddressError, Findings, Opened, Store, absent, leads_to, path_of
+from ._store import AddressError, Findings, Opened, Store, address_errors
 
 __all__ = ["STORES", "AddressError", "Findings", "Opened", "Store", "store_at"]
 
 STORES: Final[dict[str, type[Store]]] = {
-    "redis": RedisStore,
-    "file": FileStore,
-    "postgres": PostgresStore,
-    "mysql": MySQLStore,
-    "sqlite": SqliteStore,
-    "s3": S3Store,
-    "objects": ObjectsStore,
+    store.kind: store
+    for store in (RedisStore, FileStore, PostgresStore, MySQLStore, SqliteStore, S3Store, ObjectsStore)
 }
 
 Address = Annotated[
     str,
     typer.Argument(
         metavar="ADDRESS",
-        help="redis://host:6379, postgresql://user@host/database, mysql://user@host/database, "
-        "s3://bucket/prefix, az://container/prefix, gs://bucket/prefix, a folder, or a file of SQLite.",
+        help="Store URL: redis://host:6379, postgresql://user@host/database, mysql://user@host/database, "
+        "s3://bucket/prefix, az://container/prefix, gs://bucket/prefix, https://gateway, a directory or an SQLite "
+        "file. For its options, see `zkfence docs configuration`.",
     ),
 ]
 
@@ -46,10 +45,5 @@ def store_at(address: Address) -> Store:
 
     Raises `AddressError`, which says what to type.
     """
-    for kind in STORES.values():
-        if kind.knows(address):
-            return kind(address)
-    if "/" in address and leads_to(lambda path: path.parent.is_dir(), address):
-        raise absent(path_of(address), "FileReceiver")
-    examples = ", ".join(kind.example for kind in STORES.values())
-    raise AddressError(f"This is no store's address, and no folder or file that is there. Type the like of {examples}")
+    with address_errors():
+        return STORES.get(kind_of(address), GatewayStore)(address)

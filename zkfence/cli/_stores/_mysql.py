@@ -2,69 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import Annotated, Final, Literal
+from typing import Annotated
 
 import typer
 
-from zkfence_receivers import StoreFailed
-
 from .._options import Asserted
-from ._store import AddressError, Findings, Opened, Store, masked
-
-_SCHEMES: Final = ("mysql://", "mariadb://", "mysql+pymysql://", "mariadb+pymysql://")
+from ._store import Findings, Store
 
 Url = Annotated[
     str,
-    typer.Argument(metavar="URL", help="mysql://user@host/database. The password better in MYSQL_PWD."),
+    typer.Argument(
+        metavar="URL", help="mysql://user@host/database. Pass the password in MYSQL_PWD or ?password_file=."
+    ),
 ]
 
 
 def migration() -> None:
-    """Print the SQL that makes the tables, for mysql or a migration tool of yours. It may be run again."""
+    """Print the SQL that creates the tables, for mysql or your migration tool. It is idempotent."""
     from zkfence_receivers import MySQLReceiver
 
     typer.echo(MySQLReceiver.migration(), nl=False)
 
 
 class MySQLStore(Store):
-    summary = "MySQLReceiver: a database of MariaDB or MySQL."
+    kind = "mysql"
+    summary = "MySQLReceiver: a MariaDB or MySQL database."
     example = "mysql://db.example/shop"
     commands = (migration,)
 
     def __init__(self, url: Url, asserted: Asserted = False) -> None:
-        self._url = url
-        self._durability: Literal["verify", "asserted"] = "asserted" if asserted else "verify"
+        super().__init__(url, durability="asserted" if asserted else None)
 
-    @classmethod
-    def knows(cls, address: str) -> bool:
-        return address.startswith(_SCHEMES)
-
-    @contextmanager
-    def open(self, *, as_it_is: bool = False) -> Iterator[Opened]:
-        from zkfence_receivers import MySQLReceiver
-
-        try:
-            receiver = MySQLReceiver(self._url, durability="asserted" if as_it_is else self._durability)
-        except ValueError as error:
-            raise AddressError(str(error)) from None
-        with receiver:
-            if not as_it_is:
-                receiver.check()
-            yield Opened(receiver, masked(self._url))
-
-    def check(self) -> Findings:
-        """Check whether a server keeps what it acknowledges, as receivers do with each request."""
+    def inspect(self) -> Findings:
+        """Check that the server's settings are durable and that the user can claim."""
         from zkfence_receivers import MySQLReceiver
 
         with self.open() as (receiver, where):
             assert isinstance(receiver, MySQLReceiver)
-            found = Findings(where, {"version": receiver.check()})
-            if self._durability == "asserted":
-                found.unknown.append("its settings were not looked at: --asserted")
-            try:
-                receiver.mark("any")
-            except StoreFailed as error:
-                found.hints.append(str(error))
-            return found
+            return Findings(where, {"version": receiver.check()})

@@ -3,97 +3,76 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Annotated, Final, Literal
+from contextlib import AbstractContextManager, contextmanager
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
 from .._options import Asserted
-from ._store import AddressError, Findings, Opened, Store
+from ._store import AddressError, Findings, Opened, Store, address_errors
 
 if TYPE_CHECKING:
     import psycopg
 
 _PATIENCE: Final = 10  # seconds for a connection
-_UNKNOWN: Final[dict[str, list[str]]] = {
-    "verified": [],
-    "unverified": ["the server does not tell all of its settings"],
-    "asserted": ["its settings were not looked at: --asserted"],
-}
-_NO_TABLES: Final = "the schema {} has no tables of a receiver: run what `zkfence receiver postgres migration` prints"
+_NO_TABLES: Final = "schema {} has no zkfence tables: run the SQL from `zkfence receiver postgres migration`"
 
 Url = Annotated[
     str,
     typer.Argument(
         metavar="URL",
-        help="postgresql://user@host/database, or the like of 'host=… dbname=…'. The password better in PGPASSWORD or "
-        "a .pgpass file.",
+        help="postgresql://user@host/database, or 'host=… dbname=…'. Pass the password in PGPASSWORD, .pgpass or "
+        "?password_file=.",
     ),
 ]
 
 
-def _check_schema(name: str) -> str:
-    if not name or not name.isprintable():  # an argument's bytes that are no UTF-8 are not printable either
-        raise typer.BadParameter(f"a schema's name is text, not {name!r}")
+def _check_schema(name: str | None) -> str | None:
+    if name is not None and not (name and name.isprintable()):  # invalid UTF-8 is not printable either
+        raise typer.BadParameter(f"the schema name must be non-empty and printable, got {name!r}")
     return name
 
 
 Schema = Annotated[
-    str,
-    typer.Option(
-        "--schema", metavar="NAME", callback=_check_schema, help="Where the tables are: the receiver's schema."
-    ),
+    str | None,
+    typer.Option("--schema", metavar="NAME", callback=_check_schema, help="Schema of the tables.  [default: zkfence]"),
 ]
 
 
-def migration(schema: Schema = "zkfence") -> None:
-    """Print the SQL that makes the tables, for psql or a migration tool of yours. It may be run again."""
+def migration(schema: Schema = None) -> None:
+    """Print the SQL that creates the tables, for psql or your migration tool. It is idempotent."""
     from zkfence_receivers import PostgresReceiver
 
-    typer.echo(PostgresReceiver.migration(schema=schema), nl=False)
+    typer.echo(PostgresReceiver.migration(schema=schema or "zkfence"), nl=False)
 
 
 class PostgresStore(Store):
+    kind = "postgres"
     summary = "PostgresReceiver: a PostgreSQL database."
     example = "postgresql://db.example/reports"
     commands = (migration,)
 
-    def __init__(self, url: Url, schema: Schema = "zkfence", asserted: Asserted = False) -> None:
-        self._url, self._schema = url, schema
-        self._durability: Literal["verify", "asserted"] = "asserted" if asserted else "verify"
+    def __init__(self, url: Url, schema: Schema = None, asserted: Asserted = False) -> None:
+        super().__init__(url, schema=schema, durability="asserted" if asserted else None)
 
-    @classmethod
-    def knows(cls, address: str) -> bool:
-        return address.startswith(("postgresql://", "postgres://")) or "=" in address.partition("/")[0]
+    def open(self, *, as_it_is: bool = False) -> AbstractContextManager[Opened]:
+        with self._connected() as connection:
+            self.url.where = _where(connection)  # the address may leave everything to PG* variables
+        return super().open(as_it_is=as_it_is)
 
-    @contextmanager
-    def open(self, *, as_it_is: bool = False) -> Iterator[Opened]:
+    def inspect(self) -> Findings:
+        """Check that the server's settings are durable and that the role can claim."""
         from zkfence_receivers import PostgresReceiver
 
         with self._connected() as connection:
-            where = _where(connection)
-        with PostgresReceiver(
-            self._url, schema=self._schema, durability="asserted" if as_it_is else self._durability
-        ) as receiver:
-            if not as_it_is:
-                receiver.check()
-            yield Opened(receiver, where)
-
-    def check(self) -> Findings:
-        """Check whether a server keeps what it acknowledges, as receivers do with each request."""
-        from zkfence_receivers import PostgresReceiver
-
-        with self._connected() as connection:
-            known = PostgresReceiver(connection, durability=self._durability).check()
+            found = Findings(_where(connection), {"version": connection.info.parameter_status("server_version") or "?"})
+            if not self._asserted and PostgresReceiver(connection).check() == "unverified":
+                found.unknown.append("some of the server's durability settings cannot be read")
+            schema = self.url.options.get("schema", "zkfence")
             tables = "SELECT 1 FROM pg_tables WHERE schemaname = %s AND tablename = 'marks'"
-            return Findings(
-                _where(connection),
-                {"version": connection.info.parameter_status("server_version") or "?"},
-                unknown=_UNKNOWN[known],
-                hints=[]
-                if connection.execute(tables, [self._schema]).fetchone()
-                else [_NO_TABLES.format(self._schema)],
-            )
+            if not connection.execute(tables, [schema]).fetchone():
+                found.problems.append(_NO_TABLES.format(schema))
+            return found
 
     @contextmanager
     def _connected(self) -> Iterator[psycopg.Connection]:
@@ -102,12 +81,10 @@ class PostgresStore(Store):
         import psycopg  # isort: skip
         from zkfence_receivers._postgres._connections import check_conninfo
 
+        with address_errors():
+            check_conninfo(self.url.address)
         try:
-            check_conninfo(self._url)
-        except ValueError as error:
-            raise AddressError(str(error)) from None
-        try:
-            with psycopg.connect(self._url, connect_timeout=_PATIENCE, autocommit=True) as connection:
+            with psycopg.connect(self.url.address, connect_timeout=_PATIENCE, autocommit=True) as connection:
                 yield connection
         except psycopg.Error as error:
             raise AddressError(f"{type(error).__name__}: {str(error).strip()}") from error

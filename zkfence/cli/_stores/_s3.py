@@ -3,83 +3,49 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated
 
 import typer
 
-from ._store import AddressError, Findings, Opened, Store
-
-if TYPE_CHECKING:
-    from types_boto3_s3 import S3Client
-
-_SCHEME: Final = "s3://"
+from ._store import Findings, Store
 
 Url = Annotated[
     str,
     typer.Argument(
         metavar="URL",
-        help="s3://bucket/prefix, the prefix as the receiver has it. Keys, region and profile come from where boto3 "
-        "looks for them.",
+        help="s3://bucket/prefix, with the prefix that the workers use. Credentials come from boto3's configuration.",
     ),
 ]
 Endpoint = Annotated[
     str | None,
-    typer.Option("--endpoint-url", metavar="URL", show_default=False, help="Where another store than AWS is."),
+    typer.Option("--endpoint-url", metavar="URL", help="Endpoint URL of a compatible service or an emulator."),
 ]
 
 
-class S3Store(Store):
-    summary = "S3Receiver: a bucket of an S3-style object store."
-    example = "s3://my-bucket/reports"
+class BucketStore(Store):
     adopts = "the object prefix/RESOURCE, which is copied"
 
     def __init__(self, url: Url, endpoint: Endpoint = None) -> None:
-        self._bucket, _, prefix = url.removeprefix(_SCHEME).partition("/")
-        self._prefix = prefix.strip("/")
-        if not url.startswith(_SCHEME) or not self._bucket or not self._prefix:
-            raise typer.BadParameter("a bucket and a prefix are given as s3://bucket/prefix")
-        self._url, self._endpoint = url, endpoint
+        super().__init__(url, endpoint_url=endpoint)
+        try:
+            self._bucket, self._prefix = self.url.bucket_and_prefix()
+        except ValueError as error:
+            raise typer.BadParameter(str(error)) from None
 
-    @classmethod
-    def knows(cls, address: str) -> bool:
-        return address.startswith(_SCHEME)
 
-    @contextmanager
-    def open(self, *, as_it_is: bool = False) -> Iterator[Opened]:
-        from zkfence_receivers import S3Receiver
+class S3Store(BucketStore):
+    kind = "s3"
+    summary = "S3Receiver: a bucket in Amazon S3 or a compatible service."
+    example = "s3://my-bucket/reports"
 
-        with self._client() as client:
-            receiver = S3Receiver(
-                client, self._bucket, prefix=self._prefix, durability="asserted" if as_it_is else "verify"
-            )
-            if not as_it_is:
-                receiver.check()
-            yield Opened(receiver, self._url)
-
-    def check(self) -> Findings:
-        """Check whether a store keeps conditional writes, also of several writers at once, and would not remove marks
-        by a lifecycle rule. Objects are written for that, and removed."""
+    def inspect(self) -> Findings:
+        """Check that the service enforces conditional writes, including concurrent ones, and that no lifecycle rule
+        deletes marks. The check writes and deletes temporary objects."""
         from zkfence_receivers import S3Receiver, UnverifiedStore
 
-        with self._client() as client:
-            with warnings.catch_warnings(record=True) as told:
-                warnings.simplefilter("always", UnverifiedStore)
-                S3Receiver(client, self._bucket, prefix=self._prefix).check()
-            facts = {"endpoint": client.meta.endpoint_url, "bucket": self._bucket}
-        return Findings(
-            self._url, facts, unknown=[str(each.message) for each in told if each.category is UnverifiedStore]
-        )
-
-    @contextmanager
-    def _client(self) -> Iterator[S3Client]:
-        import boto3
-        from botocore.exceptions import BotoCoreError
-
-        try:
-            client: S3Client = boto3.client("s3", endpoint_url=self._endpoint)
-            with closing(client):
-                yield client
-        except (BotoCoreError, ValueError) as error:
-            raise AddressError(f"{type(error).__name__}: {error}") from error
+        with warnings.catch_warnings(record=True) as told:
+            warnings.simplefilter("always", UnverifiedStore)
+            with self.open() as (receiver, where):
+                assert isinstance(receiver, S3Receiver)
+                facts = {"endpoint": receiver._client.meta.endpoint_url, "bucket": self._bucket}
+        return Findings(where, facts, unknown=[str(each.message) for each in told if each.category is UnverifiedStore])

@@ -3,74 +3,68 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
-from ._store import AddressError, Findings, Opened, Store, absent, leads_to, on_disk, path_of, trial_in
+from ._store import AddressError, Findings, Opened, Store, absent, on_disk, trial_in
 
-_ENDINGS: Final = (".db", ".sqlite", ".sqlite3")
 _SOUND: Final = ((3, 44, 6), (3, 50, 7), (3, 51, 3))  # the first ones without the WAL-reset bug, in their lines
 _UNSOUND: Final = (
-    "SQLite {} can damage a database, very rarely, when several connections write to it: "
+    "SQLite {} can damage a database in rare cases when several connections write to it: "
     "https://sqlite.org/wal.html#walresetbug. Use 3.51.3 or later (or 3.50.7, 3.44.6), unless your distribution has "
-    "mended this one"
+    "backported the fix"
 )
 
-File = Annotated[str, typer.Argument(metavar="FILE", help="The database, as the workers have it.")]
+File = Annotated[str, typer.Argument(metavar="FILE", help="Database file, as a path or an sqlite: URL.")]
 
 
 def migration() -> None:
-    """Print the SQL that makes the tables. A receiver makes them by itself where they are missing."""
+    """Print the SQL that creates the tables. Receivers create missing tables automatically."""
     from zkfence_receivers import SqliteReceiver
 
     typer.echo(SqliteReceiver.migration(), nl=False)
 
 
 class SqliteStore(Store):
+    kind = "sqlite"
     summary = "SqliteReceiver: a database file."
     example = "/srv/reports.db"
     commands = (migration,)
 
     def __init__(self, file: File) -> None:
-        # With SQLAlchemy's three slashes too.
-        self._file = path_of(file.removeprefix("sqlite:///").removeprefix("sqlite:"))
+        super().__init__(file)
+        self._file = Path(self.url.address)
 
-    @classmethod
-    def knows(cls, address: str) -> bool:
-        return (
-            address.startswith("sqlite:")
-            or leads_to(Path.is_file, address)
-            or (address.endswith(_ENDINGS) and not leads_to(Path.is_dir, address))
-        )
+    def open(self, *, as_it_is: bool = False) -> AbstractContextManager[Opened]:
+        if not self._file.exists():
+            raise absent(self._file)
+        if not self._file.is_file():
+            raise AddressError(f"{self._file} is not a file")
+        return super().open(as_it_is=as_it_is)
 
     @contextmanager
-    def open(self, *, as_it_is: bool = False) -> Iterator[Opened]:
-        from zkfence_receivers import SqliteReceiver
-
-        if not self._file.exists():
-            raise absent(self._file, SqliteReceiver.__name__)
-        if not self._file.is_file():
-            raise AddressError(f"{self._file} is no file")
-        with SqliteReceiver(self._file, durability="asserted" if as_it_is else "verify") as receiver:
-            yield Opened(receiver, str(self._file))
-
-    def check(self) -> Findings:
-        """Check whether a file can be the database of a receiver. It stays as it is."""
-        import sqlite3
-
+    def _trial(self) -> Iterator[Opened]:
         from zkfence_receivers import SqliteReceiver
         from zkfence_receivers._sqlite._database import Database
 
         if self._is_new():
-            Database(self._file, 0).check_place(check_file_system=True)
-            with trial_in(self._file.parent) as folder, SqliteReceiver(folder / "trial.db"):
-                pass
+            Database(self._file, 0).check_place(check_file_system=not self._asserted)
+            with (
+                trial_in(self._file.parent) as folder,
+                SqliteReceiver(folder / "trial.db", **self.url.options) as trial,
+            ):
+                yield Opened(trial, self.url.where)
         else:
-            with self.open():
-                pass
+            with self.open() as opened:
+                yield opened
+
+    def inspect(self) -> Findings:
+        """Check that a database supports durable claims. A database without zkfence's tables is left unchanged."""
+        import sqlite3
+
         facts, hints = on_disk(self._file)
         if not _is_sound(sqlite3.sqlite_version_info):
             hints.append(_UNSOUND.format(sqlite3.sqlite_version))

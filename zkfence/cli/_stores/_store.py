@@ -1,24 +1,32 @@
-"""Store: what each kind of store tells the command line of itself."""
+"""Store: what the commands need from each kind of store."""
 
 from __future__ import annotations
 
-import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import ClassVar, Final, NamedTuple
+from typing import ClassVar, NamedTuple
 
-from zkfence_receivers import Receiver
-from zkfence_receivers._paths import local_path
-
-_URL: Final = re.compile(r"(\w+://)(?:([^:@/?#]*)(:[^@/?#]*)?@)?([^@?#]*)(\?[^@]*)?", re.ASCII)
+from zkfence_receivers import Receiver, ReceiverError
+from zkfence_receivers._health import check_health
+from zkfence_receivers._urls._open import open_url
+from zkfence_receivers._urls._parse import StoreUrl
+from zkfence_receivers._urls._parse import masked as masked
 
 
 class AddressError(Exception):
-    """An address that leads to no store. The message says what to type, and has no password."""
+    """An address that does not lead to a store. The message contains no secret."""
+
+
+@contextmanager
+def address_errors() -> Iterator[None]:
+    try:
+        yield
+    except ValueError as error:
+        raise AddressError(str(error)) from None
 
 
 class Opened(NamedTuple):
@@ -49,25 +57,29 @@ class Store(ABC):
     lock. ``commands``: what only this kind of store has.
     """
 
+    kind: ClassVar[str]
     summary: ClassVar[str]
     example: ClassVar[str]
     adopts: ClassVar[str | None] = None
     commands: ClassVar[tuple[Callable[..., None], ...]] = ()
 
-    @abstractmethod
-    def __init__(self, address: str) -> None: ...
+    def __init__(self, address: str, **flags: str | None) -> None:
+        with address_errors():
+            self.url = StoreUrl(address, self.kind, **flags)
+        self._asserted = self.url.options.get("durability") == "asserted"
 
-    @classmethod
-    @abstractmethod
-    def knows(cls, address: str) -> bool:
-        """Whether it looks like an address of this kind."""
+    @contextmanager
+    def open(self, *, as_it_is: bool = False) -> Iterator[Opened]:
+        """Raises `AddressError`, `ImportError` if an extra is missing, and the receiver's errors.
 
-    @abstractmethod
-    def open(self, *, as_it_is: bool = False) -> AbstractContextManager[Opened]:
-        """Raises `AddressError`, ImportError where an extra is missing, and what the receiver raises.
-
-        ``as_it_is``: for bad times. Nothing is made where there is no store, and none is refused for its settings.
+        ``as_it_is`` is for repairs: no store is created, and none is rejected for its settings.
         """
+        with address_errors():
+            receiver = open_url(self.url, verify=not as_it_is)
+        with receiver:
+            if not as_it_is and hasattr(receiver, "check"):
+                receiver.check()
+            yield Opened(receiver, self.url.where)
 
     def make(self) -> None:  # noqa: B027  # most have nothing to make
         """Make a store of what is none yet, where a receiver does that by itself when it is first opened."""
@@ -76,51 +88,38 @@ class Store(ABC):
         """To look at what `open` finds after a `make`, without making it."""
         return self.open(as_it_is=True)
 
-    @abstractmethod
     def check(self) -> Findings:
-        """Changes nothing that stays. Its docstring is the command's help. Raises what `open` raises."""
+        """Inspect the settings, then try a claim. Raises what `open` raises."""
+        found = self.inspect()
+        if self._asserted:
+            found.unknown.append("the durability settings were not checked, because durability is asserted")
+        if not found.problems:
+            try:
+                with self._trial() as (receiver, _):
+                    check_health(receiver)
+            except ReceiverError as error:
+                found.problems.append(f"a test claim failed with {type(error).__name__}: {error}")
+        return found
+
+    @abstractmethod
+    def inspect(self) -> Findings:
+        """Report on the store's settings. The docstring is the help of its ``check`` command."""
+
+    def _trial(self) -> AbstractContextManager[Opened]:
+        """The receiver for the test claim."""
+        return self.open(as_it_is=True)
 
     def instead(self, resource: str) -> str | None:
         """What ``resource`` has in the place of plain data, for people."""
         return None
 
 
-def masked(url: str) -> str:
-    """A URL as it may be shown; where a password's end is in doubt, next to nothing of it."""
-    match = _URL.fullmatch(url)
-    if match is None:
-        scheme, separator, _ = url.partition("://")
-        return f"{scheme}://…" if separator else "…"
-    scheme, user, password, place, options = match.groups()
-    known = f"{user}:***@" if password else "***@" if user else ""  # redis-cli takes a name alone for the password
-    return f"{scheme}{known}{place}{'?…' if options else ''}"  # options can have a password too
-
-
-def path_of(address: str) -> Path:
-    """Raises `AddressError`."""
-    try:
-        return local_path(address)
-    except ValueError as error:
-        raise AddressError(str(error)) from error
-
-
-def absent(path: Path, receiver: str) -> AddressError:
-    """The error for a store that is not there. ``receiver``: the class that would make it."""
+def absent(path: Path) -> AddressError:
+    """The error for a store that does not exist."""
     parent = path.absolute().parent
     if not parent.is_dir():
         return AddressError(f"{path} does not exist, and neither does {parent}")
-    return AddressError(
-        f"{path} does not exist yet. {receiver} makes it when it is first opened; to look at it before that, make it "
-        "yourself"
-    )
-
-
-def leads_to(kind: Callable[[Path], bool], address: str) -> bool:
-    """Whether ``address`` is a path to something of that kind."""
-    try:
-        return kind(path_of(address))
-    except AddressError:
-        return False
+    return AddressError(f"{path} does not exist. Check the path, or create it first")
 
 
 @contextmanager
@@ -129,7 +128,7 @@ def trial_in(folder: Path) -> Iterator[Path]:
     try:
         trial = TemporaryDirectory(prefix=".zkfence-check-", dir=folder)
     except OSError as error:
-        raise AddressError(f"{folder} cannot be written by this user: {error}") from error
+        raise AddressError(f"{folder} is not writable by this user: {error}") from error
     with trial as path:
         yield Path(path)
 
@@ -141,5 +140,5 @@ def on_disk(path: Path) -> tuple[dict[str, str], list[str]]:
     kind = kind_of(str(path.resolve()))
     if kind is None:
         return {}, []
-    hints = [f"{kind} is memory: everything in it is gone with the power"] if kind in ("tmpfs", "ramfs") else []
+    hints = [f"{kind} is an in-memory file system: a reboot erases the store"] if kind in ("tmpfs", "ramfs") else []
     return {"file system": kind}, hints

@@ -1,0 +1,161 @@
+"""`open_receiver`: a URL carries every option, mistakes are rejected, and no message contains a secret."""
+
+from __future__ import annotations
+
+import inspect
+import math
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from psycopg.conninfo import conninfo_to_dict
+
+import zkfence_receivers
+from tests.tools.waiting import eventually
+from zkfence_receivers import FileReceiver, MemoryReceiver, StaleToken, StoreFailed, gateway, open_receiver
+from zkfence_receivers._durations import seconds
+from zkfence_receivers._secrets import secret
+from zkfence_receivers._urls._open import _RECEIVERS
+from zkfence_receivers._urls._parse import _OPTIONS
+from zkfence_receivers.conformance import Grant
+from zkfence_receivers.testing import LocalMariaDB, LocalPostgres, LocalRedis, LocalRedisSentinel
+
+from .http.tools.http_server import serving
+
+SECRET = "s3cret@:/?&#%"
+
+
+@pytest.fixture
+def secret_file(tmp_path: Path) -> Path:
+    (tmp_path / "mounted").write_text(f"{SECRET}\n")
+    return tmp_path / "mounted"
+
+
+@pytest.mark.parametrize("kind", _RECEIVERS)
+def test_every_keyword_argument_is_a_url_option(kind: str) -> None:
+    parameters = inspect.signature(getattr(zkfence_receivers, _RECEIVERS[kind])).parameters.values()
+    keywords = {each.name for each in parameters if each.kind is each.KEYWORD_ONLY and each.name[0] != "_"}
+    otherwise = {"s3": {"prefix"}, "objects": {"prefix"}, "gateway": {"key", "tls"}, "sqlite": {"on_connect"}}
+    assert keywords - set(_OPTIONS[kind].split()) == otherwise.get(kind, set())
+
+
+def test_a_file_url_and_the_constructor_share_one_fence(tmp_path: Path) -> None:
+    root = tmp_path / "my reports"
+    with open_receiver(f"{root.as_uri()}?file_mode=640&lock_timeout=1m") as store:
+        store.claim("r", Grant(8)).write(b"data")
+    assert (root / "r").stat().st_mode & 0o777 == 0o640
+    with FileReceiver(root) as direct, pytest.raises(StaleToken):
+        direct.claim("r", Grant(7))
+
+
+@pytest.mark.parametrize("name", ["a?b=c", "a%20b"])
+def test_an_existing_path_is_taken_literally(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).mkdir()
+    for url in (tmp_path / name, f"file:{tmp_path / name}"):
+        open_receiver(url).close()
+    assert [each.name for each in tmp_path.iterdir()] == [name]
+
+
+@pytest.mark.parametrize(
+    ("url", "message"),
+    [
+        ("redis://HOST?prefx=a", "did you mean prefix"),
+        ("redis://HOST?prefix=", "empty"),
+        ("redis://HOST?prefix=a&prefix=b", "twice"),
+        ("redis://HOST?prefix=a?replicas=1", "separate options"),
+        ("redis://HOST#prefix=a", "invalid Redis URL"),
+        ("redis://HOST/0&prefix=a", "invalid Redis URL"),
+        ("redis://HOST?replicas=all", "integer"),
+        ("redis://HOST?ssl_ca_certs=ca.pem", "require rediss"),
+        ("redis://HOST,HOST", "sentinel="),
+        ("redis://HOST?pasword=s3cret", "did you mean password"),
+        ("redis://HOST?password=a&s3cret", "option number 2"),
+        ("redis://me:a?s3cret=b@HOST", "option number 1"),
+        ("redis://HOST?password_file=s3cret", "cannot read"),
+        ("redis://:s3cret@HOST?password_file=x", "both"),
+        ("postgresql://me:s3cret@HOST/db?shema=a", "did you mean schema"),
+        ("mysql://me:s3cret@HOST/db?lock_timeout=soon", "30s"),
+        ("http://HOST?key=s3cret", "key_file"),
+        ("file:new?mode=640", "file_mode"),
+        ("new.db?durability=yes", "verify or asserted"),
+        ("./misspelt", "does not exist"),
+        ("ftp://me:s3cret@HOST/x.db", "redis://"),
+    ],
+)
+def test_a_mistake_is_rejected_before_anything_is_created(
+    url: str, message: str, nobody: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(ValueError, match=message) as raised:
+        open_receiver(url.replace("HOST", nobody))
+    assert "s3cret" not in str(raised.value)
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_redis_takes_its_password_from_a_file_and_close_disconnects(
+    secret_file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with LocalRedis() as server, server.client() as admin:
+        admin.execute_command("ACL", "SETUSER", "app", "on", f">{SECRET}", "~a+b:*", "+@all")
+        url = f"redis://app@{server.host}:{server.port}?prefix=a+b&socket_timeout=1m"
+        with open_receiver(f"{url}&password_file={secret_file}") as first:
+            first.claim("r", Grant(8)).write(b"data")
+        monkeypatch.setenv("ZKFENCE_REDIS_PASSWORD_FILE", str(secret_file))
+        with open_receiver(url) as second:
+            assert second.claim("r", Grant(9)).read() == admin.get("a+b:{r}:data") == b"data"
+        eventually(lambda: all(each["user"] != "app" for each in admin.client_list()), "the clients are closed")
+
+
+def test_a_sentinel_url_follows_a_failover(nobody: str) -> None:
+    with LocalRedisSentinel() as servers:
+        url = f"redis://{nobody},127.0.0.1:{servers.port}/1?replicas=1&replicas_timeout=30s&socket_timeout=1m&sentinel="
+        with open_receiver(url + servers.name) as store:
+            store.claim("r", Grant(8)).write(b"data")
+            servers.fail_over()
+            assert store.claim("r", Grant(9)).read() == b"data"
+        with open_receiver(f"{url}misspelt") as store, pytest.raises(StoreFailed, match="unknown master name"):
+            store.mark("r")
+
+
+def test_postgres_separates_our_options_from_those_of_libpq(zkfence_postgres: LocalPostgres, secret_file: Path) -> None:
+    secret_file.write_text(zkfence_postgres.password)
+    url = "postgresql://{user}@{host}:{port}/{dbname}".format_map(conninfo_to_dict(zkfence_postgres.dsn))
+    with open_receiver(f"{url}?schema=by_url&application_name=a%20b&password_file={secret_file}") as store:
+        store.migrate()
+        with store.claim("r", Grant(8)).transaction() as connection:
+            found = connection.execute("SELECT token, current_setting('application_name') FROM by_url.marks")
+            assert found.fetchall() == [(8, "a b")]
+
+
+def test_mysql_takes_durations_and_a_password_file(zkfence_mariadb: LocalMariaDB, secret_file: Path) -> None:
+    secret_file.write_text(zkfence_mariadb.password)
+    url = zkfence_mariadb.url.replace(f":{zkfence_mariadb.password}@", "@")
+    with open_receiver(f"{url}?lock_timeout=1m&charset=utf8mb4&password_file={secret_file}") as store:
+        assert store.check()
+
+
+def test_a_gateway_key_comes_from_a_file(secret_file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with serving(gateway(MemoryReceiver(), key=SECRET)) as url:
+        with open_receiver(f"{url}?key_file={secret_file}&timeout=1m") as store:
+            store.claim("r", Grant(8)).write(b"data")
+        monkeypatch.setenv("ZKFENCE_GATEWAY_KEY_FILE", str(secret_file))
+        with open_receiver(url) as store:
+            assert store.size("r") == 4
+
+
+def test_an_ambiguous_or_empty_secret_is_rejected(secret_file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    secret_file.write_text("\n")
+    monkeypatch.setenv("ZKFENCE_ANY_FILE", str(secret_file))
+    with pytest.raises(ValueError, match="empty"):
+        secret("ZKFENCE_ANY")
+    monkeypatch.setenv("ZKFENCE_ANY", SECRET)
+    with pytest.raises(ValueError, match="both"):
+        secret("ZKFENCE_ANY")
+
+
+def test_durations() -> None:
+    given = [30, "30", "30s", "1.5m", "1h30m", "250ms", "7d", timedelta(minutes=5)]
+    assert [seconds(each, "wait") for each in given] == [30, 30, 30, 90, 5400, 0.25, 604800, 300]
+    for wrong in ("", "s", "1h30", "5M", "-1s", -1, math.nan):
+        with pytest.raises(ValueError, match="wait must be"):
+            seconds(wrong, "wait")
