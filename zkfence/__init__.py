@@ -1,13 +1,26 @@
-"""Distributed locks on ZooKeeper whose every grant carries a fencing token.
+"""Distributed locks on ZooKeeper with fencing tokens.
 
-A lock tells workers who should act. It cannot stop a worker that was paused, lost its lease and wakes up too late:
-only the storage can. ``zkfence_receivers`` is that half.
+A lock decides which worker should act, but cannot stop a paused worker that resumes after its session has expired. Only
+the storage can reject that worker's writes. ``zkfence_receivers`` implements the storage side.
+
+The implementation is in private modules:
+
+- ``_lock``, ``_lock_async``, ``_lock_base``: locks for threads and asyncio, and their shared code.
+- ``_grant``, ``_grant_async``, ``_grant_base``: grants. ``_grant_common`` is the part shared with etcd.
+- ``_lock_set``, ``_lock_set_async``, ``_lock_set_base``: acquiring multiple locks.
+- ``_leadership``, ``_leadership_async``, ``_leadership_base``: leader election.
+- ``_connect``, ``_connect_async``: creating clients. ``_config`` reads their settings; ``_acl_text`` parses ACLs.
+- ``_errors``: exceptions. ``_contender`` describes a holder or waiter; ``_arguments`` reports unknown arguments.
+- ``_pending``: awaitables that also support ``async with``.
+- ``_clock``: the clock for deadlines. ``_signals``: graceful shutdown.
+- ``_logging``: the non-blocking logger, required in all code that can run while a lock is held.
+- ``_admin``, ``_repair``: inspection, cleanup and repair for operators.
+- ``_core``: the protocol without I/O. ``_session`` runs it over the ZooKeeper connection in ``_client``.
+- ``_etcd``: the locks exported by ``etcd``.
+
+``aio`` exports the asyncio API, and ``events`` and ``telemetry`` provide monitoring. ``cli`` is the command line,
+``testing`` has test servers, and ``verify`` checks recorded histories.
 """
-
-# `_lock` and `_grant` are what users hold, each with its `…_async` and `…_base` beside it, and so are `_lock_set`,
-# several locks at once, and `_leadership`, which takes a lock again and again. `_connect` makes clients, `_signals`
-# gives locks back when the process has to end, `_repair` and `_admin` are for operators. Below them `_core` is the
-# protocol, `_session` runs it, `_client` is the way to ZooKeeper.
 
 from __future__ import annotations
 

@@ -9,11 +9,11 @@ from zkfence_receivers.words import Token
 
 @dataclass(frozen=True, slots=True)
 class Contender:
-    """One who holds a lock, or waits for it. A snapshot: it may be over by the time that it is read."""
+    """A holder of a lock, or a waiter. This is a snapshot and may already be out of date."""
 
     holds: bool
     token: Token | None
-    """What it was granted, or will be. ``None`` for one that waits for a semaphore, whose slot is not known yet."""
+    """Its current or future token. ``None`` for a semaphore waiter, whose slot is not known yet."""
     holder: str
     """The GUID of the acquisition: ``grant.holder``."""
     mode: str
@@ -22,18 +22,18 @@ class Contender:
     pid: int
     info: str
     since: float
-    """When it began to contend, in seconds since 1970, by its own clock."""
+    """When the acquisition started, as a Unix timestamp from the contender's clock."""
     session_id: int
     path: str
-    """Its node. Who deletes it takes the lock, or the place in the line, away from it."""
+    """Its node. Deleting the node revokes the lock or the position in the queue."""
     held_since: float | None = None
-    """When it was granted the lock, in seconds since 1970, by its own clock. ``None`` for one that waits, and for one
-    that has only just been granted it: a holder writes it down a second later, or up to a third of its session timeout.
+    """When the lock was granted, as a Unix timestamp from the holder's clock. ``None`` for a waiter, and until the
+    holder publishes it, which takes between one second and a third of the session timeout.
     """
 
     @property
     def described(self) -> str:
-        """Who it is, for a message."""
+        """A description for use in messages."""
         info = f" ({self.info})" if self.info else ""
         who = f"process {self.pid} on {self.host}{info}" if self.host else self.info  # a repair does not say more
         return f"{who}, token {self.token.dotted}" if self.token else who

@@ -1,26 +1,26 @@
-"""What the worker's side raises.
+"""Errors raised by locks.
 
 ::
 
     ZkfenceError
     └── LockError
         ├── LockTimeout          the lock did not become free in time
-        │   └── NoAnswer         … or nobody knows: ZooKeeper did not answer; a NotConnected, too
+        │   └── NoAnswer         the servers did not respond; also a NotConnected
         ├── LockCancelled        another thread has cancelled the acquisition
-        ├── LockLost             the grant is over: session lost or node deleted
+        ├── LockLost             the session expired or the node was deleted
         ├── GrantReleased        the grant was released here
         ├── ForkedError          the grant belongs to the process that forked
         ├── WouldDeadlock        the caller holds the lock already and would wait for itself
         ├── MixedKinds           the lock is in use as another kind of lock
         ├── TooManyLocks         the session has no room for another node
         ├── NotConnected         the client is not started, or closed
-        ├── AccessDenied         ZooKeeper refuses: ACL or authentication
+        ├── AccessDenied         missing permission or failed authentication
         ├── NamespaceDamaged     a node is missing or unreadable; nothing was changed
-        ├── MissingChroot        the path behind the hosts does not exist
-        ├── ForeignNode          somebody else's node stands where a contender belongs
+        ├── MissingChroot        the chroot of the connection string does not exist
+        ├── ForeignNode          another program's node blocks the lock
         ├── EpochExhausted       2**32 epochs were issued in the namespace
-        ├── RepairRefused        a repair command would do harm, or is at the wrong place
-        └── ZooKeeperFailed      ZooKeeper answered with an error that a lock cannot handle
+        ├── RepairRefused        a repair is unsafe or has nothing to repair
+        └── ZooKeeperFailed      ZooKeeper returned an unexpected error
 """
 
 from __future__ import annotations
@@ -32,36 +32,36 @@ from ._contender import Contender
 
 
 class LockError(ZkfenceError):
-    """The root of what the worker's side raises."""
+    """Base class for errors raised by locks."""
 
 
 class LockTimeout(LockError):
-    """The lock did not become free before the deadline; nothing of this acquisition stays behind.
+    """The lock did not become free before the timeout. The caller has left the queue.
 
-    ``lock_name`` and ``timeout`` (seconds) are those of the call. ``holder`` is who held the lock a moment before the
-    deadline (the first one, where several did); ``None`` where that is not known, as after a call that did not wait.
+    ``lock_name`` and ``timeout`` (seconds) are those of the call. ``holder`` is the first holder shortly before the
+    timeout. It is ``None`` if the lookup did not finish in time, and with ``timeout=0``, which skips the lookup.
     """
 
     holder: Contender | None = None
 
     def __init__(self, lock_name: str, timeout: float, holder: Contender | None = None) -> None:
-        who = "" if holder is None else f": {holder.described} has it"
-        super().__init__(f"lock {lock_name!r} was not free within {timeout:g} s{who}; try again, or allow more time")
+        who = "" if holder is None else f": held by {holder.described}"
+        super().__init__(f"lock {lock_name!r} was not free within {timeout:g} s{who}; retry, or increase the timeout")
         self.lock_name = lock_name
         self.timeout = timeout
         self.holder = holder
 
 
 class LockCancelled(LockError):
-    """The acquisition was ended by the lock's `cancel`; nothing of it stays behind."""
+    """The acquisition was cancelled with the lock's `cancel` method. The caller has left the queue."""
 
     def __init__(self, lock_name: str) -> None:
-        super().__init__(f"the acquisition of lock {lock_name!r} was cancelled by cancel(); acquire again if need be")
+        super().__init__(f"the acquisition of lock {lock_name!r} was cancelled by cancel(); acquire again if needed")
         self.lock_name = lock_name
 
 
 class LockLost(LockError):
-    """The grant is over, and another worker may hold the lock. Terminal: acquire again for a new token."""
+    """The grant is no longer valid, and another worker may hold the lock. Acquire again for a new token."""
 
     def __init__(self, lock_name: str, reason: str) -> None:
         super().__init__(
@@ -81,7 +81,7 @@ class GrantReleased(LockError):
 
 
 class ForkedError(LockError):
-    """A child process holds nothing of what its parent holds."""
+    """A child process used a grant or client that belongs to its parent."""
 
     def __init__(self, lock_name: str) -> None:
         what = f"the grant of lock {lock_name!r}" if lock_name else "this ZooKeeper client"
@@ -90,71 +90,71 @@ class ForkedError(LockError):
 
 
 class WouldDeadlock(LockError):
-    """The same thread or task holds the lock already, and would wait for itself for ever."""
+    """The calling thread or task already holds the lock and would wait for itself indefinitely."""
 
     def __init__(self, lock_name: str, held: str, advice: str = "") -> None:
-        """``advice``: where the usual one does not fit."""
-        advice = advice or "pass its grant on, release it first, or make the lock with reentrant=True"
+        """``advice`` replaces the default advice in the message."""
+        advice = advice or "reuse its grant, release it first, or create the lock with reentrant=True"
         super().__init__(
-            f"this thread or task holds {held} of lock {lock_name!r} already and would wait for itself: {advice}"
+            f"this thread or task already holds {held} of lock {lock_name!r} and would wait for itself: {advice}"
         )
         self.lock_name = lock_name
         self.held = held
 
 
 class MixedKinds(LockError):
-    """One name is used for locks of different kinds, or for semaphores with different numbers of permits, at once.
+    """One name is used concurrently for different kinds of locks, or for semaphores with different ``permits``.
 
-    ``path`` is the node of the other one. Nothing of this acquisition stays behind.
+    ``path`` is the conflicting node. The caller has left the queue.
     """
 
     def __init__(self, lock_name: str, path: str) -> None:
         super().__init__(
-            f"lock {lock_name!r} is in use as another kind of lock, or with another number of permits ({path}). "
-            "Use one kind per name, and let the others finish before you change it"
+            f"lock {lock_name!r} is in use as another kind of lock, or with a different number of permits ({path}). "
+            "Use one kind per name, and wait for its current users to finish before changing it"
         )
         self.lock_name = lock_name
         self.path = path
 
 
 class TooManyLocks(LockError):
-    """The session's nodes have taken all the room that one session may take; nothing was sent.
+    """The session has reached its limit on lock nodes. No request was sent.
 
-    When a session ends, ZooKeeper lists its nodes in one record; one that is larger than ``jute.maxbuffer`` (1 MB)
-    takes the whole ensemble down (ZOOKEEPER-4306). ``limit`` is in bytes.
+    When a session closes, ZooKeeper lists its nodes in one record. A record larger than ``jute.maxbuffer`` (1 MB) takes
+    the whole ensemble down (ZOOKEEPER-4306). ``limit`` is in bytes.
     """
 
     def __init__(self, lock_name: str, limit: int) -> None:
         super().__init__(
-            f"no room for lock {lock_name!r}: the paths of this session's nodes have {limit} bytes already, and a "
-            "session that ends with more of them could stop the ensemble. Use shorter names, or further clients"
+            f"cannot acquire lock {lock_name!r}: this session's node paths have reached the limit of {limit} bytes, "
+            "and closing a larger session could stop the ensemble. Use shorter names or more clients"
         )
         self.lock_name = lock_name
         self.limit = limit
 
 
 class NotConnected(LockError):
-    """There is no ZooKeeper to work with: no server answers, or the client was never started, or it is closed."""
+    """No server responds, or the client is not started or is closed."""
 
 
 class NoAnswer(LockTimeout, NotConnected):
-    """ZooKeeper did not answer before the deadline, so that nobody knows whether the lock is free."""
+    """The servers did not respond before the timeout, so the state of the lock is unknown."""
 
     def __init__(self, lock_name: str, timeout: float, *, servers: str = "ZooKeeper") -> None:
         LockError.__init__(
             self,
-            f"{servers} did not answer within {timeout:g} s, so nobody knows whether lock {lock_name!r} is free. "
-            "Are the servers up, and does the network reach them?",
+            f"{servers} did not respond within {timeout:g} s, so the state of lock {lock_name!r} is unknown. Check "
+            "that the servers are running and reachable",
         )
         self.lock_name = lock_name
         self.timeout = timeout
 
 
 class AccessDenied(LockError):
-    """ZooKeeper refuses the operation to this client: its ACL or authentication does not permit it.
+    """Authentication failed, or an ACL denies the operation.
 
-    ``path`` is the node that it was about, and ``permission`` what the client lacks there (CREATE and DELETE: on the
-    node above it), as ZooKeeper calls it; both empty where that cannot be told.
+    ``path`` is the affected node and ``permission`` the missing ZooKeeper permission. CREATE and DELETE refer to the
+    parent node. Both attributes are empty if unknown.
     """
 
     def __init__(self, message: str, *, path: str = "", permission: str = "") -> None:
@@ -164,49 +164,49 @@ class AccessDenied(LockError):
 
 
 class NamespaceDamaged(LockError):
-    """A node of the namespace is missing or cannot be understood. ``path`` is the node; nothing was changed."""
+    """A node of the namespace is missing or invalid. ``path`` is that node. Nothing was changed."""
 
     def __init__(self, path: str, reason: str) -> None:
         super().__init__(
-            f"{path}: {reason}. Nothing was changed, because a fresh start could issue old tokens again. "
-            "Was the namespace deleted halfway? Then delete the rest of it. Otherwise restore the node from a backup, "
-            "or use another namespace (receivers will then ask for new resources)"
+            f"{path}: {reason}. Nothing was changed, because recreating it could reissue old tokens. If the namespace "
+            "was partly deleted, delete the rest of it. Otherwise restore the node from a backup, or use another "
+            "namespace with new resources"
         )
         self.path = path
         self.reason = reason
 
 
 class MissingChroot(LockError):
-    """The chroot of the connection string does not exist, and cannot be made from inside it."""
+    """The chroot of the connection string does not exist. A chrooted client cannot create it."""
 
     def __init__(self) -> None:
-        super().__init__("the path behind the hosts (the chroot) does not exist in ZooKeeper: create it first")
+        super().__init__("the chroot of the connection string does not exist in ZooKeeper: create it first")
 
 
 class ForeignNode(LockError):
-    """A node that zkfence did not make stands where the next contender belongs. ``path`` is that node."""
+    """A node that zkfence did not create occupies the next contender's path. ``path`` is that node."""
 
     def __init__(self, path: str) -> None:
         super().__init__(
-            f"{path} was not made by this lock and blocks it: nothing else may live there. Find out who made it, "
-            "and delete it"
+            f"{path} was not created by zkfence and blocks the lock. Find the program that created it, and delete the "
+            "node"
         )
         self.path = path
 
 
 class EpochExhausted(LockError):
-    """The namespace has issued 2**32 epochs; use another namespace, and do not name locks after jobs."""
+    """The namespace has issued 2**32 epochs. Use another namespace, and reuse lock names."""
 
     def __init__(self, namespace: str) -> None:
         super().__init__(
-            f"namespace {namespace} has issued its last epoch; use another namespace, and fewer lock names that are new"
+            f"namespace {namespace} has issued its last epoch; use another namespace, and reuse lock names"
         )
         self.namespace = namespace
 
 
 class RepairRefused(LockError):
-    """A repair would probably do harm, or has nothing to work on; nothing was changed."""
+    """A repair is probably harmful, or there is nothing to repair. Nothing was changed."""
 
 
 class ZooKeeperFailed(LockError):
-    """ZooKeeper answered with an error that no lock can handle; the cause is chained."""
+    """ZooKeeper returned an error that the lock cannot handle. See ``__cause__``."""

@@ -25,13 +25,12 @@ _callbacks: Final[set[asyncio.Task[None]]] = set()  # an event loop alone does n
 
 
 class Grant(GrantBase):
-    """One grant of one lock. An async context manager: leaving it releases the lock.
+    """A held lock and its fencing token. As an async context manager, it releases the lock on exit.
 
-    ``token`` is larger than that of every earlier grant of the same lock. That the grant still *holds* can never be
-    known for sure: `check` and `lost` tell as soon as this process can know, and may be late. The promise is the
-    receiver's: claim the resource there, and write through the handle.
+    A process can never be certain that it still holds a lock: `check` and `lost` may report a loss too late. To protect
+    data, claim the resource at a receiver and write through the handle.
 
-    It belongs to the event loop on which it was granted; `release` works on any.
+    The grant is bound to the event loop that acquired it, but `release` works on any loop.
     """
 
     __slots__ = ("_loop",)
@@ -60,8 +59,7 @@ class Grant(GrantBase):
 
     @property
     def lost(self) -> asyncio.Event:
-        """Set when the grant is known to be lost: its node was deleted, the session is over, or the local deadline is
-        about to pass without an answer."""
+        """An event that is set when the node is deleted, the session expires or the local deadline is about to pass."""
         if self._lost is None:
             self._lost = event = asyncio.Event()
             self._holding.when_lost(lambda: self._on_loop(event.set))
@@ -70,9 +68,10 @@ class Grant(GrantBase):
         return self._lost
 
     def on_lost(self, callback: Callable[[Grant], object]) -> None:
-        """Call ``callback(grant)`` once when the grant is lost, in a task of its own; at once if it is lost already.
+        """Call ``callback(grant)`` once, in a new task, when the grant is lost, or immediately if it already is.
 
-        A coroutine that it returns is awaited. It may release and acquire. It is not called after a release.
+        The callback may be a coroutine function, and may release and acquire. It is not called for a grant that was
+        released first.
         """
         context = contextvars.copy_context()
         was_lost = self._holding.state is State.LOST  # before the release, if there was one
@@ -84,11 +83,11 @@ class Grant(GrantBase):
         self._holding.when_lost(lost)
 
     async def release(self) -> None:
-        """Give the lock back: delete exactly the own node, and wait for the answer, for one session timeout at most.
+        """Release the lock, waiting up to one session timeout for confirmation.
 
-        May be called again, and after a loss: then nothing is deleted that is not the own node. What cannot be
-        confirmed goes on in the background, and so does a release that is cancelled. In a forked child it does
-        nothing: the grant is the parent's. With ``reentrant=True``, the last release gives the lock back.
+        An unconfirmed or interrupted release continues in the background. Only this grant's node is deleted, so it is
+        safe to release twice or after a loss. In a forked child the call does nothing. With ``reentrant=True``, the
+        last release frees the lock.
         """
         try:
             holding, session = self._holding, self._holding.session
@@ -103,12 +102,13 @@ class Grant(GrantBase):
             raise
 
     async def downgrade(self) -> Grant:
-        """Become a reader without a gap: no writer gets in between, and readers that wait right behind hold at once.
+        """Atomically convert a write grant to a read grant with the same token, and return it.
 
-        Returns the reader's grant, with the same token. This one is over then, and so are its handles at receivers:
-        claim with the new one what you go on reading. Raises `LockLost` where the lock was lost, and `RuntimeError` for
-        a grant that is no writer's, or not the only one of a reentrant holder. Where it is interrupted, the lock is
-        given back.
+        No other writer can acquire in between, and readers next in the queue are granted immediately. This grant and
+        its handles become invalid, so claim again with the new grant. If the call is interrupted, the lock is released.
+
+        Raises `LockLost` if the lock was lost, and `RuntimeError` if this is not a write grant or a reentrant holder
+        has other grants.
         """
         self._check_downgrade()
         holding, session = self._holding, self._holding.session

@@ -30,7 +30,7 @@ class GrantBase(CommonGrant):
     __slots__ = ("_holding", "_is_released", "_lost", "_raises_if_lost")
 
     def __init__(self, holding: Holding, *, raises_if_lost: bool = False) -> None:
-        """``raises_if_lost``: at the end of its block."""
+        """Grants are created by a lock's ``acquire`` method."""
         self._holding = holding
         self._is_released = False
         self._raises_if_lost = raises_if_lost
@@ -44,7 +44,7 @@ class GrantBase(CommonGrant):
 
     @property
     def lock_name(self) -> str:
-        """The lock whose token this is; for a semaphore, the lock of the slot."""
+        """The name of the lock. For a semaphore, the name of the slot's lock."""
         return self._holding.lock_name
 
     @property
@@ -54,12 +54,12 @@ class GrantBase(CommonGrant):
 
     @property
     def mode(self) -> Mode:
-        """What a receiver lets this grant do: a reader's grant only reads."""
+        """The access that receivers allow: a read lock's grant cannot write."""
         return self._holding.mode
 
     @property
     def slot(self) -> int | None:
-        """Which of a semaphore's slots this is, from 0; ``None`` for other locks."""
+        """The semaphore slot, starting at 0. ``None`` for other locks."""
         return self._holding.granted.slot
 
     @property
@@ -81,7 +81,7 @@ class GrantBase(CommonGrant):
         if holding.state is not State.HELD or os.getpid() != session.pid or session.closed:
             return
         warnings.warn(
-            f"{self!r} was dropped without a release: the lock stays held until its client ends",
+            f"{self!r} was dropped without a release: the lock stays held until its client is closed",
             ResourceWarning,
             stacklevel=2,
             source=self,
@@ -103,31 +103,30 @@ class GrantBase(CommonGrant):
         return LockLost(self.lock_name, holding.reason) if holding.look() is State.LOST else None
 
     def check(self) -> None:
-        """Raise `LockLost`, `GrantReleased` or `ForkedError` if the grant is known to be over.
+        """Raise `LockLost`, `GrantReleased` or `ForkedError` if the grant is known to be invalid.
 
-        Returning proves nothing: it can be stale the moment it returns.
+        A successful check is not a guarantee: the lock can be lost immediately afterwards.
         """
         if self._is_released:
             raise GrantReleased(self.lock_name)
         self._holding.check()
 
     def remaining(self) -> float:
-        """Seconds until the local deadline: the session surely lives so long, if nothing more is heard of ZooKeeper. 0
-        for a grant that is over.
+        """Return the seconds until the local deadline, or 0 if the grant is lost or released.
 
-        Counted from the sending of an acknowledged write to the quorum that ZooKeeper's leader has certainly heard of,
-        less a margin for clocks, on a clock that also counts suspend. A heartbeat moves it on. No promise: the process
-        may be paused in the next moment, and clocks may be wrong. See also `deadline_is_verified`.
+        The session cannot expire before the deadline. It is counted from the last acknowledged write known to have
+        reached ZooKeeper's leader, minus a margin for clock drift, on a clock that includes suspend. Heartbeats extend
+        it. It does not protect against a process pause or a faulty clock. See also `deadline_is_verified`.
         """
         return 0.0 if self._is_released else self._holding.remaining()
 
     @property
     def deadline_is_verified(self) -> bool:
-        """Whether the local deadline counts with the session timeout that the servers have *granted*.
+        """Whether the local deadline is based on the negotiated session timeout.
 
-        ``False``: only the one that they were asked for is known. Servers lower it to what their
-        ``maxSessionTimeout`` allows, without a word, and then another worker may have the lock long before `lost` is
-        set. Make the client with `zkfence.connect`, or tell the lock what the servers grant: ``session_timeout=``.
+        If false, only the requested timeout is known. Servers silently lower it to ``maxSessionTimeout``, so another
+        worker may get the lock long before `lost` is set. Use `zkfence.connect`, or pass the negotiated value to the
+        lock as ``session_timeout``.
         """
         return self._holding.session.deadline_is_verified
 
@@ -139,8 +138,8 @@ class GrantBase(CommonGrant):
             raise RuntimeError(f"only a writer's grant can be downgraded, and this one of {self.lock_name!r} is {kind}")
         if self._holding.is_shared:
             raise RuntimeError(
-                f"lock {self.lock_name!r} was acquired again by its holder: release the other grants before you "
-                "downgrade this one, for they may write"
+                f"lock {self.lock_name!r} was acquired reentrantly: release the other grants before downgrading, "
+                "because they can still write"
             )
 
     def delegate(self) -> Stamp:
@@ -162,9 +161,10 @@ class GrantBase(CommonGrant):
         return self._holding.stamps(resource)
 
     def diagnose(self, error: StaleToken) -> Refused:
-        """What the refusal of this grant's claim means: `TokenRegressed` if ZooKeeper confirms that the grant still
-        holds the lock, for then nobody can have had a later token; otherwise, and where that is not certain within
-        five seconds, ``error`` itself. It blocks that long; receivers ask, those for asyncio in a thread.
+        """Explain a rejected claim. Receivers call this method, which blocks for up to five seconds.
+
+        Returns `TokenRegressed` if ZooKeeper confirms that this grant still holds the lock, because no newer token can
+        then have been issued. Otherwise returns ``error``.
         """
         return error if self._is_released else diagnose(self._holding, error)
 
@@ -190,7 +190,7 @@ def diagnose(holding: Holding, error: StaleToken) -> Refused:
             if not driver.run(steps):
                 return error
     except Exception:
-        _log.debug("whether lock %r is still held could not be found out", attempt.lock_name, exc_info=True)
+        _log.debug("could not determine whether lock %r is still held", attempt.lock_name, exc_info=True)
         return error
     return TokenRegressed(error.resource, error.stamp, error.mark, where=_where(session, attempt.layout.namespace))
 

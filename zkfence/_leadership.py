@@ -25,16 +25,16 @@ def _comes(condition: Callable[[], bool], within: float) -> bool:
 
 
 class Term(TermBase[Grant]):
-    """One turn as the leader. ``grant`` is its grant, with a token of its own.
+    """One term as leader. Each term has a new ``grant`` and token.
 
-    A context manager that gives the grant and releases it at the end. An error that says that this grant is lost
-    (`LockLost`, or `StaleToken` from a store) ends the block, and goes no further: the next term can come.
+    As a context manager, it returns the grant and releases it on exit. It suppresses `LockLost` and `StaleToken` for
+    this grant, so that the loop can continue with the next term.
     """
 
     def lasts(self, seconds: float = 0.0) -> bool:
-        """Wait for so many seconds, or until the work has to end; tells whether it may go on.
+        """Wait up to ``seconds`` and return whether the leader may continue.
 
-        It has to end when the leadership is told to stop, when the lock is lost, and when its deadline comes near: then
+        Returns false as soon as the leadership is stopped, the lock is lost or its deadline is near. In the last case,
         about a tenth of the session timeout is left to finish.
         """
         return not _comes(self._ends, seconds)
@@ -50,25 +50,25 @@ class Term(TermBase[Grant]):
 
 
 class Leadership(LeadershipBase):
-    """Terms as the leader, one after another, until it is told to stop. ::
+    """Leader election: iterate over this worker's terms as leader until it is stopped. ::
 
         for term in zkfence.Leadership(FencedLock(zk, "scheduler"), until=stopping):
             with term as grant:
                 while term.lasts(1.0):
                     ...
 
-    It waits for the lock, over outages of ZooKeeper too. When the body ends, for whatever reason, the lock is given
-    back; a second later it stands in line again. ``break`` and errors that leave the body end the loop. What the lock's
-    ``acquire`` raises does, too: `AccessDenied`, or `NotConnected` where the client is closed.
+    Each iteration waits for the lock, even through ZooKeeper outages. After the loop body, the lock is released, and
+    the worker rejoins the queue a second later. The loop exits on ``break``, on an exception from the body, and on
+    errors from ``acquire``, such as `AccessDenied` or `NotConnected` for a closed client.
 
-    ``until`` is an event that tells it to stop, as `stop` does. The lock object should be its own, because a stop
-    cancels all who wait for the lock with that object. With a `FencedSemaphore`, several lead at a time.
+    Setting the event ``until`` has the same effect as `stop`. Use a dedicated lock object, because stopping cancels all
+    acquisitions on it. A `FencedSemaphore` elects several leaders.
     """
 
     def __init__(self, lock: FencedLock | FencedSemaphore, *, until: Event | None = None) -> None:
         if not isinstance(lock, FencedLock | FencedSemaphore):
             raise TypeError(
-                f"a leadership needs a FencedLock or FencedSemaphore of {type(self).__module__}, not {lock!r}"
+                f"Leadership requires a FencedLock or FencedSemaphore of {type(self).__module__}, got {lock!r}"
             )
         super().__init__(until)
         self._lock = lock

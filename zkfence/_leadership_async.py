@@ -49,17 +49,17 @@ async def _cancelled_when(condition: Callable[[], bool]) -> AsyncIterator[None]:
 
 
 class Term(TermBase[Grant]):
-    """One turn as the leader. ``grant`` is its grant, with a token of its own.
+    """One term as leader. Each term has a new ``grant`` and token.
 
-    An async context manager that gives the grant and releases it at the end. **The block is cancelled** when the work
-    has to end, as `lasts` tells it, and the next term can come. So it can after an error that says that this grant is
-    lost (`LockLost`, or `StaleToken` from a store): it goes no further than the block.
+    As an async context manager, it returns the grant and releases it on exit. **The block is cancelled** when `lasts`
+    would return false. That cancellation is suppressed, as are `LockLost` and `StaleToken` for this grant, so that the
+    loop can continue with the next term.
     """
 
     async def lasts(self, seconds: float = 0.0) -> bool:
-        """Wait for so many seconds, or until the work has to end; tells whether it may go on.
+        """Wait up to ``seconds`` and return whether the leader may continue.
 
-        It has to end when the leadership is told to stop, when the lock is lost, and when its deadline comes near: then
+        Returns false as soon as the leadership is stopped, the lock is lost or its deadline is near. In the last case,
         about a tenth of the session timeout is left to finish.
         """
         return not await _comes(self._ends, seconds)
@@ -80,21 +80,21 @@ class Term(TermBase[Grant]):
 
 
 class Leadership(LeadershipBase):
-    """Terms as the leader, one after another, until it is told to stop. ::
+    """Leader election: iterate over this worker's terms as leader until it is stopped. ::
 
         async for term in zkfence.aio.Leadership(FencedLock(zk, "scheduler")):
-            async with term as grant:  # cancelled when the work has to end
+            async with term as grant:  # cancelled when the term ends
                 ...
 
-    The same as `zkfence.Leadership`, with the same guarantees; threads, tasks and other processes may stand by for one
-    lock side by side. Use ``async with term``: without it, nothing is cancelled, and after a ``break`` or an error the
-    lock is given back a little later, when the event loop comes to it.
+    The guarantees are those of `zkfence.Leadership`. Threads, tasks and processes can take part in the same election.
+    Without ``async with term``, nothing is cancelled, and after ``break`` or an exception the lock is released only
+    when the event loop finalizes the iterator.
     """
 
     def __init__(self, lock: FencedLock | FencedSemaphore, *, until: Event | None = None) -> None:
         if not isinstance(lock, FencedLock | FencedSemaphore):
             raise TypeError(
-                f"a leadership needs a FencedLock or FencedSemaphore of {type(self).__module__}, not {lock!r}"
+                f"Leadership requires a FencedLock or FencedSemaphore of {type(self).__module__}, got {lock!r}"
             )
         super().__init__(until)
         self._lock = lock

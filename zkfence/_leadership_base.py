@@ -34,7 +34,7 @@ class LeadershipBase:
         self._is_stopped = False
 
     def stop(self) -> None:
-        """End the present term, and begin no other. Does not wait; may be called in any thread and signal handler."""
+        """End the current term and leave the election. Does not block; safe in any thread or signal handler."""
         self._is_stopped = True
 
     def _is_told(self) -> bool:
@@ -68,5 +68,5 @@ class TermBase(Generic[G]):
             case _:
                 return False
         if lost:
-            _log.warning("the leadership by lock %r is over: %s", self.grant.lock_name, error)
+            _log.warning("lost the leadership of lock %r: %s", self.grant.lock_name, error)
         return lost

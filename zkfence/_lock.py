@@ -47,47 +47,45 @@ class _Lock(LockBase):
     __slots__ = ()
 
     def acquire(self, *, timeout: Duration | None = None) -> Grant:
-        """Wait for the lock, in line.
+        """Wait for the lock and return a grant.
 
-        ``timeout`` is in seconds and counts for the whole call; ``None`` waits for ever, 0 tries once. Raises
-        `LockTimeout` at the deadline, `LockCancelled` after a `cancel`, `WouldDeadlock` where this thread holds the
-        lock already, `NotConnected` where the client is not started or closed, `TooManyLocks`, `AccessDenied`, and
-        leaves nothing behind whatever is raised. A session that is lost while it waits is replaced by the client's next
-        one, at the end of the line.
+        ``timeout`` covers the whole call: seconds, a ``timedelta`` or a string such as ``"5m"``. ``None`` waits
+        indefinitely and 0 makes one attempt. If the session expires, the call rejoins the queue at the back.
 
-        Not to be called from a kazoo watch callback, which would have to wake it.
+        Raises `LockTimeout`, `LockCancelled` after `cancel`, `WouldDeadlock` if this thread already holds the lock,
+        `NotConnected` if the client is not running, `TooManyLocks` or `AccessDenied`. A failed call leaves no node
+        behind. Do not call it from a kazoo watch callback, whose thread is needed to wake it.
         """
         if timeout is not None:
             timeout = seconds(timeout, "timeout")
         return self._acquire_within(timeout)
 
     def try_acquire(self) -> Grant | None:
-        """The lock if it is free now, ``None`` if somebody holds it or waits for it.
+        """Return a grant if the lock is available now, or ``None`` if a holder or waiter blocks it.
 
-        Raises `NotConnected` if ZooKeeper does not answer within the session timeout.
+        Raises `NotConnected` if ZooKeeper does not respond within the session timeout.
         """
         return self._acquire(self._session.session_timeout, wait=False)
 
     def cancel(self) -> None:
-        """End every acquisition that is under way with this lock object, in whatever thread: it raises `LockCancelled`,
-        unless it is granted in that very moment.
+        """Make all pending acquisitions on this lock object raise `LockCancelled`, unless they are just being granted.
 
-        Grants stay as they are, and so do acquisitions that begin later, or with another object of the same name. Does
-        not wait; may be called in a signal handler.
+        Existing grants, later acquisitions and other lock objects are unaffected. Does not block; safe in any thread or
+        signal handler.
         """
         for driver in list(_acquiring):
             if _acquiring.get(driver) is self:
                 driver.cancel(LockCancelled(self.name))
 
     def contenders(self) -> Sequence[Contender]:
-        """Who holds the lock and who waits for it, in the order in which they are served. A snapshot.
+        """Return a snapshot of the holders and waiters, in queue order.
 
-        Raises `NotConnected` if ZooKeeper does not answer within the session timeout.
+        Raises `NotConnected` if ZooKeeper does not respond within the session timeout.
         """
         return self._ask(list_contenders)
 
     def holder(self) -> Contender | None:
-        """Who holds the lock (the first one, where several do); ``None`` where nobody does. See `contenders`."""
+        """Return the first holder, or ``None`` if the lock is free. See `contenders`."""
         return self._ask(find_holder)
 
     def _acquire_within(self, timeout: float | None, since: float | None = None) -> Grant:
@@ -181,25 +179,23 @@ class _Lock(LockBase):
                 only = list(entered) if sum(map(len, entered.values())) == 1 else []
                 if not ended and not only:
                     raise RuntimeError(
-                        f"this thread has not entered {self!r}, and it is not clear whose grant is to be released: "
-                        "enter the grant itself, `with lock.acquire() as grant:`, which may be left in any thread"
+                        f"this thread has not entered {self!r}, so the grant to release is ambiguous: use `with "
+                        "lock.acquire() as grant:`, which can exit in any thread"
                     )
                 owner = (ended or only)[-1]
             super()._leave(owner, left)
 
 
 class FencedLock(_Lock, PlainBase):
-    """An exclusive lock on ZooKeeper whose every grant carries a fencing token.
+    """An exclusive lock on ZooKeeper. Every grant carries a fencing token.
 
-    Guaranteed: tokens of one lock rise from grant to grant, over crashes, restarts, deletion of the lock's nodes, and
-    the end of ZooKeeper's counter. Contenders are served in the order in which ZooKeeper numbered them. An acquisition
-    that does not end in a grant leaves no node behind.
+    Tokens increase with every grant, across crashes, restarts, deletion of the lock's nodes and overflow of ZooKeeper's
+    counter. Contenders are served in FIFO order. A failed acquisition leaves no node behind.
 
-    Not guaranteed: that a holder *knows* in time that it holds no more. A paused worker may act after its lease; claim
-    the resource at a receiver, which refuses it.
+    A paused holder may resume after it has lost the lock. Claim the resource at a receiver to reject its writes.
 
-    A lock object does no I/O until it is used, and threads may share it: each acquisition is a contender of its own.
-    The recipe is ZooKeeper's own ("ZooKeeper Recipes and Solutions", Locks), with a token and without its known holes.
+    Lock objects are thread-safe, and each acquisition queues separately. They do no I/O until used. The algorithm
+    extends the lock recipe in "ZooKeeper Recipes and Solutions".
     """
 
     __slots__ = ()
@@ -208,20 +204,19 @@ class FencedLock(_Lock, PlainBase):
 
 
 class FencedWriteLock(FencedLock):
-    """The writer's side of a read-write lock: waits for every reader and writer before it, and keeps out those behind.
+    """The write side of a read-write lock. It waits for all earlier contenders and blocks all later ones.
 
-    The same as a `FencedLock` of that name, whose guarantees it has: both may be used side by side.
+    It is interchangeable with a `FencedLock` of the same name.
     """
 
     __slots__ = ()
 
 
 class FencedReadLock(_Lock, PlainBase):
-    """The reader's side of a read-write lock: waits for the writers before it; readers hold side by side.
+    """The read side of a read-write lock. It waits for earlier writers and is shared with other readers.
 
-    Whoever comes later waits behind those who came before, so that neither readers nor writers starve. A reader's grant
-    reads at a receiver and is refused when it writes; its claim keeps out writers that are older. Other guarantees are
-    those of `FencedLock`; so are the options.
+    The queue is FIFO, so neither readers nor writers starve. Receivers reject writes with a read grant, and its claim
+    fences out older writers. Options and other guarantees are those of `FencedLock`.
     """
 
     __slots__ = ()
@@ -230,14 +225,14 @@ class FencedReadLock(_Lock, PlainBase):
 
 
 class FencedSemaphore(SemaphoreBase, _Lock):
-    """A lock that ``permits`` contenders may hold at the same time, each in a slot of its own.
+    """A lock with up to ``permits`` concurrent holders, each in a separate slot.
 
-    ``grant.slot`` is the slot, from 0, and ``grant.token`` is a token of the slot's lock, ``name#slot``: holders do not
-    fence out each other. A resource belongs to the slot that claimed it first; so keep one resource per slot.
-    Contenders are admitted in the order in which ZooKeeper numbered them; who has which slot is not foreseeable.
+    ``grant.slot`` starts at 0, and ``grant.token`` belongs to the slot's lock, ``name#slot``, so holders do not fence
+    each other out. Use one resource per slot: a resource is bound to the first slot that claims it. Contenders are
+    admitted in FIFO order, to any free slot.
 
-    All users of one name have to agree on ``permits`` (`MixedKinds` otherwise). Options as for `FencedLock`. A thread
-    may hold several permits, but is told by `WouldDeadlock` when it holds them all and wants another one.
+    All users of a name must pass the same ``permits``, or `MixedKinds` is raised. A thread may hold several permits,
+    but gets `WouldDeadlock` if it already holds all of them. See `FencedLock` for the other options.
     """
 
     __slots__ = ()

@@ -54,39 +54,40 @@ class _Lock(LockBase):
         super()._check_client(client)
         if is_green(client.handler):
             raise TypeError(
-                f"asyncio needs a client with kazoo's own threads, not one with {type(client.handler).__name__}: "
-                "make it with zkfence.aio.connect(), or without handler="
+                f"asyncio requires a client with kazoo's threading handler, got {type(client.handler).__name__}: "
+                "create it with zkfence.aio.connect(), or without handler="
             )
 
     def acquire(self, *, timeout: Duration | None = None) -> Pending[Grant]:
-        """Wait for the lock, in line: ``grant = await lock.acquire()``, or ``async with lock.acquire() as grant:``.
+        """Wait for the lock: ``grant = await lock.acquire()``, or ``async with lock.acquire() as grant:``.
 
-        ``timeout`` is in seconds and counts for the whole call; ``None`` waits for ever, 0 tries once. Raises
-        `LockTimeout` at the deadline, `WouldDeadlock` where this task holds the lock already, `NotConnected` where
-        the client is not started or closed, `TooManyLocks`, `AccessDenied`, and leaves nothing behind whatever is
-        raised, a cancellation too; what cannot be removed at once is removed in the background. A session that is lost
-        while it waits is replaced by the client's next one, at the end of the line.
+        ``timeout`` covers the whole call: seconds, a ``timedelta`` or a string such as ``"5m"``. ``None`` waits
+        indefinitely and 0 makes one attempt. If the session expires, the call rejoins the queue at the back.
+
+        Raises `LockTimeout`, `WouldDeadlock` if this task already holds the lock, `NotConnected` if the client is not
+        running, `TooManyLocks` or `AccessDenied`. After an error or cancellation, the node is removed, in the
+        background if necessary.
         """
         if timeout is not None:
             timeout = seconds(timeout, "timeout")
         return Pending(self._acquire_within(timeout), Grant.__aexit__)
 
     async def try_acquire(self) -> Grant | None:
-        """The lock if it is free now, ``None`` if somebody holds it or waits for it.
+        """Return a grant if the lock is available now, or ``None`` if a holder or waiter blocks it.
 
-        Raises `NotConnected` if ZooKeeper does not answer within the session timeout.
+        Raises `NotConnected` if ZooKeeper does not respond within the session timeout.
         """
         return await self._acquire(self._session.session_timeout, wait=False)
 
     async def contenders(self) -> Sequence[Contender]:
-        """Who holds the lock and who waits for it, in the order in which they are served. A snapshot.
+        """Return a snapshot of the holders and waiters, in queue order.
 
-        Raises `NotConnected` if ZooKeeper does not answer within the session timeout.
+        Raises `NotConnected` if ZooKeeper does not respond within the session timeout.
         """
         return await self._ask(list_contenders)
 
     async def holder(self) -> Contender | None:
-        """Who holds the lock (the first one, where several do); ``None`` where nobody does. See `contenders`."""
+        """Return the first holder, or ``None`` if the lock is free. See `contenders`."""
         return await self._ask(find_holder)
 
     async def _ask(self, question: Callable[[Layout, str], Steps[T]]) -> T:
@@ -172,7 +173,8 @@ class _Lock(LockBase):
             ended = [task for task in entered if isinstance(task, asyncio.Task) and task.done()]
             if not ended:
                 raise RuntimeError(
-                    f"this task has not entered {self!r}: leave it where it was entered, or release the grant instead"
+                    f"this task has not entered {self!r}: exit it in the task that entered it, or release the grant "
+                    "instead"
                 )
             owner = ended[-1]
         super()._leave(owner, left)
@@ -183,24 +185,23 @@ def current_task() -> object:
 
 
 class FencedLock(_Lock, PlainBase):
-    """An exclusive lock on ZooKeeper for asyncio, whose every grant carries a fencing token.
+    """An exclusive lock on ZooKeeper for asyncio. Every grant carries a fencing token.
 
     ::
 
         async with zkfence.aio.FencedLock(zk, "reports/7") as grant:
-            report = await asyncio.to_thread(store.claim, "report-7", grant)
-            await asyncio.to_thread(report.write, b"…")
+            report = await store.claim("report-7", grant)
+            await report.write(b"…")
 
-    The same lock as `zkfence.FencedLock`, with the same guarantees; threads, tasks and other processes may contend for
-    it side by side. ``client`` is any started KazooClient with threads, `zkfence.aio.connect`'s for example: thousands
-    of tasks may wait on one, and no thread waits with them. Tasks on several event loops may share a lock.
+    It interoperates with `zkfence.FencedLock` and has the same guarantees. Waiting tasks need no threads, and tasks on
+    different event loops may share a lock object. ``client`` is a started KazooClient, for example from
+    `zkfence.aio.connect`. A gevent or eventlet client raises `TypeError`.
 
-    "Node gone or lock owned, never neither": a task that is cancelled while it acquires or releases leaves no node
-    behind. What cannot be confirmed at once is confirmed in the background, as long as the session lives.
+    A task that is cancelled while acquiring or releasing leaves no node behind. Cleanup continues in the background for
+    as long as the session lives.
 
-    ``reentrant=True`` is for a *task* that holds the lock. (Until Python 3.11, `asyncio.wait_for` runs what it waits
-    for in a task of its own; ``timeout=`` and `asyncio.timeout` do not.) Raises `TypeError` for a client of gevent or
-    eventlet.
+    ``reentrant=True`` applies per *task*. In Python 3.11, `asyncio.wait_for` runs its argument in a separate task;
+    ``timeout=`` and `asyncio.timeout` do not.
     """
 
     __slots__ = ()
@@ -209,18 +210,18 @@ class FencedLock(_Lock, PlainBase):
 
 
 class FencedWriteLock(FencedLock):
-    """The writer's side of a read-write lock: waits for every reader and writer before it, and keeps out those behind.
+    """The write side of a read-write lock. It waits for all earlier contenders and blocks all later ones.
 
-    The same as a `FencedLock` of that name, whose guarantees it has: both may be used side by side.
+    It is interchangeable with a `FencedLock` of the same name.
     """
 
     __slots__ = ()
 
 
 class FencedReadLock(_Lock, PlainBase):
-    """The reader's side of a read-write lock: waits for the writers before it; readers hold side by side.
+    """The read side of a read-write lock. It waits for earlier writers and is shared with other readers.
 
-    See `zkfence.FencedReadLock`. Options as for `FencedLock`.
+    See `zkfence.FencedReadLock`. The options are those of `FencedLock`.
     """
 
     __slots__ = ()
@@ -229,10 +230,10 @@ class FencedReadLock(_Lock, PlainBase):
 
 
 class FencedSemaphore(SemaphoreBase, _Lock):
-    """A lock that ``permits`` contenders may hold at the same time, each in a slot of its own.
+    """A lock with up to ``permits`` concurrent holders, each in a separate slot.
 
-    See `zkfence.FencedSemaphore`. A task may hold several permits, but is told by `WouldDeadlock` when it holds them
-    all and wants another one.
+    See `zkfence.FencedSemaphore`. A task may hold several permits, but gets `WouldDeadlock` if it already holds all of
+    them.
     """
 
     __slots__ = ()

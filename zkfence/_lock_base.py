@@ -19,9 +19,10 @@ from kazoo.interfaces import IHandler
 from kazoo.security import ACL
 
 from zkfence_receivers import _listeners
+from zkfence_receivers._durations import Duration, seconds
 from zkfence_receivers.words import Mode, check_name
 
-from ._arguments import OF_OTHER_LOCKS, arguments_of, check_arguments, check_number
+from ._arguments import OF_OTHER_LOCKS, arguments_of, check_arguments
 from ._config import namespace_of
 from ._core._acquire import Acquisition, Procedure
 from ._core._attempt import Attempt
@@ -49,7 +50,7 @@ _HANDOFF: Final = b'"%s":1,' % HANDOFF.encode()
 _RECENT_ACLS: Final = 16
 _layout_of: Final = lru_cache(maxsize=64)(Layout)
 
-NO_ANSWER: Final = "ZooKeeper did not answer within the session timeout; is the ensemble up?"
+NO_ANSWER: Final = "ZooKeeper did not respond within the session timeout; check that the ensemble is running"
 
 
 @lru_cache(maxsize=256)
@@ -91,7 +92,7 @@ class LockBase:
         acl: Sequence[ACL] | None,
         raise_if_lost: bool,
         reentrant: bool = False,
-        session_timeout: float | None = None,
+        session_timeout: Duration | None = None,
     ) -> None:
         self._check_client(client)
         check_acl(acl)
@@ -106,11 +107,11 @@ class LockBase:
         self._lock_path = self._layout.lock(name)
         self._about = _about(os.getpid(), str(info or ""))  # people put ids and paths there, too
         if len(self._contender("0" * 32)) > MAX_CONTENDER_BYTES:
-            raise ValueError(f"info is too long: a contender's data has at most {MAX_CONTENDER_BYTES} bytes")
+            raise ValueError(f"info is too long: a contender's data is limited to {MAX_CONTENDER_BYTES} bytes")
         if session_timeout is not None:
-            check_number("session_timeout", session_timeout)
-            if not session_timeout > 0:  # nor NaN
-                raise ValueError(f"session_timeout is in seconds, more than 0, not {session_timeout}")
+            session_timeout = seconds(session_timeout, "session_timeout")
+            if not session_timeout:
+                raise ValueError(f"session_timeout must be positive, got {session_timeout}")
             self._session.tell_timeout(session_timeout)
 
     @property
@@ -120,7 +121,9 @@ class LockBase:
     def _check_client(self, client: KazooClient) -> None:
         """Raise `TypeError` for what is no client, or none for this face."""
         if not isinstance(client, KazooClient):
-            raise TypeError(f"a lock needs a KazooClient first, such as zkfence.connect() makes, not {client!r}")
+            raise TypeError(
+                f"the first argument must be a KazooClient, for example from zkfence.connect(), got {client!r}"
+            )
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r} in {self._layout.namespace}>"
@@ -203,8 +206,8 @@ class LockBase:
         if held.mode is self._kind.mode:
             return ""
         if held.mode is Mode.WRITE:
-            return "its grant can read, too, so pass that on, or release it first"
-        return "a reader cannot become a writer, so release it first, and read again once you may write"
+            return "the write grant can also read, so reuse it, or release it first"
+        return "a read lock cannot be upgraded, so release it first, and read again under the write lock"
 
     def _waits_for(self, held: Sequence[Holding]) -> bool:
         """Whether one that holds these would wait for itself."""
@@ -253,19 +256,21 @@ class PlainBase(LockBase):
         acl: Sequence[ACL] | None = None,
         reentrant: bool = False,
         raise_if_lost: bool = False,
-        session_timeout: float | None = None,
+        session_timeout: Duration | None = None,
     ) -> None:
-        """``name``: any text up to 255 bytes of UTF-8. ``namespace``: an absolute path; made when it is first needed.
-        ``info``: a short text for people, shown with the contender. ``acl``: for all new nodes; defaults to the
-        client's ``default_acl``, or else to the namespace's ACL.
-        ``reentrant``: a thread (or task) that holds the lock gets a further grant with
-        the *same* token, and the last release gives the lock back; otherwise it is told by `WouldDeadlock`.
-        ``raise_if_lost``: the end of a ``with`` block raises `LockLost` where the lock was lost within it, as far as
-        this process can know, and where the block has raised nothing itself.
-        ``session_timeout``: what the servers grant to this client, in seconds, where it is not known otherwise; the
-        grant's deadline counts with it (`Grant.deadline_is_verified`), for all locks of the client.
+        """Create a lock object. Raises `InvalidName` for an invalid name.
 
-        Raises `InvalidName`.
+        :param name: any string of up to 255 bytes in UTF-8.
+        :param namespace: an absolute path, created on first use. Defaults to the client's configured namespace, or
+            ``/zkfence``.
+        :param info: a short description, shown in lists of contenders.
+        :param acl: the ACL for new nodes. Defaults to the client's ``default_acl``, or else the namespace's ACL.
+        :param reentrant: give a thread or task that already holds the lock another grant with the *same* token, instead
+            of raising `WouldDeadlock`. The last release frees the lock.
+        :param raise_if_lost: raise `LockLost` at the end of a ``with`` block if the lock is known to be lost and the
+            block raised no exception.
+        :param session_timeout: the negotiated session timeout, if the client cannot report it. It applies to all locks
+            of the client. See `Grant.deadline_is_verified`.
         """
         super().__init__(
             client,
@@ -295,10 +300,10 @@ class SemaphoreBase(LockBase):
         info: str = "",
         acl: Sequence[ACL] | None = None,
         raise_if_lost: bool = False,
-        session_timeout: float | None = None,
+        session_timeout: Duration | None = None,
     ) -> None:
         if type(permits) is not int or not 1 <= permits <= MAX_PERMITS:
-            raise ValueError(f"permits is a whole number from 1 to {MAX_PERMITS}, not {permits!r}")
+            raise ValueError(f"permits must be an integer from 1 to {MAX_PERMITS}, got {permits!r}")
         kind = semaphore(permits)
         super().__init__(
             client,
@@ -337,7 +342,7 @@ class SemaphoreBase(LockBase):
         return len(held) >= self.permits
 
     def _way_out(self, held: Holding) -> str:
-        return f"it has all permits ({self.permits}), so work with a grant that it has, or release one first"
+        return f"it holds all permits ({self.permits}), so reuse one of its grants, or release one first"
 
 
 def is_green(handler: IHandler) -> bool:

@@ -15,9 +15,9 @@ from ._lock_set_base import GrantsBase, LockSetBase
 
 
 class Grants(GrantsBase[Grant]):
-    """The grants of several locks: a dict with the names of the locks, in the order in which they were given.
+    """A dict of grants by lock name, in the order in which the names were passed.
 
-    A context manager: leaving it releases them all. One that is lost leaves the others as they are; `check` tells.
+    As a context manager, it releases all of them on exit. Losing one does not affect the others; `check` detects it.
     """
 
     def __enter__(self) -> Self:
@@ -32,7 +32,7 @@ class Grants(GrantsBase[Grant]):
             raise loss
 
     def release(self) -> None:
-        """Give all locks back, the last one first. See `Grant.release`; one that fails keeps no other from it."""
+        """Release all locks in reverse order, even if one release fails. See `Grant.release`."""
         try:
             for name in sorted(self, reverse=True):
                 if self[name].remaining():
@@ -42,30 +42,29 @@ class Grants(GrantsBase[Grant]):
 
 
 class FencedLocks(LockSetBase[FencedLock]):
-    """Several exclusive locks at once: all of them, or none. ::
+    """Acquire multiple exclusive locks: all or none. ::
 
         with zkfence.FencedLocks(zk, ["account-1", "account-2"]) as grants:
             store.claim("account-1", grants["account-1"])
 
-    Each is a `FencedLock` of its name, with a grant and a token of its own, and takes the same options. They are taken
-    one after another in the order of their names, whatever the order in which they are given, so that nobody who takes
-    all that he needs at once can wait for somebody who waits for him.
+    Each name is a `FencedLock` with a separate grant and token. Locks are acquired in sorted order, so workers that
+    acquire all their locks in one call cannot deadlock.
     """
 
     _of_kind = FencedLock
 
     def acquire(self, *, timeout: Duration | None = None) -> Grants:
-        """Wait for all locks. ``timeout`` is in seconds and counts for all together.
+        """Wait for all locks. ``timeout`` covers the whole call.
 
-        Raises what `FencedLock.acquire` raises, of the lock that was missing, and gives back what it had taken. Raises
-        `WouldDeadlock` before it takes anything.
+        On failure, releases the locks acquired so far and raises the error from `FencedLock.acquire`. `WouldDeadlock`
+        is raised before any lock is acquired.
         """
         if timeout is not None:
             timeout = seconds(timeout, "timeout")
         return self._acquire_within(timeout)
 
     def try_acquire(self) -> Grants | None:
-        """All locks if they are free now, ``None`` if one of them is not. See `FencedLock.try_acquire`."""
+        """Return the grants if all locks are available now, otherwise ``None``. See `FencedLock.try_acquire`."""
         try:
             return self._acquire_within(0)
         except LockTimeout:

@@ -8,6 +8,8 @@ from typing import Generic, TypedDict, TypeVar, Unpack
 from kazoo.client import KazooClient
 from kazoo.security import ACL
 
+from zkfence_receivers._durations import Duration
+
 from ._grant_base import GrantBase
 from ._lock_base import PlainBase
 
@@ -23,14 +25,14 @@ class Options(TypedDict, total=False):
     acl: Sequence[ACL] | None
     reentrant: bool
     raise_if_lost: bool
-    session_timeout: float | None
+    session_timeout: Duration | None
 
 
 class GrantsBase(dict[str, G]):
     """Grants by the names of their locks."""
 
     def check(self) -> None:
-        """Raise what `Grant.check` raises, if any of the grants is known to be over."""
+        """Call `Grant.check` on every grant."""
         for grant in self.values():
             grant.check()
 
@@ -49,12 +51,14 @@ class LockSetBase(Generic[L]):
     _of_kind: type[L]
 
     def __init__(self, client: KazooClient, names: Iterable[str], **options: Unpack[Options]) -> None:
-        """``names``: one that stands there twice is taken once. ``options``: those of `FencedLock`, for each lock."""
+        """Duplicate ``names`` are acquired once. ``options`` are passed to each `FencedLock`."""
         if isinstance(names, str):
-            raise TypeError(f"FencedLocks takes several names, such as [{names!r}]; for one there is FencedLock")
+            raise TypeError(
+                f"FencedLocks requires a list of names, such as [{names!r}]; use FencedLock for a single lock"
+            )
         locks = {name: self._of_kind(client, name, **options) for name in names}
         if not locks:
-            raise ValueError("FencedLocks needs at least one name (a generator gives its names only once)")
+            raise ValueError("FencedLocks needs at least one name (a generator can only be consumed once)")
         self._names = tuple(locks)
         self._locks = [locks[name] for name in sorted(locks)]  # by code points, as in every other process and version
         self._session = self._locks[0]._session

@@ -33,43 +33,40 @@ _TICK: Final = 0.2  # seconds; see `_Task._tick`
 
 
 def exit_on_signals(*signals: signal.Signals, grace: Duration = 7.0, interrupt: bool = True) -> ExitOnSignals:
-    """End this process in good order when it is told to: what it holds is released before it is gone.
+    """Shut down gracefully on a signal, releasing all locks before the process exits.
 
-    A bare SIGTERM ends Python without any clean-up: the session, and with it every lock, stays until it times out. ::
+    By default, SIGTERM terminates Python without cleanup, and locks stay held until the session expires. ::
 
         with zkfence.exit_on_signals(), zkfence.connect(hosts) as zk:
             with FencedLock(zk, "reports/7") as grant: ...
 
         async with zkfence.exit_on_signals() as stopping: ...  # in an asyncio program
 
-    The block gets an event (`threading.Event`, or `asyncio.Event`), here ``stopping``, that a signal sets: loops in
-    other threads look at it between two pieces of work. Then:
+    The context manager returns a `threading.Event` or `asyncio.Event` that worker loops can poll. A signal sets it, and
+    then:
 
-    - SystemExit is raised in the main thread (the task of the ``async with`` is cancelled, and its block ends with
-      SystemExit), so that ``with`` and ``finally`` blocks release what is held. With ``interrupt=False`` only the
-      event is set, and SystemExit comes at the end of the block: finish the piece of work, and leave.
-    - The process ends when the main thread and all others that are no daemons have ended. The sessions of all clients
-      that locks were made with are closed then, if they are still open.
-    - ``grace`` seconds after the signal, or at a second signal, they are closed in any case. That gives all locks back
-      at once, and grants that are still in use are lost. One second later the process ends, even where threads are
-      still at work. (With ``interrupt=False``, SystemExit is raised in between.) Where no server answers, it takes
-      one second more: let grace + 2 be less than what a supervisor waits before it sends SIGKILL. The default fits
-      Docker's 10 seconds.
+    - SystemExit is raised in the main thread, so that ``with`` and ``finally`` blocks release their locks. With
+      asyncio, the task is cancelled and the block raises SystemExit. With ``interrupt=False``, the work continues and
+      SystemExit is raised at the end of the block.
+    - The process exits when all non-daemon threads have finished. ZooKeeper clients used by locks, and all etcd
+      clients, are closed at that point.
+    - After ``grace`` (seconds or a duration), or on a second signal, the clients are closed regardless. This frees all
+      locks, and grants still in use are lost. SystemExit is raised if it has not been yet, and the process exits one
+      second later even if threads are still running. An unreachable server adds another second, so keep ``grace + 2``
+      below the supervisor's SIGKILL timeout. The default suits Docker's 10 seconds.
 
-    ``signals`` is SIGTERM if nothing is given; SIGINT and SIGHUP make sense, too. One that is ignored (``nohup``) stays
-    ignored. One that a host handles already with a Python function (gunicorn, Celery, uvicorn) is passed on to it, as
-    often as it comes, after the event was set; nothing is raised then, and the process is not ended, for that is the
-    host's business; the sessions are closed at the end of the grace. The handlers that were there before are restored
-    when the block is left without a signal. In a forked child the signals do what they did before.
+    ``signals`` defaults to SIGTERM; SIGINT and SIGHUP are also useful. Ignored signals (``nohup``) stay ignored. If a
+    framework such as gunicorn, Celery or uvicorn has installed a Python handler, the event is set and every signal is
+    forwarded to that handler. The framework then decides when to exit, but clients are still closed after the grace
+    period. Previous handlers are restored if the block exits without a signal, and they apply in forked children.
 
-    The exit status is 128 + the signal's number, 143 for SIGTERM, as a shell reports it. The process does not kill
-    itself with the signal: that would skip Python's own clean-up, and does nothing in a container's first process.
+    The exit status is 128 plus the signal number: 143 for SIGTERM. The signal is not re-raised, because that would skip
+    Python's cleanup and has no effect on PID 1 in a container.
 
-    Not guaranteed: that a main thread inside one long call of an extension module hears the signal before the call
-    returns. Python runs handlers in the main thread only: let such work run in other threads.
+    Python runs signal handlers only in the main thread, so a long C extension call there delays the shutdown. Run such
+    calls in another thread.
 
-    Raises `RuntimeError` when entered in another thread than the main one, or where a signal is handled by the program
-    that Python is embedded in.
+    Raises `RuntimeError` if entered outside the main thread, or if a program that embeds Python handles the signal.
     """
     return ExitOnSignals(signals or (signal.SIGTERM,), seconds(grace, "grace"), interrupt)
 
@@ -144,8 +141,8 @@ class ExitOnSignals:
     def _install(self) -> None:
         if threading.current_thread() is not threading.main_thread():
             raise RuntimeError(
-                "exit_on_signals() was entered in another thread, but Python sets and runs signal handlers in the main "
-                "thread only: enter it there, and pass its event to the threads"
+                "exit_on_signals() must be entered in the main thread, where Python runs signal handlers: enter it "
+                "there, and pass its event to the other threads"
             )
         for signum in self._signals:
             self._before[signum] = signal.getsignal(signum)
@@ -238,9 +235,9 @@ class ExitOnSignals:
             return
         self._closer.close_sessions(within=_CLOSING)
         _log.warning(
-            "%s: %s while work was still going on: the ZooKeeper sessions were closed, and all locks given back",
+            "%s: %s while work was still in progress: closed all clients and released their locks",
             self._signal.name,
-            "it came again" if end is _Event.HURRIED else f"the grace of {self._grace:g} s was over",
+            "a second signal arrived" if end is _Event.HURRIED else f"the grace period of {self._grace:g} s expired",
         )
         if self._hosted:
             return
@@ -345,7 +342,7 @@ class Closer:
             try:
                 client.stop()
             except Exception:
-                _log.exception("a ZooKeeper session could not be closed, and has to time out")
+                _log.exception("could not close a ZooKeeper session; it will expire after its timeout")
         self._done.set()
 
 

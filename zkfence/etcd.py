@@ -1,6 +1,6 @@
-"""The same locks on etcd: `EtcdLock`, whose grants carry a fencing token that every receiver takes.
+"""Exclusive locks on etcd, with fencing tokens that every receiver accepts.
 
-For those who have etcd and no ZooKeeper. It needs the extra ``http``, and no kazoo.
+Requires the ``http`` extra.
 """
 
 from __future__ import annotations

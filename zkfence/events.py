@@ -1,6 +1,6 @@
-"""What a program can hear of its locks and receivers: call `listen` with a function, and it is called with each event.
+"""Events from locks and receivers. Pass a callback to `listen` to receive them.
 
-The same as `zkfence_receivers.events`.
+This module re-exports `zkfence_receivers.events`.
 """
 
 from __future__ import annotations

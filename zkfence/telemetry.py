@@ -1,6 +1,6 @@
-"""Metrics and spans of locks and receivers, for OpenTelemetry; Prometheus gets them through its exporter.
+"""OpenTelemetry metrics and spans for locks and receivers.
 
-What there is, and how to look at it, is in ``zkfence docs monitoring``.
+See ``zkfence docs monitoring`` for the list of metrics and the Prometheus setup.
 """
 
 from __future__ import annotations
@@ -36,13 +36,10 @@ def start(
     meter_provider: metrics.MeterProvider | None = None,
     tracer_provider: trace.TracerProvider | None = None,
 ) -> Callable[[], None]:
-    """Give metrics and spans of this process's locks and receivers to OpenTelemetry, from now on. To be called once.
-    Returns a function that ends it.
+    """Start reporting metrics and spans to OpenTelemetry. Call it once; it returns a function that stops reporting.
 
-    Names of locks and resources are in spans only, since a metric with a million of them is of no use. ``group`` tells
-    of a lock's name which group it counts for, in metrics as ``zkfence.group``: there should be few.
-
-    The providers are OpenTelemetry's global ones where they are not given.
+    To limit cardinality, lock and resource names appear only in spans. ``group`` maps a lock name to one of a few
+    groups, reported in the metric attribute ``zkfence.group``. The providers default to OpenTelemetry's global ones.
     """
     meter = metrics.get_meter("zkfence", meter_provider=meter_provider)
     spans = _Spans(trace.get_tracer("zkfence", tracer_provider=tracer_provider))
@@ -74,28 +71,28 @@ class _Metrics:
         self._waits = meter.create_histogram(
             "zkfence.lock.wait.duration",
             "s",
-            "How long acquisitions took",
+            "Duration of completed acquisitions",
             explicit_bucket_boundaries_advisory=_OF_LOCKS,
         )
         self._holds = meter.create_histogram(
             "zkfence.lock.hold.duration",
             "s",
-            "How long locks were held that are not held any more",
+            "Duration of completed lock holds",
             explicit_bucket_boundaries_advisory=_OF_LOCKS,
         )
         self._requests = meter.create_histogram(
             "zkfence.request.duration",
             "s",
-            "How long stores took for requests",
+            "Duration of store requests",
             explicit_bucket_boundaries_advisory=_OF_REQUESTS,
         )
         for name, kind, what in (
-            ("zkfence.lock.wait.longest", events.Waiting, "For how long the longest acquisition is waiting"),
-            ("zkfence.lock.hold.longest", events.Granted, "For how long a lock is being held, at most"),
+            ("zkfence.lock.wait.longest", events.Waiting, "Age of the oldest pending acquisition"),
+            ("zkfence.lock.hold.longest", events.Granted, "Age of the oldest held lock"),
         ):
             meter.create_observable_gauge(name, [self._longest(kind)], "s", what)
         meter.create_observable_gauge(
-            "zkfence.session.count", [_count_sessions], "{session}", "ZooKeeper clients that locks were made with"
+            "zkfence.session.count", [_count_sessions], "{session}", "ZooKeeper clients used by locks"
         )
 
     def track(self, event: events.Event) -> None:

@@ -22,7 +22,7 @@ _PATIENCE: Final = 1.0  # seconds for a listener to hear the last events, when i
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """Something that has happened. ``at``: when, as `time.time` has it, since listeners hear of it a moment later."""
+    """Base class for events. ``at`` is the `time.time` of the event; listeners receive it slightly later."""
 
     at: float
 
@@ -31,12 +31,13 @@ listeners: tuple[Listener, ...] = ()  # to be looked at before an event is made
 
 
 def listen(listener: Callable[[Event], object]) -> Callable[[], None]:
-    """Call ``listener`` with every `Event` of this process's locks and receivers from now on. Returns a function that
-    ends it, and waits up to a second until all that has happened so far was told.
+    """Call ``listener`` with every `Event` from this process's locks and receivers.
 
-    It is called in a thread of its own, one event after another, with the context variables of where the event
-    happened. So it may block and raise: errors are logged. If 10,000 events wait for it, further ones are dropped, and
-    the log says so. It goes on in a forked child.
+    Returns a function that unsubscribes and waits up to a second for queued events.
+
+    The listener runs in a dedicated thread, one event at a time, with the context variables of the event's origin. It
+    may block, and its exceptions are logged. Once 10,000 events are queued, new ones are dropped with a warning.
+    Listeners remain active in a forked child.
     """
     return attach(Listener(listener))
 
@@ -91,7 +92,7 @@ class Listener:
             try:
                 context.run(self._call, event)
             except Exception:
-                _log.exception("%r, which listens to events, failed", self._call)
+                _log.exception("event listener %r failed", self._call)
             if self._events.empty():
                 time.sleep(_PAUSE)
             if self._dropped:

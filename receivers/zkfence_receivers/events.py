@@ -1,6 +1,6 @@
-"""What a program can hear of its locks and receivers: call `listen` with a function, and it is called with each event.
+"""Events from locks and receivers. Pass a callback to `listen` to receive them.
 
-Where nobody listens, no event is made.
+No events are created unless there is a listener.
 """
 
 from __future__ import annotations
@@ -15,10 +15,9 @@ __all__ = ["Event", "GaveUp", "Granted", "LockEvent", "Lost", "Released", "Reque
 
 @dataclass(frozen=True, slots=True)
 class LockEvent(Event):
-    """Something that has happened to one acquisition of a lock.
+    """Base class for the events of one acquisition.
 
-    ``lock`` is the lock's name. ``holder`` is the acquisition's GUID, which all its events have, its grant, and the
-    stamps of its requests.
+    ``lock`` is the lock's name. ``holder`` is the acquisition's GUID, shared by its events, grant and stamps.
     """
 
     lock: str
@@ -27,12 +26,12 @@ class LockEvent(Event):
 
 @dataclass(frozen=True, slots=True)
 class Waiting(LockEvent):
-    """An acquisition has begun; `Granted` or `GaveUp` follows, at once where the lock is free."""
+    """An acquisition started, whether or not the lock is free. `Granted` or `GaveUp` follows."""
 
 
 @dataclass(frozen=True, slots=True)
 class Granted(LockEvent):
-    """The lock is held from now on. ``seconds``: since `Waiting`."""
+    """The lock was acquired. ``seconds`` is the time since `Waiting`."""
 
     token: words.Token
     seconds: float
@@ -40,11 +39,10 @@ class Granted(LockEvent):
 
 @dataclass(frozen=True, slots=True)
 class GaveUp(LockEvent):
-    """An acquisition has ended without a grant.
+    """An acquisition finished without a grant. ``seconds`` is the time since `Waiting`.
 
-    ``seconds``: since `Waiting`. ``error`` is the class of what was raised: ``LockTimeout`` at the deadline, or
-    ``NoAnswer`` where ZooKeeper was away, ``LockCancelled``, `asyncio.CancelledError` …; ``None`` where it was not to
-    wait, and the lock was not free.
+    ``error`` is the exception class, such as ``LockTimeout``, ``NoAnswer``, ``LockCancelled`` or
+    `asyncio.CancelledError`. It is ``None`` if a non-blocking attempt found the lock unavailable.
     """
 
     seconds: float
@@ -53,7 +51,7 @@ class GaveUp(LockEvent):
 
 @dataclass(frozen=True, slots=True)
 class Released(LockEvent):
-    """The holder has given the lock back. ``seconds``: since `Granted`."""
+    """The lock was released. ``seconds`` is the time since `Granted`."""
 
     token: words.Token
     seconds: float
@@ -61,7 +59,7 @@ class Released(LockEvent):
 
 @dataclass(frozen=True, slots=True)
 class Lost(LockEvent):
-    """The lock was lost, as soon as this process knows it. ``seconds``: since `Granted`. ``reason``: a few words."""
+    """The process detected a lost lock. ``seconds`` is the time since `Granted`; ``reason`` describes the cause."""
 
     token: words.Token
     seconds: float
@@ -70,13 +68,12 @@ class Lost(LockEvent):
 
 @dataclass(frozen=True, slots=True)
 class Requested(Event):
-    """A store was asked for something, and has answered or failed.
+    """A request to a store completed or failed.
 
-    ``store`` is the receiver's class. ``token`` is that of the request. ``seconds`` has all that the caller has waited
-    for; for a block (a transaction), the block too.
-    ``error`` is the class of what was raised, ``None`` where all went well: a `Refused` such as `StaleToken`,
-    `OutcomeUnknown`, `StoreFailed` …, or an error of the block's own. ``mark`` is the token that the store remembers,
-    where it has refused the request because of it.
+    ``store`` is the receiver's class name and ``token`` the request's token. ``seconds`` is the caller's total time,
+    including the body of a transaction block. ``error`` is ``None`` on success, or the exception class, such as
+    `StaleToken`, `OutcomeUnknown`, `StoreFailed` or one raised by the block. For a rejected request, ``mark`` is the
+    token recorded in the store.
     """
 
     store: str

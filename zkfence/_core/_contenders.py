@@ -189,14 +189,14 @@ def is_stamp_current(layout: Layout, stamp: Stamp) -> Steps[bool]:
     named = {"Fencing-Lock": stamp.lock, "Fencing-Holder": stamp.holder}
     if missing := [header for header, text in named.items() if not text]:
         raise InvalidStamp(
-            f"the request has no {' and no '.join(missing)}, and ZooKeeper cannot be asked without: send all of the "
-            "headers of the grant's stamp (`zkfence docs gateway`)"
+            f"the request has no {' and no '.join(missing)}, which lease validation requires: send all headers of the "
+            "grant's stamp (`zkfence docs gateway`)"
         )
     namespace_id, _, lock_name = stamp.lock.partition("/")
     [namespace] = yield from read(Get(layout.namespace))
     if isinstance(namespace, NoNode) or load_namespace_id(layout.namespace, unwrap(namespace).data) != namespace_id:
         raise InvalidStamp(
-            f"this stamp is of a lock in another ZooKeeper or namespace than {layout.namespace}: {stamp.lock!r}"
+            f"lock {stamp.lock!r} of this stamp belongs to another ZooKeeper or namespace, not to {layout.namespace}"
         )
     counter = counter_path(layout.lock(lock_name), stamp.token.epoch)
     # A semaphore's token is that of a slot, an exclusive lock. A writer may have become a reader, and writes no more.

@@ -186,7 +186,9 @@ def _check_locks(layout: Layout, epoch_node: Node) -> Steps[None]:
     locks, epoch = yield from read(Exists(layout.locks), Get(layout.epoch))
     is_same = not isinstance(epoch, NoNode) and unwrap(epoch).stat.czxid == epoch_node.stat.czxid
     if isinstance(locks, NoNode) and is_same:
-        raise NamespaceDamaged(layout.locks, f"it is missing. As long as {layout.epoch} is there, create it, empty")
+        raise NamespaceDamaged(
+            layout.locks, f"the node is missing. If {layout.epoch} exists, recreate the node with empty data"
+        )
 
 
 def _behind_others(layout: Layout, session: SessionView) -> Steps[tuple[Check, int, int] | None]:
@@ -246,7 +248,7 @@ def make_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[No
         if isinstance(still, NoNode) or unwrap(still).stat.czxid != node.stat.czxid:
             return
         if node.data or not isinstance(locks, NoNode):
-            raise NamespaceDamaged(layout.epoch, "the namespace is there, but the last epoch that it issued is not")
+            raise NamespaceDamaged(layout.epoch, "the namespace exists, but its epoch node is missing")
         head = SetData(layout.namespace, identity, node.stat.version)  # a bare node that an administrator has made
     try:
         yield from ask(Multi((head, Create(layout.epoch, str(issued).encode()), Create(layout.locks))))

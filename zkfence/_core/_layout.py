@@ -67,12 +67,12 @@ class Layout:
 
     def __post_init__(self) -> None:
         if not isinstance(self.namespace, str):
-            raise InvalidName(f"a namespace is text such as '/zkfence', not {self.namespace!r}")
+            raise InvalidName(f"namespace must be a string such as '/zkfence', got {self.namespace!r}")
         parts = self.namespace.split("/")
         if parts[0] or len(parts) < 2 or any(part in ("", ".", "..") for part in parts[1:]):
-            raise InvalidName(f"a namespace is an absolute path such as '/zkfence', not {self.namespace!r}")
+            raise InvalidName(f"namespace must be an absolute path such as '/zkfence', got {self.namespace!r}")
         if UNUSABLE.search(self.namespace):
-            raise InvalidName(f"ZooKeeper takes no path with the characters of namespace {self.namespace!r}")
+            raise InvalidName(f"namespace {self.namespace!r} contains characters that ZooKeeper does not allow")
 
     @property
     def epoch(self) -> str:
@@ -163,7 +163,7 @@ def load_lock_epoch(path: str, data: bytes) -> int:
 def load_epoch(path: str, data: bytes) -> int:
     """The last epoch issued; 0 in a new namespace."""
     if not data.isdigit() or len(data) > len(str(EPOCHS)):
-        raise NamespaceDamaged(path, "its data is no epoch")
+        raise NamespaceDamaged(path, "its data is not an epoch")
     return int(data)
 
 

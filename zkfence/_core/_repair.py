@@ -86,7 +86,7 @@ def _see(layout: Layout) -> Steps[_Seen | None]:
         return None
     for path, node in ((layout.epoch, epoch), (layout.locks, locks)):
         if isinstance(node, NoNode):
-            raise NamespaceDamaged(path, "the namespace is there, but this node of it is not")
+            raise NamespaceDamaged(path, "the namespace exists, but this node is missing")
     named: Node = unwrap(namespace)
     counted: Node = unwrap(epoch)
     situation = Situation(load_identity(layout.namespace, named.data), load_epoch(layout.epoch, counted.data))
@@ -104,8 +104,8 @@ def raised(layout: Layout, before: Situation | None, epoch: int, namespace_id: s
     if before is None:
         if namespace_id is None:
             raise RepairRefused(
-                f"there is no namespace {layout.namespace}. Was ZooKeeper made anew? Then it takes `namespace adopt`, "
-                "with the id that the store's refusal names. Otherwise this is the wrong ensemble, chroot or namespace"
+                f"there is no namespace {layout.namespace}. If ZooKeeper was rebuilt, run `namespace adopt` with the "
+                "id from the store's error. Otherwise check the ensemble, chroot and namespace"
             )
         after = Situation(Identity(namespace_id, epoch), epoch)
     else:
@@ -116,8 +116,8 @@ def raised(layout: Layout, before: Situation | None, epoch: int, namespace_id: s
         after = Situation(Identity(namespace_id or identity.id, floor, former), max(before.issued, floor))
     if epoch >= EPOCHS - 1:
         raise RepairRefused(
-            "nobody can go on above this token, it is of the last epoch that there is. No lock has come so far: it is "
-            "forged. Stop all who may hold a grant, and let `zkfence receiver … reset-mark` lower the store's mark"
+            "this token is in the last possible epoch, so it is forged and no higher epoch can be issued. Stop all "
+            "workers that may hold a grant, and lower the store's mark with `zkfence receiver … reset-mark`"
         )
     if after.issued >= EPOCHS - 1:
         raise EpochExhausted(layout.namespace)
@@ -129,14 +129,13 @@ def objections(before: Situation | None, after: Situation) -> list[str]:
     found = []
     if before is not None and after.identity.id != before.identity.id and after.identity.id in before.identity.former:
         found.append(
-            f"this namespace had the id {after.identity.id} before, and gave it up for another one: resources of the "
-            "later id would be refused from now on. The data of resources that are pinned to an id that was given up "
-            "can be moved to a new place and adopt()ed there"
+            f"{after.identity.id} is a former id of this namespace: restoring it would lock out the resources of the "
+            "current id. Instead, move the data of the former id's resources to a new location and adopt() it there"
         )
     if after.issued >= EPOCHS // 2 and (before is None or after.issued > before.issued):
         found.append(
-            f"epoch {after.issued} is more than half of all that there will ever be, and there is no way back. A token "
-            "like that is rather forged or mistyped; one resource's forged mark is no reason to use up a namespace"
+            f"epoch {after.issued} would irreversibly use more than half of all epochs. The token is probably forged "
+            "or mistyped; reset that resource's mark instead"
         )
     return found
 
@@ -182,7 +181,7 @@ def list_locks(layout: Layout) -> Steps[Sequence[str]]:
     """The paths of all locks, as the leader knew them when it was asked."""
     _, listing = yield from read(Sync(layout.locks), Children(layout.locks))
     if isinstance(listing, NoNode):
-        raise NamespaceDamaged(layout.locks, "it is not there")
+        raise NamespaceDamaged(layout.locks, "it does not exist")
     return [f"{layout.locks}/{name}" for name in sorted(unwrap(listing).names)]
 
 

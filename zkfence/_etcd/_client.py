@@ -47,19 +47,19 @@ _OLD_TOKEN: Final = "revision of auth store is old"  # a JWT counts until any us
 
 
 class EtcdFailed(LockError):
-    """etcd answered with an error that a lock cannot handle. ``code`` is gRPC's."""
+    """etcd returned an error that the lock cannot handle. ``code`` is the gRPC status code."""
 
     def __init__(self, message: str, code: int) -> None:
-        super().__init__(f"etcd refuses the request: {message}")
+        super().__init__(f"etcd rejected the request: {message}")
         self.code = code
 
 
 class EtcdClient:
-    """An etcd cluster, version 3.4 or later. Sends nothing until a lock uses it; threads may share it.
+    """A thread-safe client for etcd 3.4 or later. It connects on first use.
 
-    ``endpoints``: the servers' client ports, ``"etcd1:2379,etcd2:2379,etcd3:2379"``, or URLs. Name all of them: where
-    one does not answer, the next is asked. ``user`` and ``password``: where etcd's authentication is on. ``tls``: for a
-    certificate authority of your own, or a client certificate; ``https://`` alone trusts those of the system.
+    ``endpoints`` lists client addresses or URLs, such as ``"etcd1:2379,etcd2:2379,etcd3:2379"``. List every server, for
+    failover. Pass ``user`` and ``password`` if authentication is enabled. Pass ``tls`` for a private CA or a client
+    certificate; otherwise ``https://`` uses the system's CAs.
     """
 
     def __init__(
@@ -75,7 +75,9 @@ class EtcdClient:
         if not self._endpoints:
             raise ValueError("an EtcdClient needs the address of a server, such as 'etcd1:2379'")
         if not isinstance(tls, ssl.SSLContext | None):
-            raise TypeError(f"tls= is an SSLContext: ssl.create_default_context(cafile='ca.pem'), not {tls!r}")
+            raise TypeError(
+                f"tls must be an SSLContext, such as ssl.create_default_context(cafile='ca.pem'), got {tls!r}"
+            )
         self._tls = tls
         self._login = None if user is None else {"name": user, "password": password}
         self._token: str | None = None
@@ -126,10 +128,10 @@ class EtcdClient:
             connections.close()
 
     def ask(self, method: str, request: Mapping[str, object], until: float, *, unless: int | None = None) -> Any:
-        """The answer; ``None`` where etcd refuses with the status code ``unless``.
+        """Send a request and return the response, or ``None`` if etcd returns the status code ``unless``.
 
-        The request may arrive several times, and has to mean the same then. Raises `NotConnected` where no server has
-        answered at the moment ``until``, `AccessDenied`, and `EtcdFailed`.
+        Transient errors are retried until the deadline ``until``, so the request must be idempotent. Raises
+        `NotConnected` at the deadline, `AccessDenied` or `EtcdFailed`.
         """
         failure: Exception | None = None
         for attempt in itertools.count():
@@ -137,7 +139,7 @@ class EtcdClient:
                 raise NotConnected(CLOSED)
             left = until - now()
             if left <= 0:
-                raise NotConnected(f"no etcd server answers ({self!r}): {failure}") from failure
+                raise NotConnected(f"no etcd server responds ({self!r}): {failure}") from failure
             turn, untried = self._turn, len(self._connections) - attempt % len(self._connections)
             try:
                 return _interruptibly(self._ask_once, method, request, min(_SILENCE, left / untried))
@@ -152,20 +154,20 @@ class EtcdClient:
                 if error.code == _UNAUTHENTICATED or _OLD_TOKEN in text or (self._token == "" and _NO_USER in text):
                     self._token = None  # it has expired
                 elif _NO_USER in text:
-                    raise AccessDenied("etcd wants to know who asks: EtcdClient(…, user=…, password=…)") from None
+                    raise AccessDenied("etcd requires authentication: pass user= and password= to EtcdClient") from None
                 else:
                     raise
                 failure = error
             if self._turn == turn:  # no other thread has found out the same
                 self._turn += 1
             if attempt == len(self._connections):
-                _log.warning("no etcd server answers (%r): %s", self, failure)
+                _log.warning("no etcd server responds (%r): %s", self, failure)
             if untried == 1:
                 time.sleep(max(0.0, min(_PAUSE, until - now())))
         raise AssertionError
 
     def await_deletion(self, key: str, revision: int, until: float) -> None:
-        """Wait until ``key``, as the gateway has it, is deleted after that revision. May also return early."""
+        """Wait until the base64-encoded ``key``, which exists at ``revision``, is deleted. May return early."""
         _interruptibly(self._watch, key, revision, until)
 
     def _watch(self, key: str, revision: int, until: float) -> None:
@@ -194,7 +196,7 @@ class EtcdClient:
         except EtcdFailed as error:
             if error.code == FAILED_PRECONDITION:  # authentication is off, as yet
                 return ""
-            raise AccessDenied(f"etcd does not let user {login['name']!r} in: {error}") from None
+            raise AccessDenied(f"etcd authentication failed for user {login['name']!r}: {error}") from None
         return token
 
     def _post(
@@ -246,13 +248,13 @@ def _read(answer: urllib3.BaseHTTPResponse) -> Any:
             raise HTTPError(f"{answer.status} {answer.reason}") from None
         text = answer.data[:200].decode(errors="replace").strip()
         raise LockError(
-            f"this is no answer of etcd's JSON gateway: {answer.status} {text!r}. Is it the client port of etcd 3.4 or "
-            "later? With a configuration file, 3.4 needs `enable-grpc-gateway: true` there"
+            f"unexpected response from etcd's JSON gateway: {answer.status} {text!r}. Check that this is the client "
+            "port of etcd 3.4 or later. A 3.4 configuration file must set `enable-grpc-gateway: true`"
         ) from None
     if message in _TRANSIENT_MESSAGES or (code in _TRANSIENT_CODES and not message.startswith("auth:")):
         raise HTTPError(message)
     if code == _PERMISSION_DENIED:
-        raise AccessDenied(f"etcd does not allow it to this user: {message}")
+        raise AccessDenied(f"etcd denied access to this user: {message}")
     raise EtcdFailed(message, code)
 
 
@@ -265,8 +267,8 @@ def _parse(endpoint: str, has_tls: bool) -> tuple[bool, str, int]:
         if right and parts.hostname and not (parts.path.strip("/") or parts.query or parts.username):
             return parts.scheme == "https", parts.hostname, parts.port or _PORT
     raise ValueError(
-        "an etcd endpoint is 'host:2379', 'http://host:2379' or, with tls=, 'https://host:2379'; credentials are user= "
-        "and password=" + ("" if "@" in endpoint else f"; not {endpoint!r}")
+        "an etcd endpoint must be 'host:2379', 'http://host:2379' or, for TLS, 'https://host:2379' (pass credentials "
+        "as user= and password=)" + ("" if "@" in endpoint else f", got {endpoint!r}")
     )
 
 

@@ -84,10 +84,10 @@ class Lease:
 
 
 class EtcdGrant(BlockingGrant):
-    """One grant of an `EtcdLock`. A context manager: leaving it releases the lock.
+    """A held `EtcdLock`. As a context manager, it releases the lock on exit.
 
-    ``token`` is the create revision of the acquisition's key: larger than that of every earlier grant. That the grant
-    still *holds* can never be known for sure; the promise is the receiver's, as with `zkfence.Grant`.
+    ``token`` is the create revision of the acquisition's key. As with `zkfence.Grant`, a loss may be reported too late,
+    so protect data with a receiver.
     """
 
     mode: Final = Mode.WRITE
@@ -102,7 +102,7 @@ class EtcdGrant(BlockingGrant):
         *,
         raises_if_lost: bool = False,
     ) -> None:
-        """``stamp``: that of its first request."""
+        """Grants are created by `EtcdLock.acquire`."""
         self.lock_name: Final = lock_name
         self._client = client
         self._stamp = stamp
@@ -134,13 +134,15 @@ class EtcdGrant(BlockingGrant):
 
     @property
     def holder(self) -> str:
-        """The acquisition's lease, as ``etcdctl lease`` shows it."""
+        """The lease ID, in the format of ``etcdctl lease``."""
         return self._stamp.holder
 
     @property
     def lost(self) -> threading.Event:
-        """Set when the grant is known to be lost: its key or its lease is gone, or etcd has not confirmed the lease in
-        time; in a forked child too, which holds nothing."""
+        """An event that is set when the key is deleted, or the lease is revoked or not renewed in time.
+
+        It is always set in a forked child.
+        """
         if os.getpid() != self._pid:
             self._lost = threading.Event()
             self._lost.set()
@@ -157,9 +159,9 @@ class EtcdGrant(BlockingGrant):
         self._start(callback)
 
     def check(self) -> None:
-        """Raise `LockLost`, `GrantReleased` or `ForkedError` if the grant is known to be over.
+        """Raise `LockLost`, `GrantReleased` or `ForkedError` if the grant is known to be invalid.
 
-        Returning proves nothing: it can be stale the moment it returns.
+        A successful check is not a guarantee: the lock can be lost immediately afterwards.
         """
         if self._is_released:
             raise GrantReleased(self.lock_name)
@@ -169,10 +171,9 @@ class EtcdGrant(BlockingGrant):
             raise LockLost(self.lock_name, self._reason)
 
     def remaining(self) -> float:
-        """Seconds until the local deadline, which `lost` is set at: the lease surely lives so long, if nothing more is
-        heard of etcd. 0 for a grant that is over.
+        """Return the seconds until the local deadline, when `lost` is set, or 0 if the grant is lost or released.
 
-        Counted from the sending of the last request that etcd has confirmed, on a clock that also counts suspend.
+        The deadline is counted from when the last confirmed renewal was sent, on a clock that includes suspend.
         """
         return 0.0 if self._is_released or self.lost.is_set() else max(0.0, self._lease.ends_at - now())
 
@@ -187,8 +188,7 @@ class EtcdGrant(BlockingGrant):
         return self._stamps.setdefault(check_name(resource, "resource"), Stamps(self._stamp, self.check))
 
     def diagnose(self, error: StaleToken) -> Refused:
-        """What the refusal of this grant's claim means: `TokenRegressed` if etcd confirms that the grant still holds,
-        for then nobody can have had a later token; otherwise ``error`` itself."""
+        """Explain a rejected claim: return `TokenRegressed` if etcd confirms this grant, otherwise ``error``."""
         with contextlib.suppress(LockError):
             self.check()
             if error.stamp.holder == self.holder and error.mark and self._lease.renew(now() + _PATIENCE):
@@ -196,9 +196,9 @@ class EtcdGrant(BlockingGrant):
         return error
 
     def release(self) -> None:
-        """Give the lock back: revoke the lease, and wait for the answer, for 5 seconds at most.
+        """Release the lock by revoking its lease. If etcd does not respond within 5 seconds, the lease expires.
 
-        May be called again, and after a loss. In a forked child it does nothing: the grant is the parent's.
+        It is safe to release twice or after a loss. In a forked child the call does nothing.
         """
         self._release(self._lease.revoke)
 
@@ -231,7 +231,7 @@ class EtcdGrant(BlockingGrant):
         except RuntimeError:
             _log.exception("could not start an on_lost callback of lock %r", self.lock_name)
 
-    def _lose(self, reason: str = "etcd has not answered in time, and may have ended the lease") -> None:
+    def _lose(self, reason: str = "etcd did not respond in time, and the lease may have expired") -> None:
         with self._changing:
             if self._over.is_set():
                 return

@@ -38,13 +38,13 @@ class _Line(NamedTuple):
 
 
 class EtcdLock:
-    """An exclusive lock on etcd whose every grant carries a fencing token that all receivers take.
+    """An exclusive lock on etcd. Every grant carries a fencing token that all receivers accept.
 
-    The same promises as `zkfence.FencedLock`: tokens rise from grant to grant, contenders are served in the order in
-    which they came, and what does not end in a grant leaves no key behind. Threads may share it.
+    As with `zkfence.FencedLock`, tokens increase with every grant, contenders are served in FIFO order, and a failed
+    acquisition leaves no key behind. Lock objects are thread-safe.
 
-    The recipe is that of etcd's own ``concurrency`` package, with one lease for each acquisition: the token is the
-    create revision of the acquisition's key, and each contender watches the one before it.
+    The algorithm is that of etcd's ``concurrency`` package, with one lease per acquisition. The token is the create
+    revision of the acquisition's key, and each contender watches its predecessor.
     """
 
     def __init__(
@@ -57,14 +57,14 @@ class EtcdLock:
         info: str = "",
         raise_if_lost: bool = False,
     ) -> None:
-        """``ttl``: seconds, whole ones, after which etcd frees the lock of a worker that has gone silent; etcd may make
-        it longer. ``namespace``: what all keys begin with. ``info``: a short text for people, shown with the contender.
+        """``ttl`` is the time after which etcd frees an unresponsive worker's lock, in whole seconds; etcd may extend
+        it. ``namespace`` is the key prefix. See `zkfence.FencedLock` for ``info`` and ``raise_if_lost``.
         """
         if not isinstance(client, EtcdClient):
-            raise TypeError(f"an EtcdLock needs an EtcdClient first, not {client!r}")
+            raise TypeError(f"the first argument must be an EtcdClient, got {client!r}")
         ttl = seconds(ttl, "ttl")
         if ttl < 1 or not ttl.is_integer():
-            raise ValueError(f"ttl is in whole seconds, 1 or more, not {ttl!r}")
+            raise ValueError(f"ttl must be a whole number of seconds, at least 1, got {ttl:g}")
         self.name: Final = check_name(name, "lock")
         self._client = client
         self._ttl = int(ttl)
@@ -78,11 +78,11 @@ class EtcdLock:
         return f"<EtcdLock {self.name!r} in {self._namespace} of {self._client!r}>"
 
     def acquire(self, *, timeout: Duration | None = None) -> EtcdGrant:
-        """Wait for the lock, in line.
+        """Wait for the lock and return a grant.
 
-        ``timeout`` is in seconds and counts for the whole call; ``None`` waits for ever, 0 tries once. Raises
-        `LockTimeout` at the deadline, and `NoAnswer` where etcd has not answered; `WouldDeadlock` where this thread
-        holds the lock already; `AccessDenied`.
+        ``timeout`` (seconds or a duration) covers the whole call. ``None`` waits indefinitely and 0 makes one attempt.
+        Raises `LockTimeout`, `NoAnswer` if etcd did not respond, `WouldDeadlock` if this thread already holds the lock,
+        or `AccessDenied`.
         """
         timeout = None if timeout is None else seconds(timeout, "timeout")
         grant = self.try_acquire() if timeout == 0 else self._acquire(timeout)
@@ -91,9 +91,9 @@ class EtcdLock:
         return grant
 
     def try_acquire(self) -> EtcdGrant | None:
-        """The lock if it is free now, ``None`` if somebody holds it or waits for it.
+        """Return a grant if the lock is available now, or ``None`` if it has a holder or waiter.
 
-        Raises `NotConnected` if etcd does not answer within the lock's ``ttl``.
+        Raises `NotConnected` if etcd does not respond within the lock's ``ttl``.
         """
         return self._acquire(self._ttl, wait=False)
 
@@ -114,9 +114,9 @@ class EtcdLock:
         left[1].__exit__(*exception)
 
     def contenders(self) -> list[Contender]:
-        """Who holds the lock and who waits for it, in the order in which they are served. A snapshot.
+        """Return a snapshot of the holder and waiters, in queue order.
 
-        Raises `NotConnected` if etcd does not answer within the lock's ``ttl``.
+        Raises `NotConnected` if etcd does not respond within the lock's ``ttl``.
         """
         found = self._client.ask("kv/range", self._keys("ASCEND"), now() + self._ttl).get("kvs", [])
         return [_read_contender(key, holds=number == 0) for number, key in enumerate(found)]
@@ -188,7 +188,7 @@ class EtcdLock:
         """
         if self._client.held.get(line.first.path) is threading.current_thread():
             assert line.first.token is not None
-            advice = "pass its grant on, or release it first"
+            advice = "reuse its grant, or release it first"
             raise WouldDeadlock(self.name, f"token {line.first.token.dotted}", advice)
         older = {"max_create_revision": str(line.place - 1)}
         answer = self._client.ask("kv/range", self._keys("DESCEND", limit=1) | older, until)

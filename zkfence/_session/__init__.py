@@ -1,9 +1,14 @@
-"""What runs the core's generators on a live ZooKeeper session, and knows how long a grant may be trusted.
+"""Runs the protocol on a live ZooKeeper session, and tracks how long a grant is valid.
 
-Imports nothing: what is imported here would be imported by each of its modules, in a circle.
+This file imports nothing, to avoid import cycles.
 
-``_session`` follows one client, and has the heartbeat; ``_lease`` reckons until when it lives. ``_holding`` is one lock
-that is held, ``_held_locks`` knows them all. ``_driver`` and ``_driver_async`` run the protocol for threads and for
-tasks, ``_request_limit`` keeps tasks from blocking their loop. ``_kazoo`` translates requests and errors, ``_acl``
-explains missing permissions.
+- ``_session``: client state, watch events and the heartbeat. ``_lease``: the session's local deadline.
+- ``_holding``: one held lock. ``_held_locks``: all of them, and loss detection.
+- ``_held_since``: publishing the time of a grant.
+- ``_driver``, ``_driver_async``: running protocol steps in a thread or task.
+- ``_request_limit``: the limit on in-flight requests for asyncio. ``_node_quota``: the limit on nodes per session.
+- ``_story``: events and log records of an acquisition. ``_inquiry``: finding the holder before a timeout.
+- ``_revived``: removing orphaned nodes after a ZooKeeper restore.
+- ``_kazoo``: translating requests and errors.
+- ``_acl``: permission errors and the open-namespace warning. ``_inherited_acl``: the ACL of new nodes.
 """

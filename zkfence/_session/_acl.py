@@ -30,9 +30,11 @@ def check_acl(acl: Sequence[ACL] | None) -> None:
         return
     given: object = acl
     if isinstance(given, ACL) or not (isinstance(given, Sequence) and all(isinstance(each, ACL) for each in given)):
-        raise TypeError("acl is a list of kazoo's ACLs, such as [make_digest_acl(…), …]")
+        raise TypeError("acl must be a list of kazoo ACLs, such as [make_digest_acl(…), …]")
     if not acl:
-        raise ValueError("acl is an empty list, with which nobody could use what is created; leave it out, or fill it")
+        raise ValueError(
+            "acl must not be an empty list, which would make new nodes inaccessible; omit it or add an entry"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,20 +71,20 @@ def refusal(operation: object, error: Exception, chroot: str) -> AccessDenied:
     requirement = requirement_of(operation)
     if requirement is None or isinstance(error, exceptions.AuthFailedError | exceptions.SessionClosedRequireSaslError):
         return AccessDenied(
-            "ZooKeeper refuses this client: its credentials are wrong, or the servers want others (sasl=, auth=). "
-            "`zkfence docs security` says how to give them"
+            "ZooKeeper authentication failed: the credentials are wrong, or the servers require another method "
+            "(sasl=, auth=). See `zkfence docs security`"
         )
-    refused = f"ZooKeeper refuses to {requirement.deed} {chroot}{requirement.path}"
+    refused = f"ZooKeeper denied the request to {requirement.deed} {chroot}{requirement.path}"
     if isinstance(error, exceptions.InvalidACLError):
         return AccessDenied(
-            f"{refused}: the acl= of the lock is not valid for this client. Is it empty, or made for clients that have "
-            "authenticated themselves (CREATOR_ALL_ACL) while this one has not?",
+            f"{refused}: the acl= of the lock is not valid for this client. It must not be empty, and CREATOR_ALL_ACL "
+            "requires an authenticated client",
             path=requirement.path,
         )
     node = requirement.node if requirement.node != "/" or not chroot else ""
     return AccessDenied(
-        f"{refused}: this client has no {requirement.permission} permission on {chroot}{node}. Give it the credentials "
-        "that have, or change the ACL of that node (setAcl); `zkfence docs security` lists what zkfence needs where",
+        f"{refused}: this client has no {requirement.permission} permission on {chroot}{node}. Use other credentials, "
+        "or change the ACL of that node (setAcl). `zkfence docs security` lists the required permissions",
         path=requirement.path,
         permission=requirement.permission,
     )
@@ -143,7 +145,7 @@ class _Look:
         try:
             acls, _ = answer.get(block=False)
         except Exception as error:  # it may not be read, or was deleted, or the connection is lost
-            _log.debug("who may change %s cannot be told: %r", path, error)
+            _log.debug("could not read the ACL of %s: %r", path, error)
         else:
             if permissions := open_permissions(acls):
                 self._open[path] = permissions
@@ -154,9 +156,9 @@ class _Look:
     def _tell(self) -> None:
         _log.log(
             logging.INFO if _is_local(self._client) else logging.WARNING,
-            "namespace %s is open to everybody who can reach ZooKeeper at %s: world:anyone may %s. They can forge "
-            "fencing tokens, and take or break every lock. Make locks with acl=, and change the ACLs of the nodes that "
-            "are there (setAcl -R). See `zkfence docs security`; acl=OPEN_ACL_UNSAFE says that it is meant to be open",
+            "namespace %s is open to any client that can reach ZooKeeper at %s: world:anyone may %s. Such clients "
+            "can forge fencing tokens and acquire or break any lock. Pass acl=, and change the ACLs of existing "
+            "nodes (setAcl -R). See `zkfence docs security`. If this is intended, pass acl=OPEN_ACL_UNSAFE",
             self._namespace,
             ",".join(f"{host}:{port}" for host, port in self._client.hosts) + (self._client.chroot or ""),
             "; ".join(f"{', '.join(permissions)} at {path}" for path, permissions in self._open.items()),

@@ -324,7 +324,7 @@ def _leave_crowd(session: Session) -> None:
             try:
                 _leave(session, [attempt], None)
             except LockError as error:
-                _log.warning("lock %r stays taken, as long as ZooKeeper refuses: %s", attempt.lock_name, error)
+                _log.warning("lock %r stays held while ZooKeeper rejects its release: %s", attempt.lock_name, error)
                 refused.append(attempt)
         if refused:
             session.client.handler.spawn(_leave_refused, session, refused)

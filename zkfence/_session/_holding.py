@@ -20,8 +20,8 @@ from ._story import Story
 
 _log: Final = get_logger()
 _STOPPED: Final = "its client was stopped"
-SILENCE: Final = "ZooKeeper has not answered in time, and may have ended the session"
-_EXPIRED: Final = "the ZooKeeper session is over"
+SILENCE: Final = "ZooKeeper did not respond in time, and the session may have expired"
+_EXPIRED: Final = "the ZooKeeper session expired"
 _STALLED: Final = (
     "this process stalled for at least {:.1f} s and did not renew its session in time (a long call that holds the GIL, "
     "CPU throttling, swapping or a suspend). Run such calls in a subprocess, provide more CPU, or raise session_timeout"
@@ -185,7 +185,7 @@ class Holding:
     def report_loss(self) -> None:
         reason = self.reason
         if reason is _STOPPED:  # to hold a lock for as long as the program runs is a right use
-            told = "lock %r, token %s was still held when its client was stopped; a release gives it back before that"
+            told = "lock %r, token %s was still held when its client was stopped; call release() to free it earlier"
             _log.info(told, self.lock_name, self.token.dotted)
         else:
             _log.warning("lock %r, token %s is lost: %s", self.lock_name, self.token.dotted, reason)
@@ -198,7 +198,7 @@ class Holding:
         try:
             listener()
         except Exception:
-            _log.exception("a listener cannot be told that lock %r is lost", self.lock_name)
+            _log.exception("could not notify a listener that lock %r is lost", self.lock_name)
 
     def drop(self) -> None:
         """It is over, and so are its nodes, or soon: nothing more to tell."""

@@ -40,7 +40,7 @@ class _Question:
             try:
                 session.client.handler.spawn(question._find_out, key)
             except RuntimeError:  # no thread to be had: the caller goes on waiting all the same
-                _log.debug("nobody can be asked who holds lock %r", lock_name, exc_info=True)
+                _log.debug("could not start looking up the holder of lock %r", lock_name, exc_info=True)
         return question
 
     @property
@@ -61,7 +61,7 @@ class _Question:
             pass
         except Exception:  # a refusal is an answer, too
             self._is_answered = True
-            _log.debug("who holds lock %r could not be found out", self._lock_name, exc_info=True)
+            _log.debug("could not look up the holder of lock %r", self._lock_name, exc_info=True)
         finally:
             self._open.pop(key, None)
 

@@ -140,7 +140,7 @@ class Answers:
         try:
             self._done(self)
         except Exception:  # it would end the connection's thread, and with it the client
-            _log.exception("an answer of ZooKeeper could not be passed on")
+            _log.exception("could not deliver a ZooKeeper response")
 
 
 class AutoResetEvent:
@@ -324,15 +324,14 @@ class Kazoo:
             wrapped: LockError = refusal(operation, error, self._client.chroot or "")
         elif isinstance(error, exceptions.QuotaExceededError):
             wrapped = ZooKeeperFailed(
-                f"no room for {operation}: a quota in ZooKeeper is used up. In zkCli.sh, `listquota` shows it, and "
-                "`setquota` raises it"
+                f"{operation} exceeds a ZooKeeper quota. In zkCli.sh, `listquota` shows it and `setquota` raises it"
             )
         elif isinstance(error, exceptions.KazooException):
-            wrapped = ZooKeeperFailed(f"ZooKeeper answered {type(error).__name__} {error} to {operation}")
+            wrapped = ZooKeeperFailed(f"ZooKeeper returned {type(error).__name__} {error} for {operation}")
         else:  # it answers another request, or has an unknown code
             wrapped = ZooKeeperFailed(
-                f"kazoo cannot read ZooKeeper's answer to {operation}: {error}. It ends a KazooClient for good: make a "
-                "new one, or use zkfence.connect(), whose clients go on"
+                f"kazoo cannot parse ZooKeeper's response to {operation}: {error}. This stops a KazooClient "
+                "permanently: create a new one, or use zkfence.connect(), whose clients recover"
             )
         wrapped.__cause__ = error
         return wrapped

@@ -297,7 +297,7 @@ class Session:
             try:
                 waker.changed(path, departure)
             except Exception:  # no thread to be had: the others, and those who hold, have to be told all the same
-                _log.exception("one that waits for a lock could not be told of a change")
+                _log.exception("could not notify a lock waiter of a change")
 
     def subscribe(self, path: str, waker: Waker) -> None:
         """Tell ``waker`` when the watch on ``path`` fires; for an empty path, when the connection changes."""
@@ -380,8 +380,8 @@ class Session:
         if self.client.state == KazooState.SUSPENDED and lasting > self.session_timeout * PATIENCE:
             self._advised = self.connection
             _log.warning(
-                "a KazooClient has had no connection for %.0f s. Was ZooKeeper restored, or made anew? Then it refuses "
-                "this client until you call its stop() and start(); clients of zkfence.connect() go on by themselves",
+                "a KazooClient has had no connection for %.0f s. If ZooKeeper was restored or rebuilt, it rejects "
+                "this client until you call stop() and start(); clients from zkfence.connect() recover automatically",
                 lasting,
             )
 
@@ -532,7 +532,7 @@ class Heartbeat:
                 session.holders.poll_if_watches_stall()
                 session.holders.write_down()
             except Exception:  # no thread to be had: the heart has to beat on
-                _log.exception("those who hold locks cannot be looked after")
+                _log.exception("could not check the state of held locks")
             pause = self._pause(used_at)
             self._runs_by = now + pause
             self._wakeup.wait(pause)

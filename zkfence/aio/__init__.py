@@ -1,15 +1,14 @@
-"""The locks for asyncio. The protocol is that of `zkfence`'s locks, which threads use, to the letter.
+"""Locks for asyncio. They use the same protocol as the blocking locks in `zkfence`.
 
 ::
 
     async with zkfence.aio.connect("zk1:2181,zk2:2181,zk3:2181") as zk:
         async with zkfence.aio.FencedLock(zk, "reports/7") as grant:
-            report = await asyncio.to_thread(store.claim, "report-7", grant)
-            await asyncio.to_thread(report.write, data)
+            report = await store.claim("report-7", grant)
+            await report.write(data)
 
-Receivers block, on a file or a socket: call them with `asyncio.to_thread`, so that the event loop goes on meanwhile.
-A cancellation does not stop such a call; the receiver's answer is lost then, and the write is made or not. Nothing
-wrong can come of it: it carries the token.
+Use a receiver from ``zkfence_receivers.aio``, or call a blocking one with `asyncio.to_thread`. Cancellation does not
+stop a call in a thread: its write may still be applied, and is fenced as usual.
 """
 
 # The modules are beside their blocking twins: zkfence/_lock_async.py, _grant_async.py, _connect_async.py.

@@ -1,4 +1,13 @@
-"""The words that both halves of zkfence share. Imports neither kazoo nor any store."""
+"""Types and rules shared by locks and receivers. Imports neither kazoo nor any store.
+
+- ``_admit``: the rule that accepts or rejects a request.
+- ``_token``, ``_stamp``: what a request carries, as text, JSON and HTTP headers.
+- ``_mark``: what a store records for each resource.
+- ``_stamp_counter``: numbering and serializing a grant's requests.
+- ``_numbering``: number ranges for other processes and endpoint calls.
+- ``_encoding``: validating names and encoding them as path components.
+- ``_errors``: the exception hierarchy. ``_refusals``: errors about a particular request.
+"""
 
 # `_admit` is the rule. `_token`, `_stamp` and `_mark` are the formats, `_stamp_counter` numbers a grant's requests,
 # `_encoding` makes file names and keys of any text. `_errors` has the tree of errors, `_refusals` those that say no.

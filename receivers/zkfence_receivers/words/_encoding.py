@@ -12,9 +12,9 @@ MAX_NAME_BYTES: Final = 255
 
 
 def check_name(name: str, what: str) -> str:
-    """Return ``name``, or raise `InvalidName`: non-empty text of at most 255 bytes of UTF-8."""
+    """Return ``name`` if it is a non-empty string of at most 255 bytes in UTF-8; otherwise raise `InvalidName`."""
     if not isinstance(name, str):
-        raise InvalidName(f"a {what} name is text, not {type(name).__name__}")
+        raise InvalidName(f"a {what} name must be a string, got {type(name).__name__}")
     if not name:
         raise InvalidName(f"a {what} name must not be empty")
     try:
@@ -22,15 +22,14 @@ def check_name(name: str, what: str) -> str:
     except UnicodeEncodeError as error:
         raise InvalidName(f"a {what} name must be valid Unicode, not {name!r}") from error
     if size > MAX_NAME_BYTES:
-        raise InvalidName(f"a {what} name has at most {MAX_NAME_BYTES} bytes of UTF-8, this one has {size}")
+        raise InvalidName(f"a {what} name must be at most {MAX_NAME_BYTES} bytes in UTF-8, got {size}")
     return name
 
 
 def encode_component(name: str) -> str:
-    """Encode any text as one path component: ASCII letters, digits, ``_``, ``-``, ``~``, ``.`` and ``%XX``.
+    """Encode a string as one path component of ASCII letters, digits, ``_``, ``-``, ``~``, ``.`` and ``%XX``.
 
-    Different names give different components, and a component never starts with a dot, so ``.``, ``..`` and
-    hidden names cannot come out.
+    The encoding is reversible. The result never starts with a dot, so it is never ``.``, ``..`` or a hidden name.
     """
     component = quote(name, safe="")
     return "%2E" + component[1:] if component.startswith(".") else component
@@ -42,9 +41,9 @@ def decode_component(component: str) -> str:
         name = unquote(component, errors="strict")
         canonical = encode_component(name)
     except UnicodeError as error:
-        raise InvalidName(f"{component!r} is no encoded name") from error
+        raise InvalidName(f"{component!r} is not an encoded name") from error
     if canonical != component:
-        raise InvalidName(f"{component!r} is no encoded name")
+        raise InvalidName(f"{component!r} is not an encoded name")
     return name
 
 
@@ -56,12 +55,12 @@ def load_object(text: str | bytes) -> dict[str, Any]:
     except (TypeError, RecursionError) as error:
         raise ValueError(str(error)) from error
     if not isinstance(fields, dict):
-        raise ValueError("it is no JSON object")
+        raise ValueError("not a JSON object")
     return fields
 
 
 def _unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
     fields = dict(pairs)
     if len(fields) != len(pairs):
-        raise ValueError("a name stands twice in it")
+        raise ValueError("duplicate key in JSON object")
     return fields

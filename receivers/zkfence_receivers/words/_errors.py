@@ -1,35 +1,34 @@
-"""The root of every error, and what a receiver may say.
+"""The base exception, and errors raised by receivers.
 
 ::
 
     ZkfenceError
-    ├── InvalidName            a lock or resource name that cannot be one
+    ├── InvalidName            an invalid lock or resource name
     ├── InvalidToken           not a fencing token
     ├── InvalidStamp           not a stamp, or one of a newer format
     ├── TurnHeld               a request within a block of the same grant: it would wait for itself
-    ├── zkfence.LockError      the worker's side; drawn in zkfence
+    ├── zkfence.LockError      errors raised by locks; see zkfence
     └── ReceiverError
-        ├── Refused            the destination said no; nothing was changed
+        ├── Refused            the store rejected the request; nothing was changed
         │   ├── StaleToken     an older holder: a newer one has claimed or written
-        │   │   └── LeaseOver        … or not yet, but ZooKeeper says that the lock is over
-        │   ├── TokenRegressed not an older holder, and yet a lower token: ZooKeeper has gone back
+        │   │   └── LeaseOver        ZooKeeper reports that the lock is no longer held
+        │   ├── TokenRegressed the current holder has a lower token: ZooKeeper was restored
         │   ├── TokenCollision the same token from another holder
         │   ├── OutOfOrder     a late or re-used request of the same holder
         │   ├── WrongLock      the resource belongs to another lock
         │   │   └── WrongNamespace   … of another ensemble or namespace
         │   ├── ReadOnlyStamp  a reader's stamp on a change
-        │   └── Unfenced       data that was there before zkfence
+        │   └── Unfenced       existing data without a mark
         ├── AlreadyApplied     a duplicate whose reply was too large to keep
-        ├── MarkCorrupt        the mark cannot be read; a person has to look
-        ├── OutcomeUnknown     the store did not answer; the change may be there
-        ├── TransactionEnded   the user's block has ended its transaction by hand
-        ├── StoreBusy          somebody else kept the resource locked
-        ├── StoreFailed        the store could not do it; nothing was changed
-        └── UnsafeStore        the store cannot keep the promise; nothing was sent
+        ├── MarkCorrupt        the mark is unusable; needs an operator
+        ├── OutcomeUnknown     the store did not respond; the change may be applied
+        ├── TransactionEnded   the user's block committed or rolled back explicitly
+        ├── StoreBusy          another request kept the resource locked
+        ├── StoreFailed        the request failed; nothing was changed
+        └── UnsafeStore        the store's settings are unsafe; nothing was sent
 
-None of them derives from an error class that retry helpers commonly retry
-(``ConnectionError``, ``OSError``, a driver's operational errors): a refused
-request is never worth repeating.
+None of them derives from a class that retry helpers commonly catch (``ConnectionError``, ``OSError``, a driver's
+operational errors), because a rejected request should not be retried.
 """
 
 from __future__ import annotations
@@ -63,7 +62,11 @@ def note_rejection() -> None:
 
 
 class ZkfenceError(Exception):
-    """The root of everything that zkfence and its receivers raise on purpose. All of them can be pickled."""
+    """Base class for all errors of zkfence and its receivers.
+
+    Errors can be pickled. They can also be rebuilt from ``args``, as Celery's JSON results do, which preserves the
+    class and message but not the attributes.
+    """
 
     def __init_subclass__(cls, **options: object) -> None:
         super().__init_subclass__(**options)
@@ -103,7 +106,7 @@ def _restore(error: type[ZkfenceError], args: tuple[object, ...], attributes: di
 
 
 class InvalidName(ZkfenceError, ValueError):
-    """A name of a lock or a resource is empty, too long or not text."""
+    """A lock or resource name is empty, too long or not a string."""
 
 
 class InvalidToken(ZkfenceError, ValueError):
@@ -115,7 +118,7 @@ class InvalidStamp(ZkfenceError, ValueError):
 
 
 class ReceiverError(ZkfenceError):
-    """The root of what receivers raise. ``resource`` is the resource's name."""
+    """Base class for errors raised by receivers. ``resource`` is the resource's name."""
 
     def __init__(self, resource: str, message: str) -> None:
         super().__init__(message)
@@ -123,16 +126,16 @@ class ReceiverError(ZkfenceError):
 
 
 class MarkCorrupt(ReceiverError):
-    """The mark cannot be understood: nothing is accepted until a person has looked at it. Or it is older than a claim
-    that was acknowledged: this holder gets no further. ``reason`` tells which, ``advice`` what to do.
+    """The mark is unreadable, which blocks all requests until an operator repairs it, or older than an acknowledged
+    claim, which blocks this holder. ``reason`` gives the cause and ``advice`` the remedy.
     """
 
     def __init__(
         self,
         resource: str,
         reason: str,
-        advice: str = "Nothing will be accepted; find out who changed it, and restore it to a value at least as high "
-        "as the newest token",
+        advice: str = "All requests will be rejected. Find out what changed the mark, and restore it to at least "
+        "the newest token",
     ) -> None:
         super().__init__(resource, f"{resource!r}: the mark cannot be used ({reason}). Nothing was changed. {advice}")
         self.reason = reason
@@ -140,44 +143,45 @@ class MarkCorrupt(ReceiverError):
 
 
 class TransactionEnded(ReceiverError):
-    """The user's block has committed or rolled back its transaction by hand, or has tried to: what came after that
-    would not be fenced.
+    """Code inside a transaction block committed or rolled back, or tried to. Later statements would not be fenced.
 
-    ``committed`` tells whether what it had done until then is in the store. What it did afterwards in a further
-    transaction was rolled back, unless it has committed that as well.
+    ``committed`` is whether the earlier statements were committed. Later ones were rolled back, unless the block
+    committed them too.
     """
 
     def __init__(self, resource: str, *, committed: bool, message: str | None = None) -> None:
-        """``message``: where a store can say it better."""
+        """``message`` replaces the default message."""
         if committed:
             what = (
-                "a COMMIT, or with a statement that commits unasked, as CREATE and ALTER do in MariaDB and MySQL: what "
-                "the block had done until then is committed, with the request's number"
+                "a COMMIT or an implicit commit (such as CREATE or ALTER in MariaDB and MySQL): its earlier "
+                "statements are committed, with the request number"
             )
         else:
-            what = "a ROLLBACK: nothing of what the block had done until then was kept"
+            what = "a ROLLBACK: its earlier statements were discarded"
         super().__init__(
             resource,
             message
-            or f"{resource!r}: the block has ended its transaction with {what}. What came after it was not "
-            "under the mark and was rolled back, unless the block has committed that too. Leave the end of the "
-            "transaction to the block; savepoints may be used freely",
+            or f"{resource!r}: the block ended its transaction with {what}. Later statements were not fenced and were "
+            "rolled back, unless the block committed them too. Do not commit or roll back inside the block; "
+            "savepoints are allowed",
         )
         self.committed = committed
 
 
 class StoreBusy(ReceiverError):
-    """The resource stayed locked by another request for the whole time allowed; nothing was changed."""
+    """Another request kept the resource locked until the timeout. Nothing was changed."""
 
 
 class StoreFailed(ReceiverError):
-    """The store could not be reached or could not carry the request out, and nothing was changed: data and mark are as
-    before. The message says why; the driver's error, where there is one, is the ``__cause__``."""
+    """The store was unreachable or the request failed. Data and mark are unchanged.
+
+    The driver's error, if any, is in ``__cause__``.
+    """
 
 
 class UnsafeStore(ReceiverError):
-    """The store is set up so that the receiver's promise cannot be kept; the message says which setting."""
+    """The store's configuration cannot guarantee fencing. The message names the setting."""
 
 
 class UnverifiedStore(UserWarning):
-    """A store did not let itself be asked whether it keeps what it acknowledges; the message says what is unknown."""
+    """The store's durability settings could not be verified. The message names what is unknown."""

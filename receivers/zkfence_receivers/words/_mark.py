@@ -21,11 +21,11 @@ REPLY_LIMIT: Final = 256  # bytes of an op's reply that a mark keeps, for duplic
 class Mark:
     """The durable high-water mark of one resource.
 
-    ``token``: the highest token that has claimed or written; never goes down.
-    ``written``: the token of the last accepted write, ``None`` before the first one.
-    ``lock``: the lock that the resource is pinned to.
-    ``holder``, ``op``, ``digest``, ``reply``: the last request of ``token``'s holder; ``op`` is 0 before the first
-    counted one, ``reply`` is ``None`` where it was larger than 256 bytes.
+    ``token`` is the highest token that has claimed or written, and never decreases. ``written`` is the token of the
+    last accepted write, or ``None``. ``lock`` is the lock that the resource is bound to.
+
+    ``holder``, ``op``, ``digest`` and ``reply`` describe the last request with ``token``. ``op`` is 0 before the first
+    numbered request. ``reply`` is ``None`` if it exceeded 256 bytes.
     """
 
     token: Token
@@ -37,14 +37,14 @@ class Mark:
     reply: bytes | None = b""
 
     def reading(self) -> Stamp:
-        """A stamp that reads under the name of the holder, however long the names in an old mark are."""
+        """Return a read stamp for the mark's holder, even if an old mark's names exceed the length limit."""
         stamp = Stamp(self.token, mode=Mode.READ)
         object.__setattr__(stamp, "lock", self.lock)
         object.__setattr__(stamp, "holder", self.holder)
         return stamp
 
     def to_json(self) -> str:
-        """The mark as receivers that keep text store it: versioned JSON, tokens as strings."""
+        """Serialize the mark as versioned JSON, with tokens as strings."""
         fields = {
             "v": FORMAT,
             "token": str(self.token),
@@ -59,14 +59,14 @@ class Mark:
 
     @classmethod
     def from_json(cls, text: str | bytes, resource: str) -> Self:
-        """Read `to_json`'s form; raises `MarkCorrupt` for anything else, a newer format version among it."""
+        """Parse the output of `to_json`. Raises `MarkCorrupt` for invalid input or a newer format version."""
         try:
             fields = load_object(text)
             version = fields["v"]
             if type(version) is not int or version != FORMAT:
                 raise MarkCorrupt(resource, f"its format is {version!r}, this library reads {FORMAT}")
             if fields.keys() != _KEYS:
-                raise MarkCorrupt(resource, "it has fields too many or too few")
+                raise MarkCorrupt(resource, "it has missing or unexpected fields")
             written, reply, op = fields["written"], fields["reply"], fields["op"]
             mark = cls(
                 Token.parse(fields["token"]),
@@ -83,5 +83,5 @@ class Mark:
         if type(op) is not int or not 0 <= op <= MAX_OP or not all(isinstance(text, str) for text in texts):
             raise MarkCorrupt(resource, "a field has the wrong type")
         if mark.written is not None and mark.written > mark.token:
-            raise MarkCorrupt(resource, "it was written by a token above its own")
+            raise MarkCorrupt(resource, "its last write has a higher token than the mark")
         return mark

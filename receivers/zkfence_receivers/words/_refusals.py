@@ -11,25 +11,25 @@ from ._token import Token
 
 
 class TurnHeld(ZkfenceError):
-    """A request was made within a block (a transaction, a pipeline) of the same grant on the same resource.
+    """A request was made inside a transaction or pipeline block of the same grant and resource.
 
-    A grant sends one request at a time, so it would wait for the end of the block, which waits for it. Nothing was
-    sent. Do it through the block, or after it. ``token`` is the grant's.
+    A grant sends one request at a time, so this would deadlock. Nothing was sent. Use the block's connection or
+    pipeline, or make the request after the block. ``token`` is the grant's token.
     """
 
     def __init__(self, token: Token) -> None:
         super().__init__(
-            f"the grant with token {token.dotted} is in the middle of a request or a block (a transaction, a pipeline) "
-            "on a resource of this name, in this store or another, and this call comes from within it: it would wait "
-            "for itself. Use what the block gives you, or call after the block"
+            f"the grant with token {token.dotted} has a request, transaction or pipeline in progress on a resource of "
+            "this name (in any store), so this nested call would wait for itself. Use the block's connection or "
+            "pipeline, or call after the block"
         )
         self.token = token
 
 
 class Refused(ReceiverError):
-    """The destination refused a request; its data and its mark are as before.
+    """The store rejected a request. Its data and mark are unchanged.
 
-    ``stamp`` is what was sent; ``mark`` is what the destination remembers, ``None`` where it has no mark.
+    ``stamp`` is the request's stamp. ``mark`` is the stored mark, or ``None`` if there is none.
     """
 
     def __init__(self, resource: str, stamp: Stamp, mark: Mark | None) -> None:
@@ -42,7 +42,7 @@ class Refused(ReceiverError):
 
 
 class StaleToken(Refused):
-    """A newer holder has claimed or written the resource: this one's lease is over, whatever it believes."""
+    """A newer holder has claimed or written the resource, so the sender no longer holds the lock."""
 
     def __init__(self, resource: str, stamp: Stamp, mark: Mark | None) -> None:
         super().__init__(resource, stamp, mark)
@@ -52,40 +52,38 @@ class StaleToken(Refused):
         assert mark is not None
         known = mark.token if mark.written is None or stamp.mode is Mode.WRITE else mark.written
         return (
-            f"{resource!r}: token {stamp.token.dotted} is older than {known.dotted}, which the store has already seen. "
-            "Another worker took over: stop, throw this result away, and acquire the lock again if there is work left"
+            f"{resource!r}: token {stamp.token.dotted} is older than {known.dotted}, which the store has already "
+            "seen. Another worker took over: discard this result, and acquire the lock again if there is work left"
         )
 
 
 class LeaseOver(StaleToken):
-    """ZooKeeper says that the sender's lock is over. Whether a newer holder has claimed the resource was not asked, and
-    ``mark`` is ``None``.
+    """ZooKeeper reports that the sender no longer holds the lock. The store was not queried, so ``mark`` is ``None``.
 
-    Only where a gateway or a service asks ZooKeeper about each sender (``is_current``).
+    Raised only by gateways and endpoints that validate leases (``is_current``).
     """
 
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
         about = f"{resource!r}: " if resource else ""  # a service may ask before it has looked what the call is about
         return (
-            f"{about}ZooKeeper says that token {stamp.token.dotted} does not hold lock {stamp.lock!r} any more. Stop, "
-            "throw this result away, and acquire the lock again if there is work left"
+            f"{about}ZooKeeper reports that token {stamp.token.dotted} no longer holds lock {stamp.lock!r}. Discard "
+            "this result, and acquire the lock again if there is work left"
         )
 
 
 class TokenRegressed(Refused):
-    """The store has seen a larger token than this grant's, although nobody has had the lock since.
+    """The store has seen a higher token, although this grant is confirmed to be the current holder.
 
-    ZooKeeper confirmed after the refusal that the grant still held its lock, so no later grant can have had a later
-    token: ZooKeeper was restored from an older copy of its data, or somebody forged the token that the store knows. To
-    acquire again does not help, which is why this is no `StaleToken`; a person has to look, and run ``command``.
+    Either the coordinator was restored from a backup or the stored token was forged. Unlike with `StaleToken`,
+    acquiring again does not help: an operator must investigate and run ``command``.
 
-    Only a claim by an exclusive or write grant is looked into: no reader gets this, nor does a stamp from elsewhere.
+    Only claims with an exclusive or write grant raise it. Readers and plain stamps get `StaleToken`.
     """
 
     command = ""
 
     def __init__(self, resource: str, stamp: Stamp, mark: Mark | None, *, where: str = "") -> None:
-        """``where``: the options that tell the command which ensemble and namespace it is about."""
+        """``where`` holds the command-line options that select the ensemble and namespace."""
         assert mark is not None
         raising = f"zkfence epoch raise --above {mark.token.dotted}{where and ' '}{where}"
         self.command = "" if _is_of_etcd(stamp.lock) else raising
@@ -96,17 +94,15 @@ class TokenRegressed(Refused):
         if _is_of_etcd(stamp.lock):
             return (
                 f"{resource!r}: token {stamp.token.dotted} is lower than {mark.token.dotted}, which the store has "
-                f"already seen, but etcd confirms that nobody has had the lock {stamp.lock!r} since: it was restored "
-                f"from an older snapshot, or {mark.token.dotted} is forged. Acquiring again does not help. "
-                "`zkfence docs tokens` says how to raise etcd's revision; `zkfence receiver … reset-mark` lowers a "
-                "forged mark"
+                f"already seen, but etcd confirms that it still holds lock {stamp.lock!r}. Either etcd was restored "
+                f"from a snapshot, or {mark.token.dotted} is forged. Acquiring again does not help. See `zkfence docs "
+                "tokens` to raise etcd's revision, or lower a forged mark with `zkfence receiver … reset-mark`"
             )
         return (
             f"{resource!r}: token {stamp.token.dotted} is lower than {mark.token.dotted}, which the store has already "
-            f"seen, but ZooKeeper confirms that nobody has had the lock {stamp.lock!r} since: it was restored from an "
-            f"older copy of its data, or {mark.token.dotted} is forged. Acquiring again does not help. If it was "
-            f"restored, go on above all that was issued before: `{self.command}`. If it is forged, stop all who may "
-            "hold a grant, and let `zkfence receiver … reset-mark` lower the mark"
+            f"seen, but ZooKeeper confirms that it still holds lock {stamp.lock!r}. Acquiring again does not help. If "
+            f"ZooKeeper was restored from a backup, run `{self.command}`. If {mark.token.dotted} is forged, stop all "
+            "workers that may hold a grant, and lower the mark with `zkfence receiver … reset-mark`"
         )
 
 
@@ -118,25 +114,24 @@ class TokenCollision(Refused):
         if not stamp.holder or not mark.holder:
             return _incomplete(resource, "holder", now=stamp.holder, before=mark.holder)
         return (
-            f"{resource!r}: token {stamp.token.dotted} was already used by holder {mark.holder!r}, "
-            f"and now comes from {stamp.holder!r}. Was ZooKeeper restored from a backup? "
-            "Acquire the lock again: a newer token is accepted"
+            f"{resource!r}: token {stamp.token.dotted} was already used by holder {mark.holder!r}, and now comes from "
+            f"{stamp.holder!r}. ZooKeeper may have been restored from a backup. Acquire the lock again for a newer "
+            "token"
         )
 
 
 class OutOfOrder(Refused):
-    """A request with this number, or a later one, was already accepted from the same grant.
+    """A request with the same or a higher number was already accepted from this grant.
 
-    On a retry it means: unknown, a later request of yours has overtaken it.
+    On a retry, this means that the outcome of the original attempt is unknown.
     """
 
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
         assert mark is not None
         return (
-            f"{resource!r}: request {stamp.op} of token {stamp.token.dotted} comes after request {mark.op} "
-            "was accepted, and is not a copy of it. It was not applied now; read the resource before deciding "
-            "what to do, and send one request at a time with a number of its own. Concurrent tasks need "
-            "grant.delegate()"
+            f"{resource!r}: request {stamp.op} of token {stamp.token.dotted} arrived after request {mark.op} was "
+            "accepted, and is not a duplicate of it. This attempt was not applied; read the resource before "
+            "continuing. Send one request at a time, each with a new number. Concurrent tasks need grant.delegate()"
         )
 
 
@@ -152,10 +147,10 @@ class WrongLock(Refused):
 
 
 class WrongNamespace(WrongLock):
-    """The resource is pinned to a lock of another ZooKeeper namespace (another ensemble, or one made anew).
+    """The resource is bound to a lock in a different namespace or ensemble, or the ensemble was rebuilt.
 
-    ``command`` makes a rebuilt ensemble go on where the lost one was; it must not be run where the other ensemble
-    still lives. Empty where the pinned lock was none of zkfence's.
+    ``command`` makes a rebuilt ensemble take over from the lost one. Never run it while the old ensemble is still in
+    use. It is empty unless both locks are zkfence locks on ZooKeeper.
     """
 
     command = ""
@@ -175,22 +170,19 @@ class WrongNamespace(WrongLock):
             return _incomplete(resource, "lock", now=stamp.lock, before=mark.lock)
         if _is_of_etcd(stamp.lock, mark.lock):
             return (
-                f"{resource!r} is guarded by lock {mark.lock!r} of another cluster or namespace than {stamp.lock!r} "
-                "(what stands before the slash is its id), and their tokens cannot be compared. Connect to the one "
-                "that the resource belongs to. Is it to move on purpose? Give the data a new place (another folder or "
-                "prefix) and adopt() it there"
+                f"{resource!r} is guarded by lock {mark.lock!r}, but {stamp.lock!r} belongs to another cluster or "
+                "namespace (the id before the slash), so their tokens cannot be compared. Connect to the resource's "
+                "cluster and namespace. To migrate, move the data to a new directory or prefix and adopt() it there"
             )
         rebuilt = (
-            "Was ZooKeeper made anew, and is the old one gone for good? Let the new one go on where the old one was: "
-            f"`{self.command}` (with --zk and --namespace as the workers have them). In a test, empty the store. "
+            f"If ZooKeeper was rebuilt and the old ensemble is permanently down, run `{self.command}` with the "
+            "workers' --zk and --namespace. In a test, empty the store. "
         )
         return (
-            f"{resource!r} is guarded by lock {mark.lock!r} of another ZooKeeper namespace than {stamp.lock!r} (what "
-            "stands before the slash is the namespace's id), and their tokens cannot be compared. Is this the wrong "
-            "ensemble, or the wrong namespace on it? Connect to the one that the resource belongs to. "
-            f"{rebuilt if self.command else ''}"
-            "Is the resource to move to this ensemble on purpose? Give the data a new place (another folder or prefix) "
-            "and adopt() it there"
+            f"{resource!r} is guarded by lock {mark.lock!r}, but {stamp.lock!r} belongs to another ZooKeeper "
+            "namespace (the id before the slash), so their tokens cannot be compared. Check for a wrong ensemble or "
+            f"namespace. {rebuilt if self.command else ''}To migrate to this ensemble, move the data to a new "
+            "directory or prefix and adopt() it there"
         )
 
 
@@ -202,16 +194,16 @@ def _is_of_etcd(*locks: str) -> bool:
 def _incomplete(resource: str, field: str, *, now: str, before: str) -> str:
     """For stamps of foreign clients, which may leave a field empty, but then always."""
     return (
-        f"{resource!r}: it was claimed with {before!r} for the stamp's {field}, and this request has {now!r}: one of "
-        "them was left out. Send the grant's whole stamp with every request, as to_json() or to_headers() give it"
+        f"{resource!r}: the stamp's {field} was {before!r} in the claim and is {now!r} in this request, so one of "
+        "them omitted it. Send the whole stamp from to_json() or to_headers() with every request"
     )
 
 
 class ReadOnlyStamp(Refused):
-    """A stamp made for reading was sent with a change."""
+    """A change was sent with a read-only stamp."""
 
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
-        return f"{resource!r}: the stamp was made for reading and cannot change anything; use a write grant"
+        return f"{resource!r}: the stamp is read-only; use a write grant"
 
 
 class Unfenced(Refused):
@@ -219,50 +211,48 @@ class Unfenced(Refused):
 
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
         return (
-            f"{resource!r} has data that no mark speaks for: it was there before zkfence, was brought past the "
-            "receiver, or its mark was removed. "
-            "Make sure that nobody writes it without zkfence any more, then take it in with adopt() (a folder: "
-            "adopt_folder())"
+            f"{resource!r} has data without a matching mark: it predates zkfence, was written without the receiver, "
+            "or its mark was removed. Stop all unfenced writers, then call adopt(), or adopt_folder() for a directory"
         )
 
 
 class AlreadyApplied(ReceiverError):
-    """The same request was applied before; it was not applied again, and its reply was too large to keep."""
+    """The request is a duplicate and was not applied again. Its original response was too large to store."""
 
     def __init__(self, resource: str, stamp: Stamp) -> None:
         super().__init__(
             resource,
-            f"{resource!r}: request {stamp.op} of token {stamp.token.dotted} was applied when it first arrived; "
-            "its reply was too large to keep. Read the resource if you need the result",
+            f"{resource!r}: request {stamp.op} of token {stamp.token.dotted} was already applied, but its response "
+            "was too large to store. Read the resource if you need the result",
         )
         self.stamp = stamp
 
 
 class OutcomeUnknown(ReceiverError):
-    """The store did not answer: the request may or may not have been applied.
+    """The store did not respond, so the request may or may not have been applied.
 
-    ``stamp`` is what was sent. After a claim, claim again. After a change that is counted, the same payload may be sent
-    again under the same stamp (``apply_stamped``): it is applied once, however often it arrives. Or claim again and
-    read what is there; without the claim, the change may still be on its way, and arrive after the read. A change
-    without ``op`` must not be sent again; read the resource. ``reason`` tells what went wrong.
+    ``stamp`` is the request's stamp and ``reason`` the cause. After a claim, claim again. A numbered change can be
+    retried with the same payload and stamp (``apply_stamped``), and is applied at most once. Alternatively, claim again
+    and read: without the claim, the change could still arrive after the read. Do not retry a change without ``op``;
+    read the resource instead.
     """
 
     def __init__(
         self, resource: str, stamp: Stamp, reason: str, *, claiming: bool = False, block: bool = False
     ) -> None:
-        """``block``: it was a block of the user's own statements, which cannot be sent again."""
+        """``block`` marks a transaction block, which cannot be resent."""
         if block:
-            what, advice = "the block", "look at what it would have changed, before you do any of it again"
+            what, advice = "the block", "check whether its changes were committed before you retry"
         elif claiming:
             what, advice = "the claim", "claim again"
         elif stamp.op is None:
-            what, advice = "the change", "do not send it again, it is not counted; read the resource"
+            what, advice = "the change", "do not send it again, because it has no request number; read the resource"
         else:
             what = f"request {stamp.op}"
             advice = "send the same payload again with the stamp of this error, or claim again and read the resource"
         super().__init__(
             resource,
-            f"{resource!r}: no answer from the store ({reason}). Whether {what} was applied is unknown; {advice}",
+            f"{resource!r}: no response from the store ({reason}). Whether {what} was applied is unknown; {advice}",
         )
         self.stamp = stamp
         self.reason = reason

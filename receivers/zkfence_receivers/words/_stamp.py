@@ -24,7 +24,7 @@ _OP: Final = re.compile(r"[1-9][0-9]{0,15}", re.ASCII)
 
 
 class Mode(StrEnum):
-    """What a stamp permits."""
+    """The access that a stamp permits."""
 
     WRITE = "write"
     READ = "read"
@@ -32,16 +32,16 @@ class Mode(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Stamp:
-    """One request's proof of who sent it.
+    """The fencing information sent with a request.
 
-    ``token``: the grant's fencing token. A plain ``int`` is checked and converted.
-    ``lock``: ``<namespace id>/<lock name>``; tokens of different locks cannot be compared.
-    ``holder``: the grant's GUID, which tells two holders of an equal token apart. Both have 1024 bytes at most.
-    ``op``: the number of this request among the grant's requests on the resource, 1, 2, 3 …; ``None`` for readers,
-    and for foreign clients that cannot count. A request without ``op`` **must not** be sent twice: nothing can tell
-    a late copy from a new request.
+    ``token`` is the grant's fencing token; a plain ``int`` is validated and converted. ``lock`` has the form
+    ``<namespace id>/<lock name>``, because tokens of different locks cannot be compared. ``holder`` is the grant's
+    GUID, which distinguishes two holders of the same token. Both are limited to 1024 bytes. Third-party clients may
+    leave them empty; an empty string is compared like any other.
 
-    Foreign clients may leave ``lock`` and ``holder`` empty; empty is compared like any other text.
+    ``op`` numbers the grant's requests on the resource, starting at 1. It is ``None`` for readers, delegates and
+    clients that do not number requests. A request without ``op`` **must not** be retried, because a delayed duplicate
+    looks like a new request.
     """
 
     token: Token
@@ -56,22 +56,22 @@ class Stamp:
         for field in ("lock", "holder"):
             text = getattr(self, field)
             if not isinstance(text, str):
-                raise InvalidStamp(f"a stamp's {field} is text, not {text!r}")
+                raise InvalidStamp(f"a stamp's {field} must be a string, got {text!r}")
             try:
                 size = len(text.encode())
             except UnicodeEncodeError as error:
                 raise InvalidStamp(f"a stamp's {field} must be valid Unicode, not {text!r}") from error
             if size > _MOST_BYTES:
-                raise InvalidStamp(f"a stamp's {field} has at most {_MOST_BYTES} bytes of UTF-8, this one has {size}")
+                raise InvalidStamp(f"a stamp's {field} must be at most {_MOST_BYTES} bytes in UTF-8, got {size}")
         try:
             object.__setattr__(self, "mode", Mode(self.mode))
         except ValueError:
-            raise InvalidStamp(f"a stamp's mode is 'write' or 'read', not {self.mode!r}") from None
+            raise InvalidStamp(f"a stamp's mode must be 'write' or 'read', got {self.mode!r}") from None
         if self.op is not None and (type(self.op) is not int or not 1 <= self.op <= MAX_OP):
-            raise InvalidStamp(f"a stamp's op is an integer from 1 to 2**53-1, not {self.op!r}")
+            raise InvalidStamp(f"a stamp's op must be an integer from 1 to 2**53-1, got {self.op!r}")
 
     def later(self, requests: int) -> Self:
-        """The stamp of a request that many requests later; itself where requests are not counted."""
+        """Return the stamp with its request number advanced, or unchanged if it has no number."""
         if self.op is None or requests == 0:
             return self
         if self.op + requests > MAX_OP:
@@ -86,7 +86,7 @@ class Stamp:
         return stamp
 
     def to_json(self) -> str:
-        """The stamp on the wire: a JSON object with its format version, the token as a string."""
+        """Serialize the stamp as versioned JSON, with the token as a string."""
         fields: dict[str, object] = {"v": FORMAT, "token": str(self.token), "lock": self.lock, "holder": self.holder}
         fields["mode"] = self.mode.value
         if self.op is not None:
@@ -95,17 +95,19 @@ class Stamp:
 
     @classmethod
     def from_json(cls, text: str | bytes) -> Self:
-        """Read `to_json`'s form; raises `InvalidStamp` or `InvalidToken`."""
+        """Parse the output of `to_json`. Raises `InvalidStamp` or `InvalidToken`."""
         try:
             fields = load_object(text)
         except ValueError as error:
-            raise InvalidStamp(f"a stamp is a JSON object: {error}") from error
+            raise InvalidStamp(f"a stamp must be a JSON object: {error}") from error
         version = fields.get("v")
         if type(version) is not int or version != FORMAT:
             raise InvalidStamp(f"this library reads stamps of format {FORMAT}, not {version!r}; upgrade the older side")
         unknown = fields.keys() - _KEYS
         if unknown:
-            raise InvalidStamp(f"a stamp of format {FORMAT} has no {', '.join(map(repr, sorted(unknown)))}")
+            raise InvalidStamp(
+                f"unknown fields for a stamp of format {FORMAT}: {', '.join(map(repr, sorted(unknown)))}"
+            )
         if "token" not in fields:
             raise InvalidToken("the stamp has no token")
         token = Token.parse(fields["token"])
@@ -114,7 +116,7 @@ class Stamp:
         )
 
     def to_headers(self) -> dict[str, str]:
-        """The stamp as HTTP headers: ``Fencing-Token`` and its companions, all ASCII."""
+        """Return the stamp as ASCII HTTP headers: ``Fencing-Token`` and the other ``Fencing-*`` headers."""
         headers = {
             f"{_HEADER}Version": str(FORMAT),
             f"{_HEADER}Token": str(self.token),
@@ -128,14 +130,16 @@ class Stamp:
 
     @classmethod
     def from_headers(cls, headers: Mapping[str, str]) -> Self:
-        """Read `to_headers`'s form, names in any case, and with ``X-`` in front, too; raises `InvalidStamp` or
-        `InvalidToken`."""
+        """Parse the output of `to_headers`. Names are case-insensitive and may have an ``X-`` prefix.
+
+        Raises `InvalidStamp` or `InvalidToken`.
+        """
         if hasattr(headers, "headers"):
-            raise TypeError(f"the headers of the request are needed, request.headers, not {type(headers).__name__}")
+            raise TypeError(f"expected a mapping such as request.headers, got {type(headers).__name__}")
         found: dict[str, str] = {}
         for name, value in headers.items():
             if not all(isinstance(text, str) for text in (name, value)):
-                raise InvalidStamp(f"headers are text, not {name!r}: {value!r}")
+                raise InvalidStamp(f"headers must be strings, got {name!r}: {value!r}")
             if not name.isascii():
                 continue
             key = name.lower()
@@ -143,7 +147,7 @@ class Stamp:
                 key = key.removeprefix("x-")
             if key.startswith(_HEADER.lower()):
                 if key in found:
-                    raise InvalidStamp(f"the header {name} is there twice")
+                    raise InvalidStamp(f"the header {name} appears twice")
                 found[key] = value
 
         def header(name: str) -> str | None:
@@ -153,14 +157,14 @@ class Stamp:
             raise InvalidStamp(f"this library reads stamps of format {FORMAT}, not {header('Version')!r}")
         op = header("Op")
         if op is not None and _OP.fullmatch(op) is None:
-            raise InvalidStamp(f"{_HEADER}Op is an integer from 1 to 2**53-1, not {op!r}")
+            raise InvalidStamp(f"{_HEADER}Op must be an integer from 1 to 2**53-1, got {op!r}")
         try:
             lock, holder = (decode_component(header(name) or "") for name in ("Lock", "Holder"))
         except ValueError as error:
-            raise InvalidStamp(f"{_HEADER}Lock and {_HEADER}Holder are percent-encoded: {error}") from error
+            raise InvalidStamp(f"{_HEADER}Lock and {_HEADER}Holder must be percent-encoded: {error}") from error
         token = header("Token")
         if token is None:
-            raise InvalidToken(f"the header {_HEADER}Token is missing: it has the token as str(token) gives it")
+            raise InvalidToken(f"the header {_HEADER}Token is missing: set it to str(token)")
         return cls(
             Token.parse(token),
             lock,

@@ -16,16 +16,17 @@ from ._token import Token
 
 
 class Stamps:
-    """The counter of one grant's requests on one resource, shared by every handle that the grant has there.
+    """The request counter of one grant on one resource, shared by all its handles.
 
-    A number is taken when a request is first sent, is never taken twice, and never restarts; gaps are allowed.
+    A number is assigned when a request is first sent and is never reused. Gaps are allowed.
     """
 
     def __init__(self, first: Stamp, check: Callable[[], None] = lambda: None, *, of_call: bool = False) -> None:
-        """``first`` is the stamp of the first request; ``check`` raises where the grant is known to be over.
+        """``first`` is the stamp of the first request. ``check`` raises if the grant is known to be invalid.
 
-        ``of_call``: for one call of a web service. The claim has no number, and a change that fails leaves its number
-        to the next attempt. The framework may run the call's parts in several threads, one after another."""
+        With ``of_call``, the counter serves one endpoint call, which may move between threads. Its claim has no number,
+        and a failed change leaves its number to the next attempt.
+        """
         self._first = first
         self._counter = Counter(first)
         self._call = Call(first) if of_call else None
@@ -39,24 +40,24 @@ class Stamps:
 
     @property
     def token(self) -> Token:
-        """That of the grant."""
+        """The grant's token."""
         return self._first.token
 
     @property
     def turn(self) -> threading.RLock | Call:
-        """The request lock: hold it while a request is under way (``with stamps.turn:``), and take the stamp under it.
-        A later request that overtook an earlier one would make the store refuse the earlier one.
+        """The request lock. Take the stamp and send the request inside ``with stamps.turn:``, so that requests cannot
+        be reordered and rejected.
 
-        A grant's is a plain lock, so ``with`` has no gap for a signal. Ask for it each time: it raises `TurnHeld`
-        for who has it already, as `check_turn` does. Tasks take it with ``_receiver_async.turn_of``.
+        Read this property for every request: it calls `check_turn`. For a grant it returns a plain lock, so ``with`` is
+        signal-safe. Tasks use ``_receiver_async.turn_of``.
         """
         self.check_turn()
         return self._turn
 
     def check_turn(self) -> None:
-        """Raise `TurnHeld` where who asks is within a turn of this grant: this thread, or what `check_task` knows of.
+        """Raise `TurnHeld` if this thread holds the request lock, or if `check_task` raises.
 
-        For a store whose reads, too, would wait for the end of a block.
+        Call it before reads in a store where an open transaction would block them.
         """
         self.check_task()
         # threading.Condition asks an RLock so, too.
@@ -64,16 +65,14 @@ class Stamps:
             raise TurnHeld(self._first.token)
 
     def check_task(self) -> None:
-        """Raise `TurnHeld` where this task is within a turn of this grant, or the task that started it still is, or the
-        one for which this thread works.
-        """
+        """Raise `TurnHeld` if this task, or the task that started this task or thread, holds the request lock."""
         for turn in _turns_of_tasks.get():
             if turn.stamps is self:
                 raise TurnHeld(self._first.token)
 
     @contextmanager
     def held_by_task(self) -> Iterator[None]:
-        """Let `check_task` know that this task has the turn."""
+        """Record for `check_task` that this task holds the request lock."""
         turn, before = _TaskTurn(self), _turns_of_tasks.get()
         _turns_of_tasks.set((*before, turn))
         try:
@@ -85,7 +84,7 @@ class Stamps:
             _turns_of_tasks.set(before)
 
     def take(self) -> Stamp:
-        """The stamp of the next request. Raises what the grant's check raises."""
+        """Check the grant and return the stamp for the next request."""
         self.check()
         return (self._call or self._counter).take()
 
@@ -100,14 +99,14 @@ class Stamps:
             self._call.replayed_on = resource
 
     def claiming(self) -> Stamp:
-        """The stamp of a claim or an adoption. Raises what the grant's check raises."""
+        """Check the grant and return the stamp for a claim or adoption."""
         if not self._call:
             return self.take()
         self.check()
         return self._call.claiming()
 
     def reading(self) -> Stamp:
-        """A stamp for a read; reads are not counted."""
+        """Check the grant and return a stamp for a read. Reads are not numbered."""
         self.check()
         return replace(self._first, op=None, mode=Mode.READ)
 
@@ -125,22 +124,22 @@ _turns_of_tasks: Final[ContextVar[tuple[_TaskTurn, ...]]] = ContextVar("zkfence_
 
 
 class Claimant(Protocol):
-    """What a receiver needs of a grant; `zkfence.Grant` is one."""
+    """The interface that receivers require of a grant. `zkfence.Grant` implements it."""
 
     def stamps(self, resource: str) -> Stamps:
-        """The one counter of this grant's requests on ``resource``."""
+        """Return this grant's request counter for ``resource``."""
 
 
 @runtime_checkable
 class Diagnosing(Protocol):
-    """A claimant that can find out more about the refusal of its claim. `zkfence.Grant` can: it asks ZooKeeper."""
+    """A claimant that can explain a rejected claim. `zkfence.Grant` does so by querying ZooKeeper."""
 
     def diagnose(self, error: StaleToken) -> Refused:
-        """What really is the matter: ``error`` itself where it is what it says, or where that cannot be found out."""
+        """Return a more specific error if one can be determined, otherwise ``error``."""
 
 
 class StampedClaimant:
-    """A claimant made from a stamp that came from elsewhere; its requests count on from the stamp's number."""
+    """A claimant for a stamp from another process. Request numbers continue from the stamp's number."""
 
     def __init__(self, stamp: Stamp, *, of_call: bool = False) -> None:
         """``of_call``: see `Stamps`."""
@@ -164,9 +163,9 @@ def stamps_at(store: object, grant: Claimant | Stamp, resource: str) -> Stamps:
 
 
 def stamps_of(grant: Claimant | Stamp, resource: str) -> Stamps:
-    """The counter for ``grant``'s requests on ``resource``. Raises TypeError for what cannot claim."""
+    """Return the request counter of ``grant`` for ``resource``. Raises TypeError if it is not a grant or stamp."""
     if isinstance(grant, Stamp):
         grant = StampedClaimant(grant)
     elif not hasattr(grant, "stamps"):
-        raise TypeError(f"a Grant or a Stamp claims a resource, not {type(grant).__name__} {grant!r}")
+        raise TypeError(f"a claim requires a Grant or a Stamp, got {type(grant).__name__} {grant!r}")
     return grant.stamps(resource)

@@ -20,10 +20,9 @@ _WIRE: Final = re.compile(r"[1-9][0-9]{0,18}", re.ASCII)
 class Token(int):
     """A fencing token: an integer from 1 to 2**63-1.
 
-    Tokens of zkfence are ``epoch * 2**31 + sequence``; other coordinators mint other numbers, and receivers take
-    those too. ``str(token)`` is the wire form, canonical decimal; ``token.dotted`` is what people are shown.
-
-    Never put a token through a float: above 2**53 neighbours become equal.
+    Tokens from ZooKeeper are ``epoch * 2**31 + sequence``. Receivers also accept tokens from other coordinators.
+    ``str(token)`` is the decimal wire format; logs and messages show ``token.dotted``. Never convert a token to a
+    float, which loses precision above 2**53.
     """
 
     __slots__ = ()
@@ -31,9 +30,9 @@ class Token(int):
     def __new__(cls, value: int) -> Self:
         """Raises `InvalidToken` unless ``value`` is an ``int`` (not a ``bool``) from 1 to 2**63-1."""
         if isinstance(value, bool) or not isinstance(value, int):
-            raise InvalidToken(f"a token is an integer, not {type(value).__name__} {value!r}")
+            raise InvalidToken(f"a token must be an integer, got {type(value).__name__} {value!r}")
         if not 1 <= value <= MAX_TOKEN:
-            raise InvalidToken(f"a token is from 1 to 2**63-1, not {value}")
+            raise InvalidToken(f"a token must be from 1 to 2**63-1, got {value}")
         return super().__new__(cls, value)
 
     @classmethod
@@ -45,10 +44,10 @@ class Token(int):
 
     @classmethod
     def parse(cls, text: object) -> Self:
-        """Read the wire form, ``[1-9][0-9]{0,18}`` and nothing else; raises `InvalidToken`."""
+        """Parse the wire format, ``[1-9][0-9]{0,18}``. Raises `InvalidToken` for anything else."""
         if not isinstance(text, str) or _WIRE.fullmatch(text) is None:
             raise InvalidToken(
-                f"a token's text is 1 to 19 digits 0-9 without a leading zero, as str(token) gives it, not {text!r}"
+                f"a token must be 1 to 19 digits without a leading zero, as returned by str(token), got {text!r}"
             )
         return cls(int(text))
 
@@ -62,5 +61,5 @@ class Token(int):
 
     @property
     def dotted(self) -> str:
-        """``epoch.sequence``, for people; not a wire form."""
+        """The display format, ``epoch.sequence``. It is not a wire format."""
         return f"{self.epoch}.{self.sequence}"
