@@ -124,7 +124,7 @@ def test_a_client_of_kazoos_own_is_told_what_it_needs(
     def is_advised() -> bool:
         with suppress(LockTimeout):
             lock.acquire(timeout=0.2)
-        return "until you call its stop() and start()" in caplog.text
+        return "until you call stop() and start()" in caplog.text
 
     eventually(is_advised, "advice")
     client.stop()

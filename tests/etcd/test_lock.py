@@ -115,7 +115,7 @@ def test_who_waits_too_long_is_told_who_has_it_and_leaves_nothing_behind(
     lock = lock_of(etcd, info="nightly run")
     with lock as grant, zkfence_etcd.client() as other:
         waiting = EtcdLock(other, lock.name, ttl=600)
-        told = r"not free within 0\.5 s: process \d+ on .* \(nightly run\)"
+        told = r"not free within 0\.5 s: held by process \d+ on .* \(nightly run\)"
         error = raised(LockTimeout, told, lambda: waiting.acquire(timeout=0.5))
         assert error.holder is not None
         assert error.holder.holder == grant.holder
@@ -341,7 +341,7 @@ def test_who_is_cut_off_knows_it_before_anybody_else_can_have_the_lock(
         proxy.go_deaf()
         with EtcdLock(etcd, name).acquire(timeout=PATIENCE) as other:
             assert grant.remaining() == 0
-            with pytest.raises(LockLost, match="etcd has not answered in time"):
+            with pytest.raises(LockLost, match="etcd did not respond in time"):
                 grant.check()
             assert other.token > grant.token
         assert lost.wait(PATIENCE)
@@ -464,9 +464,9 @@ def test_a_server_that_is_gone_is_left_for_the_next(zkfence_etcd: LocalEtcd, nob
 
 def test_without_an_answer_nobody_knows_whether_it_is_free(nobody: str) -> None:
     with EtcdClient(nobody) as client:
-        with pytest.raises(NoAnswer, match=r"etcd did not answer within 0\.1 s"):
+        with pytest.raises(NoAnswer, match=r"etcd did not respond within 0\.1 s"):
             EtcdLock(client, "a").acquire(timeout=0.1)
-        with pytest.raises(NotConnected, match="no etcd server answers"):
+        with pytest.raises(NotConnected, match="no etcd server responds"):
             EtcdLock(client, "a", ttl=1).try_acquire()
     with pytest.raises(NotConnected, match="closed"):
         EtcdLock(client, "a").acquire()

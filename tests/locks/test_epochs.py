@@ -177,7 +177,7 @@ def test_without_the_node_of_all_locks_nobody_waits_in_vain_and_it_may_be_made_a
     before = once(lock)
     zk.delete(f"{zkfence_namespace}/locks", recursive=True)
     for each in (lock, other):
-        with pytest.raises(NamespaceDamaged, match="create it, empty"):
+        with pytest.raises(NamespaceDamaged, match="recreate the node"):
             each.acquire(timeout=10)
     zk.create(f"{zkfence_namespace}/locks")
     assert once(other).epoch > before.epoch

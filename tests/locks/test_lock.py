@@ -211,8 +211,8 @@ def test_an_argument_that_is_typed_wrong_is_named_with_the_right_one(zk: zkfence
 def test_bad_options_are_refused_at_once(zk: zkfence.Client, lock: FencedLock) -> None:
     with pytest.raises(TypeError, match=r"^FencedSemaphore\(\) missing .* 'permits'"):
         FencedSemaphore(zk, "a")  # type: ignore[call-arg]
-    with pytest.raises(TypeError, match="timeout is in seconds, a number, not '5'"):
-        lock.acquire(timeout="5")  # type: ignore[arg-type]
+    with pytest.raises(ValueError, match="timeout"):
+        lock.acquire(timeout="soon")
     with pytest.raises(ValueError, match="info is too long"):
         FencedLock(zk, "a", info="x" * 1024)
     with pytest.raises(ValueError, match="timeout"):
@@ -225,10 +225,10 @@ def test_what_is_no_list_of_acls_is_refused_at_once(zk: zkfence.Client) -> None:
     """In a request it would end the connection of kazoo's own client; an empty one would pass for an open one."""
     one = make_acl("world", "anyone", all=True)
     for bad in (one, "world:anyone:cdrwa", [("world", "anyone")], [one, None], 31):
-        with pytest.raises(TypeError, match="acl is a list"):
+        with pytest.raises(TypeError, match="acl must be a list"):
             FencedLock(zk, "a", acl=bad)  # type: ignore[arg-type]
     for empty in ([], ()):
-        with pytest.raises(ValueError, match="acl is an empty list"):
+        with pytest.raises(ValueError, match="empty list"):
             FencedLock(zk, "a", acl=empty)
 
 

@@ -217,7 +217,7 @@ def test_in_an_outage_a_release_waits_once_and_not_for_each(
 @pytest.mark.parametrize(
     ("names", "error", "message"),
     [
-        ("account-1", TypeError, r"several names, such as \['account-1'\]"),
+        ("account-1", TypeError, r"names, such as \['account-1'\]"),
         ([], ValueError, "at least one name"),
         ([7], zkfence.InvalidName, "text, not int"),
     ],

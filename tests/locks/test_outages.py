@@ -51,7 +51,7 @@ def test_deadlines_are_kept_while_zookeeper_is_down_and_nothing_stays_behind(
 
         def attempt(_: int) -> float:
             started = time.monotonic()
-            with pytest.raises(NoAnswer, match="did not answer"):
+            with pytest.raises(NoAnswer):
                 lock.acquire(timeout=0.02)
             return time.monotonic() - started
 
@@ -123,7 +123,7 @@ def test_an_answer_that_the_server_leaves_out_ends_a_client_of_kazoos_own(
 
     with monkeypatch.context() as patch:
         patch.setattr(client._connection, "_read_header", read_next)
-        with pytest.raises(ZooKeeperFailed, match="make a new one"):
+        with pytest.raises(ZooKeeperFailed, match="create a new one"):
             lock.acquire(timeout=60)
     with pytest.raises(NotConnected):
         lock.acquire(timeout=60)

@@ -352,7 +352,7 @@ def test_a_thread_never_gives_back_what_several_others_have_entered(
 
     workers = [in_background(work) for _ in range(2)]
     entered.wait(60)
-    with pytest.raises(RuntimeError, match="whose grant"):
+    with pytest.raises(RuntimeError, match="ambiguous"):
         semaphore.__exit__(None, None, None)
     leave.set()
     for worker in workers:

@@ -251,7 +251,7 @@ def test_trouble_with_one_lock_is_told_and_the_others_are_raised(
     assert (done.retired, names(done)) == (1, ["a", "b", "c"])
     a, b, c = done.remaining
     assert a.path.endswith("/a/1/note")
-    assert "delete it" in a.why
+    assert "delete the node" in a.why
     assert "cannot be read" in b.why
     assert c.path.endswith("/c/readme")
 
@@ -384,8 +384,8 @@ def test_using_up_half_of_all_epochs_takes_force(lock: FencedLock, zk: KazooClie
     once(lock)
     before = everything(zk, zkfence_namespace)
     huge = Token.of(2**32 - 2, 9)
-    assert "no way back" in plan(zk, huge, namespace=zkfence_namespace).objections[0]
-    with pytest.raises(RepairRefused, match="no way back"):
+    assert "irreversibly" in plan(zk, huge, namespace=zkfence_namespace).objections[0]
+    with pytest.raises(RepairRefused, match="irreversibly"):
         repair(zk, huge, namespace=zkfence_namespace)
     assert everything(zk, zkfence_namespace) == before
     repair(zk, huge, namespace=zkfence_namespace, force=True)
@@ -464,7 +464,7 @@ def test_an_id_that_was_given_up_is_not_taken_back_by_accident(
     between = id_of(lock)
     repair(zk, HIGH, namespace=zkfence_namespace, namespace_id="cafe")
     before = everything(zk, zkfence_namespace)
-    with pytest.raises(RepairRefused, match="before"):
+    with pytest.raises(RepairRefused, match="former id"):
         repair(zk, HIGH, namespace=zkfence_namespace, namespace_id=between)
     assert everything(zk, zkfence_namespace) == before
     repair(zk, HIGH, namespace=zkfence_namespace, namespace_id=between, force=True)

@@ -206,7 +206,7 @@ def test_an_open_namespace_is_told_of_once_per_client_and_namespace(
     eventually(lambda: len(told()) == 2, "another namespace is told of, too")
     first, second = told()
     assert first.levelno == logging.WARNING
-    assert f"namespace {zkfence_namespace} is open to everybody" in first.getMessage()
+    assert f"namespace {zkfence_namespace} is open to" in first.getMessage()
     assert f"write, create, delete, admin at {zkfence_namespace}/epoch" in first.getMessage()
     assert f"namespace {zkfence_namespace}/other" in second.getMessage()
 

@@ -206,7 +206,7 @@ def test_a_second_signal_ends_the_grace(start: Callable[..., Worker], other: Fen
     assert other.try_acquire() is None, "as long as the work goes on, so does the lock"
     worker.signal()
     next_holder(worker, other)
-    assert "it came again" in worker.ends(TERMINATED)
+    assert "second signal" in worker.ends(TERMINATED)
 
 
 def test_a_host_that_handles_the_signal_decides_when_it_ends(start: Callable[..., Worker], other: FencedLock) -> None:

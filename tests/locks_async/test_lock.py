@@ -188,7 +188,7 @@ async def test_bad_options_are_refused_at_once(zk: zkfence.Client, lock: FencedL
 def test_a_client_on_greenlets_is_refused(name: str) -> None:
     client = KazooClient("127.0.0.1:1")
     client.handler.name = name
-    with pytest.raises(TypeError, match="asyncio needs a client with kazoo's own threads"):
+    with pytest.raises(TypeError, match="threading handler"):
         FencedLock(client, "a")
 
 

@@ -113,7 +113,7 @@ def test_headers_may_have_an_x_in_front(stamp: Stamp) -> None:
 @pytest.mark.parametrize("field", ["lock", "holder"])
 def test_names_that_are_too_long_are_refused_before_a_mark_keeps_them(field: str) -> None:
     Stamp(Token(7), **{field: "x" * 1024})
-    with pytest.raises(InvalidStamp, match=f"{field} has at most 1024 bytes of UTF-8, this one has 1026"):
+    with pytest.raises(InvalidStamp, match=f"{field} must be at most 1024 bytes in UTF-8, got 1026"):
         Stamp(Token(7), **{field: "é" * 513})
 
 

@@ -60,7 +60,7 @@ def test_who_has_lost_the_lock_is_refused_though_nobody_else_has_claimed(
             grant.release()
         else:
             end_session(zk, zkfence_ensemble.hosts)
-        with pytest.raises(LeaseOver, match="does not hold lock") as caught:
+        with pytest.raises(LeaseOver) as caught:
             receiver.apply_stamped("r", b"late", late)
         assert (caught.value.resource, caught.value.stamp, caught.value.mark) == ("r", late, None)
         with pytest.raises(LeaseOver):

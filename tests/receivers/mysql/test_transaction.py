@@ -91,7 +91,7 @@ def test_an_error_after_a_hidden_commit_says_that_a_part_was_committed(bench: Be
             connection.cursor().execute(statement)
         raise LookupError
     notes = "".join(getattr(caught.value, "__notes__", []))
-    assert ("what the block had done until then is committed" in notes) is bool(notes) is committed
+    assert ("statements are committed" in notes) is bool(notes) is committed
 
 
 def test_a_deadlock_that_the_block_hides_is_told_and_nothing_is_kept(bench: Bench) -> None:

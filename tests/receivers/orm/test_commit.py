@@ -127,7 +127,7 @@ def test_an_error_after_a_manual_commit_has_a_note(orm):
     with pytest.raises(LookupError) as caught, orm.block(orm.claim()):
         orm.end("commit")
         raise LookupError
-    assert "is committed" in caught.value.__notes__[0]
+    assert "are committed" in caught.value.__notes__[0]
 
 
 @only(SyncSession)

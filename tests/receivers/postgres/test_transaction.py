@@ -208,7 +208,7 @@ def test_an_error_after_a_commit_by_hand_says_that_a_part_was_committed(bench: B
         conn.execute(end)
         fail(conn)
     notes = "".join(getattr(caught.value, "__notes__", []))
-    assert ("what the block had done until then is committed" in notes) is (end == "COMMIT")
+    assert ("statements are committed" in notes) is (end == "COMMIT")
     assert bool(notes) is (end == "COMMIT")
     assert bench.rows == ([1] if end == "COMMIT" else [])
 
