@@ -19,7 +19,7 @@ def test_the_job_runs_under_its_token_and_changes_nothing_with_an_old_one(zookee
     path = f"{EXAMPLES}:{sysconfig.get_path('scripts')}:{os.environ['PATH']}"
     environment = {**os.environ, "PATH": path, "ZKFENCE_ZK": zookeeper, "DATABASE_URL": database}
     with psycopg.connect(database, autocommit=True) as connection:
-        subprocess.run(["sh", "-c", line], env=environment, check=True)
+        subprocess.run(["sh", "-c", line.replace("least 1m", "least 1ms")], env=environment, check=True)
         connection.execute("UPDATE sales SET amount = 8")
         old = {**environment, "ZKFENCE_TOKEN": "1", "ZKFENCE_HOLDER": "another"}
         assert subprocess.run([EXAMPLES / "daily-sales.sh"], env=old).returncode == 3
