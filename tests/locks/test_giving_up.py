@@ -39,7 +39,7 @@ def test_who_gives_up_is_told_who_has_the_lock(
         error = told[-1]
     assert error.holder is not None
     assert (error.holder.holder, error.holder.token) == (grant.holder, grant.token)
-    who = f"process {os.getpid()} on {socket.gethostname()} (nightly run), token {grant.token.dotted} has it"
+    who = f"held by process {os.getpid()} on {socket.gethostname()} (nightly run), token {grant.token.dotted}"
     assert who in str(error)
     assert not isinstance(error, NoAnswer)
 

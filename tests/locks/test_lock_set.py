@@ -73,7 +73,7 @@ def test_one_that_is_missing_at_the_deadline_is_named_with_its_holder_and_the_ot
     locks: FencedLocks, other: FencedLock, other_b: FencedLock
 ) -> None:
     with other_b:
-        with pytest.raises(LockTimeout, match=r"'b' was not free within 2 s: process \d+ .* has it") as caught:
+        with pytest.raises(LockTimeout, match=r"'b' was not free within 2 s: held by process \d+") as caught:
             locks.acquire(timeout=2.0)
         assert caught.value.timeout == 2.0
         free = other.try_acquire()
