@@ -23,7 +23,7 @@ from ..words import (
     UnsafeStore,
     Verdict,
 )
-from ._errors import ANSWERS, refusing_master, translate
+from ._errors import ANSWERS, explain, refusing_master, translate
 from ._keys import Keys, unencoded_mark
 from ._library import Script
 from ._server import Server
@@ -357,7 +357,7 @@ class CheckServer(Exchange[None]):
     def outcome(self, error: RedisError | ReceiverError) -> ReceiverError:
         if isinstance(error, ReceiverError):
             return error
-        return StoreFailed("", f"the server's settings could not be read: {error}")
+        return StoreFailed("", f"the server's settings could not be read: {explain(error)}")
 
 
 def read_failed(exchange: Exchange[T], error: RedisError) -> ReceiverError:
