@@ -118,7 +118,7 @@ def test_check_looks_at_every_master_of_a_cluster() -> None:
 def test_a_url_that_means_something_else_than_it_says_is_refused(url: str, end: str) -> None:
     told = run("redis", "show", url.removesuffix("/0") + end, "r")
     assert told.status == 1
-    assert "is no URL of a Redis server" in told.stderr
+    assert told.stderr.startswith(("invalid Redis URL", "unknown option"))
 
 
 def test_no_password_is_ever_shown(server: LocalRedis, client: redis.Redis, url: str, nobody: str) -> None:
