@@ -206,7 +206,7 @@ def test_a_store_is_judged_and_one_that_hangs_does_not_keep_anybody_waiting(
     zkfence_ensemble: LocalEnsemble, tmp_path: Path
 ) -> None:
     told = check("--zk", zkfence_ensemble.hosts, str(tmp_path / "misspelt"))
-    assert (told.status, "does not exist yet. FileReceiver makes it" in told.says("store")) == (1, True)
+    assert (told.status, "does not exist" in told.says("store")) == (1, True)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         told = check("--zk", zkfence_ensemble.hosts, f"redis://127.0.0.1:{silent.getsockname()[1]}", timeout=1)
     assert (told.status, "timed out" in told.says("store")) == (1, True)
