@@ -63,7 +63,7 @@ def test_nothing_is_made_by_looking_at_it(root: Path) -> None:
     assert "not a file store" in run("file", "show", str(root), "r").stderr
     (root / "r").write_bytes(b"older")
     adopt = ["file", "adopt", str(root), "r", "--lock", LOCK]
-    assert "5 bytes, stays" in run(*adopt, "--dry-run").stdout
+    assert "5 bytes (unchanged)" in run(*adopt, "--dry-run").stdout
     assert run(*adopt, answer="n\n").status == 1
     assert list(root.iterdir()) == [root / "r"]
     assert run(*adopt, "--yes").status == 0

@@ -247,7 +247,7 @@ def test_what_cannot_be_served_is_told_before_it_listens(files: list[str], tmp_p
     for address in ("8700", "localhost:http", "127.0.0.1:70000"):
         assert "HOST:PORT" in refused(*files, "--listen", address)
     for pem in (tmp_path / "nowhere", Path(__file__)):
-        assert "certificate and its key" in refused(*files, "--tls", str(pem))
+        assert "PEM file" in refused(*files, "--tls", str(pem))
     assert "does not exist yet" in refused("file", "serve", str(tmp_path / "nowhere"))
     assert "does not exist yet" in refused("sqlite", "serve", str(tmp_path / "nowhere"))
     assert "refused" in refused("redis", "serve", f"redis://127.0.0.1:{port}")

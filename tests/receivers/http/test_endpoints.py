@@ -142,7 +142,7 @@ def test_who_has_lost_the_lock_is_refused_and_while_nobody_can_tell_everybody(
 
 
 def test_a_request_in_place_of_its_headers_is_no_fault_of_the_worker() -> None:
-    with pytest.raises(TypeError, match=r"request\.headers, not Request"):
+    with pytest.raises(TypeError, match=r"request\.headers, got Request"):
         caller(Request({"type": "http", "headers": []}))
 
 

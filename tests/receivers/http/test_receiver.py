@@ -271,9 +271,9 @@ def test_an_answer_of_somebody_else_is_none(status: int, change: Any, reading: A
 
     routes = [Route("/{path:path}", answer, methods=["GET", "PUT", "POST", "DELETE"])]
     with serving(Starlette(routes=routes)) as url, HttpReceiver(url) as receiver:
-        with pytest.raises(change, match="no answer of a gateway"):
+        with pytest.raises(change, match="not a gateway's response"):
             receiver.apply_stamped("r", b"data", SENT)
-        with pytest.raises(reading, match="no answer of a gateway"):
+        with pytest.raises(reading, match="not a gateway's response"):
             receiver.mark("r")
 
 
@@ -291,7 +291,7 @@ def test_a_url_that_is_none_is_refused_and_its_password_not_shown(url: str) -> N
 
 
 def test_a_key_with_the_end_of_its_line_is_refused_and_not_shown() -> None:
-    with pytest.raises(ValueError, match="line ends") as caught:
+    with pytest.raises(ValueError, match="whitespace") as caught:
         HttpReceiver("http://gateway", key="s3cret\n")
     assert "s3cret" not in str(caught.value)
 
@@ -346,6 +346,6 @@ def test_a_connection_that_breaks_after_the_handshake_is_no_failed_handshake(tmp
 def test_a_gateway_without_tls_is_sent_nothing_by_who_wants_it(url: str) -> None:
     with (
         HttpReceiver(url.replace("http:", "https:")) as receiver,
-        pytest.raises(StoreFailed, match="no server with TLS"),
+        pytest.raises(StoreFailed, match="TLS handshake"),
     ):
         receiver.claim("r", Grant(7))
