@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl, urlencode
 
 from zkfence_receivers._urls._open import gateway_key, open_url
 from zkfence_receivers._urls._parse import StoreUrl, absolute
-from zkfence_receivers.words import Stamp, check_name
+from zkfence_receivers.words import StaleToken, Stamp, check_name
 
 from ... import FencedLock, FencedSemaphore
 from ..._config import Config
@@ -89,7 +89,10 @@ class Hold:
         if store.kind in ("file", "sqlite") and not Path(store.address).exists():  # a typo would create a new store
             raise ValueError(f"{store.address} does not exist. Check the path, or create it first")
         with open_url(store) as receiver:
-            receiver.claim(resource, self.grant)
+            try:  # without a request number, so that the command can number its own requests from 1
+                receiver.claim(resource, replace(self.grant.stamp(resource), op=None))
+            except StaleToken as error:
+                raise self.grant.diagnose(error) from None
         key = gateway_key(store.options.get("key_file")) if store.kind == "gateway" else None
         return {"Fencing-Claimed": "yes"} | ({"Authorization": f"Bearer {key}"} if key else {})
 
