@@ -39,7 +39,7 @@ autodoc_typehints_format = "short"
 NAVIGATION = {
     "The locks": ["locks", "asyncio", "delegates", "run", "containers", "leaving-kazoo"],
     "The stores": ["receivers", "files", "redis", "postgres", "mysql", "orm", "sqlite", "s3", "own-receiver", "tokens"],
-    "Services": ["gateway", "endpoints", "outbox"],
+    "Services": ["gateway", "endpoints", "outbox", "redis-protocol"],
     "In operation": ["configuration", "deploy", "errors", "security", "monitoring", "operations", "repair"],
     "Trying and testing": ["demo", "../docker/README", "../examples/README", "testing", "verify"],
     "API reference": ["api/zkfence/index", "api/zkfence/*", "api/zkfence_receivers/index", "api/zkfence_receivers/*"],

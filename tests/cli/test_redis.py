@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shlex
 from collections.abc import Iterator
 
 import pytest
@@ -39,13 +38,12 @@ def url(server: LocalRedis) -> str:
     return f"redis://:{SECRET}@{server.host}:{server.port}/0"
 
 
-def test_deploy_brings_the_library_once_and_prints_how_it_is_called(client: redis.Redis, url: str) -> None:
+def test_deploy_brings_the_library_once_and_names_the_reference(client: redis.Redis, url: str) -> None:
     client.function_flush()
     first = run("redis", "deploy", url)
     assert (first.status, first.stderr) == (0, "")
     assert f"revision {REVISION}: loaded\n" in first.stdout
-    assert "FCALL zkfence_1_<action>" in first.stdout
-    assert "FCALL zkfence_1_change" in first.stdout
+    assert "zkfence docs redis-protocol" in first.stdout
     assert SECRET not in first.stdout
     second = json.loads(run("redis", "deploy", url, "--json").stdout)
     assert list(second["servers"].values()) == ["there already"]
@@ -62,15 +60,6 @@ def test_what_deploy_prints_is_all_that_another_language_needs(client: redis.Red
     with pytest.raises(StaleToken):
         RedisReceiver(client, prefix="p").claim("r", Stamp(Token(6), LOCK, "guid-a", op=1))
     assert run("redis", "deploy").status == 2
-
-
-def test_the_calls_that_deploy_prints_for_redis_cli_work(client: redis.Redis, url: str) -> None:
-    lines = [line.strip() for line in run("redis", "deploy", url).stdout.splitlines()]
-    calls = [line for line in lines if line.startswith("FCALL") and "report-7" in line]
-    claim, write = calls[0], " ".join([calls[1], lines[lines.index(calls[1]) + 1]])
-    for call in (claim, write):
-        assert client.execute_command(*shlex.split(call)) == b"admitted"
-    assert RedisReceiver(client).claim("report-7", Stamp(Token.of(2, 8), "ns/reports", "b", op=1)).read() == b"the text"
 
 
 def test_a_newer_library_stays(client: redis.Redis, url: str) -> None:

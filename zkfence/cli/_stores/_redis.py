@@ -34,8 +34,7 @@ def deploy(
     only_print: Annotated[bool, typer.Option("--print", help="Print the Lua code instead of loading it.")] = False,
     as_json: Json = False,
 ) -> None:
-    """Load the function library into a server (Redis 7, Valkey) or every master of a cluster, and print the calling
-    convention.
+    """Load the function library into a server (Redis 7, Valkey) or every master of a cluster.
 
     Python receivers load it automatically. Use this command if workers lack the permission or are written in another
     language. An older revision is replaced, a newer one is kept. The output of --print can be piped to `redis-cli -x
@@ -57,8 +56,7 @@ def deploy(
             servers[name] = done.value
             output.tell(f"{name}: library {_library.NAME}, revision {_library.REVISION}: {done}")
     output.put({"library": _library.NAME, "revision": _library.REVISION, "servers": servers})
-    output.tell("")
-    output.tell(_library.contract())
+    output.tell("To call the functions from another language, see `zkfence docs redis-protocol`.")
 
 
 class RedisStore(Store):
