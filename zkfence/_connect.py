@@ -7,7 +7,13 @@ from ssl import SSLEOFError
 from typing import Any, Final
 
 from kazoo.client import KazooClient
-from kazoo.exceptions import AuthFailedError, ConnectionDropped, ConnectionLoss, SessionExpiredError
+from kazoo.exceptions import (
+    AuthFailedError,
+    ConnectionDropped,
+    ConnectionLoss,
+    SessionClosedRequireSaslError,
+    SessionExpiredError,
+)
 from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import ACL
 
@@ -123,7 +129,7 @@ def open_client(config: Config, ip: str = "", /, **options: Any) -> Client:
     except (KazooTimeoutError, AuthFailedError, ConnectionLoss, SessionExpiredError) as error:
         failures = client._connection.failures
         cause = next(reversed(failures.values()), error)
-        if isinstance(error, AuthFailedError) or isinstance(cause, AuthFailedError):
+        if isinstance(error, AuthFailedError) or isinstance(cause, AuthFailedError | SessionClosedRequireSaslError):
             raise AccessDenied(
                 "ZooKeeper rejected the credentials of this client: check the auth and sasl settings"
                 if config.auth or config.sasl

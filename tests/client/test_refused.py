@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 from kazoo.exceptions import AuthFailedError
+from kazoo.protocol.connection import _CONNECTION_DROP
 from kazoo.protocol.states import KeeperState
 
 import zkfence
@@ -14,19 +16,51 @@ from tests.tools.waiting import eventually, raised
 from zkfence import AccessDenied, FencedLock, NotConnected, ZkfenceError
 from zkfence.testing import LocalEnsemble
 
+from .conftest import Proxy
+
+SASL = {"mechanism": "DIGEST-MD5", "username": "worker", "password": "secret"}
+
 
 @pytest.fixture(scope="module")
-def strict() -> Iterator[LocalEnsemble]:
+def strict(tmp_path_factory) -> Iterator[LocalEnsemble]:
     """A server that serves one client at a time, and only after a login."""
     sasl = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"
     config = {"sessionRequireClientSASLAuth": "true", "authProvider.1": sasl, "maxClientCnxns": 1}
-    with LocalEnsemble(durable=False, config=config) as ensemble:
+    jaas = tmp_path_factory.mktemp("sasl") / "jaas.conf"
+    jaas.write_text('Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_worker="secret"; };')
+    with LocalEnsemble(
+        durable=False, config=config, jvm_options=[f"-Djava.security.auth.login.config={jaas}"]
+    ) as ensemble:
         yield ensemble
 
 
 def test_a_client_without_the_sasl_that_the_servers_want_is_told_at_once(strict: LocalEnsemble) -> None:
     with pytest.raises(AccessDenied, match="sasl="):
         zkfence.connect(strict.hosts, connect_timeout=60.0)
+
+
+def test_a_wrong_sasl_password_is_reported(strict):
+    with pytest.raises(AccessDenied):
+        zkfence.connect(strict.hosts, sasl=SASL | {"password": "wrong"}, connect_timeout=60.0)
+
+
+def test_a_lock_survives_a_disconnect_during_the_sasl_exchange(strict):
+    with (
+        closing(Proxy(strict.nodes[0].port)) as proxy,
+        zkfence.connect(proxy.hosts, sasl=SASL, session_timeout=60.0) as client,
+        FencedLock(client, "a") as grant,
+    ):
+        states = []
+
+        def cut_once(state):
+            states.append(state)
+            if states == ["SUSPENDED", "CONNECTED"]:  # kazoo reports this just before it authenticates
+                proxy.cut_after = 1
+
+        client.add_listener(cut_once)
+        client._call(_CONNECTION_DROP, None)
+        eventually(lambda: "LOST" in states or states.count("CONNECTED") == 2, "the client reconnects or gives up")
+        assert zkfence.is_current(client, grant.stamp("a"))
 
 
 def test_a_running_client_that_the_servers_do_not_want_any_more_does_not_come_back(strict: LocalEnsemble) -> None:

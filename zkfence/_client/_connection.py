@@ -92,6 +92,15 @@ class StoppableConnection(SearchingConnection):
         self._outage.begins()
         try:
             timeouts = super()._connect(host, hostip, port)
+        except SessionClosedRequireSaslError as error:  # kazoo's thread would die of it
+            raise AuthFailedError("the server rejected the SASL credentials") from error
+        except AuthFailedError as error:
+            # Kazoo takes a disconnect during SASL for a wrong password, and closes the client permanently. Supported
+            # servers respond with an error code instead.
+            if isinstance(error.__cause__, ConnectionDropped):
+                self._failed(host, port, error.__cause__)
+                raise error.__cause__ from None
+            raise
         except ConnectionDropped:
             was_refused = self._socket is not None and not self.client.connected
             if was_refused and self._outage.outlasts_session:
