@@ -101,23 +101,25 @@ def break_lock(client: KazooClient, lock_name: str, expect: Token, *, namespace:
     name = _name_in_use(session, layout, lock_name)
     holder = holder_with(ask(session, list_contenders, layout, name), name, expect)
     ask(session, evict, layout, name, expect)
-    audit("lock %r of namespace %s was taken away from %s", name, layout.namespace, holder.described)
+    audit("lock %r of namespace %s was revoked from %s", name, layout.namespace, holder.described)
     return holder
 
 
 def is_current(client: KazooClient, stamp: Stamp, *, namespace: str | None = None) -> bool:
-    """Whether the worker that has sent ``stamp`` still held its lock at some moment since this was called.
+    """Return whether the sender of ``stamp`` held its lock at some point during this call.
 
-    A quorum of the servers decides, which takes as long as a write; a server that lags cannot answer. ``True`` may be
-    out of date when you read it, so this is no fence. It tells of a worker whose lock is over before the next holder
-    has claimed anything; from then on a receiver refuses it, for certain.
+    The check goes through a quorum, so it takes as long as a write and is not affected by a lagging server. It detects
+    an expired lock even before the next holder has claimed the resource. It does not replace fencing, because ``True``
+    may be out of date by the time you act on it. ``namespace`` defaults to the client's.
 
-    Raises `NotConnected`, `AccessDenied`, and `InvalidStamp` for a lock of another namespace, or none.
+    Raises `NotConnected`, `AccessDenied`, or `InvalidStamp` if the stamp does not name a lock in this namespace.
     """
     if not isinstance(client, KazooClient):
-        raise TypeError(f"a KazooClient is needed first, such as zkfence.connect() makes, not {type(client).__name__}")
+        raise TypeError(f"client must be a KazooClient, as returned by zkfence.connect(), got {type(client).__name__}")
     if not isinstance(stamp, Stamp):
-        raise TypeError(f"a stamp is needed, as of Stamp.from_headers(request.headers), not {type(stamp).__name__}")
+        raise TypeError(
+            f"stamp must be a Stamp, such as Stamp.from_headers(request.headers), got {type(stamp).__name__}"
+        )
     session = _session_of(client)
     return ask(session, is_stamp_current, Layout(namespace_of(client, namespace)), stamp)
 
@@ -133,9 +135,9 @@ def holder_with(line: Sequence[Contender], lock_name: str, expect: Token) -> Con
     for each in holders:
         if each.token == expect:
             return each
-    who = "; ".join(each.described for each in holders) or "nobody"
+    who = "; ".join(each.described for each in holders) or "none"
     raise RepairRefused(
-        f"nobody holds lock {lock_name!r} with token {expect.dotted}, so nothing was done. Who holds it: {who}"
+        f"lock {lock_name!r} is not held with token {expect.dotted}, so nothing was changed. Current holders: {who}"
     )
 
 

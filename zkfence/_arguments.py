@@ -6,7 +6,6 @@ import inspect
 from collections.abc import Callable, Collection, Iterable, Mapping
 from difflib import get_close_matches
 from functools import lru_cache
-from numbers import Real
 from typing import Final
 
 _WAITING: Final = "pass the timeout to lock.acquire(timeout=5)"
@@ -48,16 +47,3 @@ def arguments_of(function: Callable[..., object]) -> frozenset[str]:
     several = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
     parameters = inspect.signature(function).parameters.values()
     return frozenset(each.name for each in parameters if each.kind not in several and each.name != "self")
-
-
-def check_timeout(timeout: float | None) -> None:
-    """Raise `TypeError` or `ValueError` for what is no timeout."""
-    if timeout is not None:
-        check_number("timeout", timeout)
-        if not timeout >= 0:  # nor NaN
-            raise ValueError(f"timeout is in seconds, 0 or more, not {timeout}")
-
-
-def check_number(name: str, seconds: object) -> None:
-    if not isinstance(seconds, Real):
-        raise TypeError(f"{name} is in seconds, a number, not {seconds!r}")

@@ -159,7 +159,7 @@ def _session_of(client: KazooClient, namespace_id: str | None) -> Session:
         not namespace_id or "/" in namespace_id or not namespace_id.isprintable() or " " in namespace_id
     ):
         raise RepairRefused(
-            f"{namespace_id!r} is no namespace id: it is what stands before the slash in the lock that the store names"
+            f"{namespace_id!r} is not a namespace id: use the part before the slash in the lock that the store reports"
         )
     session = Session.of(client)
     session.check_usable("")
@@ -255,9 +255,9 @@ def _who(data: bytes) -> str:
     try:
         fields = json.loads(data)
         who = f"{fields['host']}, pid {fields['pid']}," if fields["host"] else fields["info"]
-        return f"{who} holds it or waits, since {_when(fields['since'])}"
+        return f"{who} has been holding or waiting since {_when(fields['since'])}"
     except (ValueError, TypeError, KeyError, OverflowError, OSError):
-        return "zkfence has not made this node: find out who did, and delete it"
+        return "this node was not created by zkfence: find out what created it, then delete it"
 
 
 def _when(since: float) -> str:

@@ -26,12 +26,9 @@ def test_it_shows_a_page_by_the_name_that_links_have(name: str) -> None:
 
 
 def test_what_tests_are_told_in_a_comment_is_not_shown() -> None:
-    shown = _docs("operations").stdout
+    shown = _docs("security").stdout
     assert "<!--" not in shown
-    assert (
-        "`ZKFENCE_ZK_AUTH`, such as `digest:user:password`. Locks of another namespace need `--namespace`.\n\n## "
-        in shown
-    )
+    assert "## TLS\n\n```python" in shown
 
 
 def test_it_says_which_pages_there_are_instead() -> None:

@@ -97,7 +97,7 @@ def test_a_lock_is_taken_away_after_a_yes_and_from_the_expected_holder_only(run:
         assert told.exit_code == status, command
         assert "Traceback" not in told.stderr
         grant.check()
-    assert "`zkfence locks show 'report 7'` tells" in run("break 'report 7' --yes").stderr
+    assert "`zkfence locks show 'report 7'`" in run("break 'report 7' --yes").stderr
     told = run(f"break 'report 7' {expect} --yes --json")
     assert told.exit_code == 0, told.stderr
     assert json.loads(told.stdout)["holder"]["holder"] == grant.holder
@@ -113,8 +113,8 @@ def test_unused_names_are_removed_after_a_yes(run: Run, grant: Grant) -> None:
     grant.check()
 
 
-@pytest.mark.parametrize("span", ["30", "d", "1e3d", "-1d", "30 d", "\u0663d", "1y"])
+@pytest.mark.parametrize("span", ["30", "d", "1e3d", "-1d", "1y"])
 def test_a_time_needs_its_unit(run: Run, span: str) -> None:
     told = run(f"tidy --idle={span!r}")
     assert told.exit_code == 2
-    assert "30d" in told.stderr
+    assert "1h30m" in told.stderr

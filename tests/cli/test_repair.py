@@ -113,7 +113,7 @@ def test_after_zookeeper_was_made_anew(history: History, stores: list[Receiver])
     told = run(error.command, answer="y\n", hosts=history.hosts)
     assert told.returncode == 0, told.stderr
     assert f"->  {lost}" in told.stdout
-    assert "gone for good" in told.stdout
+    assert "permanently down" in told.stdout
     assert "audit:" in told.stderr
     for lock in ("a", "b", "new"):
         token = write(history.hosts, stores, lock, times=2)
@@ -209,7 +209,7 @@ def test_what_is_held_is_named_and_the_exit_status_tells(
     [
         ("epoch raise --above 4294967295.0", "reset-mark"),
         ("epoch raise --above 4294967290.0", "--force"),
-        ("namespace adopt --id a/b --above 7.0", "no namespace id"),
+        ("namespace adopt --id a/b --above 7.0", "not a namespace id"),
     ],
 )
 def test_what_would_do_harm_is_refused_even_with_yes(
@@ -226,7 +226,7 @@ def test_what_would_do_harm_is_refused_even_with_yes(
 def test_what_is_no_token_is_a_usage_error(token: str) -> None:
     told = CliRunner().invoke(app, ["epoch", "raise", "--zk", "127.0.0.1:1", f"--above={token}"])
     assert told.exit_code == 2
-    assert "a token is" in told.stderr
+    assert "a token must be" in told.stderr
 
 
 def test_without_hosts_it_says_which_option_is_missing() -> None:

@@ -153,7 +153,7 @@ def test_connecting_keeps_its_timeout_whatever_the_server_does(kind: str, reques
         with quickly(1.5):
             zkfence.connect(hosts, session_timeout=30.0, connect_timeout=0.5)
 
-    raised(NotConnected, f"within 0.5 s. The last try: {hosts} said nothing", connect)
+    raised(NotConnected, f"within 0.5 s. Last attempt: {hosts} timed out", connect)
     eventually(lambda: set(threading.enumerate()) <= threads, "no thread is left")
 
 

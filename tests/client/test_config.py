@@ -70,6 +70,8 @@ def test_a_call_with_hosts_ignores_the_environment(monkeypatch):
     with MemoryZooKeeper() as server, zkfence.connect(server.hosts) as zk, zkfence.FencedLock(zk, "job"):
         assert (zk.negotiated_timeout, zk.default_acl, list(zk.auth_data)) == (10, None, [])
         assert zk.exists("/zkfence/locks/job")
+        config = load({"hosts": server.hosts}, environment=False)
+    assert (config.connect_timeout, config.tls, config.check_hostname) == (15, False, True)
 
 
 def test_arguments_and_flags_override_the_environment(monkeypatch, zkfence_namespace):

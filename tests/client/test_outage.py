@@ -152,7 +152,7 @@ def test_an_outage_has_a_line_when_it_begins_one_now_and_then_and_one_when_it_en
         "no connection to ZooKeeper: dropped",
         "no connection to ZooKeeper for 60 s: refused",
         "no connection to ZooKeeper for 120 s: refused",
-        "connected to ZooKeeper again after 125 s: zk1:2181",
+        "reconnected to ZooKeeper after 125 s: zk1:2181",
     ]
 
 
@@ -169,5 +169,5 @@ def test_the_log_of_an_outage_is_short(proxy: Proxy, connect: Connect, caplog: p
     eventually(lambda: client.connected and len(told()) > 1, "connected again")
     assert [message.partition(":")[0].split(" after")[0] for message in told()] == [
         "no connection to ZooKeeper",
-        "connected to ZooKeeper again",
+        "reconnected to ZooKeeper",
     ]

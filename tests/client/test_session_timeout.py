@@ -27,7 +27,7 @@ def stock(zkfence_ensemble: LocalEnsemble) -> Iterator[KazooClient]:
 
 def told(caplog: pytest.LogCaptureFixture) -> list[str]:
     """And not of a connection that a busy machine has lost."""
-    return [message for message in caplog.messages if "the session timeout" in message]
+    return [message for message in caplog.messages if "a session timeout" in message]
 
 
 @pytest.mark.parametrize(("wish", "answer"), [(0.05, 0.4), (7.3, 7.3), (1000.0, 60.0)])
@@ -40,7 +40,7 @@ def test_it_is_what_the_server_says(
         assert not told(caplog)
     else:
         [warning] = told(caplog)
-        assert f"the session timeout {answer:g} s instead of {wish:g} s" in warning
+        assert f"a session timeout of {answer:g} s instead of {wish:g} s" in warning
 
 
 def test_it_is_told_before_anybody_hears_that_the_client_is_connected(zkfence_ensemble: LocalEnsemble) -> None:

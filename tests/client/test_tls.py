@@ -12,15 +12,11 @@ import pytest
 import trustme
 from cryptography.hazmat.primitives.serialization import (
     BestAvailableEncryption,
-    Encoding,
-    KeySerializationEncryption,
-    NoEncryption,
-    PrivateFormat,
-    load_pem_private_key,
 )
 from typer.testing import CliRunner
 
 import zkfence
+from tests.tools.certificates import key_of
 from tests.tools.waiting import eventually, raised
 from zkfence import NotConnected
 from zkfence._client import _server_search
@@ -51,12 +47,6 @@ class Secured:
     def connect(self, hosts: str = "", **options: object) -> zkfence.Client:
         defaults = {"ca": self.folder / "ca.pem", "certfile": self.folder / "client.pem"}
         return zkfence.connect(hosts or self.localhost, tls=True, **{**defaults, **options})  # type: ignore[arg-type]
-
-
-def key_of(certificate: trustme.LeafCert, encryption: KeySerializationEncryption | None = None) -> bytes:
-    """In PKCS 8, the one form that ZooKeeper reads."""
-    key = load_pem_private_key(certificate.private_key_pem.bytes(), None)
-    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption or NoEncryption())
 
 
 @pytest.fixture(scope="module")

@@ -16,6 +16,17 @@ import pytest
 TOP = Path(__file__).parents[2]
 RELEASES = {"0.1.0": "b72b9cb", "071ce48": "071ce48"}
 PACKAGES = ("zkfence_receivers", "zkfence")
+# Their default is now None, "as configured". tests/client/test_config.py checks the values for calls that pass hosts.
+CONFIGURED = {"auth", "check_hostname", "connect_timeout", "namespace", "session_timeout", "tls"}
+
+
+def is_configured(each: griffe.Breakage) -> bool:
+    return (
+        each.kind is griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT
+        and each.obj.path.startswith(("zkfence._connect", "zkfence._lock_base.", "zkfence._admin."))
+        and each.new_value.name in CONFIGURED
+        and each.new_value.default == "None"
+    )
 
 
 def sources_of(release: str, folder: Path) -> Path:
@@ -45,5 +56,5 @@ def told(each: griffe.Breakage) -> str:
 def test_every_signature_takes_what_it_took(release: str, tmp_path: Path) -> None:
     before, now = load(sources_of(release, tmp_path)), load(TOP)
     breaks = [each for package in PACKAGES for each in griffe.find_breaking_changes(before[package], now[package])]
-    changed = sorted({told(each) for each in breaks})
+    changed = sorted({told(each) for each in breaks if not is_configured(each)})
     assert not changed, "\n".join(changed)

@@ -202,9 +202,9 @@ def test_a_lock_without_a_client_is_refused_at_once(client: Any) -> None:
 def test_an_argument_that_is_typed_wrong_is_named_with_the_right_one(zk: zkfence.Client, kind: Any) -> None:
     with pytest.raises(TypeError, match=rf"^{kind.__name__}\(\) has no argument namspace=: did you mean namespace=\?$"):
         kind(zk, "a", namspace="/b")
-    with pytest.raises(TypeError, match=r"has no argument sleep=: it takes acl, .*, name, namespace, "):
+    with pytest.raises(TypeError, match=r"has no argument sleep=: valid arguments are acl, .*, name, namespace, "):
         kind(zk, "a", sleep=30)
-    with pytest.raises(TypeError, match=r"timeout=: the timeout belongs to lock.acquire\(timeout=5\)$"):
+    with pytest.raises(TypeError, match=r"timeout=: pass the timeout to lock.acquire\(timeout=5\)$"):
         kind(zk, "a", timeout=5)
 
 

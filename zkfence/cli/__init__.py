@@ -1,6 +1,15 @@
-"""The command line: ``zkfence``. In the extra ``zkfence[cli]``."""
+"""The ``zkfence`` command. Requires the extra ``zkfence[cli]``.
 
-# `_app` has all commands, each in a module of its own; `_options` is what several of them ask for.
+- ``_app``: the list of commands, which are imported on demand.
+- ``_options``: arguments and options that several commands share.
+- ``_zookeeper``: the ZooKeeper options and connection.
+- ``_stores``: store addresses, and the options of each kind of store.
+- ``_output``, ``_table``, ``_plain``: text and JSON output, tables, and terminals without UTF-8.
+- ``_check``, ``_demo``, ``_docs``, ``_locks``, ``_receiver``, ``_run``, ``_verify``: the commands of the same name.
+- ``_transfer``: ``zkfence put`` and ``zkfence get``.
+- ``_repair``: ``zkfence epoch`` and ``zkfence namespace``.
+- ``_serve``, ``_crowd``, ``_metrics``: the gateway, its connection limit and its Prometheus metrics.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +24,7 @@ _EXTRA: Final = frozenset({"typer", "rich"})
 
 
 def main() -> None:
-    """Run the command line and exit with its status: 2 where the extra is not installed."""
+    """Run the command line and exit with its status, or with 2 if the extra is not installed."""
     write_plainly(sys.stdout)
     try:
         from ._app import app
@@ -29,7 +38,7 @@ def main() -> None:
 
             sys.exit(show(*sys.argv[2:3]))
         sys.stderr.write(
-            f"The command line needs {error.name}, which is not installed. It comes with an extra of zkfence:\n\n"
+            f"The command line needs {error.name}, which is not installed. Install the cli extra:\n\n"
             "    pip install 'zkfence[cli]'\n"
         )
         sys.exit(2)

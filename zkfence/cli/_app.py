@@ -16,6 +16,8 @@ from . import _docs
 # Where each is: a function, whose docstring is its help, or a `typer.Typer` with commands of its own.
 _COMMANDS: Final = {
     "run": ("._run._command", "run"),
+    "put": ("._transfer", "put"),
+    "get": ("._transfer", "get"),
     "demo": ("._demo._command", "demo"),
     "check": ("._check._command", "check"),
     "locks": ("._locks", "locks"),
@@ -67,7 +69,7 @@ class _Group(typer.core.TyperGroup):
 app: Final = typer.Typer(
     name="zkfence",
     cls=_Group,
-    help="Locks on ZooKeeper whose every grant carries a fencing token, and storage that refuses a stale holder.",
+    help="Distributed locks on ZooKeeper with fencing tokens, and storage that rejects stale lock holders.",
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,

@@ -10,7 +10,7 @@ from typing import Final
 HELP: Final = """\
 Show a page of the documentation, or list the pages.
 
-A terminal gets it laid out, a pipe as Markdown: zkfence docs locks | less
+Pages are rendered on a terminal, and printed as Markdown when piped: zkfence docs locks | less
 """
 
 _PACKAGE: Final = Path(__file__).parents[1]
@@ -29,7 +29,7 @@ def show(name: str | None = None) -> int:
         return 0
     page = pages.get(Path(name).stem)  # as links have it too: security.md
     if page is None:
-        sys.stderr.write(f"There is no page {name!r}. There are: {', '.join(pages)}\n")
+        sys.stderr.write(f"Unknown page {name!r}. Available pages: {', '.join(pages)}\n")
         return 2
     text = _COMMENT.sub("", page.read_text(encoding="utf-8"))
     if not (sys.stdout.isatty() and page.suffix == ".md" and _lay_out(text)):

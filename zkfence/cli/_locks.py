@@ -43,7 +43,7 @@ _REST: Final = 4  # … and so many times as long as one takes: it asks ZooKeepe
 _FRAME: Final = 5  # lines of a screen that show no lock
 _SHOWN: Final = 5  # names that are told one by one
 
-locks: Final = typer.Typer(no_args_is_help=True, help="Who has which lock; take one away; remove unused names.")
+locks: Final = typer.Typer(no_args_is_help=True, help="Inspect, break and clean up locks.")
 
 
 def read_span(text: str) -> float:
@@ -53,11 +53,11 @@ def read_span(text: str) -> float:
     return read_duration(text)
 
 
-Lock = Annotated[str, typer.Argument(metavar="LOCK", help="The lock's name, as the workers have it.")]
+Lock = Annotated[str, typer.Argument(metavar="LOCK", help="Name of the lock.")]
 Pattern = Annotated[
-    str, typer.Argument(metavar="PATTERN", show_default=False, help="Only names like this: 'report-*'.")
+    str, typer.Argument(metavar="PATTERN", show_default=False, help="Glob pattern for lock names, such as 'report-*'.")
 ]
-Watch = Annotated[bool, typer.Option("--watch", help="Look again and again, until Ctrl-C.")]
+Watch = Annotated[bool, typer.Option("--watch", help="Refresh continuously until Ctrl-C.")]
 Expect = Annotated[
     Token | None,
     typer.Option(
@@ -65,12 +65,14 @@ Expect = Annotated[
         metavar="TOKEN",
         parser=read_token,
         show_default=False,
-        help="The holder's token, as `locks show` tells it.  [required]",
+        help="The holder's token, as printed by `locks show`.  [required]",
     ),
 ]
 Idle = Annotated[
     float,
-    typer.Option("--idle", metavar="TIME", parser=read_span, help="Only what was not used for so long: 12h, 30d, 8w."),
+    typer.Option(
+        "--idle", metavar="DURATION", parser=read_span, help="Minimum time since the last use, such as 12h or 30d."
+    ),
 ]
 
 
@@ -85,15 +87,15 @@ def list_locks(
     watch: Watch = False,
     as_json: Json = False,
 ) -> None:
-    """Show who holds which lock, and how many wait for it.
+    """List the locks in use, with their holders and waiter counts.
 
-    First comes the lock that most others wait for, then what is held for longest. A terminal gets as many as fit on the
-    screen, a pipe all.
+    Locks are sorted by number of waiters, then by hold time. On a terminal the list is truncated to fit the screen;
+    pipe the output to see all of it.
 
-    Exit status: 0; 1 if it has failed; 2 for wrong arguments.
+    Exit status: 0 on success; 1 on failure; 2 for invalid arguments.
     """
     if watch and as_json:
-        raise typer.BadParameter("--watch is for people: without it, --json prints one object")
+        raise typer.BadParameter("--watch cannot be combined with --json")
     with zookeeper(config) as client:
         if watch:
             _watch(lambda: overview(client, pattern=pattern))
@@ -119,16 +121,16 @@ def show(
     config: Config,
     as_json: Json = False,
 ) -> None:
-    """Show everybody who holds a lock or waits for it, in the order in which they are served.
+    """Show the holders and waiters of a lock, in queue order.
 
-    Exit status: 0; 1 if it has failed; 2 for wrong arguments; 3 if there is nobody.
+    Exit status: 0 on success; 1 on failure; 2 for invalid arguments; 3 if the lock is not in use.
     """
     output = Output(as_json)
     with zookeeper(config) as client:
         line = line_of(client, lock)
     output.put({"lock_name": lock, "contenders": [_as_json(each) for each in line]})
     if not line:
-        output.tell(f"Nobody holds lock {lock!r} of {config.namespace}, or waits for it.")
+        output.tell(f"Lock {lock!r} in {config.namespace} has no holders or waiters.")
         raise typer.Exit(_NOBODY)
     if as_json:
         return
@@ -150,30 +152,28 @@ def break_(
     yes: Yes = False,
     as_json: Json = False,
 ) -> None:
-    """Take a lock away from its holder, so that the next one in line gets it.
+    """Force-release a lock, so that the next waiter acquires it.
 
-    With --expect, nobody else can be hit: if the lock has another holder by now, nothing is done. The holder is told,
-    if it is awake. If it is not, the store refuses what it still writes, once the next holder has claimed the data.
+    Only the holder with the --expect token is affected: if the lock has changed hands, the command fails. A running
+    holder is notified. The store rejects a paused holder's writes once the next holder has claimed the resource.
 
-    Exit status: 0; 1 if it was refused or has failed; 2 for wrong arguments.
+    Exit status: 0 on success; 1 on failure; 2 for invalid arguments.
     """
-    expect = check_expected(expect, f"`zkfence locks show {shlex.quote(lock)}` tells the holder's token")
+    expect = check_expected(expect, f"`zkfence locks show {shlex.quote(lock)}` prints the holder's token")
     output = Output(as_json)
     with zookeeper(config) as client:
         line = line_of(client, lock)
         holder = holder_with(line, lock, expect)
         waiting = [each for each in line if not each.holds]
         output.tell(f"lock     {lock!r} of {config.namespace}")
-        output.tell(f"holder   {holder.described}, for {_held_for(holder)}: is told that it has lost the lock")
-        output.tell(f"next     {waiting[0].described}" if waiting else "next     nobody waits")
-        output.tell(
-            "If it is paused, it can still write until the next holder has claimed the data: end it if you can."
-        )
+        output.tell(f"holder   {holder.described}, for {_held_for(holder)}: will lose the lock")
+        output.tell(f"next     {waiting[0].described}" if waiting else "next     no waiters")
+        output.tell("A paused holder can still write until the next one claims the resource. Terminate it if you can.")
         if not dry_run:
             confirm(yes)
             break_lock(client, lock, expect)
     output.put({"lock_name": lock, "holder": _as_json(holder), "waiting": len(waiting), "dry_run": dry_run})
-    output.tell("Nothing was done: --dry-run" if dry_run else "Done: it holds the lock no more.")
+    output.tell("Dry run. No changes were made." if dry_run else "Done: the holder was removed.")
 
 
 @locks.command("tidy")
@@ -186,12 +186,12 @@ def tidy_(
     yes: Yes = False,
     as_json: Json = False,
 ) -> None:
-    """Remove the names of locks that nobody has used for a time.
+    """Delete unused locks from ZooKeeper.
 
-    Workers may go on meanwhile: a name that is used again comes back, with higher tokens. That uses up one of the
-    namespace's 4 billion epochs, as each new name does; so leave names alone that come back every day.
+    This is safe while workers are running: a deleted lock is recreated on its next use, with higher tokens. Like a new
+    lock, that consumes one of the namespace's 4 billion epochs, so avoid deleting locks that are used every day.
 
-    Exit status: 0; 1 if it was refused or has failed; 2 for wrong arguments; 3 if ZooKeeper refuses some of them.
+    Exit status: 0 on success; 1 on failure; 2 for invalid arguments; 3 if some locks could not be deleted.
     """
     output = Output(as_json)
     with zookeeper(config) as client:
@@ -200,9 +200,7 @@ def tidy_(
         output.tell(f"names    {found.names:,} in {config.namespace}")
         output.tell(f"idle     {len(found.lock_names):,}{_some(found.lock_names)}")
         if found.undated:
-            output.tell(
-                f"unknown  {len(found.undated):,}, free since a time that ZooKeeper cannot tell: left for a later run"
-            )
+            output.tell(f"unknown  {len(found.undated):,} with an unknown idle time, left for a later run")
         done = Tidied(0, {})
         if not dry_run:
             if found.lock_names:
@@ -215,11 +213,11 @@ def tidy_(
          "refused": refused, "dry_run": dry_run}
     )  # fmt: skip
     if dry_run:
-        output.tell("Nothing was done: --dry-run")
+        output.tell("Dry run. No changes were made.")
         return
     output.tell(f"Done, names removed: {done.removed:,}")
     for name, why in refused.items():
-        output.tell(f"  {name!r} stays: {why}")
+        output.tell(f"  {name!r} was not removed: {why}")
     if refused:
         raise typer.Exit(_REFUSED_IN_PART)
 
@@ -236,7 +234,7 @@ def _progress(what: str) -> Iterator[Callable[[int, int], None]]:
 
 def _some(names: Sequence[str]) -> str:
     shown = ", ".join(map(repr, names[:_SHOWN]))
-    more = " … (--json names them all)" if len(names) > _SHOWN else ""
+    more = " … (--json lists all)" if len(names) > _SHOWN else ""
     return f": {shown}{more}" if names else ""
 
 
@@ -260,18 +258,18 @@ def _overview(found: Overview) -> str:
     lines = table(_HEADS, [_row(lock) for lock in shown], width) if shown else []
     said = [f"names: {found.names:,}, in use: {len(found.in_use):,}"]
     if len(shown) < len(found.in_use):
-        said.append(f"not shown: {len(found.in_use) - len(shown):,} (a pattern chooses, a pipe gets all)")
+        said.append(f"not shown: {len(found.in_use) - len(shown):,} (filter by pattern, or use a pipe)")
     if found.denied:
-        said.append(f"not to be read with these credentials: {found.denied:,} (--zk-auth)")
+        said.append(f"not readable with these credentials: {found.denied:,} (--zk-auth)")
     if not found.names:
-        said.append("are hosts, chroot and --namespace those of the workers?")
+        said.append("check that hosts, chroot and --namespace match the workers")
     return "\n".join([*lines, "; ".join(said)])
 
 
 def _row(lock: LockInUse) -> Sequence[str]:
     first = min(lock.holders, key=held_since, default=None)
     if first is None:
-        return lock.lock_name, str(lock.waiting), "", "", "changes at this moment", ""
+        return lock.lock_name, str(lock.waiting), "", "", "changing hands", ""
     more = f" and {len(lock.holders) - 1} more" if len(lock.holders) > 1 else ""
     return lock.lock_name, str(lock.waiting), _held_for(first), _token(first), _process(first) + more, first.info
 

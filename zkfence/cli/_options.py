@@ -22,7 +22,9 @@ def read_token(text: str) -> Token:
         epoch, sequence = int(match[1]), int(match[2])
         return Token(sequence) if epoch == 0 and sequence < 2**31 else Token.of(epoch, sequence)
     except InvalidToken as error:
-        raise typer.BadParameter(f"a token is epoch.sequence, such as 7.41, or its decimal number: {error}") from error
+        raise typer.BadParameter(
+            f"a token must be EPOCH.SEQUENCE, such as 7.41, or a decimal number: {error}"
+        ) from error
 
 
 def read_duration(text: str | float) -> float:
@@ -40,42 +42,17 @@ def check_expected(token: Token | None, source: str) -> Token:
     return token
 
 
-def read_credentials(auth: str | None) -> list[tuple[str, str]]:
-    """As `connect` takes them."""
-    if auth is None:
-        return []
-    scheme, colon, credential = auth.partition(":")
-    if not colon:
-        raise typer.BadParameter("--zk-auth is SCHEME:CREDENTIAL, such as digest:user:password")
-    return [(scheme, credential)]
-
-
-Zk = Annotated[
-    str,
-    typer.Option("--zk", metavar="HOSTS", envvar="ZKFENCE_ZK", help="ZooKeeper, as host:port,host:port/chroot."),
-]
-Auth = Annotated[
-    str | None,
-    typer.Option(
-        "--zk-auth",
-        metavar="SCHEME:CREDENTIAL",
-        envvar="ZKFENCE_ZK_AUTH",
-        show_default=False,
-        help="Authentication, such as digest:user:password; better in the environment, where it is not listed.",
-    ),
-]
-Namespace = Annotated[str, typer.Option("--namespace", metavar="PATH", help="The path of the namespace.")]
-Resource = Annotated[str, typer.Argument(metavar="RESOURCE", help="The resource's name, as the workers claim it.")]
+Resource = Annotated[str, typer.Argument(metavar="RESOURCE", help="Name of the resource, as passed to claim().")]
 Asserted = Annotated[
     bool,
     typer.Option(
         "--asserted",
-        help="You know that the server keeps what it acknowledges, whatever its settings are: they are not looked at.",
+        help="Skip the check of the server's durability settings: you assert that acknowledged writes are durable.",
     ),
 ]
-Json = Annotated[bool, typer.Option("--json", help="Print one JSON object, at the end.")]
-Yes = Annotated[bool, typer.Option("--yes", help="Do not ask.")]
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Tell what would be done, and change nothing.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as a JSON object.")]
+Yes = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would be done without changing anything.")]
 Expect = Annotated[
     Token | None,
     typer.Option(
@@ -83,18 +60,21 @@ Expect = Annotated[
         metavar="TOKEN",
         parser=read_token,
         show_default=False,
-        help="The token that the mark has now, as `show` tells it.  [required]",
+        help="The mark's current token, as printed by `show`.  [required]",
     ),
 ]
 To = Annotated[
     Token,
-    typer.Option("--to", metavar="TOKEN", parser=read_token, help="The new one: that of the last holder you trust."),
+    typer.Option("--to", metavar="TOKEN", parser=read_token, help="New token: that of the last trusted holder."),
 ]
-Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Why; kept on record for ever.")]
+Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Reason, for the permanent audit record.")]
 GivenStamp = Annotated[
     str | None,
     typer.Option(
-        "--stamp", metavar="JSON", show_default=False, help="A grant's stamp, as Stamp.to_json() gives it; - reads it."
+        "--stamp",
+        metavar="JSON",
+        show_default=False,
+        help="A grant's stamp from Stamp.to_json(), or - to read it from standard input.",
     ),
 ]
 Lock = Annotated[
@@ -103,7 +83,7 @@ Lock = Annotated[
         "--lock",
         metavar="ID/NAME",
         show_default=False,
-        help="The lock that is to guard it: <namespace id>/<lock name>. `zkfence epoch raise --above 1.0 --zk HOSTS "
+        help="Lock that guards the resource: <namespace id>/<lock name>. `zkfence epoch raise --above 1.0 --zk HOSTS "
         "--dry-run` shows the id.",
     ),
 ]
@@ -114,6 +94,6 @@ TokenOfLock = Annotated[
         metavar="TOKEN",
         parser=read_token,
         show_default="the lowest",
-        help="With --lock: the mark's first token. Every grant from it on can claim.",
+        help="With --lock: the mark's initial token. Grants with at least this token can claim.",
     ),
 ]

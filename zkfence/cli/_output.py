@@ -26,8 +26,8 @@ class Output:
 
 def confirm(yes: bool) -> None:
     """``yes``: it is confirmed already."""
-    if not yes and not typer.confirm("Go on?", err=True):
-        refuse("Nothing was done.")
+    if not yes and not typer.confirm("Continue?", err=True):
+        refuse("Aborted. No changes were made.")
 
 
 def refuse(reason: str) -> NoReturn:

@@ -19,36 +19,38 @@ _SHOWN: Final = 10  # locks that are named one by one
 _REMAINING = 3
 
 RAISE_HELP: Final = """\
-Let all locks go on above TOKEN, after ZooKeeper was restored from an older copy of its data (TokenRegressed).
+Raise the tokens of all locks above TOKEN.
 
-Nothing is ever lowered, and nobody's lock is taken away. Locks that nobody uses are raised at once; for those that are
-held it waits in line, and names the ones that remain. Run it as often as you like, while workers work.
+Use this after ZooKeeper was restored from a backup (TokenRegressed). It never lowers a token or breaks a lock. Free
+locks are raised immediately. For held locks it waits in the queue, and then lists those that remain. It is safe to
+repeat, and to run while workers are active.
 
-Exit status: 0 if every lock is raised; 1 if it was refused or has failed; 2 for wrong arguments; 3 if locks remain.
+Exit status: 0 if all locks were raised; 1 on failure; 2 for invalid arguments; 3 if some locks remain.
 """
 ADOPT_HELP: Final = """\
-Let a ZooKeeper that was made anew go on where the lost one was (WrongNamespace): with its id, above TOKEN.
+Give a rebuilt ensemble the namespace id of a lost one.
 
-ONLY if the old ensemble is gone for good, and its workers are stopped. Two living ensembles with one id hand out the
-same locks twice, and no store can tell them apart. If a worker is merely connected to the wrong ensemble, connect it to
-the right one instead.
+This fixes WrongNamespace, and raises tokens above TOKEN like `zkfence epoch raise`, with the same exit statuses.
 
-Otherwise like `zkfence epoch raise`. Best done before the workers start: what they claim under the new ensemble's own
-id is refused after the adoption.
+Use it ONLY if the old ensemble is permanently down and its workers are stopped. Two running ensembles with the same id
+grant each lock twice, and stores cannot distinguish them. If a worker is just connected to the wrong ensemble, fix its
+configuration instead.
+
+Run it before starting the workers: resources first claimed under the new ensemble's original id reject them afterwards.
 """
 
-epoch: Final = typer.Typer(no_args_is_help=True, help="The epochs of a namespace.")
-namespace: Final = typer.Typer(no_args_is_help=True, help="The identity of a namespace.")
+epoch: Final = typer.Typer(no_args_is_help=True, help="Repair tokens after a ZooKeeper restore.")
+namespace: Final = typer.Typer(no_args_is_help=True, help="Recover from the loss of an ensemble.")
 
 
 Above = Annotated[
-    Token, typer.Option("--above", metavar="TOKEN", parser=read_token, help="The largest token that any store knows.")
+    Token, typer.Option("--above", metavar="TOKEN", parser=read_token, help="Highest token that any store has seen.")
 ]
 Wait = Annotated[
     float, typer.Option("--wait", parser=read_duration, metavar="DURATION", help="Total time to wait for held locks.")
 ]
-Force = Annotated[bool, typer.Option("--force", help="Do it although it looks like a mistake.")]
-Id = Annotated[str, typer.Option("--id", metavar="ID", help="The id of the lost namespace, as the refusal names it.")]
+Force = Annotated[bool, typer.Option("--force", help="Proceed even if the safety checks fail.")]
+Id = Annotated[str, typer.Option("--id", metavar="ID", help="Id of the lost namespace, from the WrongNamespace error.")]
 
 
 @epoch.command("raise", help=RAISE_HELP)
@@ -97,7 +99,7 @@ class _Command:
             if dry_run:
                 self._end(planned, dry_run=True)
             if planned.objections and not force:
-                refuse("This looks like a mistake, and nothing was done. If it is none: --force")
+                refuse("This looks like a mistake. No changes were made. Pass --force to proceed anyway.")
             confirm(yes)
             done = repair(client, self._above, wait=wait, force=force, on_waiting=self._tell_waiting, **self._wishes)
         self._end(done, dry_run=False)
@@ -105,16 +107,16 @@ class _Command:
     def _explain(self, planned: Repair) -> None:
         self._tell(f"ZooKeeper {self._config.hosts}, namespace {planned.namespace}")
         if planned.former_id is None:
-            self._tell(f"  id         is not there yet, is made with the id {planned.namespace_id}")
+            self._tell(f"  id         the namespace will be created with id {planned.namespace_id}")
         elif planned.former_id == planned.namespace_id:
             self._tell(f"  id         {planned.namespace_id}")
         else:
             self._tell(f"  id         {planned.former_id}  ->  {planned.namespace_id}")
-            self._tell("             Is the old ensemble gone for good, and are its workers stopped? Two living")
-            self._tell("             ensembles with one id hand out the same locks twice.")
-            self._tell(f"             What was first claimed under {planned.former_id} will be refused.")
+            self._tell("             The old ensemble must be permanently down and its workers stopped. Two running")
+            self._tell("             ensembles with the same id grant each lock twice.")
+            self._tell(f"             Resources first claimed under {planned.former_id} will reject new claims.")
         self._tell(f"  last epoch {planned.former_epoch or 0}  ->  {planned.epoch}")
-        self._tell(f"  locks      {planned.locks}, of them {planned.retired} to be raised at once,")
+        self._tell(f"  locks      {planned.locks}, of which {planned.retired} can be raised immediately,")
         self._tell(f"             {len(planned.remaining)} in use, to be raised when they are free")
         self._name(planned.remaining)
         for objection in planned.objections:
@@ -126,14 +128,14 @@ class _Command:
     def _end(self, repair: Repair, *, dry_run: bool) -> NoReturn:
         self._output.put(asdict(repair) | {"above": str(repair.above), "dry_run": dry_run})
         if dry_run:
-            self._tell("Nothing was done: --dry-run")
+            self._tell("Dry run. No changes were made.")
             raise typer.Exit
         if not repair.remaining:
-            self._tell(f"Done: every lock goes on above token {repair.above.dotted}; {repair.retired} were raised.")
+            self._tell(f"Done: all new tokens are above {repair.above.dotted}; {repair.retired} locks were raised.")
             raise typer.Exit
         self._tell(
             f"{repair.retired} locks were raised, {len(repair.remaining)} remain below: their next tokens may be "
-            "refused. Run this again when they are free:"
+            "rejected. Run this again when they are free:"
         )
         self._name(repair.remaining)
         raise typer.Exit(_REMAINING)
@@ -142,4 +144,4 @@ class _Command:
         for each in remaining[:_SHOWN]:
             self._tell(f"             {each.lock_name!r}: {each.why} ({each.path})")
         if len(remaining) > _SHOWN:
-            self._tell(f"             … and {len(remaining) - _SHOWN} more; --json names them all")
+            self._tell(f"             … and {len(remaining) - _SHOWN} more; --json lists all")
