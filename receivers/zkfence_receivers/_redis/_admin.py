@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import cast
 
 from redis import Redis
 from redis.cluster import RedisCluster
-from redis.exceptions import ResponseError
+from redis.exceptions import RedisClusterException, ResponseError
 
+from .._health import RESOURCE
 from ..words import StoreFailed
-from ._connections import ClusterConnections, Connections
+from ._connections import ClusterClient, ClusterConnections, Connections
+from ._keys import Keys
 from ._library import OUTDATED, REVISION, ask_revision, load_library
 from ._protocol import Question
 from ._server import Server
@@ -61,6 +64,18 @@ def survey(client: Redis | RedisCluster) -> Iterator[tuple[str, Survey]]:
     """All that an operator may want to know of the server, or of each master of a cluster. Each by its name."""
     for name, master in _masters(client):
         yield name, master.carry_out(_LookAround("", b""))
+
+
+def health_resources(client: Redis | RedisCluster, prefix: str) -> Iterable[str]:
+    """A reserved resource on each master: cluster nodes have separate ACLs and replicas."""
+    if not isinstance(client, RedisCluster):
+        return [RESOURCE]
+    cluster = cast(ClusterClient, client)
+    names = [f"{RESOURCE}-{number}" for number in range(20 * len(list(cluster.get_primaries())), 0, -1)]
+    try:
+        return {id(cluster.get_node_from_key(Keys.of(prefix, name).mark)): name for name in names}.values()
+    except RedisClusterException:  # a slot has no master, which the claim reports
+        return names
 
 
 def _masters(client: Redis | RedisCluster) -> Iterator[tuple[str, Connections]]:
