@@ -307,7 +307,7 @@ def test_more_than_the_server_takes_is_a_failure_and_nothing_was_changed(
 def test_what_a_server_says_of_too_large_a_value_is_told_with_its_setting() -> None:
     told = translate("r", redis.ResponseError("Protocol error: invalid bulk length"), unclear=False)
     assert isinstance(told, StoreFailed)
-    assert "raise its proto-max-bulk-len" in str(told)
+    assert "raise proto-max-bulk-len" in str(told)
 
 
 def test_a_server_that_wants_a_password() -> None:
@@ -325,7 +325,7 @@ def test_a_user_who_may_not_run_scripts(server: LocalRedis, direct: redis.Redis)
         "ACL", "SETUSER", "worker", "reset", "on", ">secret", "~*", "+@all", "-eval", "-evalsha", "-fcall"
     )
     with server.client(username="worker", password="secret") as client:
-        refuse(RedisReceiver(client), [*CHANGES, CLAIM], StoreFailed, "may not do this")
+        refuse(RedisReceiver(client), [*CHANGES, CLAIM], StoreFailed, "lacks a permission")
     assert direct.dbsize() == 0
 
 
