@@ -54,7 +54,7 @@ def test_both_check_commands_warn(server):
     result = run("redis", "check", server.url)
     assert result.status == 0
     assert "WARNING" in result.stdout
-    assert "It keeps what it acknowledges" not in result.stdout
+    assert "is durable and accepts claims" not in result.stdout
     assert "replicas=1" in json.loads(run("redis", "check", server.url, "--json").stdout)["warnings"][0]
     with MemoryZooKeeper() as zookeeper:
         output = CliRunner().invoke(app, ["check", "--zk", zookeeper.hosts, server.url]).output
