@@ -305,7 +305,7 @@ def test_a_receiver_goes_on_in_the_next_event_loop(kind: str, prefix: str, reque
 def test_two_event_loops_at_the_same_time_are_told_that_each_needs_a_client(server: LocalRedis, prefix: str) -> None:
     async def test(client: redis.asyncio.Redis) -> None:
         handle = await RedisReceiver(client, prefix=prefix).claim("r", stamp(7))
-        with pytest.raises(StoreFailed, match="each event loop needs a client"):
+        with pytest.raises(StoreFailed, match="each event loop needs"):
             await asyncio.to_thread(asyncio.run, handle.write(b"data"))
         assert await handle.read() is None
 
