@@ -69,7 +69,7 @@ def test_a_server_that_may_lose_marks_is_refused_and_the_error_says_how_to_mend_
         message = str(caught.value)
         assert f"{setting} is {value!r}" in message
         assert f"CONFIG SET {setting} {SAFE[setting]}" in message
-        assert f"`{setting} {SAFE[setting]}` in redis.conf" in message
+        assert f"`{setting} {SAFE[setting]}` to redis.conf" in message
         assert [name for name in SAFE if f"{name} is" in message] == [setting]
     assert client.dbsize() == 0
     client.config_set(setting, SAFE[setting])
@@ -126,7 +126,7 @@ def test_a_server_whose_first_append_only_file_is_being_made_is_refused(monkeypa
         client.config_set("rdb-key-save-delay", 100_000)  # microseconds for each key
         client.config_set("appendonly", "yes")
         store = RedisReceiver(client)
-        with pytest.raises(UnsafeStore, match="still being made"):
+        with pytest.raises(UnsafeStore, match="still being created"):
             store.claim("r", STAMP)
         client.config_set("appendonly", "no")  # ends the slow child
         client.config_set("rdb-key-save-delay", 1000)
