@@ -1,20 +1,32 @@
-"""Outbox: what no receiver can refuse is kept beside the data, and sent by one relay at a time."""
+"""The transactional outbox: entries are committed with the data, and sent by one relay at a time."""
 
 from __future__ import annotations
 
 import inspect
 import logging
+import re
 import sys
+import time
 import uuid
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
 from importlib import import_module
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from ._orm import driver_connection
 from ._receiver import check_payload
-from .words import Claimant, OutcomeUnknown, ReceiverError, StoreBusy, StoreFailed, UnsafeStore, check_name
+from .words import (
+    Claimant,
+    OutcomeUnknown,
+    ReceiverError,
+    StoreBusy,
+    StoreFailed,
+    UnsafeStore,
+    ZkfenceError,
+    check_name,
+)
 
 if TYPE_CHECKING:
     from ._mysql import MySQLHandle, MySQLReceiver
@@ -30,31 +42,45 @@ _STORES: Final = {"_postgres": "PostgresReceiver", "_mysql": "MySQLReceiver", "_
 _PAUSE: Final = 1.0  # seconds between two looks where nothing is to be sent
 _MOST_DOUBLINGS: Final = 12  # of the pause between two tries: 4096 seconds
 _LONGEST_ERROR: Final = 1000
+_BATCH: Final = 10  # entries whose bodies are loaded together
+_MIN_RETRY_TURN: Final = 0.25  # seconds
+_MAX_RETRY_TURN: Final = 2.0  # so that one stalled scan does not postpone retries for minutes
+_TURN_RATIO: Final = 4  # of the time for new entries to that for retries, and of that to the time for scans
+# Prefixes ``error`` during an attempt, so that the next relay detects a crash. Older relays just overwrite it.
+_IN_FLIGHT: Final = "[in flight] "
+_KEY: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
-# Who is in the transaction() of a resource has changed its mark's row, and keeps all others from it. So the entries of
-# a resource are numbered in the order in which they are committed.
-# Ten at a time, as all of them are in memory.
+# A transaction() locks the mark of its resource, so the ids of one resource are in commit order. Across resources they
+# are not, and users unblock entries with plain SQL: a scan cannot resume where the last one stopped. It reads past
+# every blocked entry, so it returns many keys to spread that cost.
 _NEW: Final = """
-    SELECT {columns} FROM {outbox} AS o
-    WHERE o.sent IS NULL
-    AND NOT EXISTS (SELECT 1 FROM {outbox} AS f WHERE f.resource = o.resource AND f.due IS NOT NULL)
-    ORDER BY o.id LIMIT 10"""
-# Only where nothing is new: each call may last until the next tries of all others are due.
-_DUE: Final = "SELECT {columns} FROM {outbox} AS o WHERE o.due <= {now} ORDER BY o.due LIMIT 10"
+    SELECT {key} FROM {outbox} AS o WHERE o.sent IS NULL AND o.resource NOT IN ({blocked}) ORDER BY o.id LIMIT 10000"""
+_DUE: Final = "SELECT {key} FROM {outbox} AS o WHERE o.due <= {now} ORDER BY o.due LIMIT 10000"
 _MAY_RECORD: Final = "UPDATE {outbox} SET tries = tries WHERE false"  # changes nothing, and needs the rights
-_FAILED: Final = "SELECT {columns} FROM {outbox} AS o WHERE o.due IS NOT NULL ORDER BY o.id"
-_RETRY: Final = "UPDATE {outbox} AS o SET tries = 0, due = NULL WHERE o.due IS NOT NULL AND {its_key}"
+_FAILED: Final = "SELECT {key}, {columns} FROM {outbox} AS o WHERE o.due IS NOT NULL ORDER BY o.id"
+_FAILED_KEYS: Final = "SELECT {key} FROM {outbox} AS o WHERE o.due IS NOT NULL"
+# With outdated statistics, a planner would scan the index on ``sent`` or ``due`` for each key. CASE prevents that.
+_LOAD: Final = """
+    SELECT {key}, {columns} FROM {outbox} AS o
+    WHERE o.key IN ({keys}) AND CASE WHEN o.sent IS NULL THEN true END ORDER BY o.due, o.id"""
+_FAILED_KEY: Final = "SELECT {key} FROM {outbox} AS o WHERE o.key = {uuid} AND CASE WHEN due IS NOT NULL THEN true END"
+_RETRY: Final = """
+    UPDATE {outbox} AS o SET tries = 0, due = NULL
+    WHERE o.key IN ({keys}) AND CASE WHEN due IS NOT NULL THEN true END"""
+_SET_ERROR: Final = "UPDATE {outbox} AS o SET error = %s WHERE o.key = {uuid}"
 _HAS_SENT: Final = """
-    UPDATE {outbox} AS o SET tries = tries + 1, sent = {now}, answer = %s, error = NULL, due = NULL WHERE {its_key}"""
-_HAS_FAILED: Final = "UPDATE {outbox} AS o SET tries = tries + 1, error = %s, due = {later} WHERE {its_key}"
+    UPDATE {outbox} AS o SET tries = tries + 1, sent = {now}, answer = %s, error = NULL, due = NULL
+    WHERE o.key = {uuid}"""
+_HAS_FAILED: Final = "UPDATE {outbox} AS o SET tries = tries + 1, error = %s, due = {later} WHERE o.key = {uuid}"
 
 
 @dataclass(frozen=True, slots=True)
 class OutboxEntry:
-    """What is to be sent.
+    """A message in an `Outbox`.
 
-    ``key`` is its idempotency key, a UUID: the same at each try, whoever makes it, and never that of another entry.
-    ``tries`` have failed so far, the last one with ``error``. One that is ``set_aside`` is not tried any more.
+    ``key`` is its idempotency key: a unique UUID that stays the same across attempts and relays. ``tries`` is the
+    number of failed attempts, and ``error`` describes the last one. If ``set_aside`` is true, the entry is a dead
+    letter and is no longer retried automatically.
     """
 
     key: str
@@ -66,6 +92,7 @@ class OutboxEntry:
 
 
 Sender: TypeAlias = Callable[[OutboxEntry], object]
+_Update: TypeAlias = tuple[str, Sequence[str | bytes | None]]  # a statement and its parameters
 
 
 class Term(Protocol):
@@ -110,25 +137,24 @@ class Database(Protocol):
 
 
 class Outbox:
-    """Calls that cannot be fenced (a mail, a payment, somebody's API), made after a transaction if it is committed.
+    """A transactional outbox for side effects that cannot be fenced, such as email, payments and third-party APIs.
 
     ::
 
         outbox = Outbox(store)                              # a PostgresReceiver, MySQLReceiver or SqliteReceiver
         with order.transaction() as connection:
             connection.execute("UPDATE orders …")
-            outbox.add(connection, "order-7", b"…")         # is committed with it, or not at all
+            outbox.add(connection, "order-7", b"…")         # commits atomically with the update
 
         outbox.relay(Leadership(FencedLock(zk, "outbox")), send)    # elsewhere: calls send(entry)
 
-    Guaranteed: each entry that was committed is sent, again and again until ``send`` returns, always with the same
-    ``entry.key``; the entries of one resource one after another, in the order of their transactions. Not guaranteed:
-    that it is sent only once. A relay that dies, or is paused, after it has sent and before that is on record, is
-    followed by one that sends it again: a destination that remembers keys does it once all the same.
+    Delivery is at least once. Each committed entry is retried with the same ``entry.key`` until ``send`` returns or
+    the entry is dead-lettered. The entries of one resource are sent one at a time, in commit order. If a relay crashes
+    or is paused before it records a result, the next relay sends that entry again. It still takes effect only once if
+    the destination deduplicates by key.
 
-    The entries are in a table beside the marks, ``outbox`` in PostgreSQL and ``zkfence_outbox`` elsewhere, which the
-    store's ``migrate()`` makes; in SQLite the first entry does. They stay there, with their answers, until you delete
-    them.
+    Entries and responses stay in the table ``outbox`` (PostgreSQL) or ``zkfence_outbox`` until you delete them. The
+    receiver's ``migrate()`` creates the table; in SQLite it is created on first use.
     """
 
     def __init__(self, store: PostgresReceiver | MySQLReceiver | SqliteReceiver) -> None:
@@ -136,65 +162,69 @@ class Outbox:
         if database is None:
             kind = f"{type(store).__module__}.{type(store).__qualname__}"
             raise TypeError(
-                "an entry is committed in a transaction() with your SQL: an outbox needs a zkfence_receivers."
+                "an outbox requires a synchronous SQL receiver: pass a zkfence_receivers."
                 f"PostgresReceiver, MySQLReceiver or SqliteReceiver, not {kind}"
             )
         self._store = store
         self._database = database
+        self._table = _Table(database)
 
     def add(self, connection: object, resource: str, body: bytes) -> str:
-        """Have ``body`` sent if the transaction is committed. Returns the entry's key.
+        """Add an entry that is sent if the transaction commits, and return its key.
 
-        ``connection`` is what the ``transaction()`` of ``resource`` has given: the driver's, Django's, or a SQLAlchemy
-        session. Raises `ReceiverError` where it is none, or another resource's.
+        ``connection`` is the object that the ``transaction()`` of ``resource`` yielded: a driver connection, a Django
+        connection or a SQLAlchemy session. Raises `ReceiverError` if it is not in a transaction of that resource.
         """
         raw = driver_connection(connection)
         if not self._database.is_connection(raw):
-            raise TypeError(f"the connection that transaction() has given is needed, not {type(connection).__name__}")
+            raise TypeError(f"expected the connection that transaction() yielded, got {type(connection).__name__}")
         body, most = check_payload(body), self._database.most_bytes
         if most is not None and len(body) > most:
             raise StoreFailed(
                 resource,
-                f"an entry of {len(body):,} bytes is too long, this server takes up to {most:,}. Nothing was added. "
-                "Keep it in a table, a file or an object, and add its name",
+                f"the entry has {len(body):,} bytes, which exceeds this server's limit of {most:,}. Nothing was added. "
+                "Store the content in a table, a file or an object, and add its name instead",
             )
         key = str(uuid.uuid4())
         if not self._database.add(raw, check_name(resource, "resource"), key, body):
             raise ReceiverError(
                 resource,
-                f"this connection is not in a transaction() of {resource!r}, so that the entry could be committed "
-                "without the data, or out of order. Nothing was added. Call add() in the block, with its connection "
-                "and the name of the resource that was claimed",
+                f"this connection is not in a transaction() of {resource!r}, so the entry could be committed "
+                "without the data or out of order. Nothing was added. Call add() inside the block, with the block's "
+                "connection and the name of the claimed resource",
             )
         return key
 
     def relay(self, leadership: Iterable[Term], send: Sender, *, tries: int = 15) -> None:
-        """Send what is in the outbox, whenever ``leadership`` leads, until it is stopped.
+        """Send entries whenever this process is the leader, until ``leadership`` is stopped.
 
-        ``leadership`` is a ``zkfence.Leadership``, by the same lock in every process. ``send`` makes the call, with
-        ``entry.key`` as its idempotency key and a timeout of its own, and returns the answer to keep: bytes, ``None``,
-        or something else, whose text is kept. Any exception means that it has to be made again, ``gevent.Timeout`` and
-        others that are no `Exception` among them: after 1 second, 2, 4, and so on up to an hour. Meanwhile, later
-        entries of this resource wait, and others are sent. After so many ``tries`` in a row, which take more than three
-        hours, it is set aside, and its resource waits until somebody calls `retry` or deletes it.
+        ``leadership`` is a ``zkfence.Leadership`` on the same lock in every process. ``send`` delivers one entry. It
+        should set a timeout and use ``entry.key`` as the idempotency key. Its return value is stored as the response:
+        bytes and ``None`` unchanged, anything else as text.
 
-        KeyboardInterrupt, SystemExit and gevent's ``GreenletExit`` are for the relay: it ends with them, no try is
-        counted, and the next relay makes the call again.
+        If ``send`` raises (even a `BaseException` such as ``gevent.Timeout``), the entry is retried with exponential
+        backoff, from 1 second up to about an hour. Only later entries of the same resource wait for it. After ``tries``
+        failed attempts, over three hours by default, the entry is dead-lettered and blocks its resource until you
+        `retry` or delete it.
 
-        A database that is away or takes no writes is waited for, unless it is at the beginning: then `StoreFailed` or
-        `UnsafeStore` is raised, as it is where the relay may not record what was sent.
+        An attempt also counts as failed if the relay crashes or is replaced before recording the result. If that was
+        the entry's first attempt, it is retried without backoff, even with ``tries=1``. `KeyboardInterrupt`,
+        `SystemExit` and gevent's ``GreenletExit`` in ``send`` stop the relay without counting an attempt.
+
+        Raises `StoreFailed` or `UnsafeStore` at startup if the database is unreachable or read-only, or if the relay
+        lacks permission to record results. During later outages, the relay waits for the database to recover.
         """
         if not isinstance(leadership, Iterable):
             raise TypeError(
-                f"a zkfence.Leadership is needed, not {type(leadership).__name__}: relay(Leadership(lock), send)"
+                f"expected a zkfence.Leadership, got {type(leadership).__name__}: call relay(Leadership(lock), send)"
             )
         if not callable(send):
-            raise TypeError(f"relay(leadership, send) needs a function that sends an entry, not {send!r}")
+            raise TypeError(f"send must be a function that sends an entry, got {send!r}")
         if tries < 1:
-            raise ValueError(f"an entry has 1 try or more, not {tries}")
+            raise ValueError(f"tries must be at least 1, got {tries}")
         if hasattr(self._store, "check"):  # SQLite's was looked at when it was opened
             self._store.check()
-        self._ask(_MAY_RECORD)  # or else each start of a relay would send the first entry again
+        self._table.ask(_MAY_RECORD)  # or else each start of a relay would send the first entry again
         for term in leadership:
             try:
                 with term as grant:
@@ -202,73 +232,152 @@ class Outbox:
                     # A bare stamp never says that the lock is lost. What was sent by then is recorded all the same, if
                     # no other relay has claimed the outbox.
                     stamp = grant.stamps(_RELAY).take()
-                    self._lead(term, self._store.claim(_RELAY, stamp), send, tries)
-            except self._passing as error:
-                _log.warning("the outbox's relay goes on in a moment: %s", error)
+                    _Relay(self._table, term, self._store.claim(_RELAY, stamp), send, tries).run()
+            except self._table.transient as error:
+                _log.warning("outbox relay: database error, will retry: %s", error)
 
     def failed(self) -> list[OutboxEntry]:
-        """The entries whose last try has failed, the oldest first; of each resource one at most."""
-        return self._entries(_FAILED)
+        """Return the entries whose last attempt failed, oldest first. There is at most one per resource."""
+        return [entry for entry, _ in self._table.entries(_FAILED)]
 
     def retry(self, key: str | None = None) -> int:
-        """Let an entry that has `failed` be sent at once, with all its tries before it; without ``key``, all of them.
+        """Requeue the `failed` entry with this ``key``, or all failed entries, and reset the attempt count.
 
-        Returns how many there were.
+        Returns the number of entries requeued.
         """
-        keys = [entry.key for entry in self.failed() if key is None or entry.key == str(key).lower()]
-        for each in keys:
-            self._ask(_RETRY, each)
+        if key is None:
+            keys = self._table.scan(_FAILED_KEYS)
+        else:
+            key = str(key).lower()
+            keys = self._table.scan(_FAILED_KEY, key) if _KEY.fullmatch(key) else []
+        for batch in _batches(keys):
+            self._table.ask(_RETRY, *batch)
         return len(keys)
 
-    def _lead(self, term: Term, relay: Handle, send: Sender, tries: int) -> None:
+
+class _Table:
+    """Runs the queries above in one database's dialect."""
+
+    def __init__(self, database: Database) -> None:
+        self.database = database
+        self.transient = (database.errors, OutcomeUnknown, StoreBusy, StoreFailed, UnsafeStore)
+
+    def ask(self, statement: str, *keys: str) -> Sequence[Sequence[Any]]:
+        words = self.database.words
+        return self.database.ask(statement.format(**words, keys=", ".join([words["uuid"]] * len(keys))), *keys)
+
+    def scan(self, query: str, *keys: str) -> list[str]:
+        return [_text(key) for (key,) in self.ask(query, *keys)]
+
+    def entries(self, query: str, *keys: str) -> Iterator[tuple[OutboxEntry, bool]]:
+        """Yield each entry, and whether it has an attempt with no recorded result."""
+        for key, name, body, tries, column, set_aside in self.ask(query, *keys):
+            resource, text = self.database.resource_of(name), _text(column or "")
+            error = None if column is None or text == _IN_FLIGHT else text.removeprefix(_IN_FLIGHT)
+            entry = OutboxEntry(_text(key), resource, bytes(body), int(tries), error, bool(int(set_aside or 0)))
+            yield entry, text.startswith(_IN_FLIGHT)
+
+
+@dataclass
+class _Relay:
+    """Sends entries for one term."""
+
+    table: _Table
+    term: Term
+    handle: Handle
+    send: Sender
+    tries: int
+    scan_seconds: dict[str, float] = field(default_factory=dict)  # the latest, by query
+    blocked: set[str] = field(default_factory=set)  # resources with a failure since the last scan
+
+    def run(self) -> None:
+        """Retries and new entries take turns by time, not by count: a failing call often lasts a whole timeout."""
         pause = 0.0
-        while term.lasts(pause):
-            entries = self._entries(_NEW) or self._entries(_DUE)
-            pause = 0.0 if entries else _PAUSE
-            if entries:
-                # InnoDB shows what is committed before it is on disk. A later commit is there after all before it.
-                with relay.transaction():
-                    pass
-            for entry in entries:
-                # After a failure, the next look leaves out what has to wait for this entry.
-                if not term.lasts():
-                    return
-                try:
-                    answer = send(entry)
-                    if inspect.isawaitable(answer):
-                        raise TypeError("send() has returned an awaitable, and sent nothing: let it call asyncio.run()")
-                except BaseException as error:
-                    if _ends_relay(error):
-                        raise
-                    self._record(term, relay, _HAS_FAILED, *self._failure(entry, error, tries), entry.key)
+        while self.term.lasts(pause):
+            due = self._scan(_DUE)
+            spent = self._take_turn(due, self._retry_turn())
+            new = self._scan(_NEW)
+            self._take_turn(new, _TURN_RATIO * max(spent, self._retry_turn()))
+            pause = 0.0 if due or new else _PAUSE
+
+    def _retry_turn(self) -> float:
+        return min(max(_MIN_RETRY_TURN, _TURN_RATIO * sum(self.scan_seconds.values())), _MAX_RETRY_TURN)
+
+    def _scan(self, query: str) -> list[str]:
+        start = time.monotonic()
+        keys = self.table.scan(query)
+        self.scan_seconds[query] = time.monotonic() - start
+        self.blocked.clear()
+        return keys
+
+    def _take_turn(self, keys: list[str], seconds: float) -> float:
+        """Attempt at least one of these entries, and more for up to ``seconds``. Return the time spent."""
+        start, over = time.monotonic(), False
+        for batch in _batches(keys):
+            result: list[_Update] = []
+            for entry, crashed in self.table.entries(_LOAD, *batch):
+                if entry.resource not in self.blocked:
+                    result = [*result, self._failure(entry, None)] if crashed else [self._attempt(entry, result)]
+                if over := time.monotonic() - start > seconds or not self.term.lasts():
                     break
-                self._record(term, relay, _HAS_SENT, self._kept(answer), entry.key)
+            self._record(result)
+            if over:
+                break
+        return time.monotonic() - start
 
-    def _record(self, term: Term, relay: Handle, result: str, *parameters: str | bytes | None) -> None:
-        """Put on record what has become of an entry, if no other relay has claimed the outbox since.
+    def _attempt(self, entry: OutboxEntry, previous: list[_Update]) -> _Update:
+        """Send an entry and return its result. One commit records the ``previous`` result and this attempt's start.
 
-        Where the database fails, this is tried again, not the call.
+        That commit also makes the entry durable: InnoDB shows a transaction before it is on disk.
         """
-        while True:
+        withdrawn = _SET_ERROR, (entry.error, entry.key)
+        self._record([*previous, (_SET_ERROR, (_IN_FLIGHT + (entry.error or ""), entry.key))])
+        if not self.term.lasts():
+            return withdrawn
+        try:
+            answer = self.send(entry)
+            if inspect.isawaitable(answer):
+                raise TypeError("send() returned an awaitable, so nothing was sent: wrap the call in asyncio.run()")
+        except BaseException as error:
+            if not _ends_relay(error):
+                return self._failure(entry, error)
+            with suppress(self.table.database.errors, ZkfenceError):  # a shutdown does not wait for the database
+                self._commit([withdrawn])
+            raise
+        return _HAS_SENT, (self._kept(answer), entry.key)
+
+    def _record(self, updates: list[_Update]) -> None:
+        """If the database fails, retry the commit, not the call."""
+        while updates:
             try:
-                with relay.transaction() as connection:
-                    self._database.execute(connection, self._in_full(result), *parameters)
+                self._commit(updates)
                 return
-            except self._passing as error:
-                _log.warning("the outbox's relay cannot record what it has sent, and tries again: %s", error)
-                if not term.lasts(_PAUSE):
+            except self.table.transient as error:
+                _log.warning("outbox relay: cannot record an attempt, will retry: %s", error)
+                if not self.term.lasts(_PAUSE):
                     raise
 
-    def _failure(self, entry: OutboxEntry, error: BaseException, tries: int) -> tuple[str, str | None]:
-        """The error's text, and the seconds until the next try, ``None`` where there is none."""
-        text = _shown(error, ascii).replace("\0", "")[:_LONGEST_ERROR]  # which every database can keep
-        pause = None if entry.tries + 1 >= tries else 2 ** min(entry.tries, _MOST_DOUBLINGS)
-        what = f"outbox entry {entry.key} of {entry.resource!r}: try {entry.tries + 1} has failed"
+    def _commit(self, updates: list[_Update]) -> None:
+        """Rejected if another relay has claimed the outbox."""
+        database = self.table.database
+        with self.handle.transaction() as connection:
+            for statement, parameters in updates:
+                database.execute(connection, statement.format_map(database.words), *parameters)
+
+    def _failure(self, entry: OutboxEntry, error: BaseException | None) -> _Update:
+        """Schedule a retry or dead-letter the entry. ``error`` is ``None`` if an earlier relay recorded no result."""
+        self.blocked.add(entry.resource)
+        text = "the relay crashed or lost its lock during this attempt" if error is None else _shown(error, ascii)
+        text = text.replace("\0", "")[:_LONGEST_ERROR]  # which every database can keep
+        pause = None if entry.tries + 1 >= self.tries else 2 ** min(entry.tries, _MOST_DOUBLINGS)
+        if error is None and not entry.tries:
+            pause = 0  # probably an ordinary failover, perhaps before send() was called at all
+        what = f"outbox entry {entry.key} of {entry.resource!r}: attempt {entry.tries + 1} failed"
         if pause is None:
-            _log.error("%s, and it was set aside, with all that follow it: %s", what, text, exc_info=error)
-            return text, None
-        _log.warning("%s, the next one is in %d s: %s", what, pause, text)
-        return text, str(pause)
+            _log.error("%s, entry dead-lettered and its resource blocked: %s", what, text, exc_info=error)
+            return _HAS_FAILED, (text, None, entry.key)
+        _log.warning("%s, retrying in %d s: %s", what, pause, text)
+        return _HAS_FAILED, (text, str(pause), entry.key)
 
     def _kept(self, answer: object) -> bytes | None:
         """The call was made: an answer that cannot be kept as it is is no reason to make it again."""
@@ -276,31 +385,11 @@ class Outbox:
             return None
         if not isinstance(answer, bytes | bytearray | memoryview):
             answer = _shown(answer, str).encode(errors="backslashreplace")
-        return bytes(answer)[: self._database.most_bytes]
+        return bytes(answer)[: self.table.database.most_bytes]
 
-    @property
-    def _passing(self) -> tuple[type[Exception], ...]:
-        """What a relay waits out."""
-        return (self._database.errors, OutcomeUnknown, StoreBusy, StoreFailed, UnsafeStore)
 
-    def _entries(self, query: str) -> list[OutboxEntry]:
-        return [
-            OutboxEntry(
-                _text(key),
-                self._database.resource_of(resource),
-                bytes(body),
-                int(tries),
-                None if error is None else _text(error),
-                set_aside is not None and bool(int(set_aside)),
-            )
-            for key, resource, body, tries, error, set_aside in self._ask(query)
-        ]
-
-    def _ask(self, statement: str, *parameters: str) -> Sequence[Sequence[Any]]:
-        return self._database.ask(self._in_full(statement), *parameters)
-
-    def _in_full(self, statement: str) -> str:
-        return statement.format_map(self._database.words)
+def _batches(keys: list[str]) -> Iterator[list[str]]:
+    return (keys[start : start + _BATCH] for start in range(0, len(keys), _BATCH))
 
 
 def _database_of(store: object) -> Database | None:
@@ -323,7 +412,7 @@ def _shown(thing: object, as_text: Callable[[object], str]) -> str:
     try:
         return as_text(thing)
     except Exception as error:
-        return f"<{type(thing).__name__}, whose text fails with {type(error).__name__}>"
+        return f"<unprintable {type(thing).__name__}: {type(error).__name__}>"
 
 
 def _text(column: str | bytes) -> str:

@@ -32,8 +32,10 @@ class _GivenSession(Session):
 class Database:
     words: Final = {
         "outbox": "{0}.zkfence_outbox",
-        "columns": "o.key, o.resource, o.body, o.tries, o.error, o.due = '9999-12-31'",
-        "its_key": "o.key = %s",
+        "key": "o.key",
+        "columns": "o.resource, o.body, o.tries, o.error, o.due = '9999-12-31'",
+        "blocked": "SELECT resource FROM {0}.zkfence_outbox WHERE due IS NOT NULL",
+        "uuid": "%s",
         "now": "utc_timestamp(6)",
         "later": "coalesce(utc_timestamp(6) + INTERVAL %s SECOND, '9999-12-31')",
     }

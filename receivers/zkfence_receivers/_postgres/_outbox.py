@@ -22,8 +22,11 @@ _ADD: Final = """
 class Database:
     words: Final = {
         "outbox": "{outbox}",
-        "columns": "o.key::text, o.resource, o.body, o.tries::text, o.error, (o.due = 'infinity')::integer::text",
-        "its_key": "o.key = %s::uuid",
+        "key": "o.key::text",
+        "columns": "o.resource, o.body, o.tries::text, o.error, (o.due = 'infinity')::integer::text",
+        # The planner always hashes an unnested array. A join or a plain subquery can become a quadratic nested loop.
+        "blocked": "SELECT unnest(ARRAY(SELECT resource FROM {outbox} WHERE due IS NOT NULL))",
+        "uuid": "%s::uuid",
         "now": "now()",
         "later": "coalesce(now() + %s::float8 * interval '1 second', 'infinity')",
     }

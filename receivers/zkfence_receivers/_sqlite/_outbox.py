@@ -34,8 +34,10 @@ _ADD: Final = "INSERT INTO main.zkfence_outbox (key, resource, body) VALUES (%s,
 class Database:
     words: Final = {
         "outbox": "main.zkfence_outbox",
-        "columns": "o.key, o.resource, o.body, o.tries, o.error, o.due = 'infinity'",
-        "its_key": "o.key = %s",
+        "key": "o.key",
+        "columns": "o.resource, o.body, o.tries, o.error, o.due = 'infinity'",
+        "blocked": "SELECT resource FROM main.zkfence_outbox WHERE due IS NOT NULL",
+        "uuid": "%s",
         # With milliseconds: in whole seconds, the next try could be due at once.
         "now": "strftime('%Y-%m-%d %H:%M:%f', 'now')",
         "later": "coalesce(strftime('%Y-%m-%d %H:%M:%f', 'now', %s || ' seconds'), 'infinity')",
