@@ -33,8 +33,8 @@ Timeout = Annotated[
         "--timeout",
         parser=read_duration,
         metavar="DURATION",
-        show_default="no limit",
-        help="Exit with status 124 if the lock is not acquired within this time.",
+        show_default="for ever",
+        help="How long to wait for the lock before exiting with status 124.",
     ),
 ]
 NoWait = Annotated[bool, typer.Option("--no-wait", help="Exit with status 124 immediately if the lock is held.")]
