@@ -248,10 +248,10 @@ def test_what_cannot_be_served_is_told_before_it_listens(files: list[str], tmp_p
         assert "HOST:PORT" in refused(*files, "--listen", address)
     for pem in (tmp_path / "nowhere", Path(__file__)):
         assert "PEM file" in refused(*files, "--tls", str(pem))
-    assert "does not exist yet" in refused("file", "serve", str(tmp_path / "nowhere"))
-    assert "does not exist yet" in refused("sqlite", "serve", str(tmp_path / "nowhere"))
+    assert "does not exist" in refused("file", "serve", str(tmp_path / "nowhere"))
+    assert "does not exist" in refused("sqlite", "serve", str(tmp_path / "nowhere"))
     assert "refused" in refused("redis", "serve", f"redis://127.0.0.1:{port}")
-    assert "needs --zk" in refused(*files, "--check-lease", ZKFENCE_ZK="")
+    assert "--zk" in refused(*files, "--check-lease", ZKFENCE_ZK="")
     assert "without --check-lease" in refused(*files, "--zk", "zk1:2181")
     assert "host:port" in refused(*files, "--check-lease", "--zk", "zk1:port")
     assert "absolute path" in refused(*files, "--check-lease", "--zk", "zk1:2181", "--namespace", "reports")

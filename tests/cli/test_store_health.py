@@ -30,7 +30,7 @@ from zkfence_receivers import (
     gateway,
 )
 from zkfence_receivers.conformance import Grant
-from zkfence_receivers.testing import LocalMariaDB, LocalPostgres, LocalRedis
+from zkfence_receivers.testing import LocalMariaDB, LocalPostgres, LocalRedis, LocalRedisCluster
 from zkfence_receivers.testing._server import free_ports
 
 from .tools.receiver_command import run
@@ -58,6 +58,17 @@ def test_a_redis_user_without_a_permission(server: LocalRedis, rules: str) -> No
     assert "lacks a permission" in failure("check", url)
 
 
+def test_a_permission_that_is_missing_on_one_cluster_node() -> None:
+    with LocalRedisCluster(masters=2, config={"cluster-node-timeout": 60_000}) as cluster:
+        url = f"redis://{','.join(f'{node.host}:{node.port}' for node in cluster.nodes)}?cluster=true"
+        assert run("check", url).status == 0
+        for node in cluster.nodes:
+            with node.client() as admin:
+                admin.execute_command("ACL", "SETUSER", "default", "-set")
+                assert "lacks a permission" in failure("check", url)
+                admin.execute_command("ACL", "SETUSER", "default", "+set")
+
+
 def test_the_options_of_the_url_are_checked(server: LocalRedis) -> None:
     assert "replicas" in failure("check", f"{server.url}?replicas=1&replicas_timeout=10ms")
     assert "different values" in failure("redis", "check", f"{server.url}?prefix=a", "--prefix", "zkfence")
@@ -80,7 +91,7 @@ def test_a_tls_mismatch(tmp_path: Path) -> None:
         assert "client certificate" in failure("check", f"{url}?ssl_ca_certs={ca}")
         assert "ssl_ca_certs" in failure("check", url)
         assert "require TLS" in failure("check", f"redis://127.0.0.1:{port}")
-        assert "no TLS" in failure("check", f"rediss://127.0.0.1:{both.port}?socket_timeout=200ms")
+        assert "no TLS" in failure("check", f"rediss://127.0.0.1:{both.port}?socket_connect_timeout=200ms")
 
 
 def test_a_proxy_that_disconnects_at_unknown_commands() -> None:

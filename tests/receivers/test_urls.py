@@ -63,6 +63,7 @@ def test_an_existing_path_is_taken_literally(tmp_path: Path, name: str) -> None:
         ("redis://HOST?prefix=", "empty"),
         ("redis://HOST?prefix=a&prefix=b", "twice"),
         ("redis://HOST?prefix=a?replicas=1", "separate options"),
+        ("redis://HOST?client_name=a?prefix=b", "separate options"),
         ("redis://HOST#prefix=a", "invalid Redis URL"),
         ("redis://HOST/0&prefix=a", "invalid Redis URL"),
         ("redis://HOST?replicas=all", "integer"),

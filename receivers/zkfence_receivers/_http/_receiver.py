@@ -37,14 +37,14 @@ class HttpReceiver(Receiver):
     """
 
     def __init__(
-        self, url: str, *, key: str | None = None, tls: ssl.SSLContext | None = None, timeout: Duration = 60.0
+        self, url: str, *, key: str | None = None, tls: ssl.SSLContext | None = None, timeout: Duration | None = 60.0
     ) -> None:
         scheme, self._host, self._port, self._path = _parts(url)
         if tls is not None and scheme != "https":
             raise ValueError("tls and the ssl_* options require an https:// URL")
         self._headers = {} if key is None else {"Authorization": authorization(key)}
         self._tls = tls or ssl.create_default_context() if scheme == "https" else None
-        limit = None if timeout is None else seconds(timeout, "timeout")  # None has always meant no limit
+        limit = None if timeout is None else seconds(timeout, "timeout")
         self._timeout = urllib3.Timeout(connect=limit, read=limit)
         self._connect()
 

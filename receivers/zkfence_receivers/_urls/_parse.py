@@ -85,6 +85,8 @@ class StoreUrl:
     def _take_options(self, query: str) -> dict[str, str]:
         """Fill `options`, and return the driver's pairs unchanged: each driver decodes them differently."""
         own = _OPTIONS[self.kind].split()
+        if re.search(rf"[?;,#\s]({'|'.join(own)})=", query):  # it would become a part of the previous value
+            raise ValueError("malformed store URL: separate options with &")
         for_driver: dict[str, str] = {}
         for number, pair in enumerate(filter(None, query.split("&")), 1):
             name, _, value = pair.partition("=")
@@ -167,7 +169,7 @@ def _split(text: str, kind: str) -> tuple[str, str]:
 def _value(name: str, text: str) -> object:
     if not text:
         raise ValueError(f"{name} is empty in the store URL: is a variable unset?")
-    if re.search(r"[?;,\s]\w+=|#", text):  # otherwise the next option would become a part of the prefix
+    if re.search(r"[?;,\s]\w+=|#", text):
         raise ValueError(f"{name} is malformed in the store URL: separate options with &, and percent-encode = and #")
     if name.endswith(("timeout", "retention")):
         duration = seconds(unquote(text), name)

@@ -1,12 +1,12 @@
 """The redis-py client for a store URL: a single server, a cluster, or the master that Sentinel names."""
 
-# mypy: allow-untyped-calls
+# mypy: allow-untyped-calls, no-warn-return-any
 
 from __future__ import annotations
 
 import inspect
 from contextlib import ExitStack, suppress
-from typing import Any, Final
+from typing import Any, Final, cast
 from urllib.parse import urlsplit
 
 from redis import ConnectionPool, Redis
@@ -33,7 +33,9 @@ def connect(address: str, options: dict[str, Any], clients: ExitStack) -> Redis 
     """Create the client, and remove its options from ``options``. Raises `ValueError` and `StoreFailed`."""
     service, cluster = options.pop("sentinel", None), options.pop("cluster", None)
     first, hosts = _hosts(address, 26379 if service else 6379)
-    timeouts = {name: options.pop(name) for name in ("socket_timeout", "socket_connect_timeout") if name in options}
+    timeouts: dict[str, float] = {
+        name: options.pop(name) for name in ("socket_timeout", "socket_connect_timeout") if name in options
+    }
     if not all(0 < each < 2**31 for each in timeouts.values()):
         raise ValueError("socket_timeout and socket_connect_timeout must be positive and finite")
     settings = {
@@ -49,13 +51,12 @@ def connect(address: str, options: dict[str, Any], clients: ExitStack) -> Redis 
     if any(name.startswith("sentinel_") for name in options) or (len(hosts) > 1 and not cluster):
         raise ValueError("add sentinel=MASTER_NAME to the store URL, or cluster=true if the hosts are cluster nodes")
     try:
-        client = clients.enter_context(Redis.from_url(first, **settings))
         if cluster is None:
-            with suppress(ResponseError):  # INFO is denied: the first request reports a cluster
-                cluster = client.info("cluster").get("cluster_enabled") == 1
+            quick = settings | {"socket_timeout": settings["socket_connect_timeout"]}  # it limits the TLS handshake
+            with Redis.from_url(first, **quick) as node, suppress(ResponseError):  # INFO may be denied
+                cluster = node.info("cluster").get("cluster_enabled") == 1
         if not cluster:
-            return client
-        client.close()
+            return clients.enter_context(Redis.from_url(first, **settings))
         others = [ClusterNode(*host) for host in hosts[1:]]
         return clients.enter_context(RedisCluster.from_url(first, startup_nodes=others, **settings))
     except (RedisError, RedisClusterException) as error:
@@ -114,7 +115,7 @@ class _Sentinel(Sentinel):
         failures = []
         for sentinel in self.sentinels:
             try:
-                state = sentinel.sentinel_masters().get(service_name)
+                state = cast(Any, sentinel.sentinel_masters()).get(service_name)
                 if state and self.check_master_state(state, service_name):
                     self.sentinels = sorted(self.sentinels, key=lambda each: each is not sentinel)
                     return state["ip"], state["port"]

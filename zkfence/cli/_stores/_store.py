@@ -25,7 +25,7 @@ class AddressError(Exception):
 def address_errors() -> Iterator[None]:
     try:
         yield
-    except ValueError as error:
+    except (ValueError, OSError) as error:
         raise AddressError(str(error)) from None
 
 
@@ -68,12 +68,15 @@ class Store(ABC):
             self.url = StoreUrl(address, self.kind, **flags)
         self._asserted = self.url.options.get("durability") == "asserted"
 
-    @contextmanager
-    def open(self, *, as_it_is: bool = False) -> Iterator[Opened]:
+    def open(self, *, as_it_is: bool = False) -> AbstractContextManager[Opened]:
         """Raises `AddressError`, `ImportError` if an extra is missing, and the receiver's errors.
 
         ``as_it_is`` is for repairs: no store is created, and none is rejected for its settings.
         """
+        return self._open(as_it_is)
+
+    @contextmanager
+    def _open(self, as_it_is: bool) -> Iterator[Opened]:
         with address_errors():
             receiver = open_url(self.url, verify=not as_it_is)
         with receiver:
