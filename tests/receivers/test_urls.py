@@ -131,7 +131,7 @@ def test_postgres_separates_our_options_from_those_of_libpq(zkfence_postgres: Lo
 def test_mysql_takes_durations_and_a_password_file(zkfence_mariadb: LocalMariaDB, secret_file: Path) -> None:
     secret_file.write_text(zkfence_mariadb.password)
     url = zkfence_mariadb.url.replace(f":{zkfence_mariadb.password}@", "@")
-    with open_receiver(f"{url}?lock_timeout=1m&charset=utf8mb4&password_file={secret_file}") as store:
+    with open_receiver(f"{url}&lock_timeout=1m&charset=utf8mb4&password_file={secret_file}") as store:
         assert store.check()
 
 
