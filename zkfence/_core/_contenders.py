@@ -194,7 +194,8 @@ def is_stamp_current(layout: Layout, stamp: Stamp) -> Steps[bool]:
         )
     namespace_id, _, lock_name = stamp.lock.partition("/")
     [namespace] = yield from read(Get(layout.namespace))
-    if isinstance(namespace, NoNode) or load_namespace_id(layout.namespace, unwrap(namespace).data) != namespace_id:
+    data = b"" if isinstance(namespace, NoNode) else unwrap(namespace).data  # empty if created by an administrator
+    if not data or load_namespace_id(layout.namespace, data) != namespace_id:
         raise InvalidStamp(
             f"lock {stamp.lock!r} of this stamp belongs to another ZooKeeper or namespace, not to {layout.namespace}"
         )
