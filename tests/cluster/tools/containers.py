@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Self
 from uuid import uuid4
 
@@ -75,6 +77,22 @@ class Cluster:
             environment=dict(environment or {}),
             ports={str(port[0]): ("127.0.0.1", port[1])} if port else None,
             volumes=[f"{volume}:/data"] if volume else None,
+        )
+
+    def run_on_host_network(self, image: str, command: Sequence[str], directory: Path) -> Container:
+        """Start a container that shares our user, ``directory`` and loopback interface.
+
+        Published ports do not work with Sentinel, which gives clients the addresses that it uses itself.
+        """
+        return self._docker.client.containers.run(
+            image,
+            list(command),
+            detach=True,
+            labels=self._labels,
+            network_mode="host",
+            user=os.getuid(),
+            volumes=[f"{directory}:{directory}"],
+            healthcheck={"test": ["NONE"]},  # the image's check would contact the default port of the host
         )
 
     def disconnect(self, container: Container) -> None:

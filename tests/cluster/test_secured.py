@@ -1,0 +1,22 @@
+"""The secured deployment of `tests/deployment`, on the ZooKeeper and Redis images."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.deployment.tools.scenario import use_across_a_failover
+from tests.deployment.tools.servers import Deployment
+
+pytestmark = pytest.mark.timeout(1200)  # includes building the images
+
+
+def test_the_quickstart_and_every_command_work_across_a_failover(cluster, image, tmp_path, monkeypatch):
+    images = {kind: image(kind) for kind in ("zookeeper", "redis")}
+    deployment = Deployment(
+        tmp_path,
+        lambda kind, name, command: cluster.run_on_host_network(images[kind], command, tmp_path),
+        java="java",
+        classpath="/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar",
+        redis_server="redis-server",
+    )
+    use_across_a_failover(deployment, monkeypatch)

@@ -1,0 +1,24 @@
+"""The secured deployment on local servers. `tests/cluster` runs it in containers."""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing
+
+from zkfence.testing._installation import find_installation
+from zkfence_receivers.testing._process import ServerProcess, Workspace
+
+from .tools.scenario import use_across_a_failover
+from .tools.servers import Deployment
+
+
+def test_the_quickstart_and_every_command_work_across_a_failover(monkeypatch):
+    def launch(kind, name, command):
+        process = ServerProcess(workspace, f"{name}-process")
+        process.start(command)
+        return process
+
+    found, redis = find_installation(), os.environ.get("ZKFENCE_REDIS_SERVER", "redis-server")
+    with closing(Workspace("secured")) as workspace:
+        deployment = Deployment(workspace.path, launch, java=found.java, classpath=found.classpath, redis_server=redis)
+        use_across_a_failover(deployment, monkeypatch)
