@@ -65,9 +65,9 @@ def test_a_lock_of_another_namespace_is_told_apart_from_a_lost_one(zk: zkfence.C
 @pytest.mark.parametrize(
     ("lock", "holder", "told"),
     [
-        ("", "", "no Fencing-Lock and no Fencing-Holder, and"),
-        ("", "me", "no Fencing-Lock, and"),
-        ("a/r", "", "no Fencing-Holder, and"),
+        ("", "", "no Fencing-Lock and no Fencing-Holder,"),
+        ("", "me", "no Fencing-Lock,"),
+        ("a/r", "", "no Fencing-Holder,"),
     ],
 )
 def test_a_stamp_that_lacks_what_zookeeper_is_asked_for_is_told_so(

@@ -145,5 +145,5 @@ def test_another_one_takes_over_from_a_process_that_ends(
 
 
 def test_a_lock_of_the_other_face_is_refused_at_once(zk: zkfence.Client) -> None:
-    with pytest.raises(TypeError, match=r"FencedLock or FencedSemaphore of zkfence, not"):
+    with pytest.raises(TypeError, match=r"FencedLock or FencedSemaphore of zkfence,"):
         Leadership(zkfence.aio.FencedLock(zk, "a"))  # type: ignore[arg-type]

@@ -219,7 +219,7 @@ def test_in_an_outage_a_release_waits_once_and_not_for_each(
     [
         ("account-1", TypeError, r"names, such as \['account-1'\]"),
         ([], ValueError, "at least one name"),
-        ([7], zkfence.InvalidName, "text, not int"),
+        ([7], zkfence.InvalidName, "got int"),
     ],
 )
 def test_what_are_no_names_is_refused_at_once(

@@ -308,7 +308,7 @@ def test_requests_of_two_handles_of_one_grant_share_their_numbers(lock: FencedLo
 
 
 def test_a_grant_refuses_to_be_pickled(lock: FencedLock) -> None:
-    with lock as grant, pytest.raises(TypeError, match="stamp"):
+    with lock as grant, pytest.raises(TypeError, match="delegate"):
         pickle.dumps(grant)
 
 

@@ -251,7 +251,7 @@ def test_trouble_with_one_lock_is_told_and_the_others_are_raised(
     assert (done.retired, names(done)) == (1, ["a", "b", "c"])
     a, b, c = done.remaining
     assert a.path.endswith("/a/1/note")
-    assert "delete the node" in a.why
+    assert "delete it" in a.why
     assert "cannot be read" in b.why
     assert c.path.endswith("/c/readme")
 

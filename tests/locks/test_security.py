@@ -244,7 +244,7 @@ def test_one_open_node_is_enough(client: Start, zkfence_namespace: str, told: To
     worker.set_acls(zkfence_namespace + node, [worker_acl(all=True), make_acl("world", "anyone", **{permission: True})])
     FencedLock(client(WORKER), "a", namespace=zkfence_namespace, acl=acl).acquire().release()
     eventually(lambda: len(told()) == 1, "it was told")
-    assert f"world:anyone may {permission} at {zkfence_namespace}{node}. They" in told()[0].getMessage()
+    assert f"world:anyone may {permission} at {zkfence_namespace}{node}." in told()[0].getMessage()
 
 
 @pytest.mark.parametrize(
@@ -275,7 +275,7 @@ def test_a_node_whose_acl_may_not_be_read_hides_no_other_and_holds_nobody_up(
     with FencedLock(client(WORKER), "b", namespace=zkfence_namespace, acl=acl) as grant:
         eventually(lambda: len(told()) == 1, "the other node is told of")
         grant.check()
-    assert f"world:anyone may write at {zkfence_namespace}. They" in told()[0].getMessage()
+    assert f"world:anyone may write at {zkfence_namespace}." in told()[0].getMessage()
 
 
 # --- secrets --------------------------------------------------------------------------------------------------------

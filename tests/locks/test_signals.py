@@ -174,7 +174,7 @@ def test_a_step_that_takes_longer_than_the_grace_loses_the_lock_and_is_interrupt
     worker.signal()
     next_holder(worker, other)
     worker.says("unwound")
-    assert "the grace of 0.3 s was over" in worker.ends(TERMINATED)
+    assert "grace period of 0.3 s" in worker.ends(TERMINATED)
 
 
 def test_a_task_that_takes_longer_than_the_grace_loses_the_lock_and_is_cancelled(

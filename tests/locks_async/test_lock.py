@@ -327,7 +327,7 @@ async def test_leaving_a_lock_that_nobody_has_entered_is_told_of(lock: FencedLoc
 
 async def test_a_grant_is_not_pickled(lock: FencedLock) -> None:
     async with lock as grant:
-        with pytest.raises(TypeError, match="stamp"):
+        with pytest.raises(TypeError, match="delegate"):
             pickle.dumps(grant)
 
 
