@@ -134,8 +134,8 @@ class MarkCorrupt(ReceiverError):
         self,
         resource: str,
         reason: str,
-        advice: str = "All requests will be rejected. Find out what changed the mark, and restore it to at least "
-        "the newest token",
+        advice: str = "Nothing will be accepted; find out who changed it, and restore it to a value at least as high "
+        "as the newest token",
     ) -> None:
         super().__init__(resource, f"{resource!r}: the mark cannot be used ({reason}). Nothing was changed. {advice}")
         self.reason = reason
