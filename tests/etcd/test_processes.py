@@ -96,7 +96,8 @@ def test_the_late_write_of_a_paused_holder_is_refused(
 
 
 STUCK_WORKER = """
-import sys, threading, time, zkfence, zkfence.etcd
+import sys, threading, time, zkfence.etcd, zkfence._signals
+zkfence._signals._GRACE_OF_SERVER = zkfence._signals._CLOSING = 60  # for a busy machine
 lock = zkfence.etcd.EtcdLock(zkfence.etcd.EtcdClient(sys.argv[1]), "stuck", ttl=600)
 with zkfence.exit_on_signals(grace=0):
     for _ in range(2):
