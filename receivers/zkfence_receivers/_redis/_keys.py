@@ -29,11 +29,11 @@ class Keys:
 def further_key(prefix: str, resource: str, name: str) -> str:
     """A key for something else of the resource, in its slot. Raises `InvalidName`."""
     if not name or not isinstance(name, str):
-        raise InvalidName(f"a key's name is non-empty text, not {name!r}")
+        raise InvalidName(f"key name must be a non-empty string, got {name!r}")
     try:
         return f"{_stem(prefix, resource)}key:{encode_component(name)}"
     except UnicodeEncodeError as error:
-        raise InvalidName(f"a key's name must be valid Unicode, not {name!r}") from error
+        raise InvalidName(f"key name must be valid Unicode, got {name!r}") from error
 
 
 def unencoded_mark(prefix: str, resource: str) -> bytes | None:
@@ -48,11 +48,11 @@ def unencoded_mark(prefix: str, resource: str) -> bytes | None:
 def check_prefix(prefix: str) -> str:
     """Return ``prefix``, or raise `InvalidName`."""
     if not isinstance(prefix, str):
-        raise InvalidName(f"a key prefix is text, not {type(prefix).__name__}")
+        raise InvalidName(f"key prefix must be a string, got {type(prefix).__name__}")
     if not prefix or not prefix.isascii() or not prefix.isprintable():
-        raise InvalidName(f"a key prefix is non-empty printable ASCII, not {prefix!r}")
+        raise InvalidName(f"key prefix must be non-empty printable ASCII, got {prefix!r}")
     if "{" in prefix or "}" in prefix:
-        raise InvalidName(f"a key prefix has no braces, they would move the keys to another slot: {prefix!r}")
+        raise InvalidName(f"key prefix must not contain braces, which would change the hash slot, got {prefix!r}")
     return prefix
 
 
@@ -71,14 +71,14 @@ class AllowedKeys:
     def objection(self, key: bytes) -> str | None:
         """Why ``key`` may not be touched; ``None`` where it may."""
         if key in self._reserved:
-            return f"{key!r} is the receiver's own: it has the resource's mark, or the record of its resets"
+            return f"{key!r} is reserved for the resource's mark or its reset log"
         if key.startswith(self._all) and not key.startswith(self._own):
-            return f"{key!r} belongs to another resource, with a mark of its own: claim that one"
+            return f"{key!r} belongs to another resource; claim that resource and use its handle"
         if self._slot is not None and key_slot(key) != self._slot:
             name = key.decode(errors="replace")
             return (
-                f"{key!r} is not in the slot of the resource's mark, so a cluster cannot change both in one step; "
-                f"handle.key({name!r}) makes a key that is"
+                f"{key!r} is not in the slot of the resource's mark, so a cluster cannot change both atomically; "
+                f"use handle.key({name!r}) instead"
             )
         return None
 

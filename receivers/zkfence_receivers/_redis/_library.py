@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import lru_cache
 from importlib.resources import files
-from itertools import takewhile
 from typing import Final
 
 from redis.exceptions import NoPermissionError, ResponseError
@@ -22,8 +21,9 @@ PROTOCOL: Final = 1
 REVISION: Final = 7  # raise it with every change of the Lua code: a server's older revision gives way to a newer one
 NAME: Final = f"zkfence_{PROTOCOL}"  # of the library, and the beginning of its functions' names
 OUTDATED: Final = (
-    f"the function library {NAME} is outdated: it may admit stale writes from clients that do not percent-encode "
-    "resource names. Run `zkfence receiver redis deploy URL` as a user who may load functions"
+    f"the function library {NAME} is outdated: pipelines may fail on large keys, and revisions before 6 may admit "
+    "stale writes from clients that do not percent-encode resource names. Run `zkfence receiver redis deploy URL` as a "
+    "user who may load functions"
 )
 
 # The files that define each group of calls. All of them also need core.lua.
@@ -141,15 +141,3 @@ def fenced_script(source: bytes) -> Script:
     start = source.find(b"\n") + 1 if source.startswith(b"#!") else 0
     prelude = b"%blocal function user_script(KEYS, ARGV, redis, server) %b\nend\n" % (source[:start], source[start:])
     return Script.of("script", RULE + _text("script.lua"), prelude)
-
-
-def contract() -> str:
-    """How each function is called, from any language: what the Lua files say of it."""
-    heads = [RULE.partition("\n-- THE MARK")[0], _head(_BODIES["change.lua"])]
-    return "\n\n".join("\n".join(line[3:] for line in head.splitlines()) for head in heads)
-
-
-def _head(text: str) -> str:
-    """The first comment of a file."""
-    lines = text.strip().splitlines()
-    return "\n".join(takewhile(lambda line: line.startswith("--"), lines))

@@ -35,7 +35,7 @@ T = TypeVar("T")
 MAX_VALUE: Final = 512 * 2**20  # bytes, the server's proto-max-bulk-len unless somebody has changed it …
 _ALWAYS_FITS: Final = 2**20  # … to no less than this
 
-_IN_FILES: Final = "They confirm what is in their append-only files: `appendonly yes` is for them too"
+_IN_FILES: Final = "Replicas need `appendonly yes` too, because they confirm only what they have persisted"
 _NOT_COMPILED: Final = re.compile("Error compiling script|shebang|scripting engine")
 _WITH_PAYLOAD: Final = frozenset({Action.WRITE, Action.CHANGE})
 _CHANGES: Final = frozenset({Action.WRITE, Action.DELETE, Action.CHANGE})
@@ -112,7 +112,7 @@ class Call(Exchange[T]):
         if not can_answer(answer, self._action):
             # To what somebody else had sent, whom a signal kept from reading it. Ours is still on its way.
             self.unclear = True
-            raise ConnectionError("the connection had an answer on it that is not to this request")
+            raise ConnectionError("received a response that belongs to another request")
         return self.read(answer)
 
     @abstractmethod
@@ -135,14 +135,14 @@ class Call(Exchange[T]):
             return None
         [confirmations] = self._confirmations
         if isinstance(confirmations, Exception):
-            return f"the server has it and cannot say whether replicas have: {confirmations}"
+            return f"the master applied it, but waiting for replicas failed: {confirmations}"
         # WAITAOF answers two numbers, of which the first tells of the server's own file.
         answered = confirmations if isinstance(confirmations, list) else [1, confirmations]
         local, found = (int(str(number)) for number in answered)
         if local == 1 and found >= self._options.replicas:
             return None
         return (
-            f"the server has it, but of {self._options.replicas} replicas only {found} confirmed it within "
+            f"the master applied it, but only {found} of {self._options.replicas} replicas confirmed it within "
             f"{self._options.replicas_timeout:g} s: a failover may lose it"
             + (f". {_IN_FILES}" if answered is confirmations else "")
         )
@@ -235,7 +235,7 @@ class Perform(Call[Reply]):
         if not self.unclear or not answered or self._request.action not in _CHANGES:
             return error
         # A first copy may have been applied, and the mark or the server have changed since.
-        return self._unknown(f"the request was sent twice, and this answers the second: {error}")
+        return self._unknown(f"the request was sent twice, and the second attempt failed: {error}")
 
     def _unknown(self, reason: str) -> OutcomeUnknown:
         return OutcomeUnknown(self.resource, self._request.stamp, reason, claiming=self._request.action in CLAIMS)
@@ -258,7 +258,7 @@ class PutReset(Call[None]):
     def read(self, answer: object) -> None:
         word = texts(answer)[0]
         if word == b"changed":
-            raise ReceiverError(self.resource, f"{self.resource!r}: its mark has just changed; look at it again")
+            raise ReceiverError(self.resource, f"{self.resource!r}: the mark has just changed; inspect it and retry")
         if word != b"reset":
             read_answer(self.resource, answer)  # raises what is the matter
         missing = self._unconfirmed()
@@ -270,7 +270,7 @@ class PutReset(Call[None]):
             return error
         return translate(self.resource, error, unclear=self.unclear) or ReceiverError(
             self.resource,
-            f"{self.resource!r}: no answer from the store ({error}). Whether the mark was reset is unknown: look at it",
+            f"{self.resource!r}: no response from the store ({error}). Inspect the mark to see whether it was reset",
         )
 
 
@@ -290,7 +290,7 @@ class ReadMark(Question[Mark | None]):
     def steps(self, server: Server, *, new_connection: bool) -> Steps[Mark | None]:
         [text] = yield from self._ask(pack(b"GET", self.key))
         if isinstance(text, ResponseError) and "WRONGTYPE" in str(text):
-            raise MarkCorrupt(self.resource, "its key holds no string")
+            raise MarkCorrupt(self.resource, "its key does not hold a string")
         if isinstance(text, Exception):
             raise text
         return read_mark(self.resource, text) if isinstance(text, bytes) else None
@@ -320,7 +320,7 @@ class CheckSpelling(Question[None]):
             raise StoreFailed(
                 self.resource,
                 f"{self.resource!r}: another client stored its mark in {self.key.decode()}. Move that key to "
-                f"{self._encoded.decode()}, and the data key likewise (zkfence docs redis). Nothing was changed",
+                f"{self._encoded.decode()}, and its data too (zkfence docs redis-protocol). Nothing was changed",
             )
 
 
@@ -364,4 +364,4 @@ def read_failed(exchange: Exchange[T], error: RedisError) -> ReceiverError:
     """A read that was not answered is no unknown outcome: it has changed nothing."""
     resource = exchange.resource
     known = translate(resource, error, unclear=exchange.unclear)
-    return known or StoreFailed(resource, f"{resource!r}: the server did not answer; nothing was changed ({error})")
+    return known or StoreFailed(resource, f"{resource!r}: the server did not respond; nothing was changed ({error})")

@@ -9,6 +9,7 @@ import redis
 from redis.cluster import RedisCluster
 from redis.exceptions import RedisError
 
+from .._durations import Duration
 from .._receiver import Handle, Receiver, Reply, Request, Reset
 from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, check_name
 from ._connections import ClusterConnections, Connections
@@ -23,7 +24,7 @@ T = TypeVar("T")
 
 
 class RedisReceiver(Receiver):
-    """Keeps marks and data in a Redis or Valkey server (6.2 or newer); a function on the server judges and changes.
+    """Stores marks and data in Redis 6.2 or later, or Valkey. A Lua function checks the token and writes atomically.
 
     ::
 
@@ -31,41 +32,26 @@ class RedisReceiver(Receiver):
         with lock as grant:
             report = store.claim("report-7", grant)
 
-    ``client`` is a ``redis.Redis`` for the master, of a Sentinel's ``master_for`` too, or a
-    ``redis.cluster.RedisCluster``, with any settings; it stays yours to close. One
-    receiver for each client does: threads may share it. Its retry policy is followed: a request
-    that is sent again is applied once (a change without ``op`` is not sent again). Without a ``socket_timeout`` a
-    server that hangs makes you wait for ever.
+    The receiver is thread-safe and connects on first use. It loads the function library ``zkfence_1`` if that is
+    missing or outdated, and falls back to scripts if the server or the user's ACL does not allow functions.
 
-    The function comes from the library ``zkfence_1``, which is loaded where it is missing or older (Redis 7, Valkey);
-    an older server, or a user who may not load it, has scripts instead.
+    Driver errors are raised as `StoreFailed` if nothing was changed, and otherwise as `OutcomeUnknown`. A change is
+    reported as rejected only if no earlier attempt can have applied it. Direct writes to the keys are not fenced.
 
-    ``prefix`` begins every key. A resource's mark is the string ``<prefix>:{<encoded name>}:mark``, its data the string
-    ``<prefix>:{<encoded name>}:data``, which others may read. Neither ever expires. A data key that holds something
-    else than a string is never overwritten: `StoreFailed`.
-
-    ``durability="verify"``: over every new connection, the server is asked whether it keeps what it acknowledges:
-    ``appendonly yes``, ``appendfsync always``, ``no-appendfsync-on-rewrite no``, a ``maxmemory-policy`` that spares
-    keys without an expiry, and that it is a master. (A setting that is changed later is noticed by the next new
-    connection, and by `check`.) Where one is known to be otherwise, every request raises `UnsafeStore`, which says how
-    to mend it. Where one cannot be found out (a managed service without CONFIG), the receiver works, warns with
-    `UnverifiedStore`, and `durability` says so.
-    ``durability="asserted"``: you know better, and none of this is asked.
-
-    ``replicas``: after each claim and change, wait until so many replicas have it, for at most ``replicas_timeout``
-    seconds (``WAITAOF``, in their append-only files, on Redis 7.2 and Valkey; ``WAIT``, in their memory, before, and
-    where the master has no such file); `OutcomeUnknown` where they do not confirm it: it is done on the master, and a
-    failover may lose it. Set the client's ``socket_timeout`` above it. It makes a lost mark unlikely, and not
-    impossible: a failover may choose a replica that has not confirmed, unless ``replicas`` is all of them. A master
-    with more connected replicas than ``replicas`` causes an `UnverifiedStore` warning, unless durability is asserted.
-
-    Guaranteed by the server's settings, not by this class: that marks survive. Not guaranteed: anything about those
-    who write the keys past the function, and acknowledged marks over a failover to a replica (replication is
-    asynchronous).
-
-    Nothing is sent when it is made: errors come with the first request. Those of redis-py never come out:
-    `StoreFailed` where nothing was changed, `OutcomeUnknown` where that is not certain. A write or deletion is only
-    refused where no earlier copy of it can have been applied.
+    :param client: a ``redis.Redis`` for the master, also from Sentinel's ``master_for``, or a ``RedisCluster``. You
+        remain responsible for closing it. Set its ``socket_timeout``. Its retry policy applies: a retried request takes
+        effect once, and a change without a request number is not retried.
+    :param prefix: the start of the keys ``<prefix>:{<encoded name>}:mark`` and ``<prefix>:{<encoded name>}:data``. A
+        data key that is not a string is never overwritten: the request raises `StoreFailed`.
+    :param durability: with ``"verify"``, each new connection checks that the server is a master and persists every
+        write (``zkfence docs redis``), waiting up to 5 seconds for a new server's first append-only file. Unsafe
+        settings raise `UnsafeStore`. Hidden settings, or more connected replicas than ``replicas``, cause an
+        `UnverifiedStore` warning. ``"asserted"`` skips these checks.
+    :param replicas: how many replicas must confirm each claim and change. They confirm it on disk (``WAITAOF``), or in
+        memory (``WAIT``) before Redis 7.2 or if the master has no append-only file. A failover can lose acknowledged
+        writes unless you wait for all replicas.
+    :param replicas_timeout: how long to wait for them, in seconds or as a duration, before raising `OutcomeUnknown`.
+        The master has applied the request by then. Keep it below the client's ``socket_timeout``.
     """
 
     def __init__(
@@ -75,11 +61,11 @@ class RedisReceiver(Receiver):
         prefix: str = "zkfence",
         durability: Literal["verify", "asserted"] = "verify",
         replicas: int = 0,
-        replicas_timeout: float = 1.0,
+        replicas_timeout: Duration = 1.0,
     ) -> None:
         if not isinstance(client, redis.Redis | RedisCluster):
             kind = f"{type(client).__module__}.{type(client).__qualname__}"
-            raise TypeError(f"a redis.Redis or redis.cluster.RedisCluster is needed, not {kind}")
+            raise TypeError(f"client must be a redis.Redis or redis.cluster.RedisCluster, got {kind}")
         self._options = DurabilityOptions.of(durability, replicas, replicas_timeout)
         self._prefix = check_prefix(prefix)
         self._client = client
@@ -91,20 +77,18 @@ class RedisReceiver(Receiver):
 
     @property
     def durability(self) -> Durability:
-        """What is known of the server's settings: ``"verified"``, ``"unverified"`` (before the first request, or where
-        they cannot be found out) or ``"asserted"`` by you."""
+        """``"verified"``, ``"asserted"``, or ``"unverified"`` if the settings are hidden or not yet checked."""
         return self._options.durability
 
     @property
     def prefix(self) -> str:
-        """What every key begins with."""
+        """The prefix of the receiver's keys."""
         return self._prefix
 
     def check(self) -> Durability:
-        """Ask the server, or every master of the cluster, for its settings now, as the first request would, and return
-        `durability`.
+        """Check the configuration of the server, or of every master in a cluster, and return `durability`.
 
-        Raises `UnsafeStore` where a setting is known to be wrong, `StoreFailed` where a server cannot be reached.
+        Raises `UnsafeStore` if a setting is unsafe, and `StoreFailed` if a server is unreachable.
         """
         check = CheckServer()
         try:
@@ -132,7 +116,7 @@ class RedisReceiver(Receiver):
         return self._carry_out(Perform(self._options, self._prefix, request))
 
     def put_reset(self, reset: Reset) -> None:
-        """As in the contract. The record is appended to the list ``<prefix>:{<encoded name>}:resets``."""
+        """Apply a mark reset and append its record to the list ``<prefix>:{<encoded name>}:resets``."""
         self._carry_out(PutReset(self._options, self._prefix, reset))
 
     def _handle(self, resource: str, stamps: Stamps) -> RedisHandle:
@@ -159,13 +143,11 @@ class RedisHandle(Handle):
         self._scripts = Scripts(stamps, territory, encoder)
 
     def key(self, name: str) -> str:
-        """The name of a further key of the resource, in the slot of its mark: ``<prefix>:{<resource>}:key:<name>``,
-        both names encoded. Nothing is sent.
-        """
+        """Return the key ``<prefix>:{<resource>}:key:<name>``, percent-encoded and in the resource's hash slot."""
         return further_key(self._prefix, self.resource, name)
 
     def pipeline(self, *, undo_limit: int = DEFAULT_UNDO_LIMIT) -> Pipeline:
-        """A block of redis-py's own commands, carried out all together or not at all, under one check of the mark.
+        """Return a context manager that applies redis-py commands under one token check, completely or not at all.
 
         ::
 
@@ -174,12 +156,15 @@ class RedisHandle(Handle):
                 pipe.hincrby(handle.key("stats"), "writes", 1)
             body_set, writes = pipe.results
 
-        Nothing is sent before the block ends, and an exception discards it. On a cluster every key has to be in the
-        slot of the resource's mark, as those of `key` are, and its own data; elsewhere any key will do that no other
-        mark guards. Those who change it past the pipeline are not stopped.
+        The commands are sent when the block exits; an exception discards them. Any key is allowed except marks and
+        other resources' keys. On a cluster, keys must be in the resource's hash slot, like those from `key`. Other
+        keys, scripts, scans, and blocking or administrative commands raise `ReceiverError` immediately.
 
-        Raises `StoreFailed` where a command fails, which it names: those before it are undone. ``undo_limit``: bytes
-        that the server may have to keep for that; a pipeline that needs more is refused whole. More in ``help(pipe)``.
+        If a command fails, the others are rolled back and `StoreFailed` names it. Keyspace notifications are not
+        withdrawn, and those of a large stream may come after those of later commands.
+
+        :param undo_limit: how many bytes of whole keys the server may copy for a rollback. A pipeline that needs more
+            raises `StoreFailed`. Changing members of a large key does not copy it (``zkfence docs redis``).
         """
         return Pipeline(self._receiver._perform_told, self._stamps, self._allowed, self._encoder, undo_limit)
 

@@ -9,6 +9,7 @@ import redis.asyncio
 from redis.asyncio.cluster import RedisCluster
 from redis.exceptions import RedisError
 
+from .._durations import Duration
 from .._receiver import Reply, Request, Reset
 from .._receiver_async import Handle, Receiver, turn_of
 from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, check_name
@@ -26,11 +27,11 @@ T = TypeVar("T")
 
 
 class RedisReceiver(Receiver):
-    """`zkfence_receivers.RedisReceiver` for asyncio: the same keys, functions, settings and errors.
+    """The asyncio version of `zkfence_receivers.RedisReceiver`, with the same keys, options and errors.
 
-    ``client`` is a ``redis.asyncio.Redis`` for the master, of a Sentinel's ``master_for`` too, or a
-    ``redis.asyncio.RedisCluster``; it stays yours to close. One event loop after another may use it, as with an
-    `asyncio.run` for each job; two at the same time need one each.
+    ``client`` is a ``redis.asyncio.Redis``, also from Sentinel's ``master_for``, or a ``redis.asyncio.RedisCluster``.
+    You remain responsible for closing it. Successive event loops, such as one `asyncio.run` per job, can share a client
+    and a receiver. Concurrent event loops need separate ones.
     """
 
     def __init__(
@@ -40,11 +41,11 @@ class RedisReceiver(Receiver):
         prefix: str = "zkfence",
         durability: Literal["verify", "asserted"] = "verify",
         replicas: int = 0,
-        replicas_timeout: float = 1.0,
+        replicas_timeout: Duration = 1.0,
     ) -> None:
         if not isinstance(client, redis.asyncio.Redis | RedisCluster):
             kind = f"{type(client).__module__}.{type(client).__qualname__}"
-            raise TypeError(f"a redis.asyncio.Redis or redis.asyncio.RedisCluster is needed, not {kind}")
+            raise TypeError(f"client must be a redis.asyncio.Redis or redis.asyncio.RedisCluster, got {kind}")
         self._options = DurabilityOptions.of(durability, replicas, replicas_timeout)
         self._prefix = check_prefix(prefix)
         self._client = client
@@ -56,17 +57,16 @@ class RedisReceiver(Receiver):
 
     @property
     def durability(self) -> Durability:
-        """What is known of the server's settings: see `zkfence_receivers.RedisReceiver.durability`."""
+        """The result of the durability check. See `zkfence_receivers.RedisReceiver.durability`."""
         return self._options.durability
 
     @property
     def prefix(self) -> str:
-        """What every key begins with."""
+        """The prefix of the receiver's keys."""
         return self._prefix
 
     async def check(self) -> Durability:
-        """Ask the server, or every master of the cluster, for its settings now: see
-        `zkfence_receivers.RedisReceiver.check`."""
+        """Check the server's configuration now. See `zkfence_receivers.RedisReceiver.check`."""
         check = CheckServer()
         try:
             for master in await self._connections.masters():
@@ -93,7 +93,7 @@ class RedisReceiver(Receiver):
         return await self._carry_out(Perform(self._options, self._prefix, request))
 
     async def put_reset(self, reset: Reset) -> None:
-        """As `zkfence_receivers.RedisReceiver.put_reset`."""
+        """Apply a mark reset and append its record to the list ``<prefix>:{<encoded name>}:resets``."""
         await self._carry_out(PutReset(self._options, self._prefix, reset))
 
     def _handle(self, resource: str, stamps: Stamps) -> RedisHandle:
@@ -120,12 +120,11 @@ class RedisHandle(Handle):
         self._scripts = Scripts(stamps, territory, encoder)
 
     def key(self, name: str) -> str:
-        """The name of a further key of the resource, in the slot of its mark. Nothing is sent."""
+        """Return the key ``<prefix>:{<resource>}:key:<name>``, percent-encoded and in the resource's hash slot."""
         return further_key(self._prefix, self.resource, name)
 
     def pipeline(self, *, undo_limit: int = DEFAULT_UNDO_LIMIT) -> Pipeline:
-        """A block of redis-py's own commands, carried out all together or not at all, under one check of the mark: see
-        `zkfence_receivers.RedisHandle.pipeline`."""
+        """Return a fenced pipeline for ``async with``. See `zkfence_receivers.RedisHandle.pipeline`."""
         return Pipeline(self._receiver._perform_told, self._stamps, self._allowed, self._encoder, undo_limit)
 
     async def run_script(

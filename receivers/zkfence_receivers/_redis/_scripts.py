@@ -30,7 +30,7 @@ class Scripts:
         self._nonce = secrets.token_bytes(16)
 
     def prepare(
-        self, source: Source, keys: Iterable[object], args: Iterable[object], retry: OutcomeUnknown | None
+        self, source: Source, keys: Iterable[object], args: Iterable[object], retry: object
     ) -> Callable[[], Change]:
         """Validate the arguments. Call the result under the grant's turn: it takes the request number."""
         resource, stamps = self._allowed.resource, self._stamps

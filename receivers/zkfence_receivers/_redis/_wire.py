@@ -1,4 +1,4 @@
-"""What is said to a server and what it answers, as bytes: requests, answers and marks. core.lua describes them."""
+"""Requests, responses and marks as bytes. docs/redis-protocol.md describes the calls, and core.lua the mark."""
 
 from __future__ import annotations
 
@@ -103,8 +103,8 @@ def read_answer(resource: str, answer: object) -> Answer:
     if word == "wrong-type":
         raise StoreFailed(
             resource,
-            f"{resource!r}: its data key holds a {reason}, not a string, and was not touched. "
-            "Find out who put it there; remove it, or use another prefix",
+            f"{resource!r}: its data key holds a {reason}, not a string, and was left unchanged. "
+            "Check which client created the key, then remove it or use another prefix",
         )
     try:
         verdict = Verdict(word)
@@ -122,7 +122,7 @@ def texts(answer: object) -> list[bytes | None]:
 
 
 def _misunderstood(resource: str, word: str, reason: str) -> ReceiverError:
-    return StoreFailed(resource, f"{resource!r}: the server refused the request: {word}: {reason}")
+    return StoreFailed(resource, f"{resource!r}: the server rejected the request: {word}: {reason}")
 
 
 _FORMAT: Final = b"2"
@@ -146,7 +146,7 @@ def read_mark(resource: str, text: bytes) -> Mark:
         raise MarkCorrupt(resource, f"its format is {version.decode()}, this library reads {_FORMAT.decode()}")
     head = _HEAD.match(text)
     if head is None:
-        raise MarkCorrupt(resource, "it is no mark")
+        raise MarkCorrupt(resource, "it is not a mark")
     lock_end = head.end() + int(head[2])
     holder_end = lock_end + 1 + int(head[3])
     rest = _REST.fullmatch(text, holder_end)
@@ -167,6 +167,6 @@ def read_mark(resource: str, text: bytes) -> Mark:
     except (ValueError, KeyError) as error:
         raise MarkCorrupt(resource, f"it is not a mark: {error}") from error
     if write_mark(mark) != text:
-        raise MarkCorrupt(resource, "it is no mark")
+        raise MarkCorrupt(resource, "it is not a mark")
     # The rest of the rules stands where the other receivers' marks are read.
     return Mark.from_json(mark.to_json(), resource)

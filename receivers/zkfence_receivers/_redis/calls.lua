@@ -51,7 +51,7 @@ define('write', {}, function(keys, argv)
   end
   local payload = argv[4]
   if not payload then
-    return {'invalid-request', 'a write has a payload'}
+    return {'invalid-request', 'a write requires a payload'}
   end
   local size = redis.pcall('STRLEN', keys[2])
   if error_of(size) then

@@ -13,19 +13,19 @@ local READ_BACK = {INCR = 'GET', INCRBY = 'GET', DECR = 'GET', DECRBY = 'GET', H
 -- What is wrong with the payload; nil where nothing is.
 local function flaw_of(change, payload, mark)
   if type(change) ~= 'table' or type(change[1]) ~= 'number' or type(change[2]) ~= 'table' then
-    return 'a payload is MessagePack: [limit, [[name, argument, ...], ...]]'
+    return 'the payload must be MessagePack of [limit, [[name, argument, ...], ...]]'
   end
   for number = 1, #change[2] do
     local command = change[2][number]
     if type(command) ~= 'table' or type(command[1]) ~= 'string' then
-      return 'a command is [name, argument, ...]'
+      return 'each command must be [name, argument, ...]'
     end
   end
   if payload:find(mark, 1, true) then -- a quick look; it may be a part of an argument
     for _, command in ipairs(change[2]) do
       for _, argument in ipairs(command) do
         if argument == mark then
-          return "no command may touch the mark's key"
+          return "commands must not access the mark's key"
         end
       end
     end
@@ -58,11 +58,11 @@ local function obstacle(change, keys)
       local known, permitted = pcall(redis.acl_check_cmd, unpack(command))
       local read_back = READ_BACK[command[1]]
       if not known then
-        return number, 'ERR the server does not know it'
+        return number, 'ERR the server does not support this command'
       elseif not permitted then
-        return number, 'NOPERM the user may not do this, or not on these keys'
+        return number, 'NOPERM the user has no permission for this command or its keys'
       elseif read_back and not redis.acl_check_cmd(read_back, command[2], command[3] or '') then
-        return number, 'NOPERM a large number has to be read back, and the user may not ' .. read_back
+        return number, 'NOPERM returning large integers exactly needs permission to run ' .. read_back
       end
     end
   end

@@ -1,55 +1,8 @@
 -- The rule on the server: one stamped request is judged and carried out in one step. The rule is `admit` of
 -- zkfence_receivers.words, and is tested against the same table, admit_vectors.json.
 --
--- CALLS
---
--- Redis 7 and newer, and Valkey, have them as the library zkfence_1; older servers as one script for each, with the same
--- keys, arguments and answers: EVALSHA <sha> in the place of FCALL <function>. The number is the protocol's: what is
--- described here stays as it is under that name. `zkfence receiver redis deploy` brings the library to a server.
---
---   FCALL zkfence_1_<action> 2 <prefix>:{<resource>}:mark <prefix>:{<resource>}:data <mode> <sender> <number> [<payload>]
---
---   action    claim, adopt, read, write or delete
---   resource  its name, percent-encoded: every UTF-8 byte except A-Z a-z 0-9 _ ~ . - becomes %XX in upper case, and so
---             does a leading dot. user:42 is user%3A42. An unencoded name is rejected (invalid-request) on a cluster,
---             and on any server once a client has used the encoded name
---   mode      write or read; write+ or read+ if this token's claim was acknowledged: with neither data nor a mark of at
---             least that token the server has forgotten it, and answers mark-corrupt
---   sender    '<token> <bytes of lock> <bytes of holder> <lock> <holder>'
---               token    canonical decimal, 1 to 2^63-1
---               lock     <namespace id>/<lock name>
---               holder   what tells two holders of one token apart
---   number    '<op> <digest>'; or empty: not counted, must never be sent twice
---               op       canonical decimal, 1 to 2^53-1: the number of this request among the holder's
---               digest   what tells requests with the same number apart, up to 64 bytes without a blank: SHA-256 of action,
---                        a zero byte and payload, in lower-case hex
---   payload   the data of a write
---
--- Answers are a bulk string, or a flat list of them; never integers, which Lua rounds above 2^53.
---
---   admitted                       a claim, an adoption or a write: done
---   [admitted, data]               a read; null where there is no data
---   [admitted, existed]            a deletion: "1" or "0", was there data
---   [duplicate, mark]              applied before, not applied again; the mark ends with its reply
---   [stale-token, mark], and the same with token-collision, out-of-order, wrong-lock, wrong-namespace, read-only,
---     unfenced                     refused; without a mark where there is none
---   [invalid-token, reason], and the same with invalid-stamp, invalid-request, mark-corrupt, wrong-type
---                                  refused
---
--- Whatever is not admitted has changed nothing, and so has an error whose text does not have HALFDONE in it. In
--- redis-cli, and in Node.js with the package 'redis':
---
---   FCALL zkfence_1_claim 2 zkfence:{report-7}:mark zkfence:{report-7}:data write "4294967303 10 6 ns/reports guid-a" ""
---   FCALL zkfence_1_write 2 zkfence:{report-7}:mark zkfence:{report-7}:data write+
---     "4294967303 10 6 ns/reports guid-a" "1 6ff6cb77a58c6dc268c5c9c8bf5029b3d94f36b6ea95e366a3cb3d59c290db35" "the text"
---
---   const name = encodeURIComponent(resource).replace(/^\.|[!'()*]/g, c => "%" + c.charCodeAt(0).toString(16).toUpperCase());
---   const keys = [`zkfence:{${name}}:mark`, `zkfence:{${name}}:data`];
---   const sender = [token, Buffer.byteLength(lock), Buffer.byteLength(holder), lock, holder].join(" ");  // a BigInt token
---   const digest = createHash("sha256").update("write\0" + text).digest("hex");
---   const answer = await client.fCall("zkfence_1_write", {
---     keys, arguments: ["write+", sender, `${op} ${digest}`, text] });
---   if (answer !== "admitted" && answer[0] !== "duplicate") throw new Error(answer.join(": "));
+-- `zkfence docs redis-protocol` describes the calls. Redis 7 and Valkey have them as the library zkfence_1; older
+-- servers get one script for each, with the same keys, arguments and replies. A digest is any 1 to 64 bytes but spaces.
 --
 -- THE MARK
 --
@@ -66,7 +19,7 @@
 -- CALLS OF ONE'S OWN (calls.lua has the simple ones)
 --
 --   local after, answer = judge('change', keys, argv)
---     keys and argv begin as above. `answer`: refused, or a duplicate: return it, having changed nothing. Otherwise
+--     keys and argv are those of the call. `answer`: refused, or a duplicate: return it, having changed nothing. Otherwise
 --     `after` is the text of the mark that has to stand in the end; false where there is none (a read).
 --   after = with_reply(after, argv, reply)
 --     puts the request's reply into it, where the request is counted.
@@ -174,13 +127,13 @@ end
 -- The mark, complete with its text; or nil and what is wrong with its fields.
 local function checked(mark)
   if not is_token(mark.token) or (mark.written ~= '' and not is_token(mark.written)) then
-    return nil, 'it has a token that is none'
+    return nil, 'it has an invalid token'
   elseif mark.written ~= '' and older(mark.token, mark.written) then
-    return nil, 'it was written by a token above its own'
+    return nil, 'its last write has a higher token than its claim'
   elseif mark.op ~= '0' and not is_op(mark.op) then
-    return nil, 'it has an op that is none'
+    return nil, 'it has an invalid request number'
   elseif mark.reply ~= '-' and mark.reply:sub(1, 1) ~= '+' then
-    return nil, 'it has a reply that is none'
+    return nil, 'it has an invalid reply'
   end
   mark.text = render(mark)
   return mark
@@ -193,7 +146,7 @@ local function parse(text)
   end
   local token, lock, holder, last = sender_at(text, 3)
   if not (version and token) then
-    return nil, 'it is no mark'
+    return nil, 'it is not a mark'
   end
   local op, digest, written, reply = text:match('^ ([^ ]+) ([^ ]+) ([^ ]+) (.*)$', last + 1)
   if not op then
@@ -204,7 +157,7 @@ local function parse(text)
     written = written == '-' and '' or written == '=' and token or written, reply = reply,
   })
   if mark and mark.text ~= text then
-    return nil, 'it is no mark'
+    return nil, 'it is not a mark'
   end
   return mark, flaw
 end
@@ -217,7 +170,7 @@ local function load(key)
   elseif not error_of(text) then
     return parse(text)
   elseif text.err:find('WRONGTYPE', 1, true) then
-    return nil, 'its key holds no string'
+    return nil, 'its key does not hold a string'
   end
   redis.call('GET', key) -- raises it
 end
@@ -293,21 +246,21 @@ end
 local function read_request(action, keys, argv)
   local sender, number = argv[2], argv[3]
   if not belong_together(keys) then
-    return nil, {'invalid-request', 'the keys are <prefix>:{<resource>}:mark and <prefix>:{<resource>}:data'}
+    return nil, {'invalid-request', 'the first two keys must be <prefix>:{<resource>}:mark and <prefix>:{<resource>}:data'}
   elseif not number then
-    return nil, {'invalid-request', 'the arguments are mode, sender, number and perhaps a payload'}
+    return nil, {'invalid-request', 'expected the arguments mode, sender, number and an optional payload'}
   end
   local token, lock, holder = sender_at(sender, 1)
   if not is_token(token or sender:match('^[^ ]*')) then
-    return nil, {'invalid-token', 'a token is an integer from 1 to 2^63-1 in canonical decimal'}
+    return nil, {'invalid-token', 'the token must be an integer from 1 to 2^63-1 in canonical decimal'}
   elseif not head_of(sender) then
-    return nil, {'invalid-stamp', 'a sender is: <token> <bytes of lock> <bytes of holder> <lock> <holder>'}
+    return nil, {'invalid-stamp', 'the sender must be <token> <bytes of lock> <bytes of holder> <lock> <holder>'}
   elseif not MODES[argv[1]] then
-    return nil, {'invalid-stamp', 'a mode is write, write+, read or read+'}
+    return nil, {'invalid-stamp', 'the mode must be write, write+, read or read+'}
   end
   local op, at = number:match('^(%S+) ()')
   if number ~= '' and not (op and is_op(op) and is_digest(number, at)) then
-    return nil, {'invalid-stamp', 'a number is: <op> <digest>, an integer from 1 to 2^53-1 and up to 64 bytes without a blank'}
+    return nil, {'invalid-stamp', 'the number must be <op> <digest>: an integer from 1 to 2^53-1 and up to 64 bytes without spaces'}
   end
   local digest = op and number:sub(at)
   return {action = action, mode = MODES[argv[1]], token = token, lock = lock, holder = holder, op = op, digest = digest}
@@ -352,12 +305,12 @@ local function check_spelling(key)
   if name ~= encoded then
     if name ~= plain or exists(right .. 'mark') ~= false then
       return nil, 'the resource name must be percent-encoded: use ' .. right .. 'mark and ' .. right
-        .. 'data. If the keys of this call exist, move them first (zkfence docs redis)'
+        .. 'data. If the keys of this call exist, move them first (zkfence docs redis-protocol)'
     end
   elseif exists(unencoded .. 'mark') and encode(decode(plain)) ~= plain then -- otherwise it is another resource's mark
     if exists(unencoded .. 'data') ~= false then
       return nil, 'another client stores this resource in ' .. unencoded .. 'data. Stop it, rename that key to ' .. right
-        .. 'data, and make it use the encoded name (zkfence docs redis)'
+        .. 'data, and make it use the encoded name (zkfence docs redis-protocol)'
     end
     return unencoded .. 'mark'
   end
@@ -369,7 +322,7 @@ local function merged(mark, key)
   if not (mark and other) then
     return other, corrupt and key .. ': ' .. corrupt
   elseif mark.lock ~= other.lock then
-    return nil, 'the resource has a second mark from a different lock in ' .. key .. ' (zkfence docs redis)'
+    return nil, 'the resource has a second mark from a different lock in ' .. key .. ' (zkfence docs redis-protocol)'
   elseif older(mark.token, other.token) then
     mark, other = other, mark
   end
@@ -476,6 +429,6 @@ local function half_done(failed)
   if takes_no_writes(failed.err) then
     return failed
   end
-  return redis.error_reply('HALFDONE the data was changed and the mark was not: ' .. failed.err)
+  return redis.error_reply('HALFDONE the data was changed but the mark could not be updated: ' .. failed.err)
 end
 

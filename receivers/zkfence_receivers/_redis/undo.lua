@@ -170,9 +170,10 @@ local INVERSES = {
 local SEVERAL_KEYS = {SMOVE = true, LMOVE = true, RPOPLPUSH = true, LMPOP = true, ZMPOP = true}
 
 -- Copying a small key is cheaper than reading its members. Servers before Redis 7 always copy, because they cannot
--- check whether the user may run the inverse commands.
+-- check whether the user may run the inverse commands. Also returns the key's estimated size.
 local function is_large(log, key)
-  return redis.acl_check_cmd and (query('MEMORY', 'USAGE', key) or 0) > math.min(SMALL, log.limit - log.size)
+  local memory = query('MEMORY', 'USAGE', key) or 0
+  return redis.acl_check_cmd and memory > math.min(SMALL, log.limit - log.size), memory
 end
 
 local function inverse_of(key, command, placeholder)
@@ -191,7 +192,9 @@ local function record(log, key, command, number)
   local hint, only_a_value = '', INVERSES[command[1]] and not SEVERAL_KEYS[command[1]] and key ~= command[2]
   if log.copied[key] or only_a_value then
     return
-  elseif INVERSES[command[1]] and is_large(log, key) then
+  end
+  local large, memory = is_large(log, key)
+  if large and INVERSES[command[1]] then
     local found, steps = pcall(inverse_of, key, command, log.placeholder)
     if found then
       return table.insert(log, {steps = steps, reverses = number})
@@ -200,7 +203,6 @@ local function record(log, key, command, number)
     end
     hint = message_of(steps):find('^%u+ ') and ' (' .. message_of(steps) .. ')' or ''
   end
-  local memory = query('MEMORY', 'USAGE', key) or 0 -- an estimate, without making a copy
   local content = memory <= 4 * log.limit and query('DUMP', key)
   log.size, log.copied[key] = log.size + (content and #content or memory), true
   if log.size > log.limit then

@@ -208,22 +208,22 @@ def refuses_everything(wire: Wire, reason: bytes) -> None:
     [
         (f"3 7 3 6 n/l guid-a 1 {DIGEST} = +", b"format is 3"),
         (f"1 7 3 6 n/l guid-a 1 {DIGEST} = +", b"format is 1"),
-        ("", b"no mark"),
-        ("7", b"no mark"),
-        ("2", b"no mark"),
-        ("2 ", b"no mark"),
-        (f"2 7 3 9999999999 n/l guid-a 1 {DIGEST} = +", b"no mark"),
-        (f"2 7 3 6 n/l_guid-a 1 {DIGEST} = +", b"no mark"),
-        (f"2 7 03 6 n/l guid-a 1 {DIGEST} = +", b"no mark"),
-        (f"2 7 3 6 n/l guid-a 1 {DIGEST} 7 +", b"no mark"),
+        ("", b"not a mark"),
+        ("7", b"not a mark"),
+        ("2", b"not a mark"),
+        ("2 ", b"not a mark"),
+        (f"2 7 3 9999999999 n/l guid-a 1 {DIGEST} = +", b"not a mark"),
+        (f"2 7 3 6 n/l_guid-a 1 {DIGEST} = +", b"not a mark"),
+        (f"2 7 03 6 n/l guid-a 1 {DIGEST} = +", b"not a mark"),
+        (f"2 7 3 6 n/l guid-a 1 {DIGEST} 7 +", b"not a mark"),
         ("2 7 3 6 n/l guid-a", b"missing"),
         (f"2 7 3 6 n/l guid-a 1 {DIGEST} =", b"missing"),
         (f"2 07 3 6 n/l guid-a 1 {DIGEST} = +", b"token"),
         (f"2 9223372036854775808 3 6 n/l guid-a 1 {DIGEST} = +", b"token"),
         (f"2 7 3 6 n/l guid-a 1 {DIGEST} x +", b"token"),
-        (f"2 7 3 6 n/l guid-a 1 {DIGEST} 8 +", b"above"),
-        (f"2 7 3 6 n/l guid-a 01 {DIGEST} - +", b"op"),
-        (f"2 7 3 6 n/l guid-a 9007199254740992 {DIGEST} - +", b"op"),
+        (f"2 7 3 6 n/l guid-a 1 {DIGEST} 8 +", b"higher token"),
+        (f"2 7 3 6 n/l guid-a 01 {DIGEST} - +", b"request number"),
+        (f"2 7 3 6 n/l guid-a 9007199254740992 {DIGEST} - +", b"request number"),
         (f"2 7 3 6 n/l guid-a 1 {DIGEST} - ", b"reply"),
         (f"2 7 3 6 n/l guid-a 1 {DIGEST} - -1", b"reply"),
     ],
@@ -235,7 +235,7 @@ def test_a_mark_that_cannot_be_read_refuses_everything(wire: Wire, text: str, re
 
 def test_a_key_of_another_kind_in_the_marks_place_refuses_everything(wire: Wire) -> None:
     wire.client.rpush(wire.mark_key, "7")
-    refuses_everything(wire, b"no string")
+    refuses_everything(wire, b"not hold a string")
     assert wire.client.get(wire.data_key) is None
 
 

@@ -138,10 +138,10 @@ def test_a_read_without_an_answer_has_changed_nothing(proxy: Proxy) -> None:
         handle = store.claim("r", stamp(7))
         handle.write(b"data")
         proxy.lose_reply("FCALL\r\n")
-        with pytest.raises(StoreFailed, match="did not answer"):
+        with pytest.raises(StoreFailed, match="did not respond"):
             handle.read()
         proxy.lose_reply("GET")
-        with pytest.raises(StoreFailed, match="did not answer"):
+        with pytest.raises(StoreFailed, match="did not respond"):
             store.mark("r")
         assert handle.read() == b"data"
 
@@ -377,7 +377,7 @@ def test_a_user_with_just_the_permissions_that_the_documentation_names(
         assert store.mark("r") is not None
         assert store.durability == ("verified" if asked else "asserted")
         other = RedisReceiver(client, prefix="other", durability=durability)
-        refuse(other, [*CHANGES, CLAIM], StoreFailed, "may not")
+        refuse(other, [*CHANGES, CLAIM], StoreFailed, "permission")
     assert direct.keys("other*") == []
     used = call[0]
     assert calls(direct, used) > 0
@@ -396,7 +396,7 @@ def test_a_user_with_just_the_permissions_that_pipelines_need(server: LocalRedis
                 pipe.set(handle.key("text"), text, ex=1000)
                 pipe.hincrby(handle.key("stats"), "writes", by)
 
-        with pytest.raises(StoreFailed, match="the user may not HGET"):
+        with pytest.raises(StoreFailed, match="permission to run HGET"):
             count("none", 1)
         direct.execute_command("ACL", "SETUSER", "worker", "+hget")
         count("first", 2**63 - 1)
@@ -410,7 +410,7 @@ def test_no_permission_is_enough_for_the_function_and_nothing_else(server: Local
     RedisReceiver(direct).check()
     direct.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~zkfence:*", "+fcall")
     with server.client(username="worker", password="secret") as client:
-        refuse(RedisReceiver(client, durability="asserted"), [*CHANGES, CLAIM], StoreFailed, "may not")
+        refuse(RedisReceiver(client, durability="asserted"), [*CHANGES, CLAIM], StoreFailed, "permission")
 
 
 def test_a_change_that_fails_after_it_was_admitted_is_not_recorded(server: LocalRedis, direct: redis.Redis) -> None:
@@ -419,7 +419,7 @@ def test_a_change_that_fails_after_it_was_admitted_is_not_recorded(server: Local
     mark = store.mark("r")
     direct.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~*", "+@all", "-mset", "-del")
     with server.client(username="worker", password="secret") as client:
-        refuse(RedisReceiver(client), CHANGES, StoreFailed, "may not")
+        refuse(RedisReceiver(client), CHANGES, StoreFailed, "permission")
     assert store.mark("r") == mark
     assert direct.get("zkfence:{r}:data") == b"old"
     reply = store.apply_stamped("r", b"data", stamp(7, op=9))
@@ -436,7 +436,7 @@ def test_a_user_who_may_change_the_data_and_not_the_mark_gets_no_false_promise(
     direct.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~*", "+@all", "-set")
     with server.client(username="worker", password="secret") as client:
         crippled = RedisReceiver(client)
-        refuse(crippled, [CLAIM], StoreFailed, "may not")
+        refuse(crippled, [CLAIM], StoreFailed, "permission")
         refuse(crippled, CHANGES[1:], OutcomeUnknown, "HALFDONE")
     assert store.mark("r") == mark  # the op is never recorded where this fails
 

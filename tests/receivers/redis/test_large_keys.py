@@ -12,6 +12,7 @@ import redis
 from zkfence_receivers import RedisHandle, RedisReceiver, StoreFailed
 from zkfence_receivers.conformance import stamp
 
+from .tools.documented import WORKER, make_worker
 from .tools.places import Place
 
 FAILS = "INCR text"
@@ -175,3 +176,15 @@ def test_a_user_without_the_inverse_command_gets_a_copy_or_learns_what_is_missin
             with pytest.raises(StoreFailed, match=reason):
                 run(handle, "HSET h 1 2", "SADD s new", FAILS, undo_limit=limit)
             assert client.eval(CONTENT, 0) == before
+
+
+def test_the_documented_permissions_are_enough(place: Place, client: redis.Redis) -> None:
+    client.eval(FILL, 0, 600, FUTURE)
+    make_worker(client)
+    rules = "~z ~text +incr +hget +dump +restore +memory|usage +pexpiretime +pexpireat +time +@sortedset"
+    client.execute_command("ACL", "SETUSER", "worker", *rules.split())
+    with place.server.client(**WORKER) as worker:
+        handle = RedisReceiver(worker).claim("r", stamp(7))
+        with pytest.raises(StoreFailed, match="INCR, ERR"):
+            run(handle, "ZINCRBY z 1 3", FAILS, undo_limit=0)
+        assert handle.run_script("return redis.call('ZSCORE', KEYS[1], 3)", ["z"]) == b"1"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import json
-import shlex
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -190,10 +189,10 @@ def test_replicas_are_waited_for_and_their_absence_is_an_unknown_outcome(executa
         impatient, again = (RedisReceiver(each, replicas=1, replicas_timeout=0.05) for each in (client, elsewhere))
         other.pause()
         try:
-            with pytest.raises(OutcomeUnknown, match="of 1 replicas only 0") as caught:
+            with pytest.raises(OutcomeUnknown, match="only 0 of 1 replicas") as caught:
                 impatient.apply_stamped("r", b"two", stamp(7, op=3))
             # The duplicate too, over whichever connection: it was not applied again, and is still in one place only.
-            with pytest.raises(OutcomeUnknown, match="of 1 replicas only 0"):
+            with pytest.raises(OutcomeUnknown, match="only 0 of 1 replicas"):
                 again.apply_stamped("r", b"two", caught.value.stamp)
             for each in (impatient, again):
                 with pytest.raises(OutcomeUnknown, match="claim again"):
@@ -220,7 +219,7 @@ def test_replicas_of_a_master_without_an_append_only_file_are_waited_for() -> No
         eventually(lambda: client.info("persistence")["aof_rewrite_in_progress"] == 0, "its file is made")
         client.connection_pool.disconnect()
         store = RedisReceiver(client, replicas=1, replicas_timeout=0.05)
-        with pytest.raises(OutcomeUnknown, match="`appendonly yes` is for them too"):
+        with pytest.raises(OutcomeUnknown, match="appendonly yes"):
             store.claim("r", stamp(8))
 
 
@@ -278,15 +277,3 @@ def test_a_replica_gives_no_reads(server: LocalRedis, client: redis.Redis, rules
                 handle.read()
         finally:
             client.execute_command("REPLICAOF", "NO", "ONE")
-
-
-def test_the_example_in_the_libraries_text_works(client: redis.Redis) -> None:
-    """As redis-cli would send it."""
-    lines = LIBRARY.decode().partition("THE MARK")[0].splitlines()
-    text = " ".join(line.removeprefix("--").strip() for line in lines)
-    claim, write = (f"FCALL {call}" for call in text.partition("  FCALL zkfence_1_claim")[2].split("FCALL")[:2])
-    RedisReceiver(client).check()
-    claim = claim.replace("FCALL", "FCALL zkfence_1_claim", 1)
-    for command in (claim, write.partition('"the text"')[0] + '"the text"'):
-        assert client.execute_command(*shlex.split(command)) == b"admitted"
-    assert client.get("zkfence:{report-7}:data") == b"the text"

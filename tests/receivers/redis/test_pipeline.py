@@ -273,7 +273,7 @@ def test_what_failed_was_not_applied_so_the_same_request_again_is_no_duplicate(
     pipe = handle.pipeline()
     with pytest.raises(StoreFailed), pipe:
         pipe.set("b", 1).incr("a")
-    with pytest.raises(ReceiverError, match="ended well"):
+    with pytest.raises(ReceiverError, match="only after"):
         _ = pipe.results
     client.set("a", 41)
     assert pipe.resend() == [True, 42]
@@ -458,7 +458,7 @@ def test_no_mark_can_be_touched_nor_what_another_mark_guards(
 
     before = contents(client)
     for step in RESERVED.values():
-        with pytest.raises(ReceiverError, match=r"the receiver's own|another resource"):
+        with pytest.raises(ReceiverError, match=r"is reserved|another resource"):
             carry_out(handle, lambda pipe, step=step: step(Elsewhere(pipe)))
     assert contents(client) == before
 
@@ -468,9 +468,9 @@ def test_an_exception_discards_it(client: redis.Redis, handle: RedisHandle) -> N
     with pytest.raises(KeyError), pipe:
         _ = pipe.set("a", 1), {}["nothing"]
     assert not client.exists("a")
-    with pytest.raises(ReceiverError, match="one block"), pipe:
+    with pytest.raises(ReceiverError, match="reused"), pipe:
         pass
-    with pytest.raises(ReceiverError, match="sent again"):
+    with pytest.raises(ReceiverError, match="never sent"):
         pipe.resend()
 
 
@@ -586,7 +586,7 @@ def test_what_would_take_too_much_to_undo_is_refused_and_says_the_key_and_the_li
         pipe.rename("large", "moved").incr("n")
     assert pipe.results == [True, 1]
     for wrong in (-1, 2**32, 1.5, True):
-        with pytest.raises(ValueError, match="undo limit"):
+        with pytest.raises(ValueError, match="undo_limit"):
             handle.pipeline(undo_limit=wrong)  # type: ignore[arg-type]
 
 

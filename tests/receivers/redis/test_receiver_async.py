@@ -116,7 +116,7 @@ def test_a_lost_answer_is_an_unknown_outcome_and_a_second_copy_is_applied_once(s
             await handle.write(b"data")
         assert (await store.apply_stamped("r", b"data", caught.value.stamp)).duplicate
         proxy.lose_reply("zkfence_1_read\r\n")
-        with pytest.raises(StoreFailed, match="did not answer"):
+        with pytest.raises(StoreFailed, match="did not respond"):
             await handle.read()
 
     async def again(client: redis.asyncio.Redis) -> None:

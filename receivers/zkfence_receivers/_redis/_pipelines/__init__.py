@@ -1,5 +1,5 @@
-"""Fenced pipelines: redis-py's own commands, all of them or none, under one check of the mark.
+"""Fenced pipelines: redis-py commands that are applied atomically under one token check.
 
-``_pipeline`` is what users hold. ``_recorder`` writes their commands down, ``_commands`` knows which are allowed,
-``_request`` makes one request of them, in the format of ``_msgpack``.
+``_pipeline`` and ``_pipeline_async`` are the context managers. ``_recorder`` queues commands, ``_commands`` lists the
+allowed ones, ``_request`` combines them into one request, and ``_msgpack`` encodes it.
 """

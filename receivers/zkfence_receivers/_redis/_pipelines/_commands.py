@@ -238,13 +238,13 @@ def find_command(name: str) -> NamedCommand | None:
 
 def _within_the_database(arguments: Arguments) -> str | None:
     if any(argument.upper() == _DATABASE for argument in arguments[2:]):
-        return "DB would leave the database that the mark is in"
+        return "the DB option is not allowed, because the mark protects only its own database"
     return None
 
 
 def _narrow(arguments: Arguments) -> str | None:
     if any(map(_WIDE.fullmatch, arguments[1:])):
-        return "an answer of more than 53 bits would be rounded; use u53, i54 or less"
+        return "Lua would round a result of more than 53 bits; use u53, i54 or a narrower type"
     return None
 
 

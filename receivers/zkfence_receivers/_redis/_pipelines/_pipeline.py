@@ -22,7 +22,7 @@ class PipelineBase(Recorder):
 
     def __init__(self, stamps: Stamps, allowed: AllowedKeys, encoder: Encoder, undo_limit: int) -> None:
         if type(undo_limit) is not int or not 0 <= undo_limit <= MAX_UNDO_LIMIT:
-            raise ValueError(f"an undo limit is a number of bytes from 0 to 2**32-1, not {undo_limit!r}")
+            raise ValueError(f"undo_limit must be a number of bytes from 0 to 2**32-1, got {undo_limit!r}")
         super().__init__(allowed, encoder)
         self._stamps = stamps
         self._undo_limit = undo_limit
@@ -31,14 +31,14 @@ class PipelineBase(Recorder):
 
     @property
     def results(self) -> list[Any]:
-        """Each command's result, in their order, as redis-py parses them on RESP2; once the block has ended well."""
+        """The result of each command, as redis-py parses it with RESP2. Available after the pipeline has succeeded."""
         if self._results is None:
-            raise ReceiverError(self._allowed.resource, "a pipeline has its results when its block has ended well")
+            raise ReceiverError(self._allowed.resource, "results are available only after the pipeline has succeeded")
         return self._results
 
     def _begin(self) -> None:
         if self._state is not State.NEW:
-            self._refuse("a pipeline is for one block; handle.pipeline() makes another one")
+            self._refuse("a pipeline cannot be reused; call handle.pipeline() again")
         self._stamps.check()
         self._state = State.OPEN
 
@@ -58,7 +58,7 @@ class PipelineBase(Recorder):
 
     def _sent_before(self) -> Change:
         if self._sent is None:
-            self._refuse("a pipeline that was not sent yet cannot be sent again")
+            self._refuse("cannot resend a pipeline that was never sent")
         if self._sent.stamp.op is None:
             self._refuse(
                 "a pipeline without a request number, such as a delegate's, cannot be resent because it could be "
@@ -75,24 +75,7 @@ class PipelineBase(Recorder):
 
 
 class Pipeline(PipelineBase):
-    """redis-py's commands, carried out all together or not at all, if the grant may still write.
-
-    ::
-
-        with handle.pipeline() as pipe:
-            pipe.set(handle.key("body"), body)
-            pipe.hincrby(handle.key("stats"), "writes", 1)
-        body_set, writes = pipe.results
-
-    Nothing is sent before the block ends; an exception discards it. Commands are redis-py's, and return the pipeline.
-    What cannot be in one (scripts, scans, administration, what waits, a key that another mark guards) raises
-    `ReceiverError` at the call.
-
-    Guaranteed: mark and commands in one step, and all or nothing: where a command fails, `StoreFailed` says which, and
-    those before it are undone. For that, the server keeps the keys that they write, where a command after them can
-    fail; if that is more than ``undo_limit`` bytes, nothing is done: `StoreFailed`. Nothing is kept for what cannot
-    fail, such as SET, DEL, EXPIRE, HSET or SADD.
-    """
+    """Queues redis-py commands and applies them atomically. See `zkfence_receivers.RedisHandle.pipeline`."""
 
     def __init__(
         self,
@@ -118,10 +101,10 @@ class Pipeline(PipelineBase):
                 self._take(self._perform(self._request(self._stamps.take())))
 
     def resend(self) -> list[Any]:
-        """After `OutcomeUnknown`: send the same request again, which is applied once. Returns the results.
+        """Retry after `OutcomeUnknown` and return the results. The pipeline is applied at most once.
 
-        Raises `OutOfOrder` where a later request of the grant was accepted in between, and `AlreadyApplied` where it
-        had been applied and its results were more than 256 bytes.
+        Raises `OutOfOrder` if a later request of the grant has been accepted, and `AlreadyApplied` if the first attempt
+        succeeded but its results exceeded 256 bytes.
         """
         request = self._sent_before()
         with self._stamps.turn:

@@ -15,16 +15,7 @@ from ._recorder import Encoder
 
 
 class Pipeline(PipelineBase):
-    """`zkfence_receivers.RedisHandle.pipeline`'s block for asyncio. Commands are not awaited: they are sent together,
-    when the block ends.
-
-    ::
-
-        async with handle.pipeline() as pipe:
-            pipe.set(handle.key("body"), body)
-            pipe.hincrby(handle.key("stats"), "writes", 1)
-        body_set, writes = pipe.results
-    """
+    """A fenced pipeline for ``async with``. Do not await its commands: they are sent when the block exits."""
 
     def __init__(
         self,
@@ -50,8 +41,7 @@ class Pipeline(PipelineBase):
                 self._take(await self._perform(self._request(self._stamps.take())))
 
     async def resend(self) -> list[Any]:
-        """After `OutcomeUnknown`, or where the block's end was cancelled: send the same request again, which is applied
-        once. Returns the results; raises as the blocking one's."""
+        """Retry after `OutcomeUnknown` or a cancellation. Results and errors are those of the blocking pipeline."""
         request = self._sent_before()
         async with turn_of(self._stamps):
             return self._take(await self._perform(request))

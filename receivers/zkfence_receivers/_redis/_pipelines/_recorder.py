@@ -17,18 +17,18 @@ from ._msgpack import pack_list, pack_text
 MOST_ARGUMENTS: Final = 7_900  # a script's stack ends at 8,000
 
 _NOT_ALLOWED: Final = (
-    "{} cannot be in a fenced pipeline: only what reads or changes strings, hashes, lists, sets, sorted sets, "
-    "HyperLogLogs, bitmaps, geography and streams, whose keys can be told from its arguments, and that does not wait. "
-    "Scripts, transactions, subscriptions, scans and administration need a client of their own"
+    "{} is not allowed in a fenced pipeline, which supports only non-blocking commands on explicitly named keys of the "
+    "built-in data types. Use handle.run_script() for Lua scripts, and a regular client for Pub/Sub, scans and "
+    "administration"
 )
 
 # What is no command to redis-py, and would otherwise be missing without a word.
 _NOT_HERE: Final = {
-    "execute": "it executes once, at the end of its block; raise an exception to discard it",
-    "multi": "it is one transaction as it is",
-    "transaction": "it is one transaction as it is",
-    "pubsub": "subscriptions need a client of their own",
-    "lock": "a lock needs a client of its own",
+    "execute": "it is sent when its `with` block exits; raise an exception to discard it",
+    "multi": "it is already atomic",
+    "transaction": "it is already atomic",
+    "pubsub": "use a regular client for Pub/Sub",
+    "lock": "use a regular client for Redis locks",
 }
 
 
@@ -89,9 +89,9 @@ class Recorder(CoreCommands):
             raise AttributeError(f"a fenced pipeline has no {name!r}{why}")
 
     def execute_command(self, *args: Any, **options: Any) -> Self:
-        """What every command of redis-py calls."""
+        """Queue a command by name and return the pipeline."""
         if self._state is not State.OPEN:
-            self._refuse("a fenced pipeline takes commands inside its `with` block only")
+            self._refuse("a fenced pipeline accepts commands only inside its `with` block")
         found = find_command(str(args[0]))
         if found is None:
             self._refuse(_NOT_ALLOWED.format(args[0]))
@@ -111,17 +111,17 @@ class Recorder(CoreCommands):
 
     def _objection(self, found: NamedCommand, arguments: Sequence[bytes], keys: Sequence[bytes]) -> str | None:
         if not keys:
-            return "it needs a key"
+            return "the command requires a key"
         if len(arguments) > MOST_ARGUMENTS:
-            return f"it has {len(arguments)} arguments, and a function cannot pass on more than {MOST_ARGUMENTS}"
+            return f"{len(arguments)} arguments exceed the limit of {MOST_ARGUMENTS}; split the command"
         for key in keys:
             if why := self._allowed.objection(key):
                 return why
         return found.check and found.check(arguments)
 
     def watch(self, *names: object) -> NoReturn:
-        """Refused: redis-py has it in its clients too, where it does nothing."""
-        self._refuse("nobody who asks the mark can change anything between your reads and the pipeline: no WATCH")
+        """Not supported: raises `ReceiverError`."""
+        self._refuse("WATCH is not supported; the pipeline is already rejected if a newer holder claimed the resource")
 
     def unwatch(self) -> NoReturn:
         self.watch()
