@@ -10,8 +10,10 @@ from redis.cluster import RedisCluster
 from redis.exceptions import RedisError
 
 from .._durations import Duration
+from .._health import trial_claim
 from .._receiver import Handle, Receiver, Reply, Request, Reset
 from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, check_name
+from ._admin import health_resources
 from ._connections import ClusterConnections, Connections
 from ._keys import AllowedKeys, check_prefix, further_key
 from ._pipelines._pipeline import DEFAULT_UNDO_LIMIT, Pipeline
@@ -118,6 +120,10 @@ class RedisReceiver(Receiver):
     def put_reset(self, reset: Reset) -> None:
         """Apply a mark reset and append its record to the list ``<prefix>:{<encoded name>}:resets``."""
         self._carry_out(PutReset(self._options, self._prefix, reset))
+
+    def _check_health(self) -> None:
+        for resource in health_resources(self._client, self._prefix):
+            trial_claim(self, resource)
 
     def _handle(self, resource: str, stamps: Stamps) -> RedisHandle:
         allowed = AllowedKeys(self._prefix, resource, one_slot=isinstance(self._client, RedisCluster))
