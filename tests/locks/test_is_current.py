@@ -80,7 +80,7 @@ def test_a_stamp_that_lacks_what_zookeeper_is_asked_for_is_told_so(
 def test_what_is_no_stamp_is_refused(zk: zkfence.Client, zkfence_namespace: str) -> None:
     with FencedLock(zk, "r", namespace=zkfence_namespace) as grant:
         given: Any
-        message = r"zkfence\.connect\(\) makes, not str|Stamp\.from_headers\(.*\), not (Grant|dict)"
+        message = r"zkfence\.connect\(\).* str|Stamp\.from_headers\(.*\), got (Grant|dict)"
         for given in ((zk, grant), (zk, grant.stamp("r").to_headers()), ("127.0.0.1:2181", grant.stamp("r"))):
             with pytest.raises(TypeError, match=message):
                 zkfence.is_current(*given)
