@@ -12,7 +12,6 @@ from typing import Annotated, Final
 
 import typer
 from kazoo.hosts import collect_hosts
-from kazoo.protocol.paths import normpath
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
@@ -78,7 +77,7 @@ def check(config: Config, address: Address = None, timeout: Timeout = 10.0, as_j
 
 def _of_zookeeper(config: Config, deadline: float) -> Iterator[Finding]:
     addresses, chroot = collect_hosts(config.hosts)
-    chroot = normpath(chroot or "").rstrip("/")
+    chroot = "".join(f"/{part}" for part in (chroot or "").split("/") if part)
     servers = look_at_servers(addresses, _left(deadline) / 2, config)
     yield from (server.finding for server in servers)
     quorum = judge_quorum(servers)

@@ -34,7 +34,7 @@ class Probe:
             self._check_mismatch()
             advice = "If the server requires a client certificate, check --zk-certfile" if self.tls else ""
             raise Unhealthy(f"{'TLS ' if self.tls else ''}connection failed: {error}", advice) from None
-        if not text:
+        if self.tls and not text:
             self._check_mismatch()
         if "not currently serving" in text or "Mode: read-only" in text:
             advice = "Start the other servers, and open the ports of the server.N lines in zoo.cfg between them"
