@@ -42,7 +42,7 @@ class _Table:
 
     def fill(self, resources: Sequence[str], due: str = "NULL") -> None:
         """Insert one 200-byte entry for each name, in bulk."""
-        insert = f"INSERT INTO {self.name} ({self.key}, resource, body, added, due) VALUES "
+        insert = f"INSERT INTO {self.name} ({self.key}, resource, body, added, due) VALUES "  # noqa: S608
         for start in range(0, len(resources), _ROWS_PER_INSERT):
             rows = (
                 f"('{uuid.uuid4()}', '{name}', {self.blob.format(os.urandom(200).hex())}, '2020-01-01', {due})"
@@ -98,7 +98,7 @@ def _compare(database: str, zk: zkfence.Client, options: argparse.Namespace) -> 
                 rate, delay = (clear, blocked)[side].drain(zk, options.entries)
                 rates[side].append(rate)
                 delays[side].append(delay * 1000)
-    ratios = [loaded / baseline for baseline, loaded in zip(*rates, strict=True)]
+    ratios: list[float] = [loaded / baseline for baseline, loaded in zip(*rates, strict=True)]
     figures = "".join(f"{median(values):10.0f}" for values in (*rates, *delays))
     print(f"{database:10}{figures}{median(ratios):8.2f} ({min(ratios):.2f} to {max(ratios):.2f})", flush=True)  # noqa: T201
     return median(ratios)

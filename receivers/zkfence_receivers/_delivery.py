@@ -68,7 +68,7 @@ class Delivery:
         elif self.lost is None or (isinstance(error, Refused) and request.action in CLAIMS):
             raise error
         else:
-            raise self._unknown(f"the connection was lost, and to ask again gave: {error}") from error
+            raise self._unknown(f"the connection was lost, and the retry failed: {error}") from error
 
     def _unknown(self, reason: str) -> OutcomeUnknown:
         request = self._request
@@ -114,7 +114,7 @@ class Block:
         request, resource = self.request, self.request.resource
         committed = self.shows_in(found)
         if not (committed or aborted) and (found != self.before or request.stamp.op is None):
-            reason = "the transaction has ended, and the mark does not show how"
+            reason = "the transaction has ended, and the mark does not show whether it was committed"
             raise OutcomeUnknown(resource, request.stamp, reason, block=True)
         if by_hand and (committed or lost is None):
             raise TransactionEnded(resource, committed=committed)
@@ -126,7 +126,8 @@ class Block:
             except ZkfenceError as replaced:
                 raise replaced from lost.error
             advice = (
-                ". Was the block silent for longer than idle_timeout? Then the server has ended it: do slow work before"
+                ". The server terminates a block that is idle for longer than idle_timeout, so do slow work before "
+                "the block"
             )
             raise connection_lost(resource, lost, advice) from lost.error
 

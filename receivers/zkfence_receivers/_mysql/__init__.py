@@ -1,8 +1,15 @@
-"""MySQLReceiver: mark and data in MariaDB or MySQL, judged and changed in one transaction that has the row locked.
+"""The MariaDB and MySQL receiver: a transaction locks the mark's row, checks the token and applies the change.
 
-``_protocol`` judges and carries out a request, and ``_transaction`` the user's own SQL, over ``_connections`` to the
-server, with the SQL of ``_tables``. ``_settings`` looks whether a server keeps what it acknowledges. ``_outbox`` is
-what an outbox needs.
+- ``_receiver``: the public receiver and handle.
+- ``_protocol``: executes one request.
+- ``_connections``: pooling and forks; rejects writes after the user's SQL has ended the transaction.
+- ``_url``: parses connection URLs.
+- ``_transaction``: ``transaction()`` blocks with the user's SQL.
+- ``_joined``: those blocks on a SQLAlchemy or Django connection.
+- ``_tables``, ``_outbox_table``: tables and SQL statements.
+- ``_settings``: timeouts and durability checks.
+- ``_errors``: translates driver errors.
+- ``_outbox``: the outbox's SQL dialect.
 """
 
 from __future__ import annotations

@@ -131,9 +131,11 @@ class Session:
     def _prepare(self, connection: Connection) -> None:
         if not is_of_driver(connection):
             kind = f"{type(connection).__module__}.{type(connection).__qualname__}"
-            raise TypeError(f"the receiver's function has to return a pymysql.Connection, or mysqlclient's, not {kind}")
+            raise TypeError(
+                f"the connection factory must return a pymysql.Connection or a mysqlclient connection, got {kind}"
+            )
         if connection in _in_use:
-            raise TypeError("the receiver's function has to open a new connection each time")
+            raise TypeError("the connection factory must open a new connection each time")
         _in_use.add(connection)
         connection.autocommit(True)
         found = self.run(VARIABLES).fetchall()
@@ -142,11 +144,13 @@ class Session:
         self.run(f"SET SESSION TRANSACTION ISOLATION LEVEL {ISOLATION}")
         [(database, engine)] = self.run(_PLACE, TABLE).fetchall()
         if database is None:
-            raise StoreFailed("", "the connection names no database; it has to name that of the receiver's tables")
+            raise StoreFailed(
+                "", "the connection has no database selected; select the one that contains the receiver's tables"
+            )
         if engine is not None and text_of(engine) != "InnoDB":
             raise UnsafeStore(
                 "",
-                f"the table {TABLE} is one of {text_of(engine)}, which has no transactions, or other ones: "
+                f"the table {TABLE} uses the {text_of(engine)} engine, but InnoDB transactions are required. Run "
                 f"ALTER TABLE {TABLE} ENGINE = InnoDB",
             )
         connection.autocommit(not self._for_users)

@@ -68,23 +68,23 @@ def translate(resource: str, error: pymysql.Error | Lost | Unreachable) -> Recei
     if has_waited(error) or may_be_done_again(error):
         return StoreBusy(
             resource,
-            f"{resource!r}: another transaction kept the mark's row for the whole lock_timeout; nothing was changed "
-            f"(SHOW ENGINE INNODB STATUS tells who it is) ({text})",
+            f"{resource!r}: another transaction locked the mark's row for longer than lock_timeout; nothing was "
+            f"changed. Look for the blocking session in SHOW ENGINE INNODB STATUS ({text})",
         )
     if code in _READ_ONLY:
         return UnsafeStore(
-            resource, f"{resource!r}: the server takes no writes: is it a replica? Connect to the primary ({text})"
+            resource, f"{resource!r}: the server is read-only and may be a replica. Connect to the primary ({text})"
         )
     if code in _NO_TABLES:
         return StoreFailed(
             resource,
-            f"{resource!r}: the receiver's tables are not there; run its migration: receiver.migrate(), or the SQL of "
+            f"{resource!r}: the receiver's tables do not exist. Call receiver.migrate(), or run the SQL from "
             f"MySQLReceiver.migration() ({text})",
         )
     if code in _NO_RIGHTS:
         return StoreFailed(
             resource,
-            f"{resource!r}: the user may not do this. It needs SELECT, INSERT and UPDATE on zkfence_resources, "
-            f"and for an outbox on zkfence_outbox ({text})",
+            f"{resource!r}: permission denied. The user needs SELECT, INSERT and UPDATE on zkfence_resources, and for "
+            f"an outbox on zkfence_outbox ({text})",
         )
-    return StoreFailed(resource, f"{resource!r}: the database refused, and nothing was changed ({text})")
+    return StoreFailed(resource, f"{resource!r}: the database rejected the request, and nothing was changed ({text})")

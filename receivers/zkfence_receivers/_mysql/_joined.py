@@ -27,8 +27,8 @@ class JoinedSession(Session):
             raise TypeError(AUTOCOMMIT)
         if not joined.commits:  # idle_timeout is a setting of the connection here, and could not cover the outer part
             raise TypeError(
-                "this SQLAlchemy session was given a connection that is in a transaction, which would commit later, or "
-                "never; nothing was changed. Give it an engine, or end that transaction first"
+                "this SQLAlchemy session is bound to a connection with an open transaction, so the block could not "
+                "commit; nothing was changed. Give it an engine, or end that transaction first"
             )
         super().__init__(lambda: raw, settings, for_users=True)
         self._connection = raw
@@ -67,6 +67,6 @@ class JoinedSession(Session):
             if code_of(error) != IN_A_TRANSACTION:
                 raise
             raise TypeError(
-                "this connection was in a transaction already, which sees the rows as they were when it began, and has "
-                "been rolled back. Commit or roll back before transaction(), or do the reading inside the block"
+                "this connection was in a transaction already, which would read an old snapshot, and has been rolled "
+                "back. Commit or roll back before transaction(), or read inside the block"
             ) from None

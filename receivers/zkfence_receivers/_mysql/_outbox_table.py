@@ -5,9 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 TABLE: Final = """\
--- What is to be sent, by the relay of an Outbox. Times are UTC. ``sent``: when that was done. ``due``: when sending it
--- has failed, the time of the next try, in the year 9999 where it was set aside; no later entry of its resource is sent
--- before.
+-- Outbox entries. Times are UTC, and sent is the delivery time. After a failure, due is the time of the next attempt,
+-- or the year 9999 for a dead letter, and later entries of the resource wait.
 CREATE TABLE IF NOT EXISTS zkfence_outbox (
     id       bigint unsigned NOT NULL AUTO_INCREMENT PRIMARY KEY,
     `key`    char(36) CHARACTER SET ascii NOT NULL UNIQUE,

@@ -66,7 +66,7 @@ class Requests:
                 try:
                     session.first(statement)
                 except (pymysql.Error, Lost, Unreachable) as error:
-                    raise StoreFailed("", f"the migration has failed; what it had made stays: {error}") from error
+                    raise StoreFailed("", f"the migration failed and may be partly applied: {error}") from error
 
     def check(self) -> str:
         """Returns the server's version."""
@@ -108,7 +108,7 @@ class Requests:
             self.repeat(resource, lambda: self._reset(reset))
         except Lost as error:
             raise ReceiverError(
-                resource, f"{resource!r}: whether its mark was reset is unknown ({error}); look at it again"
+                resource, f"{resource!r}: whether the mark was reset is unknown ({error}); inspect it again"
             ) from error.error
 
     def settled(self, block: Block) -> Mark | None:
@@ -194,7 +194,7 @@ class Requests:
             with translated(resource):
                 locked = Locked(session, self._settings, resource)
                 if locked.mark != reset.before:
-                    raise ReceiverError(resource, f"{resource!r}: its mark has just changed; look at it again")
+                    raise ReceiverError(resource, f"{resource!r}: the mark was changed concurrently; inspect it again")
                 locked.put(reset.after)
                 session.run(_tables.PUT_RESET, resource.encode(), reset.to_json().encode())
             session.commit()

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
 from .._delivery import BlockRequest
+from .._durations import Duration
 from .._health import RESOURCE, trial_claim
 from .._orm import OWN_LEVEL, Claim, DjangoConnection, Joined, Session, orm_block, watch_orms
 from .._receiver import Handle, Receiver, Reply, Request, Reset
@@ -24,13 +25,12 @@ S = TypeVar("S", bound=Session | DjangoConnection)
 
 
 class MySQLReceiver(Receiver):
-    """Keeps marks and data in a database of MariaDB or MySQL, and fences your own SQL in `MySQLHandle`'s
-    ``transaction()``.
+    """Stores marks and data in MariaDB or MySQL, and fences your own SQL with `MySQLHandle.transaction`.
 
     ::
 
         store = MySQLReceiver("mysql://user:password@host/shop")
-        store.migrate()                             # once; or give the SQL of migration() to your own tool
+        store.migrate()                             # once; or run migration() with your migration tool
         with lock as grant:
             report = store.claim("report-7", grant)
             report.write(b"…")
@@ -38,41 +38,42 @@ class MySQLReceiver(Receiver):
                 with connection.cursor() as cursor:
                     cursor.execute("UPDATE …")
 
-    ``database``: an address, or a function that opens a connection, for all options that PyMySQL has: ``lambda:
-    pymysql.connect(…)``. A connection of mysqlclient's will do, too. Either names the database that has your tables;
-    the receiver's are beside them. The password may be in the environment, as ``MYSQL_PWD``. The receiver opens
-    connections when it needs them, keeps a few, and closes them; a forked child has its own.
+    ``database`` is a URL, or a function that opens a PyMySQL or mysqlclient connection, such as ``lambda:
+    pymysql.connect(…)``. It must select the database that contains your tables, where the receiver also stores its own.
+    The password can come from the ``MYSQL_PWD`` environment variable. The receiver manages a small connection pool, and
+    a forked child opens its own connections.
 
-    A request is one transaction that locks the resource's row in the table ``zkfence_resources``. A worker that stands
-    still in the middle of one is thrown out by the server after ``idle_timeout`` seconds; a request that finds the row
-    locked waits for ``lock_timeout`` seconds, which have to be more, and is `StoreBusy` then. Both are whole seconds.
+    Each request is a transaction that locks the resource's row in ``zkfence_resources``. The server terminates a
+    transaction that stalls for ``idle_timeout``. A request waits up to ``lock_timeout``, which must be longer, for a
+    locked row and then raises `StoreBusy`. Both must be whole seconds, given as a number, a string such as ``"30s"``,
+    or a ``timedelta``.
 
-    ``durability="verify"``: each request looks whether the server keeps what it acknowledges
-    (``innodb_flush_log_at_trx_commit``, ``sync_binlog``, ``innodb_doublewrite``, no ``read_only`` replica), and raises
-    `UnsafeStore` where it does not, which says how to mend it. ``"asserted"``: you know better, nothing is asked.
+    With ``durability="verify"``, each request checks ``innodb_flush_log_at_trx_commit``, ``sync_binlog``,
+    ``innodb_doublewrite`` and ``read_only``, and raises `UnsafeStore` if one is unsafe. ``durability="asserted"`` skips
+    the checks.
 
-    Guaranteed by the server, not by this class: that marks survive. Not guaranteed: anything about those who write the
-    tables past the receiver, and acknowledged marks over a failover to a replica that lags.
+    Marks are only as durable as the server: a failover to a lagging replica can lose them. Writes that bypass the
+    receiver are not fenced.
 
-    Errors of PyMySQL never come out, but for those of your own SQL in ``transaction()``: `StoreFailed` where nothing
-    was changed, `OutcomeUnknown` where that is not certain. Where a reply is lost, the receiver connects again and
-    finds out what became of it. With an address, a server that cannot be reached any more is given up after 20 to 25
-    seconds; give connections of your own a ``read_timeout``.
+    Driver errors propagate only from your own SQL in ``transaction()``. Other failures raise `StoreFailed` if nothing
+    was changed, or `OutcomeUnknown` if that is uncertain. After a lost response, the receiver reconnects and looks up
+    the outcome. With a URL, a request to an unreachable server fails after 20 to 25 seconds. On your own connections,
+    set ``read_timeout``.
     """
 
     def __init__(
         self,
         database: str | Connect,
         *,
-        lock_timeout: int = 15,
-        idle_timeout: int = 10,
+        lock_timeout: Duration = 15,
+        idle_timeout: Duration = 10,
         durability: Literal["verify", "asserted"] = "verify",
     ) -> None:
         if not isinstance(database, str) and not callable(database):
             kind = f"{type(database).__module__}.{type(database).__qualname__}"
             raise TypeError(
-                "an address (mysql://user@host/database) is needed, or a function that opens connections "
-                f"(lambda: pymysql.connect(…)), not {kind}"
+                "expected a URL (mysql://user@host/database) or a function that opens connections (lambda: "
+                f"pymysql.connect(…)), got {kind}"
             )
         settings = Settings.of(lock_timeout, idle_timeout, durability)
         self._connect = connecting_to(database) if isinstance(database, str) else database
@@ -88,7 +89,7 @@ class MySQLReceiver(Receiver):
 
     @staticmethod
     def migration() -> str:
-        """The plain SQL that makes the receiver's tables; it may be run again."""
+        """Return the idempotent SQL that creates the receiver's tables."""
         return _tables.MIGRATION
 
     def migrate(self) -> None:
@@ -96,9 +97,9 @@ class MySQLReceiver(Receiver):
         self._requests.migrate()
 
     def check(self) -> str:
-        """Look at the server's settings now, as each request does. Returns its version.
+        """Check the server's settings, as each request does, and return its version.
 
-        Raises `UnsafeStore` where a setting is known to be wrong, `StoreFailed` where the server cannot be reached.
+        Raises `UnsafeStore` if a setting is unsafe, and `StoreFailed` if the server is unreachable.
         """
         return self._requests.check()
 
@@ -112,7 +113,10 @@ class MySQLReceiver(Receiver):
         return self._requests.mark(check_name(resource, "resource"))
 
     def size(self, resource: str) -> int | None:
-        """What ``transaction()`` blocks have written is not counted."""
+        """Return the size of the resource's data in bytes, or ``None`` if it has none.
+
+        Rows written in ``transaction()`` blocks are not counted.
+        """
         return self._requests.size(check_name(resource, "resource"))
 
     def perform(self, request: Request) -> Reply:
@@ -127,7 +131,7 @@ class MySQLReceiver(Receiver):
 
 
 class MySQLHandle(Handle):
-    """A claimed resource in MariaDB or MySQL: besides reading and writing its data, your own SQL under its mark."""
+    """A claimed resource in MariaDB or MySQL. Adds `transaction` to the methods of `Handle`."""
 
     _receiver: MySQLReceiver
 
@@ -146,35 +150,37 @@ class MySQLHandle(Handle):
     def transaction(
         self, session: Session | DjangoConnection | None = None, *, isolation_level: IsolationLevel = "REPEATABLE READ"
     ) -> contextlib.AbstractContextManager[Any]:
-        """Your own SQL, in one transaction that holds the mark's row: no newer holder's claim returns before it has
-        ended, and it does not begin after one.
+        """Run your own SQL in a transaction that locks the resource's mark.
 
-        ::
+        A newer holder's claim waits for this transaction to finish, and the transaction cannot start after such a
+        claim::
 
             with handle.transaction() as connection, connection.cursor() as cursor:
                 cursor.execute("UPDATE reports SET body = %s WHERE id = 7", [body])
 
-        A clean end commits, durably. An error rolls back and goes through as it is. Savepoints are fine. COMMIT,
-        ROLLBACK and all that commits by itself (CREATE, ALTER, DROP, TRUNCATE, LOCK TABLES …) is `TransactionEnded`,
-        and the server refuses to change anything after it. If the reply to the commitment is lost, it is found out what
-        became of it: success, `StoreFailed` where nothing was applied, or, if the server cannot be asked,
-        `OutcomeUnknown`.
+        The block commits durably when it exits normally. An exception rolls it back and propagates unchanged.
+        Savepoints are supported. COMMIT, ROLLBACK and statements that commit implicitly (such as CREATE, ALTER, DROP,
+        TRUNCATE and LOCK TABLES) lead to `TransactionEnded`, and the server rejects later writes. If the block raises
+        after a commit, a note is added to its exception.
 
-        The server ends the transaction when nothing is said in it for ``idle_timeout`` seconds: do slow work before.
-        Who has lost his lock by then gets `StaleToken` or ``LockLost``, with PyMySQL's error as its cause.
+        If the response to COMMIT is lost, the receiver looks up the outcome. It raises `StoreFailed` if nothing was
+        applied, and `OutcomeUnknown` if the outcome cannot be determined.
 
-        The tables have to be InnoDB's: others keep what they were told when the transaction is rolled back. The
-        connection goes on to later blocks, with what your SQL has set in its session.
+        The server terminates a transaction that is idle for ``idle_timeout``, so do slow work before the block. A
+        worker that has lost its lock by then gets `StaleToken` or ``LockLost``, with the driver's error as the cause.
 
-        ``session``: a SQLAlchemy ``Session`` or ``Connection`` (``mysql+pymysql`` or ``mysql+mysqldb``), or one of
-        Django's database connections. Its transaction is fenced and committed; any error discards its pending changes.
-        See ``zkfence docs orm`` for objects that were loaded earlier, other connections and hooks::
+        Your tables must use InnoDB, because other engines do not roll back. Later blocks reuse the connection,
+        including any session state that your SQL has set.
 
-            with handle.transaction(django.db.connection):      # in the place of atomic(), and outside of any
+        ``session`` is a SQLAlchemy ``Session`` or ``Connection`` (``mysql+pymysql`` or ``mysql+mysqldb``), or a Django
+        database connection. Its transaction is fenced and committed, and any error discards its pending changes. See
+        ``zkfence docs orm`` for objects that were loaded earlier, other connections and hooks::
+
+            with handle.transaction(django.db.connection):      # replaces the outermost atomic()
                 Report.objects.filter(pk=7).update(body=body)
         """
         if isolation_level not in ISOLATION_LEVELS:
-            raise ValueError(f"isolation_level is one of {', '.join(ISOLATION_LEVELS)}, not {isolation_level!r}")
+            raise ValueError(f"isolation_level must be one of {', '.join(ISOLATION_LEVELS)}, got {isolation_level!r}")
         if session is not None and isolation_level != ISOLATION:
             raise ValueError(OWN_LEVEL)
         if session is None:

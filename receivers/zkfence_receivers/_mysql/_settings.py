@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from .._durations import Duration, seconds
 from ..words import UnsafeStore
 
 # The names that are there, as not every server has them all.
@@ -31,14 +32,15 @@ class Settings:
     database: str = ""
 
     @classmethod
-    def of(cls, lock_timeout: int, idle_timeout: int, durability: str) -> Settings:
+    def of(cls, lock_timeout: Duration, idle_timeout: Duration, durability: str) -> Settings:
         """Raises ValueError."""
+        lock_timeout, idle_timeout = seconds(lock_timeout, "lock_timeout"), seconds(idle_timeout, "idle_timeout")
         if durability not in ("verify", "asserted"):
-            raise ValueError(f"durability is 'verify' or 'asserted', not {durability!r}")
-        if any(int(given) != given for given in (lock_timeout, idle_timeout)) or not 1 <= idle_timeout < lock_timeout:
+            raise ValueError(f"durability must be 'verify' or 'asserted', got {durability!r}")
+        if not (lock_timeout.is_integer() and idle_timeout.is_integer()) or not 1 <= idle_timeout < lock_timeout:
             raise ValueError(
-                f"idle_timeout ({idle_timeout!r}) and lock_timeout ({lock_timeout!r}) are whole seconds, and the "
-                "second is longer: a claim has to outlast a holder that stands still in the middle of a transaction"
+                f"idle_timeout ({idle_timeout:g} s) and lock_timeout ({lock_timeout:g} s) must be positive whole "
+                "seconds, and lock_timeout must be longer, so that a claim can outlast a stalled transaction"
             )
         return cls(int(lock_timeout), int(idle_timeout), durability == "verify")
 
@@ -91,9 +93,9 @@ class Settings:
         if self.verify and (problems := _problems(*rest)):
             raise UnsafeStore(
                 resource,
-                f"this server does not keep what it acknowledges, or cannot be used, and nothing was changed: "
-                f'{"; ".join(problems)}. If you know better, say MySQLReceiver(…, durability="asserted"), or '
-                "--asserted on the command line",
+                f"this server is not durable or not usable, and nothing was changed: {'; '.join(problems)}. If the "
+                'server is durable by other means, pass durability="asserted" to MySQLReceiver, or --asserted on the '
+                "command line",
             )
         return (int(packet) - _OVERHEAD) // 2  # each byte is sent as two digits
 
@@ -112,19 +114,19 @@ def _problems(flush: str, log_bin: str, sync_binlog: str, doublewrite: str, read
     problems = []
     if flush not in ("1", "3"):
         problems.append(
-            f"innodb_flush_log_at_trx_commit is {flush}: the last second is lost with the machine. To mend it: SET "
-            "GLOBAL innodb_flush_log_at_trx_commit = 1, and the same in my.cnf"
+            f"innodb_flush_log_at_trx_commit is {flush}: a power failure can lose the last second of commits. Run SET "
+            "GLOBAL innodb_flush_log_at_trx_commit = 1, and also set it in my.cnf"
         )
     if log_bin not in _OFF and sync_binlog != "1":
         problems.append(
-            f"sync_binlog is {sync_binlog}: after a power failure, what the binary log lacks is undone. To mend it: "
-            "SET GLOBAL sync_binlog = 1, and the same in my.cnf"
+            f"sync_binlog is {sync_binlog}: after a power failure, commits that are missing from the binary log are "
+            "rolled back. Run SET GLOBAL sync_binlog = 1, and also set it in my.cnf"
         )
     if doublewrite.upper() in (*_OFF, "DETECT_ONLY"):
         problems.append(
-            f"innodb_doublewrite is {doublewrite}: a crash in the middle of a write can destroy what was there, unless "
-            "the storage writes whole pages, as ZFS does. To mend it: innodb_doublewrite = ON in my.cnf"
+            f"innodb_doublewrite is {doublewrite}: a crash during a write can corrupt data, unless the storage writes "
+            "pages atomically, as ZFS does. Set innodb_doublewrite = ON in my.cnf"
         )
     if read_only not in _OFF:
-        problems.append("it is read_only: a replica? Connect to the primary")
+        problems.append("it is read_only and may be a replica. Connect to the primary")
     return problems

@@ -9,9 +9,8 @@ from ._outbox_table import TABLE as _OUTBOX
 TABLE: Final = "zkfence_resources"
 
 MIGRATION: Final = f"""\
--- zkfence: marks and data of fenced resources, and the record of resets. It may be run again: what is there stays.
--- A row's mark is for ever: without it an older holder is accepted again.
--- Names are UTF-8 in binary columns, as a collation takes 'a', 'A' and 'a ' for the same.
+-- zkfence: marks, data and the reset log. This migration is idempotent. Never delete a mark: stale holders would be
+-- accepted again. Names are UTF-8 in binary columns, because a collation treats 'a', 'A' and 'a ' as equal.
 CREATE TABLE IF NOT EXISTS zkfence_resources (
     resource varbinary(255) NOT NULL PRIMARY KEY,
     mark     blob,

@@ -123,7 +123,7 @@ class Transactions:
         try:
             found = self._requests.repeat(resource, lambda: self._requests.settled(block))
         except (Lost, ReceiverError) as error:
-            reason = f"the connection was lost, and then: {error}"
+            reason = f"the connection was lost, and checking the outcome failed: {error}"
             raise OutcomeUnknown(resource, stamp, reason, block=True) from error
         aborted = lost is not None and under_way and not committing
         block.decide(found, lost, by_hand=not committing, aborted=aborted)

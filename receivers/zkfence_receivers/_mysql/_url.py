@@ -45,14 +45,14 @@ def _options(url: str) -> dict[str, Any]:
     database = unquote(parts.path.removeprefix("/"))
     if not _SCHEMES.match(url) or not database or "/" in database or parts.fragment:
         raise ValueError(
-            "this is no address of a MySQL or MariaDB database: type mysql://user@host/database, with a password's "
-            "@, :, /, ? and # as %40, %3A, %2F, %3F and %23"
+            "invalid MySQL or MariaDB URL: use mysql://user@host/database, and encode @, :, /, ? and # in the "
+            "password as %40, %3A, %2F, %3F and %23"
         )
     further = dict(parse_qsl(parts.query, keep_blank_values=True))
     if unknown := sorted(further.keys() - set(_OPTIONS)):
         raise ValueError(
-            f"an address may end with {', '.join(_OPTIONS)}, not with {', '.join(unknown)}. For others, give a "
-            "function: MySQLReceiver(lambda: pymysql.connect(…))"
+            f"unknown URL option {', '.join(unknown)}; the connection options are {', '.join(_OPTIONS)}. For others, "
+            "pass a connection factory: MySQLReceiver(lambda: pymysql.connect(…))"
         )
     return {
         **further,

@@ -1,9 +1,15 @@
 """``transaction(session)``: one contract for SQLAlchemy and Django on every database (``docs/orm.md``).
 
 A database supplies a *fence*: a context manager on a driver connection that locks the mark on entry, and verifies and
-commits on exit. Everything about the ORM is here. ``_block`` has the rule, and ``_sqlalchemy`` and ``_django`` adapt it
-to each ORM. ``_guard`` catches writes through other connections. ``_sqlalchemy_objects`` and ``_django_objects`` catch
-objects that were loaded too early. ``_entry`` picks the adapter, and imports no ORM that the program has not imported.
+commits on exit. This package contains everything that is specific to an ORM.
+
+- ``_block``: the contract.
+- ``_entry``: selects the adapter and bridges to asyncio. It imports no ORM that the program has not imported.
+- ``_sqlalchemy``, ``_django``: how each ORM begins, commits and runs hooks.
+- ``_sqlalchemy_objects``, ``_django_objects``: check objects that were loaded before the block.
+- ``_sqlalchemy_history``: records when and how an object was loaded.
+- ``_sqlalchemy_compare``: compares an object with its row.
+- ``_guard``: detects writes on other connections.
 """
 
 from __future__ import annotations

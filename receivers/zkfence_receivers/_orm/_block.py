@@ -13,11 +13,11 @@ from typing import Any, Final, TypeAlias
 from ..words import ReceiverError, Stamps, TransactionEnded
 from ._guard import Guard
 
-WRONG_DRIVER: Final = "a session or connection on {} is needed, not one on {}"
+WRONG_DRIVER: Final = "expected a session or connection that uses {}, got one that uses {}"
 AUTOCOMMIT: Final = "the SQLAlchemy session is in AUTOCOMMIT mode, where every statement is a transaction of its own"
 OWN_LEVEL: Final = (
-    "a session has its own isolation level: set it on its engine or connection (execution_options(isolation_level=…)), "
-    "and leave it out here"
+    "a session has its own isolation level: omit isolation_level here, and set it on the engine or connection with "
+    "execution_options(isolation_level=…)"
 )
 
 

@@ -54,9 +54,10 @@ class DjangoBlock(OrmBlock):
         if self._connection.in_atomic_block:
             self.claim.stamps.check_turn()
             raise TypeError(
-                "this Django connection is already inside an atomic block, which would commit later, or never: call "
-                f"transaction() outside of it (@transaction.non_atomic_requests(using={self._connection.alias!r}) for "
-                "a view under ATOMIC_REQUESTS, TransactionTestCase for a test). atomic blocks inside it are fine"
+                "this Django connection is already inside an atomic block, so transaction() could not commit. Call "
+                f"it outside atomic(): use @transaction.non_atomic_requests(using={self._connection.alias!r}) for a "
+                "view under ATOMIC_REQUESTS, and TransactionTestCase for a test. You can nest atomic() inside "
+                "transaction()"
             )
 
     def _begin(self) -> Joined:

@@ -107,8 +107,8 @@ class _Awaited:
 
 
 def _not_a_session(wanted: str, given: object) -> TypeError:
-    hint = "; call it, and give what it returns" if callable(given) else ""  # a scoped_session, a sessionmaker
-    return TypeError(f"a SQLAlchemy {wanted} is needed, not {type(given).__name__}{hint}")
+    hint = "; call it and pass the result" if callable(given) else ""  # a scoped_session, a sessionmaker
+    return TypeError(f"expected a SQLAlchemy {wanted}, got {type(given).__name__}{hint}")
 
 
 def driver_connection(given: Any) -> Any:

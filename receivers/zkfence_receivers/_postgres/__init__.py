@@ -1,9 +1,16 @@
-"""PostgresReceiver: mark and data in PostgreSQL, judged and changed in one transaction that holds the mark's row.
+"""The PostgreSQL receiver: a transaction locks the mark's row, checks the token and applies the change.
 
-``_protocol`` judges and carries out a request under the ``_lock`` of the mark's row, in the ``_steps`` that
-``_connections`` executes, with the SQL of ``_schema``. ``_transaction`` is for the user's own SQL, ``_joined`` for
-SQL through a session of SQLAlchemy's or Django's. ``_outbox`` is what an outbox needs. ``_settings`` looks whether a
-server keeps what it acknowledges.
+- ``_receiver``, ``_receiver_async``: the public receivers and handles.
+- ``_protocol``: executes one request, without I/O.
+- ``_steps``: the operations that the protocol requests from a connection.
+- ``_connections``, ``_connections_async``: run those steps; pooling, reconnects and forks.
+- ``_lock``: locks the mark's row and terminates stalled transactions.
+- ``_transaction``: ``transaction()`` blocks with the user's SQL.
+- ``_joined``, ``_joined_async``: those blocks on a SQLAlchemy or Django connection.
+- ``_schema``: tables and SQL statements.
+- ``_settings``: timeouts and durability checks.
+- ``_errors``: translates psycopg errors.
+- ``_outbox``: the outbox's SQL dialect.
 """
 
 from __future__ import annotations

@@ -51,8 +51,8 @@ _DEADLINES: Final[dict[str, Any]] = {
 }
 WHO_ANSWERS: Final = "SELECT pg_backend_pid()"
 IN_A_BLOCK: Final = (
-    "the receiver has one connection, and it is in a transaction() of this very thread or task: use the block's "
-    "connection, call after the block, or give the receiver a pool. Nothing was changed"
+    "the receiver has one connection, and a transaction() in this thread or task is using it. Use the block's "
+    "connection, make the call after the block, or give the receiver a pool. Nothing was changed"
 )
 # By forked children: both would read each other's answers. Kept, or psycopg would say that nobody has closed them.
 LEFT_TO_PARENT: Final[list[Connection | AsyncConnection]] = []
@@ -211,7 +211,7 @@ def connections_of(given: Given) -> Connections:
     if isinstance(given, str):
         return OwnConnections(check_conninfo(given))
     kind = f"{type(given).__module__}.{type(given).__qualname__}"
-    raise TypeError(f"a psycopg_pool.ConnectionPool, a psycopg.Connection or a conninfo string is needed, not {kind}")
+    raise TypeError(f"expected a psycopg_pool.ConnectionPool, a psycopg.Connection or a conninfo string, got {kind}")
 
 
 def check_conninfo(conninfo: str) -> str:
@@ -224,8 +224,8 @@ def check_conninfo(conninfo: str) -> str:
     host, port = str(parts.get("host") or ""), str(parts.get("port") or "")
     if "@" in host[1:] or not re.fullmatch(r"[\d,]*", port, re.ASCII):  # one in front makes it an abstract socket
         raise ValueError(
-            "this is no address of a PostgreSQL database: type postgresql://user@host/database, or 'host=… dbname=…', "
-            "with a password's @, : and / as %40, %3A and %2F"
+            "invalid PostgreSQL connection string: use postgresql://user@host/database or 'host=… dbname=…'. In a "
+            "URL, encode @, : and / in the password as %40, %3A and %2F"
         )
     return conninfo
 
@@ -258,12 +258,11 @@ def has_own_session(connection: Connection) -> bool:
 def check_idle(closed: bool, status: int) -> None:
     """Whether a connection that the user has given can be used now."""
     if closed:
-        raise psycopg.OperationalError("the connection that the receiver was given is closed")
+        raise psycopg.OperationalError("the connection passed to the receiver is closed")
     if status != TransactionStatus.IDLE:
         raise StoreFailed(
             "",
-            "the connection that the receiver was given is in the middle of a transaction of yours: commit it first. "
-            "Nothing was changed",
+            "the connection passed to the receiver has an open transaction: commit it first. Nothing was changed",
         )
 
 

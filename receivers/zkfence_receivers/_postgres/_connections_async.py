@@ -197,7 +197,7 @@ def connections_of(given: Given) -> Connections:
         return OwnConnections(check_conninfo(given))
     kind = f"{type(given).__module__}.{type(given).__qualname__}"
     raise TypeError(
-        f"a psycopg_pool.AsyncConnectionPool, a psycopg.AsyncConnection or a conninfo string is needed, not {kind}"
+        f"expected a psycopg_pool.AsyncConnectionPool, a psycopg.AsyncConnection or a conninfo string, got {kind}"
     )
 
 

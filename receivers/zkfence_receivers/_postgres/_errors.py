@@ -22,8 +22,8 @@ def busy(resource: str) -> StoreBusy:
     """For a mark whose row did not become free."""
     return StoreBusy(
         resource,
-        f"{resource!r}: another transaction kept the mark's row for the whole lock_timeout; nothing was changed "
-        "(pg_stat_activity shows who it is)",
+        f"{resource!r}: another transaction locked the mark's row for longer than lock_timeout; nothing was changed. "
+        "Look for the blocking session in pg_stat_activity",
     )
 
 
@@ -37,30 +37,30 @@ def translate(resource: str, error: psycopg.Error | Lost | Unreachable) -> Recei
     if isinstance(error, errors.LockNotAvailable | errors.QueryCanceled):
         return StoreBusy(
             resource,
-            f"{resource!r}: the server gave up before it was done, and nothing was changed: others have locked what it "
-            f"needs, or the role's statement_timeout is too short for it ({text})",
+            f"{resource!r}: the server cancelled the statement, and nothing was changed. Either another session holds "
+            f"a conflicting lock, or the role's statement_timeout is too short ({text})",
         )
     if isinstance(error, errors.DivisionByZero):
         return UnsafeStore(
             resource,
-            f"{resource!r}: the mark's row did not take its change, and nothing was changed: a trigger, a rule or a "
-            "row-level policy on the table marks keeps it as it is; remove that",
+            f"{resource!r}: the mark could not be updated, and nothing was changed. Remove the trigger, rule or "
+            "row-level policy that suppresses updates on the marks table",
         )
     if isinstance(error, errors.ReadOnlySqlTransaction | errors.FeatureNotSupported):
         # "cannot set transaction read-write mode during recovery" is called a feature that is not supported.
         return UnsafeStore(
-            resource, f"{resource!r}: the server takes no writes: is it a standby? Connect to the primary ({text})"
+            resource, f"{resource!r}: the server is read-only and may be a standby. Connect to the primary ({text})"
         )
     if isinstance(error, _NOT_MIGRATED):
         return StoreFailed(
             resource,
-            f"{resource!r}: the receiver's tables are not there; run its migration: receiver.migrate(), or the SQL of "
+            f"{resource!r}: the receiver's tables do not exist. Call receiver.migrate(), or run the SQL from "
             f"PostgresReceiver.migration(schema=…) ({text})",
         )
     if isinstance(error, errors.InsufficientPrivilege):
         return StoreFailed(
             resource,
-            f"{resource!r}: the role may not do this. It needs USAGE on the receiver's schema, SELECT, INSERT and "
-            f"UPDATE on marks and outbox, the same and DELETE on data, EXECUTE on write_next ({text})",
+            f"{resource!r}: permission denied. The role needs USAGE on the receiver's schema; SELECT, INSERT and "
+            f"UPDATE on marks and outbox; those and DELETE on data; and EXECUTE on write_next ({text})",
         )
-    return StoreFailed(resource, f"{resource!r}: the database refused, and nothing was changed ({text})")
+    return StoreFailed(resource, f"{resource!r}: the database rejected the request, and nothing was changed ({text})")

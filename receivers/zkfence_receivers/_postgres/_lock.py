@@ -27,7 +27,7 @@ def check_isolation_level(level: str, *, joined: bool) -> None:
     if joined and level != ISOLATION_LEVELS[0]:
         raise ValueError(OWN_LEVEL)
     if level not in ISOLATION_LEVELS:
-        raise ValueError(f"isolation_level is one of {', '.join(ISOLATION_LEVELS)}, not {level!r}")
+        raise ValueError(f"isolation_level must be one of {', '.join(ISOLATION_LEVELS)}, got {level!r}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,8 @@ def lock(
             replaced = True
             yield Reconnect()
     raise StoreFailed(
-        resource, f"{resource!r}: {_LOCK_ATTEMPTS} times in a row others were faster; nothing was changed"
+        resource,
+        f"{resource!r}: {_LOCK_ATTEMPTS} attempts in a row conflicted with other transactions; nothing was changed",
     )
 
 
@@ -116,6 +117,8 @@ def _lock_once(
         return Locked(None, data_present=bool(present.rows))
     if not found.rows:
         raise MarkCorrupt(
-            resource, "the table marks takes no row for it (a trigger, a rule, a policy?), or somebody deletes it again"
+            resource,
+            "its row cannot be inserted into the marks table (check triggers, rules and policies), or another "
+            "client keeps deleting it",
         )
     return Locked(mark_of(resource, found.rows[0]))

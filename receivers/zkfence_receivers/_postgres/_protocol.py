@@ -48,7 +48,7 @@ class Protocol:
         try:
             yield Send((Statement(self.tables.migration().encode()),), alone=True)
         except (psycopg.Error, Lost, Unreachable) as error:
-            raise StoreFailed("", f"the migration has failed, and changed nothing: {error}") from error
+            raise StoreFailed("", f"the migration failed, and nothing was changed: {error}") from error
 
     def mark(self, resource: str) -> Steps[Mark | None]:
         rows = yield from self.look(resource, self.tables.mark(resource))
@@ -76,7 +76,7 @@ class Protocol:
     def put_reset(self, reset: Reset) -> Steps[None]:
         resource, tables = reset.resource, self.tables
         self.cache.forget(resource)
-        changed = ReceiverError(resource, f"{resource!r}: its mark has just changed; look at it again")
+        changed = ReceiverError(resource, f"{resource!r}: the mark was changed concurrently; inspect it again")
         try:
             locked = yield from lock(tables, self.settings, resource, None, "READ COMMITTED")
             if locked.mark != reset.before:
@@ -188,7 +188,7 @@ class Protocol:
             recorded, _ = yield Send((self.tables.recorded(resource, reset.to_json()),), commit=True)
         except (psycopg.Error, Lost, Unreachable, ReceiverError) as error:
             raise ReceiverError(
-                resource, f"{resource!r}: whether its mark was reset is unknown ({lost}); look at it again"
+                resource, f"{resource!r}: whether the mark was reset is unknown ({lost}); inspect it again"
             ) from error
         if not recorded.rows or locked.mark is None:
             raise translate(resource, lost) from lost.error

@@ -10,6 +10,7 @@ from typing import Any, Literal, TypeVar, overload
 import psycopg
 
 from .._delivery import BlockRequest
+from .._durations import Duration
 from .._health import RESOURCE, trial_claim
 from .._open_blocks import OpenBlock
 from .._orm import Claim, DjangoConnection, Joined, Session, orm_block, warning_of_orm_writes, watch_orms
@@ -30,47 +31,47 @@ S = TypeVar("S", bound=Session | DjangoConnection)
 
 
 class PostgresReceiver(Receiver):
-    """Keeps marks and data in a PostgreSQL database (13 or newer), and fences your own SQL in `PostgresHandle`'s
-    ``transaction()``.
+    """Stores marks and data in PostgreSQL 13 or later, and fences your own SQL with `PostgresHandle.transaction`.
 
     ::
 
         store = PostgresReceiver(pool)              # a ConnectionPool, a Connection or "host=… dbname=…"
-        store.migrate()                             # once; or give the SQL of migration() to your own tool
+        store.migrate()                             # once; or run migration() with your migration tool
         with lock as grant:
             report = store.claim("report-7", grant)
             report.write(b"…")
             with report.transaction() as conn:      # your own tables, under the same mark
                 conn.execute("UPDATE …")
 
-    A pool or a connection stays yours to close; of a conninfo string the receiver opens connections when it needs them,
-    and closes them; a forked child has its own, but a pool or a connection of yours has to be made after the fork. One
-    connection is shared by turns, by all receivers that have it: a request in the middle of a ``transaction()`` of the
-    same thread is `StoreBusy`. Whatever your connections are set to (autocommit, row factories, isolation level), they
-    are as before afterwards. A transaction pooler (PgBouncer) may stand in between: there is no session state.
+    With a connection string, the receiver opens and closes connections as needed, and a forked child opens its own. If
+    you pass a pool or a connection, create it after any fork and close it yourself. Its settings (autocommit, row
+    factory, isolation level) are preserved. Receivers that share a single connection use it one at a time, so a request
+    inside a ``transaction()`` of the same thread raises `StoreBusy`. There is no session state, so transaction poolers
+    such as PgBouncer work.
 
-    A request is one transaction that locks the resource's row in the table ``marks``, in the schema ``schema``. A
-    worker that stands still in the middle of one is thrown out by the server after ``idle_timeout`` seconds; a request
-    that finds the row locked waits for ``lock_timeout`` seconds, which have to be more, and is `StoreBusy` then. What
-    the server's clock does not see (a worker that stands still in the middle of a COPY, or of a large result) is thrown
-    out by a claim that has waited for so long (``pg_terminate_backend``, so both have to be of one role); it then waits
-    once more.
+    Each request is a transaction that locks the resource's row in the ``marks`` table of ``schema``. The server
+    terminates a transaction that stalls for ``idle_timeout``. A request waits up to ``lock_timeout``, which must be
+    longer, for a locked row and then raises `StoreBusy`. Both accept seconds, a string such as ``"30s"``, or a
+    ``timedelta``. The server's timeout does not cover a worker that stalls during a COPY or a large result. In that
+    case a claim that has waited for ``lock_timeout`` terminates the session with ``pg_terminate_backend``, which
+    requires the same role or ``pg_signal_backend``, and waits once more.
 
-    ``durability="verify"``: each request looks whether the server keeps what it acknowledges (``fsync`` and
-    ``full_page_writes`` on, no standby), and raises `UnsafeStore` where it does not, which says how to mend it. Where
-    the server does not tell, the receiver works, warns with `UnverifiedStore`, and `durability` says so. A
-    ``synchronous_commit = off`` of the role or the database is overruled for the receiver's transactions.
-    ``durability="asserted"``: you know better, nothing is asked.
+    With ``durability="verify"``, each request checks that ``fsync`` and ``full_page_writes`` are on and that the server
+    is not a standby, and raises `UnsafeStore` otherwise. If the server does not report these settings, the receiver
+    continues with an `UnverifiedStore` warning; see `durability`. ``durability="asserted"`` skips the checks. The
+    receiver overrides ``synchronous_commit = off`` for its transactions.
 
-    Guaranteed by the server, not by this class: that marks survive. Not guaranteed: anything about those who write the
-    tables past the receiver, and acknowledged marks over a failover to an asynchronous standby.
+    Marks are only as durable as the server: a failover to an asynchronous standby can lose them. Writes that bypass the
+    receiver are not fenced.
 
-    Errors of psycopg never come out, but for those of your own SQL in ``transaction()``: `StoreFailed` where nothing
-    was changed, `OutcomeUnknown` where that is not certain. Where a reply is lost, the receiver connects again and asks
-    what became of it; there is no deadline but the connection's own (``tcp_user_timeout``, ``connect_timeout``). Those
-    that the receiver opens give up a server that cannot be reached any more after 20 to 25 seconds (a request tries
-    twice), unless the conninfo string itself says otherwise: what a service file says of ``tcp_user_timeout`` and
-    ``keepalives_…`` does not count. Give your own such options too: the system's default is a quarter of an hour.
+    Driver errors propagate only from your own SQL in ``transaction()``. Other failures raise `StoreFailed` if nothing
+    was changed, or `OutcomeUnknown` if that is uncertain. After a lost response, the receiver reconnects and looks up
+    the outcome.
+
+    With a connection string, a request to an unreachable server fails after two attempts, or 20 to 25 seconds. You can
+    override ``tcp_user_timeout`` and ``keepalives_…`` in the string, but not in a service file. On your own
+    connections, set ``tcp_user_timeout`` and ``connect_timeout``: the receiver adds no deadline, and the system default
+    is about 15 minutes.
     """
 
     def __init__(
@@ -78,8 +79,8 @@ class PostgresReceiver(Receiver):
         database: Given,
         *,
         schema: str = "zkfence",
-        lock_timeout: float = 15.0,
-        idle_timeout: float = 10.0,
+        lock_timeout: Duration = 15.0,
+        idle_timeout: Duration = 10.0,
         durability: Literal["verify", "asserted"] = "verify",
     ) -> None:
         self._connections = connections_of(database)
@@ -91,23 +92,25 @@ class PostgresReceiver(Receiver):
 
     @property
     def durability(self) -> Durability:
-        """What is known of the server's settings: ``"verified"``, ``"unverified"`` (before the first request, or where
-        they cannot be found out) or ``"asserted"`` by you."""
+        """The result of the durability check: ``"verified"``, ``"unverified"`` or ``"asserted"``.
+
+        It is ``"unverified"`` before the first request, and if the server does not report its settings.
+        """
         return self._protocol.settings.durability
 
     @staticmethod
     def migration(*, schema: str = "zkfence") -> str:
-        """The plain SQL that makes the receiver's tables and its one function; it may be run again."""
+        """Return the idempotent SQL that creates the receiver's tables and function."""
         return Tables(schema).migration()
 
     def migrate(self) -> None:
-        """Run `migration`. The role needs CREATE on the database, or an existing schema of its own."""
+        """Run `migration`. The role must have CREATE on the database, or own the existing schema."""
         self._run(self._protocol.migrate())
 
     def check(self) -> Durability:
-        """Look at the server's settings now, as each request does, and return `durability`.
+        """Check the server's settings, as each request does, and return `durability`.
 
-        Raises `UnsafeStore` where a setting is known to be wrong, `StoreFailed` where the server cannot be reached.
+        Raises `UnsafeStore` if a setting is unsafe, and `StoreFailed` if the server is unreachable.
         """
         self._run(self._protocol.check())
         return self.durability
@@ -122,7 +125,10 @@ class PostgresReceiver(Receiver):
         return self._run(self._protocol.mark(check_name(resource, "resource")))
 
     def size(self, resource: str) -> int | None:
-        """What ``transaction()`` blocks have written is not counted."""
+        """Return the size of the resource's data in bytes, or ``None`` if it has none.
+
+        Rows written in ``transaction()`` blocks are not counted.
+        """
         return self._run(self._protocol.size(check_name(resource, "resource")))
 
     def perform(self, request: Request) -> Reply:
@@ -170,7 +176,7 @@ class PostgresReceiver(Receiver):
 
 
 class PostgresHandle(Handle):
-    """A claimed resource in PostgreSQL: besides reading and writing its data, your own SQL under its mark."""
+    """A claimed resource in PostgreSQL. Adds `transaction` to the methods of `Handle`."""
 
     _receiver: PostgresReceiver
 
@@ -189,33 +195,34 @@ class PostgresHandle(Handle):
     def transaction(
         self, session: Session | DjangoConnection | None = None, *, isolation_level: IsolationLevel = "READ COMMITTED"
     ) -> contextlib.AbstractContextManager[Any]:
-        """Your own SQL, in one transaction that holds the mark's row: no newer holder's claim returns before it has
-        ended, and it does not begin after one.
+        """Run your own SQL in a transaction that locks the resource's mark.
 
-        ::
+        A newer holder's claim waits for this transaction to finish, and the transaction cannot start after such a
+        claim::
 
             with handle.transaction() as conn:      # a psycopg.Connection, in a transaction
                 conn.execute("UPDATE reports SET body = %s WHERE id = 7", [body])
 
-        A clean end commits, durably. An error rolls back and goes through as it is; psycopg's errors at the commitment
-        (a deferred constraint, a serialization failure) come out too, and nothing is kept. Savepoints
-        (``conn.transaction()``) are fine. A COMMIT or ROLLBACK by hand is `TransactionEnded`, and changes after it are
-        refused; where the block raises an error of its own after a COMMIT, that gets a note. If the reply to the
-        commitment is lost, it is found out what became of it: success, `StoreFailed` where nothing was applied, or, if
-        the server cannot be asked, `OutcomeUnknown`.
+        The block commits durably when it exits normally. An exception rolls it back and propagates unchanged, as do
+        psycopg errors at commit, such as a deferred constraint or a serialization failure. Savepoints
+        (``conn.transaction()``) are supported. An explicit COMMIT or ROLLBACK leads to `TransactionEnded`, and later
+        writes are rejected. If the block raises after an explicit COMMIT, a note is added to its exception.
 
-        The server ends the transaction when nothing is said in it for ``idle_timeout`` seconds: do slow work before.
-        Who has lost his lock by then gets `StaleToken` or ``LockLost``, with psycopg's error as its cause.
+        If the response to COMMIT is lost, the receiver looks up the outcome. It raises `StoreFailed` if nothing was
+        applied, and `OutcomeUnknown` if the outcome cannot be determined.
 
-        ``session``: a SQLAlchemy ``Session`` or ``Connection`` (``postgresql+psycopg``), or one of
-        Django's database connections. Its transaction is fenced and committed; any error discards its pending changes.
-        See ``zkfence docs orm`` for objects that were loaded earlier, other connections and hooks::
+        The server terminates a transaction that is idle for ``idle_timeout``, so do slow work before the block. A
+        worker that has lost its lock by then gets `StaleToken` or ``LockLost``, with the driver's error as the cause.
 
-            with handle.transaction(django.db.connection):      # in the place of atomic(), and outside of any
+        ``session`` is a SQLAlchemy ``Session`` or ``Connection`` (``postgresql+psycopg``), or a Django database
+        connection. Its transaction is fenced and committed, and any error discards its pending changes. See ``zkfence
+        docs orm`` for objects that were loaded earlier, other connections and hooks::
+
+            with handle.transaction(django.db.connection):      # replaces the outermost atomic()
                 Report.objects.filter(pk=7).update(body=body)
 
-        The row lock is what fences; any isolation level will do. The lock is taken before your first statement. A
-        grant's block is left in the thread that has entered it; a `caller`'s may be left in another one.
+        The row is locked before your first statement, so every isolation level is safe. A block that uses a grant must
+        exit in the thread that entered it; one that uses a `caller` may exit in another thread.
         """
         check_isolation_level(isolation_level, joined=session is not None)
         if session is None:

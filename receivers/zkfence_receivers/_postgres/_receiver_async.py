@@ -10,6 +10,7 @@ from typing import Any, Literal, TypeVar, overload
 import psycopg
 
 from .._delivery import BlockRequest
+from .._durations import Duration
 from .._open_blocks import OpenBlock
 from .._orm import AsyncSession, Claim, Joined, async_orm_block, warning_of_orm_writes, watch_orms
 from .._receiver import Reply, Request, Reset
@@ -30,10 +31,11 @@ S = TypeVar("S", bound=AsyncSession)
 
 
 class PostgresReceiver(Receiver):
-    """`zkfence_receivers.PostgresReceiver` for asyncio, on a ``psycopg_pool.AsyncConnectionPool``, a
-    ``psycopg.AsyncConnection`` or a conninfo string: the same tables, guarantees, parameters and errors.
+    """The asyncio version of `zkfence_receivers.PostgresReceiver`.
 
-    A cancelled request is cancelled on the server too, where it has not ended yet.
+    Accepts a ``psycopg_pool.AsyncConnectionPool``, a ``psycopg.AsyncConnection`` or a connection string. Tables,
+    guarantees, parameters and errors are the same. Cancelling a request also cancels it on the server if it is still
+    running.
     """
 
     def __init__(
@@ -41,8 +43,8 @@ class PostgresReceiver(Receiver):
         database: Given,
         *,
         schema: str = "zkfence",
-        lock_timeout: float = 15.0,
-        idle_timeout: float = 10.0,
+        lock_timeout: Duration = 15.0,
+        idle_timeout: Duration = 10.0,
         durability: Literal["verify", "asserted"] = "verify",
     ) -> None:
         self._connections = connections_of(database)
@@ -54,20 +56,20 @@ class PostgresReceiver(Receiver):
 
     @property
     def durability(self) -> Durability:
-        """As `zkfence_receivers.PostgresReceiver.durability`."""
+        """See `zkfence_receivers.PostgresReceiver.durability`."""
         return self._protocol.settings.durability
 
     @staticmethod
     def migration(*, schema: str = "zkfence") -> str:
-        """As `zkfence_receivers.PostgresReceiver.migration`."""
+        """See `zkfence_receivers.PostgresReceiver.migration`."""
         return Tables(schema).migration()
 
     async def migrate(self) -> None:
-        """As `zkfence_receivers.PostgresReceiver.migrate`."""
+        """See `zkfence_receivers.PostgresReceiver.migrate`."""
         await self._run(self._protocol.migrate())
 
     async def check(self) -> Durability:
-        """As `zkfence_receivers.PostgresReceiver.check`."""
+        """See `zkfence_receivers.PostgresReceiver.check`."""
         await self._run(self._protocol.check())
         return self.durability
 
@@ -81,7 +83,7 @@ class PostgresReceiver(Receiver):
         return await self._run(self._protocol.mark(check_name(resource, "resource")))
 
     async def size(self, resource: str) -> int | None:
-        """What ``transaction()`` blocks have written is not counted."""
+        """See `zkfence_receivers.PostgresReceiver.size`."""
         return await self._run(self._protocol.size(check_name(resource, "resource")))
 
     async def perform(self, request: Request) -> Reply:
@@ -143,10 +145,11 @@ class PostgresHandle(Handle):
     def transaction(
         self, session: AsyncSession | None = None, *, isolation_level: IsolationLevel = "READ COMMITTED"
     ) -> contextlib.AbstractAsyncContextManager[Any]:
-        """Your own SQL, in one transaction that holds the mark's row: ``async with handle.transaction() as conn:``.
+        """Run your own SQL in a fenced transaction: ``async with handle.transaction() as conn:``.
 
-        As the blocking handle's, with a ``psycopg.AsyncConnection``. ``session``: a SQLAlchemy ``AsyncSession``. A
-        cancellation rolls back; one that comes while the commitment is under way may be too late for that.
+        Works like the synchronous version, but yields a ``psycopg.AsyncConnection``, and ``session`` is a SQLAlchemy
+        ``AsyncSession``. Cancellation rolls the transaction back. If the commit is already in progress, it may still
+        succeed.
         """
         check_isolation_level(isolation_level, joined=session is not None)
         if session is None:

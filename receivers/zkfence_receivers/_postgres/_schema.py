@@ -17,18 +17,18 @@ MARK_FORMAT: Final = 1
 _NAMES: Final = ("marks", "data", "resets", "outbox", "write_next")
 
 _MIGRATION: Final = """\
--- zkfence: marks, data and the record of resets. May be run again: it changes nothing that is there.
--- One statement, so that it is atomic both on its own and inside a migration tool's transaction.
+-- zkfence: marks, data and the reset log. This migration is idempotent. It is a single statement, so it is atomic both
+-- on its own and inside a migration tool's transaction.
 DO $migration$ BEGIN
-PERFORM pg_advisory_xact_lock(7305450180911529061);  -- two that run it at once take turns
+PERFORM pg_advisory_xact_lock(7305450180911529061);  -- serializes concurrent migrations
 
--- CREATE SCHEMA IF NOT EXISTS asks for the right to make one, even where it is there.
+-- CREATE SCHEMA IF NOT EXISTS requires the CREATE privilege even if the schema exists.
 IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {name}) THEN CREATE SCHEMA {schema}; END IF;
 
--- The high-water marks. A row is for ever: without it an older holder is accepted again.
--- Names are printable ASCII: all else, and '%', is %XX of its UTF-8. Compared by bytes, whatever the system's locales.
--- No CHECK: the server compiles each anew for every write, and a receiver that reads what none of them can have written
--- (a token below 1, or below the one that wrote, an op out of its range) refuses everything.
+-- The high-water marks. Never delete a row: stale holders would be accepted again. In names, '%' and everything outside
+-- printable ASCII is percent-encoded UTF-8. Names are compared bytewise in every locale. There are no CHECK
+-- constraints, because the server recompiles them for every write. Instead, a receiver rejects all requests if it reads
+-- an invalid mark.
 CREATE TABLE IF NOT EXISTS {marks} (
     resource text COLLATE "C" PRIMARY KEY,
     v        integer NOT NULL,
@@ -52,8 +52,8 @@ CREATE TABLE IF NOT EXISTS {resets} (
     record   text NOT NULL
 );
 
--- What is to be sent, by the relay of an Outbox. ``sent``: when that was done. ``due``: when sending it has failed, the
--- time of the next try, 'infinity' where it was set aside; no later entry of its resource is sent before.
+-- Outbox entries. sent is the delivery time. After a failure, due is the time of the next attempt, or 'infinity' for a
+-- dead letter, and later entries of the resource wait.
 CREATE TABLE IF NOT EXISTS {outbox} (
     key      uuid PRIMARY KEY DEFAULT gen_random_uuid(),
     id       bigint GENERATED ALWAYS AS IDENTITY,
@@ -69,8 +69,8 @@ CREATE TABLE IF NOT EXISTS {outbox} (
 CREATE INDEX IF NOT EXISTS outbox_waiting ON {outbox} (id) WHERE sent IS NULL;
 CREATE INDEX IF NOT EXISTS outbox_failed ON {outbox} (resource) WHERE due IS NOT NULL;
 
--- The next write of a holder whose last request is known: one round trip. It judges nothing; it does what the receiver
--- has judged, if the mark still is what the receiver has judged by.
+-- Applies a holder's next write in one round trip. The receiver has already checked it against a cached mark, so this
+-- function only verifies that the mark is unchanged.
 CREATE OR REPLACE FUNCTION {write_next}(
     its_resource text, its_token bigint, its_lock text, its_holder text, last_op bigint, last_digest text,
     next_op bigint, next_digest text, next_data bytea, lock_timeout text, verify boolean
@@ -147,7 +147,7 @@ class Tables:
 
     def __init__(self, schema: str) -> None:
         if not schema or "\0" in schema:
-            raise ValueError(f"a schema's name is text, not {schema!r}")
+            raise ValueError(f"schema must be a non-empty string without NUL characters, got {schema!r}")
         quoted = {name: sql.Identifier(schema, name).as_string(None) for name in _NAMES}
         name = sql.Literal(schema).as_string(None)
         self._names = {"schema": sql.Identifier(schema).as_string(None), "name": name, **quoted}
@@ -244,10 +244,12 @@ def mark_of(resource: str, row: Row) -> Mark:
     *texts, reply = row[:8]
     version, token, written, lock, holder, op, digest = (None if text is None else text.decode() for text in texts)
     if version != str(MARK_FORMAT):
-        raise MarkCorrupt(resource, f"its format is {version!r}, this library reads {MARK_FORMAT}")
+        raise MarkCorrupt(
+            resource, f"its format is {version!r}, but this version of zkfence supports only {MARK_FORMAT}"
+        )
     try:
         if lock is None or holder is None or op is None or digest is None or not 0 <= int(op) <= MAX_OP:
-            raise ValueError("a field is missing or out of its range")
+            raise ValueError("a field is missing or out of range")
         mark = Mark(
             Token.parse(token),
             None if written is None else Token.parse(written),
@@ -258,9 +260,9 @@ def mark_of(resource: str, row: Row) -> Mark:
             reply,
         )
     except ValueError as error:
-        raise MarkCorrupt(resource, f"it is not a mark: {error}") from error
+        raise MarkCorrupt(resource, f"it is not a valid mark: {error}") from error
     if mark.written is not None and mark.written > mark.token:
-        raise MarkCorrupt(resource, "it was written by a token above its own")
+        raise MarkCorrupt(resource, "the token of its last write is higher than its current token")
     return mark
 
 
@@ -280,5 +282,5 @@ def from_ascii(text: str) -> str:
     """Undo `to_ascii`; raises ValueError for text that it cannot have produced."""
     decoded = unquote(text, errors="strict")
     if to_ascii(decoded) != text:
-        raise ValueError(f"{text!r} is no text as it is kept here")
+        raise ValueError(f"{text!r} is not correctly percent-encoded")
     return decoded

@@ -6,6 +6,7 @@ import warnings
 from dataclasses import dataclass
 from typing import Final, Literal
 
+from .._durations import Duration, seconds
 from ..words import UnsafeStore, UnverifiedStore
 from ._steps import Row, Statement
 
@@ -13,12 +14,13 @@ Durability = Literal["verified", "unverified", "asserted"]
 
 _OLDEST: Final = 130000
 _KNOW_BETTER: Final = (
-    'If you know better, say PostgresReceiver(…, durability="asserted"), or --asserted on the command line'
+    'If the server is durable by other means, pass durability="asserted" to PostgresReceiver, or --asserted on the '
+    "command line"
 )
 _REQUIRED: Final = {
-    "fsync": "what it acknowledges is lost with the machine, unless a storage service keeps it, as Neon's does",
-    "full_page_writes": "a crash in the middle of a write can destroy what was there, unless the file system writes "
-    "whole pages, as ZFS does",
+    "fsync": "a power failure can lose committed transactions, unless a storage service such as Neon's persists them",
+    "full_page_writes": "a crash during a write can corrupt data, unless the file system writes pages atomically, as "
+    "ZFS does",
 }
 
 # For this transaction alone: through a transaction pooler the session belongs to everybody. A role or a database that
@@ -73,13 +75,14 @@ class Settings:
     warned: bool = False
 
     @classmethod
-    def of(cls, lock_timeout: float, idle_timeout: float, durability: str) -> Settings:
+    def of(cls, lock_timeout: Duration, idle_timeout: Duration, durability: str) -> Settings:
+        lock_timeout, idle_timeout = seconds(lock_timeout, "lock_timeout"), seconds(idle_timeout, "idle_timeout")
         if durability not in ("verify", "asserted"):
-            raise ValueError(f"durability is 'verify' or 'asserted', not {durability!r}")
+            raise ValueError(f"durability must be 'verify' or 'asserted', got {durability!r}")
         if not 0.001 <= idle_timeout < lock_timeout <= 2_000_000:
             raise ValueError(
-                f"idle_timeout ({idle_timeout!r} s) must be positive and below lock_timeout ({lock_timeout!r} s): a "
-                "claim has to outlast a holder that stands still in the middle of a transaction"
+                f"idle_timeout ({idle_timeout!r} s) must be positive and below lock_timeout ({lock_timeout!r} s, at "
+                "most 2,000,000), so that a claim can outlast a stalled transaction"
             )
         return cls(lock_timeout, idle_timeout, "asserted" if durability == "asserted" else "unverified")
 
@@ -108,19 +111,19 @@ class Settings:
         found = [None if text is None else text.decode() for text in row[:4]]
         *switches, version, standby = found
         problems = [
-            f"{name} is {value!r}: {loss}. To switch it on: ALTER SYSTEM SET {name} = on, then SELECT pg_reload_conf()"
+            f"{name} is {value!r}: {loss}. To enable it, run ALTER SYSTEM SET {name} = on, then SELECT pg_reload_conf()"
             for (name, loss), value in zip(_REQUIRED.items(), switches, strict=True)
             if value not in ("on", None)
         ]
         if standby == "true":
             problems.append("it is a standby: connect to the primary (target_session_attrs=read-write)")
         if version is not None and version.isdigit() and int(version) < _OLDEST:
-            problems.append(f"its version is {int(version) // 10000}: 13 is the oldest that this receiver knows")
+            problems.append(f"its version is {int(version) // 10000}, but 13 or later is required")
         if problems:
             raise UnsafeStore(
                 resource,
-                f"this PostgreSQL server does not keep what it acknowledges, or cannot be used, and nothing was "
-                f"changed: {'; '.join(problems)}. {_KNOW_BETTER}",
+                "this PostgreSQL server is not durable or not usable, and nothing was changed: "
+                f"{'; '.join(problems)}. {_KNOW_BETTER}",
             )
         unknown = [
             name
@@ -130,14 +133,13 @@ class Settings:
         if unknown and not self.warned:
             self.warned = True
             warnings.warn(
-                f"this server does not tell its {', '.join(unknown)}: whether it keeps what it acknowledges is "
-                f"unverified. {_KNOW_BETTER}",
+                f"this server does not report {', '.join(unknown)}, so its durability is unverified. {_KNOW_BETTER}",
                 UnverifiedStore,
                 stacklevel=2,
             )
         self.durability = "unverified" if unknown else "verified"
 
 
-def _milliseconds(seconds: float) -> str:
+def _milliseconds(timeout: float) -> str:
     """As PostgreSQL's settings have it, to which 0 means for ever."""
-    return str(max(1, int(seconds * 1000)))
+    return str(max(1, int(timeout * 1000)))

@@ -85,11 +85,11 @@ class LostWhileIdle(Lost):
 def check_alive(connection: Connection | AsyncConnection) -> None:
     """Raise `LostWhileIdle` where the server has said something on an idle connection: as a rule, that it has ended."""
     if connection.closed:
-        raise LostWhileIdle(psycopg.OperationalError("the connection was ended before it was used"))
+        raise LostWhileIdle(psycopg.OperationalError("the connection was closed before it was used"))
     poll = select.poll()
     poll.register(connection.fileno(), select.POLLIN)
     if poll.poll(0):
-        raise LostWhileIdle(psycopg.OperationalError("the connection was ended while it was idle"))
+        raise LostWhileIdle(psycopg.OperationalError("the connection was closed while it was idle"))
 
 
 def check_driver(connection: object, kind: type[Connection | AsyncConnection]) -> None:

@@ -115,14 +115,18 @@ def close_block(protocol: Protocol, block: NumberedBlock, status: TransactionSta
                 raise
         raise StoreFailed(
             resource,
-            f"{resource!r}: a statement of the block had failed and the block went on: the transaction cannot be "
-            "committed, and nothing of it was. Let errors out of the block, or use conn.transaction() within it "
-            "around what may fail",
+            f"{resource!r}: the block continued after a statement failed, so nothing was committed. Let errors "
+            "propagate out of the block, or wrap statements that may fail in conn.transaction()",
         )
     if status is TransactionStatus.ACTIVE:
-        raise StoreFailed(resource, f"{resource!r}: a command of the block is not finished (a COPY?); nothing was kept")
+        raise StoreFailed(
+            resource,
+            f"{resource!r}: a command such as COPY was not finished when the block exited; nothing was committed",
+        )
     if status is TransactionStatus.UNKNOWN:
-        yield from _decide(protocol, block, Lost(psycopg.OperationalError("it was lost in the block")), by_hand=True)
+        yield from _decide(
+            protocol, block, Lost(psycopg.OperationalError("disconnected inside the block")), by_hand=True
+        )
         return
     try:
         same = False
@@ -174,7 +178,7 @@ def _decide(protocol: Protocol, block: NumberedBlock, lost: Lost | None, *, by_h
             # The primary shows a commit that no synchronous standby has yet. A later commit waits for both.
             yield Commit() if block.shows_in(mark) else Rollback()
     except (psycopg.Error, Lost, Unreachable, ReceiverError) as error:
-        reason = f"the connection was lost, and then: {error}"
+        reason = f"the connection was lost, and checking the outcome failed: {error}"
         raise OutcomeUnknown(resource, request.stamp, reason, block=True) from error
     block.decide(mark, lost, by_hand=by_hand, aborted=aborted)
 

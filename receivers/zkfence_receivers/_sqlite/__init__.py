@@ -1,8 +1,13 @@
-"""SqliteReceiver: mark and data in an SQLite database, judged and changed in one transaction.
+"""The SQLite receiver: one transaction checks the token and applies the change.
 
-``_receiver`` judges and carries out a request, with the SQL of ``_tables``. ``_database`` sees to it that what is
-committed stays, ``_connections`` lets one writer at a time in. ``_authorizer`` keeps the user's own SQL within its
-transaction, ``_linux`` knows file systems and who holds a lock. ``_outbox`` is what an outbox needs.
+- ``_receiver``: the public receiver and handle; executes requests.
+- ``_tables``: tables and SQL statements.
+- ``_database``: WAL mode, durability, and detection of a replaced file.
+- ``_connections``: pooling, forks and the write lock.
+- ``_authorizer``: prevents the user's SQL from ending the transaction.
+- ``_linux``: detects network file systems and finds the process that holds a lock.
+- ``_errors``: translates SQLite errors.
+- ``_outbox``: the outbox's table and SQL dialect.
 """
 
 from __future__ import annotations
@@ -10,7 +15,7 @@ from __future__ import annotations
 try:
     import sqlite3 as _sqlite3  # noqa: F401
 except ImportError as error:
-    raise ImportError("SqliteReceiver needs Python's sqlite3 module, which this Python was built without") from error
+    raise ImportError("SqliteReceiver requires the sqlite3 module, which is missing from this Python build") from error
 
 from ._receiver import SqliteHandle, SqliteReceiver
 

@@ -88,13 +88,13 @@ class Authorizer:
 
     def _objection(self, action: int, first: str | None, second: str | None) -> _Denied | None:
         if os.getpid() != self._process:
-            return _Denied("went on in a forked process")
+            return _Denied("continued in a forked process")
         if not self._connection.in_transaction:
-            return _Denied("went on after SQLite had rolled its transaction back", ends=True)
+            return _Denied("continued after SQLite had rolled its transaction back", ends=True)
         if action in _READS:
             return None
         if action == sqlite3.SQLITE_TRANSACTION:
-            return _Denied(f"said {first}", ends=True)
+            return _Denied(f"executed {first}", ends=True)
         if action in (sqlite3.SQLITE_ATTACH, sqlite3.SQLITE_DETACH):
             return _Denied("attached or detached a database")
         if action == sqlite3.SQLITE_PRAGMA:
@@ -107,8 +107,8 @@ class Authorizer:
     def _broken(self, resource: str) -> ReceiverError:
         assert self.denied is not None
         message = (
-            f"{resource!r}: the transaction() block {self.denied.what}. The transaction is the receiver's: it begins "
-            "with the block and is committed at its end (SAVEPOINT works). All of it was rolled back"
+            f"{resource!r}: the transaction() block {self.denied.what}, and was rolled back. The receiver begins and "
+            "commits the transaction; use SAVEPOINT for a partial rollback"
         )
         if self.denied.ends:
             return TransactionEnded(resource, committed=False, message=message)

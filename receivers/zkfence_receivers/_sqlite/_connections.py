@@ -102,9 +102,9 @@ class Connections:
         if self.unusable:
             raise StoreFailed(
                 resource,
-                f"{resource!r}: this process was forked while its parent was using the database, and SQLite cannot "
-                "be used in it any more. Fork outside of transaction() blocks, or start processes in another way "
-                "(multiprocessing: 'spawn' or 'forkserver')",
+                f"{resource!r}: this process was forked while its parent was using the database, so it cannot use "
+                "SQLite safely. Fork outside transaction() blocks, or use the multiprocessing start method 'spawn' "
+                "or 'forkserver'",
             )
         if self._closed:
             raise StoreFailed(resource, f"{resource!r}: this receiver is closed; nothing was changed")

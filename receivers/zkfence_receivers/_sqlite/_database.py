@@ -76,12 +76,12 @@ class Database:
         """Raises `UnsafeStore` or `StoreFailed` where there can be no database at the path."""
         folder = Path(self.path).parent
         if not folder.is_dir():
-            raise StoreFailed(self.path, f"there is no folder {folder}; make it first")
+            raise StoreFailed(self.path, f"the directory {folder} does not exist; create it first")
         for path in (Path(self.path), folder):
             if path.exists() and not os.access(path, os.W_OK):
-                raise self._unsafe(f"{path} can only be read by this user")
+                raise self._unsafe(f"{path} is read-only for this user")
         if check_file_system and (reason := objection(self.path)):
-            raise self._unsafe(f'{reason}. If you know better, say SqliteReceiver(…, durability="asserted")')
+            raise self._unsafe(f'{reason}. To skip this check, pass durability="asserted" to SqliteReceiver')
 
     def make_tables(self, connection: sqlite3.Connection, deadline: float) -> None:
         """Make them where they are missing, in one step; raises `UnsafeStore` where they are of a newer format."""
@@ -93,8 +93,8 @@ class Database:
             version = self._format(connection)
         if version != _tables.FORMAT:
             raise self._unsafe(
-                f"its zkfence tables have the format {version}, this library reads {_tables.FORMAT}; use the version "
-                "of zkfence that made them, or a newer one"
+                f"its zkfence tables have format {version}, but this version supports only {_tables.FORMAT}; use the "
+                "version of zkfence that created them, or a newer one"
             )
 
     def connect(self, deadline: float, *, private: bool = False, prepare: Prepare | None = None) -> Connection:
@@ -117,7 +117,7 @@ class Database:
                 connection.factories = connection.row_factory, connection.text_factory
                 connection.row_factory, connection.text_factory = None, str
                 if connection.in_transaction or connection.isolation_level is not None:
-                    raise ValueError("on_connect must leave the connection without a transaction, and begin none")
+                    raise ValueError("on_connect must not begin a transaction or enable implicit transactions")
             with translated(self.path):
                 self.retry(lambda: self._set_up(connection), self.path, deadline)
             with self._opening:
@@ -148,9 +148,9 @@ class Database:
         if tuple(map(_identity_of, self._paths)) != connection.files:
             raise StoreFailed(
                 resource,
-                f"{resource!r}: the database {self.path}, or the -wal or -shm file beside it, was moved, removed or "
-                "replaced while it was in use. Nothing was changed. Stop all who use it before you do that, and start "
-                "them again afterwards",
+                f"{resource!r}: the database {self.path}, or its -wal or -shm file, was moved, removed or replaced "
+                "while in use. Nothing was changed. Stop every process that uses the database before changing these "
+                "files, and restart them afterwards",
             )
         if any_change_will_show:
             connection.folder = folder
@@ -182,8 +182,8 @@ class Database:
             who = "" if pid is None else f" by process {pid}"
         return StoreBusy(
             resource,
-            f"{resource!r}: the database {self.path} stayed locked{who} for all of {self.lock_timeout:g} s; nothing "
-            "was changed. Try again; if a process that uses it hangs or is stopped, resume it or end it",
+            f"{resource!r}: the database {self.path} was still locked{who} after {self.lock_timeout:g} s; nothing was "
+            "changed. Retry, and resume or terminate any stalled process that uses it",
         )
 
     def _set_up(self, connection: sqlite3.Connection) -> None:
@@ -192,13 +192,13 @@ class Database:
         [mode] = connection.execute("PRAGMA main.journal_mode = WAL").fetchone()
         if mode != "wal":
             raise self._unsafe(
-                f"its journal mode stays {mode!r} and cannot be made 'wal'. The file system, or this build of SQLite, "
-                "does not support that"
+                f"its journal mode cannot be changed from {mode!r} to 'wal'. The file system or this build of SQLite "
+                "does not support WAL"
             )
         for name, value in _SETTINGS.items():
             [found] = connection.execute(f"PRAGMA main.{name}").fetchone()
             if found != value:
-                raise self._unsafe(f"its setting {name} stays {found} and cannot be made {value}")
+                raise self._unsafe(f"its setting {name} cannot be changed from {found} to {value}")
         connection.execute("PRAGMA main.schema_version").fetchone()  # from now on it has the files beside it open
 
     def _format(self, connection: sqlite3.Connection) -> int | None:
@@ -208,7 +208,7 @@ class Database:
             raise MarkCorrupt(self.path, str(error)) from error
 
     def _unsafe(self, reason: str) -> UnsafeStore:
-        return UnsafeStore(self.path, f"the database {self.path} cannot keep what it acknowledges: {reason}")
+        return UnsafeStore(self.path, f"the database {self.path} cannot be used safely: {reason}")
 
 
 def _identity_of(path: str) -> Identity:
@@ -231,9 +231,9 @@ def _state_of(folder: str) -> FolderState:
 def _real_path(path: str | os.PathLike[str]) -> str:
     text = os.fspath(path)
     if not isinstance(text, str):
-        raise TypeError(f"a database's path is text or a Path, not {type(text).__name__}")
+        raise TypeError(f"the database path must be a string or a Path, got {type(text).__name__}")
     if text in ("", ":memory:"):
-        raise UnsafeStore(text, f"{text!r} is a database that ends with its connection; name a file")
+        raise UnsafeStore(text, f"{text!r} is a temporary or in-memory database; pass the path of a file")
     if text.startswith("file:"):
-        raise ValueError(f"a plain path is needed, not the URI {text!r}")
+        raise ValueError(f"expected a plain path, got the URI {text!r}")
     return os.path.realpath(local_path(text))  # neither a chdir nor another link in its place leads elsewhere later

@@ -11,15 +11,15 @@ from ..words import ReceiverError, StoreFailed, UnsafeStore
 def translate(resource: str, error: sqlite3.Error | OverflowError) -> ReceiverError:
     """The error to raise where nothing was committed."""
     if isinstance(error, OverflowError):  # of Python's module, for what is larger than 2 GiB
-        return StoreFailed(resource, f"{resource!r}: SQLite cannot take it ({error}). Nothing was changed")
+        return StoreFailed(resource, f"{resource!r}: the value is too large for SQLite ({error}). Nothing was changed")
     if code_of(error) == sqlite3.SQLITE_READONLY:
         return UnsafeStore(
             resource,
-            f"{resource!r}: the database can only be read ({error}), so nothing was changed. Let this user write the "
-            "file and its folder",
+            f"{resource!r}: the database is read-only ({error}), so nothing was changed. Give this user write "
+            "permission on the file and its directory",
         )
     name = getattr(error, "sqlite_errorname", type(error).__name__)
-    return StoreFailed(resource, f"{resource!r}: SQLite refused ({name}: {error}). Nothing was changed")
+    return StoreFailed(resource, f"{resource!r}: SQLite rejected the request ({name}: {error}). Nothing was changed")
 
 
 class translated:  # noqa: N801  # used as a function; a class since it is on the way of every request

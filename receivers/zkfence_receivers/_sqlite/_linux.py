@@ -52,9 +52,9 @@ def objection(path: str, mounts: str | None = None) -> str | None:
             return None
     kind, options = _mount_of(path, mounts)
     if kind in _SHARED_BY_MACHINES:
-        return f"it is on a file system of the kind {kind}, which other machines may use at the same time"
+        return f"it is on a file system of type {kind}, which other machines may access concurrently"
     if kind == "overlay" and "volatile" in options:
-        return "it is on an overlay that is mounted with the option volatile, which never writes anything through"
+        return "it is on an overlay file system mounted with the volatile option, which never syncs to disk"
     return None
 
 

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Final, Literal, TypeVar
 
+from .._durations import Duration, seconds
 from .._open_blocks import OpenBlock
 from .._orm import warning_of_orm_writes
 from .._receiver import ABSENT, EXISTED, Handle, Receiver, Reply, Request, Reset
@@ -45,7 +46,7 @@ _END_BLOCK: Final = "RELEASE zkfence_block"
 
 
 class SqliteReceiver(Receiver):
-    """Keeps marks and data in an SQLite database, which may be the user's own, beside his tables.
+    """Stores marks and data in an SQLite database, which can also contain your own tables.
 
     ::
 
@@ -56,44 +57,45 @@ class SqliteReceiver(Receiver):
             with report.transaction() as connection:  # or your own SQL, under the same mark
                 connection.execute("UPDATE stock SET amount = amount - 1 WHERE item = ?", (7,))
 
-    ``path``: the database file; it is made if only its folder exists, and so are the four tables (see `migration`).
-    It is put into WAL mode and stays there, and the receiver's own connections run with ``synchronous`` at FULL or
-    more: what was acknowledged survives kill -9 and power loss, on a local file system that keeps its own promises.
-    Where that cannot be had, `UnsafeStore` is raised when the receiver is made: a database in memory, one that can only
-    be read, a network file system (as far as it can be told), a journal mode that stays otherwise. Your other
-    connections to the file should say ``PRAGMA synchronous = FULL`` too, for their own sake.
+    ``path`` is the database file. Its directory must exist; the file and the tables (see `migration`) are created if
+    needed. The receiver switches the database to WAL mode permanently and commits with ``synchronous`` set to FULL or
+    higher, so acknowledged writes survive kill -9 and power loss on a local file system that honours fsync. Set
+    ``PRAGMA synchronous = FULL`` on your other connections to make their writes durable too.
 
-    A database has one writer at a time, whatever the resource: requests wait for each other, ``lock_timeout`` seconds
-    at most, then `StoreBusy` is raised, with the process that has it where that can be found out. A process that is
-    stopped in a transaction keeps all others waiting, a dead one does not. Reads wait for nobody.
+    The constructor raises `UnsafeStore` if the database is in memory, read-only, on a recognised network file system,
+    or unable to use WAL mode. ``durability="asserted"`` skips the file system check.
 
-    ``on_connect`` gets each connection that a `SqliteHandle.transaction` block will use, before its transaction: for
-    ``PRAGMA foreign_keys``, functions, a ``row_factory``.
-    ``durability="asserted"``: you know better, the kind of the file system is not looked at.
+    SQLite allows one writer at a time across all resources. A request waits up to ``lock_timeout`` (seconds, a string
+    such as ``"30s"``, or a ``timedelta``) and then raises `StoreBusy`, which names the blocking process if possible. A
+    process that is paused in a transaction blocks all writers, but a dead one does not. Reads never wait.
 
-    Threads may share a receiver; each process has its own connections. A fork closes them before: a child that was
-    forked outside of transaction() blocks may go on with the receiver. One that was forked while *other* connections
-    of yours to the file were open must not use the database at all: a rule of SQLite's.
+    ``on_connect`` is called with the connection before each `SqliteHandle.transaction` block. Use it to set ``PRAGMA
+    foreign_keys``, register functions or set a ``row_factory``.
 
-    Errors beside those of the base class: `StoreFailed` where SQLite refused (disk full, damaged file) and nothing was
-    applied, or where the file was replaced under it; `OutcomeUnknown` where a commit failed too late to say. Those of
-    ``sqlite3`` only come from your own SQL.
+    The receiver is thread-safe. It closes its connections before a fork, so a child forked outside a ``transaction()``
+    block can use it. If *other* connections to the file were open during the fork, SQLite does not allow the child to
+    use the database at all.
 
-    A context manager: `close` closes the connections.
+    In addition to the errors of the base class, requests raise `StoreFailed` if nothing was applied (a full disk, or a
+    corrupt or replaced file), and `OutcomeUnknown` if a failed commit may have taken effect. ``sqlite3`` errors
+    propagate only from your own SQL.
+
+    Use the receiver as a context manager, or call `close`, to close its connections.
     """
 
     def __init__(
         self,
         path: str | os.PathLike[str],
         *,
-        lock_timeout: float = 10.0,
+        lock_timeout: Duration = 10.0,
         on_connect: Prepare | None = None,
         durability: Literal["verify", "asserted"] = "verify",
     ) -> None:
-        if not 0 <= lock_timeout <= threading.TIMEOUT_MAX:
-            raise ValueError(f"lock_timeout is a number of seconds from 0 on, not {lock_timeout!r}")
+        lock_timeout = seconds(lock_timeout, "lock_timeout")
+        if lock_timeout > threading.TIMEOUT_MAX:
+            raise ValueError(f"lock_timeout must be at most {threading.TIMEOUT_MAX:g} seconds, got {lock_timeout!r}")
         if durability not in ("verify", "asserted"):
-            raise ValueError(f"durability is 'verify' or 'asserted', not {durability!r}")
+            raise ValueError(f"durability must be 'verify' or 'asserted', got {durability!r}")
         self._on_connect = on_connect
         self._database = Database(path, lock_timeout)
         self._database.check_place(check_file_system=durability == "verify")
@@ -105,8 +107,10 @@ class SqliteReceiver(Receiver):
 
     @staticmethod
     def migration() -> str:
-        """The SQL that makes the tables, for those who keep all of theirs in one place. A receiver carries it out
-        itself where they are missing; to do so before, or twice, does no harm."""
+        """Return the idempotent SQL that creates the tables, for use with a migration tool.
+
+        The receiver runs it automatically if the tables do not exist.
+        """
         return _tables.MIGRATION
 
     def close(self) -> None:
@@ -123,7 +127,10 @@ class SqliteReceiver(Receiver):
         return self._read(check_name(resource, "resource"), _tables.look).mark
 
     def size(self, resource: str) -> int | None:
-        """What `SqliteHandle.transaction` blocks have written is not counted."""
+        """Return the size of the resource's data in bytes, or ``None`` if it has none.
+
+        Rows written in ``transaction()`` blocks are not counted.
+        """
         return self._read(check_name(resource, "resource"), _tables.size_of)
 
     def perform(self, request: Request) -> Reply:
@@ -158,20 +165,20 @@ class SqliteReceiver(Receiver):
         resource = reset.resource
         with translated(resource), self._writing(resource) as connection:
             if _tables.look(connection, resource).mark != reset.before:
-                raise ReceiverError(resource, f"{resource!r}: its mark has just changed; look at it again")
+                raise ReceiverError(resource, f"{resource!r}: the mark was changed concurrently; inspect it again")
             _tables.put_reset(connection, reset)
             try:
                 connection.execute("COMMIT")
             except sqlite3.Error as error:
                 raise ReceiverError(
-                    resource, f"{resource!r}: whether its mark was reset is unknown ({error}); look at it again"
+                    resource, f"{resource!r}: whether the mark was reset is unknown ({error}); inspect it again"
                 ) from error
 
     @contextmanager
     def transaction(self, request: Request) -> Iterator[sqlite3.Connection]:
-        """What `SqliteHandle.transaction` does, with its request, which no handle has sent before. Not for users.
+        """Internal: use `SqliteHandle.transaction` instead.
 
-        Raises `AlreadyApplied` instead of running the block of a request that was applied before.
+        Raises `AlreadyApplied`, without running the block, if ``request`` was applied before.
         """
         resource = request.resource
         with self._writing(resource, users=True) as connection:
@@ -215,9 +222,9 @@ class SqliteReceiver(Receiver):
         if self._connections.write_lock.is_mine:
             raise ReceiverError(
                 resource,
-                f"{resource!r}: this thread is inside a transaction() block, which has the whole database locked, so "
-                "another change would wait for itself. Nothing was changed. Use the block's connection, or wait for "
-                "the block's end",
+                f"{resource!r}: this thread is inside a transaction() block, which locks the whole database, so "
+                "another write would deadlock. Nothing was changed. Use the block's connection, or write after the "
+                "block",
             )
 
     def _deadline(self) -> float:
@@ -225,7 +232,7 @@ class SqliteReceiver(Receiver):
 
 
 class SqliteHandle(Handle):
-    """`Handle` for `SqliteReceiver`: adds `transaction`."""
+    """A claimed resource in SQLite. Adds `transaction` to the methods of `Handle`."""
 
     def __init__(self, receiver: SqliteReceiver, resource: str, stamps: Stamps) -> None:
         super().__init__(receiver, resource, stamps)
@@ -233,17 +240,17 @@ class SqliteHandle(Handle):
 
     @contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
-        """Your own SQL, in one transaction with the check of the mark: either all of it is committed, durably and
-        under this grant's token, or nothing.
+        """Run your own SQL in a transaction that checks the mark, and commit it atomically and durably.
 
-        The block gets an ``sqlite3.Connection`` of its own, in a transaction that has the write lock: nobody else
-        changes anything in the database until the block ends, so keep it short. A clean exit commits; an exception
-        rolls back and goes on. For this resource it counts as a write; it does not touch what `Handle.write` keeps.
+        Yields a dedicated ``sqlite3.Connection``, valid only inside the block and in this thread. The transaction holds
+        the database's write lock, so keep it short. It commits when the block exits normally; an exception rolls it
+        back and propagates. The block counts as a write to the resource, but does not change the data stored by
+        `Handle.write`.
 
-        The transaction belongs to the receiver. COMMIT, ROLLBACK and BEGIN, also in the form of the connection's
-        methods or of ``executescript``, are denied: `TransactionEnded`. So are ATTACH, PRAGMAs that set something (see
-        ``on_connect`` of `SqliteReceiver`) and changes of zkfence's own tables: `StoreFailed`. A block that tried is
-        rolled back, even if it went on. SAVEPOINT works. A session of SQLAlchemy works, too::
+        COMMIT, ROLLBACK and BEGIN raise `TransactionEnded`, including through connection methods and ``executescript``.
+        ATTACH, PRAGMAs that change settings (use ``on_connect`` of `SqliteReceiver`) and changes to zkfence's tables
+        raise `StoreFailed`. In both cases the block is rolled back, even if it catches the error. Savepoints are
+        supported, and so are SQLAlchemy sessions::
 
             engine = create_engine("sqlite://", creator=lambda: connection, poolclass=StaticPool,
                                    skip_autocommit_rollback=True)  # SQLAlchemy 2.0.43 or newer
@@ -253,12 +260,11 @@ class SqliteHandle(Handle):
                     …
                     session.commit()
 
-        In the block this thread makes no other change through the receiver: `TurnHeld` for the same grant,
-        `ReceiverError` for others. Reads are served, as of before the block. The connection is of no use after the
-        block, nor in another thread.
+        Inside the block, other writes by this thread through the receiver raise `TurnHeld` for the same grant, and
+        `ReceiverError` for another. Reads return the state from before the block.
 
-        Raises what every change raises, before the block; at its end `OutcomeUnknown` where the commit failed too late
-        to say. Errors of ``sqlite3`` come from your own SQL.
+        Entering the block raises the same errors as any write. Leaving it raises `OutcomeUnknown` if a failed commit
+        may have taken effect. ``sqlite3`` errors come from your own SQL.
         """
         self._stamps.check()
         with self._stamps.turn:
@@ -284,7 +290,7 @@ def _confirm(connection: sqlite3.Connection, request: Request, mark: Mark) -> No
         _tables.put_mark(connection, request.resource, mark)
         connection.execute("COMMIT")
     except sqlite3.Error as error:
-        reason = f"it can be seen, but could not be made durable: {error}"
+        reason = f"the change is visible, but could not be made durable: {error}"
         raise OutcomeUnknown(request.resource, request.stamp, reason, claiming=request.action in CLAIMS) from error
 
 
@@ -294,7 +300,7 @@ def _ended(request: Request, before: Mark | None, after: Mark, found: Mark | Non
         return OutcomeUnknown(
             request.resource,
             request.stamp,
-            "the block has ended its transaction by hand, and the mark does not show how",
+            "the block ended its own transaction, and the mark does not show whether it was committed",
             block=True,
         )
     return TransactionEnded(request.resource, committed=found == after)

@@ -143,7 +143,7 @@ def format_of(connection: sqlite3.Connection) -> int | None:
         return None
     version = connection.execute(_FORMAT).fetchone()[0]
     if type(version) is not int:
-        raise ValueError(f"zkfence_format has no version but {version!r}")
+        raise ValueError(f"zkfence_format contains the invalid version {version!r}")
     return version
 
 
@@ -162,17 +162,17 @@ def _read_mark(resource: str, row: list[object]) -> Mark | None:
     if version is None:  # a column that is never empty
         return None
     if version != FORMAT:
-        raise MarkCorrupt(resource, f"its format is {version!r}, this library reads {FORMAT}")
+        raise MarkCorrupt(resource, f"its format is {version!r}, but this version of zkfence supports only {FORMAT}")
     try:
         marked = Token(token), None if written is None else Token(written)  # type: ignore[arg-type]  # they check it
     except InvalidToken as error:
-        raise MarkCorrupt(resource, f"it is not a mark: {error}") from error
+        raise MarkCorrupt(resource, f"it is not a valid mark: {error}") from error
     if not (isinstance(lock, str) and isinstance(holder, str) and isinstance(digest, str)):
-        raise MarkCorrupt(resource, "its lock, holder or digest is no text")
+        raise MarkCorrupt(resource, "its lock, holder or digest is not a string")
     if not isinstance(op, int) or not 0 <= op <= MAX_OP:
         raise MarkCorrupt(resource, f"its op is {op!r}")
     if reply is not None and not isinstance(reply, bytes):
         raise MarkCorrupt(resource, f"its reply is {reply!r}")
     if marked[1] is not None and marked[1] > marked[0]:
-        raise MarkCorrupt(resource, "it was written by a token above its own")
+        raise MarkCorrupt(resource, "the token of its last write is higher than its current token")
     return Mark(*marked, lock, holder, op, digest, reply)

@@ -50,7 +50,7 @@ def test_a_server_that_loses_what_it_acknowledges_is_refused(bench: Bench, name:
 def test_settings_that_lose_a_commit_after_a_power_failure_are_told(told: tuple[object, ...], name: str) -> None:
     settings = Settings.of(15, 10, "verify")
     assert settings.judge("r", (1_000_000, 1, 0, 0, 1, 0)) > 400_000
-    with pytest.raises(UnsafeStore, match=rf"{name} is .*To mend it"):
+    with pytest.raises(UnsafeStore, match=rf"{name} is .*in my.cnf"):
         settings.judge("r", (1_000_000, *told))
 
 
@@ -191,7 +191,7 @@ def test_what_opens_no_connections_is_refused(bench: Bench) -> None:
     shared = bench.connect()
     with pytest.raises(TypeError, match="new connection each time"):
         bench.open(lambda: shared).claim("r", Grant(7)).transaction().__enter__()
-    with pytest.raises(StoreFailed, match="names no database"):
+    with pytest.raises(StoreFailed, match="no database selected"):
         bench.open(lambda: bench.server.connect(database=None)).claim("r", Grant(7))
     with pytest.raises(ValueError, match="outlast"):
         MySQLReceiver(bench.url(), lock_timeout=10)

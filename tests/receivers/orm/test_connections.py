@@ -162,17 +162,21 @@ def test_unsuitable_sessions_are_rejected(db, orm, stack):
     handle, sqlite = orm.claim(), create_engine("sqlite://")
     stack.callback(sqlite.dispose)
     for given, complaint in (
-        (Session(sqlite), "not one on sqlite3"),
+        (Session(sqlite), "uses sqlite3"),
         (Session(orm.engine.execution_options(isolation_level="AUTOCOMMIT")), "AUTOCOMMIT"),
         (scoped_session(sessionmaker(orm.engine)), "call it"),
-        ("default", "not str"),
+        ("default", "got str"),
     ):
         with pytest.raises(TypeError, match=complaint), handle.transaction(given):
             pytest.fail("it must not begin")
     with pytest.raises(ValueError, match="its own isolation level"):
         handle.transaction(orm.given, isolation_level="SERIALIZABLE")
     if type(db) is MariaDB:
-        with pytest.raises(TypeError, match="later"), orm.engine.begin() as outer, handle.transaction(Session(outer)):
+        with (
+            pytest.raises(TypeError, match="open transaction"),
+            orm.engine.begin() as outer,
+            handle.transaction(Session(outer)),
+        ):
             pytest.fail("it must not begin")
 
 

@@ -63,7 +63,7 @@ def test_a_server_that_vanished_is_given_up_soon(bench: Bench) -> None:
 def test_what_is_no_database_is_refused() -> None:
     for wrong in (None, 7, b"dbname=x", object()):
         database: Any = wrong
-        with pytest.raises(TypeError, match="a conninfo string is needed"):
+        with pytest.raises(TypeError, match="a conninfo string"):
             PostgresReceiver(database)
 
 
@@ -77,14 +77,14 @@ def test_what_is_no_database_is_refused() -> None:
     ],
 )
 def test_an_address_that_is_none_is_refused_and_its_password_not_shown(conninfo: str) -> None:
-    with pytest.raises(ValueError, match="no address of a PostgreSQL database") as caught:
+    with pytest.raises(ValueError, match="invalid PostgreSQL connection string") as caught:
         PostgresReceiver(conninfo)
     assert "cret" not in "".join(traceback.format_exception(caught.value))
 
 
 @pytest.mark.parametrize(("lock_timeout", "idle_timeout"), [(5.0, 5.0), (1.0, 2.0), (1.0, 0.0), (float("nan"), 1.0)])
 def test_a_claim_has_to_outlast_a_stopped_transaction(lock_timeout: float, idle_timeout: float) -> None:
-    with pytest.raises(ValueError, match="idle_timeout"):
+    with pytest.raises(ValueError, match="_timeout"):
         PostgresReceiver("", lock_timeout=lock_timeout, idle_timeout=idle_timeout)
 
 
@@ -317,7 +317,7 @@ def test_a_server_that_does_not_tell_is_unverified() -> None:
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         settings.judge("r", [None, b"on", b"150000", b"false"])  # said once
-    with pytest.raises(UnsafeStore, match="13 is the oldest"):
+    with pytest.raises(UnsafeStore, match="13 or later"):
         settings.judge("r", [b"on", b"on", b"120005", b"false"])
 
 
@@ -326,7 +326,7 @@ def test_a_role_that_may_not_is_told_what_it_needs(bench: Bench) -> None:
     bench.sql(f"CREATE ROLE {role} LOGIN PASSWORD 'secret'")
     dsn = f"{bench.server.dsn} user={role} password=secret"
     store = bench.open(dsn)
-    with pytest.raises(StoreFailed, match="It needs USAGE"):
+    with pytest.raises(StoreFailed, match="needs USAGE"):
         store.claim("r", Grant(7))
     bench.sql(f"GRANT USAGE ON SCHEMA {{}} TO {role}")
     bench.sql(f"GRANT SELECT, INSERT, UPDATE ON {{}}.marks TO {role}")
@@ -451,11 +451,11 @@ def test_a_mark_that_does_not_take_its_change_is_never_acknowledged(bench: Bench
     bench.sql("CREATE FUNCTION {}.keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'")
     bench.sql("CREATE TRIGGER keeps BEFORE INSERT OR UPDATE ON {}.marks FOR EACH ROW EXECUTE FUNCTION {}.keep()")
     for attempt in (lambda: store.claim("r", Grant(8)), lambda: handle.write(b"data"), handle.delete):
-        with pytest.raises(UnsafeStore, match="did not take its change"):
+        with pytest.raises(UnsafeStore, match="could not be updated"):
             attempt()
-    with pytest.raises(UnsafeStore, match="did not take its change"), handle.transaction():
+    with pytest.raises(UnsafeStore, match="could not be updated"), handle.transaction():
         pytest.fail("entered")
-    with pytest.raises(MarkCorrupt, match="takes no row"):
+    with pytest.raises(MarkCorrupt, match="cannot be inserted"):
         store.claim("new", Grant(8))
     assert handle.read() is None
     bench.sql("DROP TRIGGER keeps ON {}.marks")

@@ -76,7 +76,7 @@ def test_a_web_framework_may_run_the_ends_of_a_calls_block_in_different_threads(
 def test_an_unknown_isolation_level_is_refused(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7))
     wrong: Any = "READ COMMITTED; DROP TABLE rows"
-    with pytest.raises(ValueError, match="isolation_level is one of"):
+    with pytest.raises(ValueError, match="isolation_level"):
         handle.transaction(isolation_level=wrong)
 
 
@@ -121,7 +121,7 @@ def test_a_constraint_that_fails_is_psycopgs_error_and_keeps_nothing(
 
 def test_a_block_that_goes_on_after_a_failed_statement_is_told_so(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7))
-    with pytest.raises(StoreFailed, match="had failed and the block went on"), handle.transaction() as conn:
+    with pytest.raises(StoreFailed, match="a statement failed"), handle.transaction() as conn:
         bench.add(conn, 1)
         with pytest.raises(errors.DivisionByZero):
             bad_value(conn)
@@ -438,7 +438,7 @@ def test_a_claim_waits_for_lock_timeout_in_all_however_many_are_before_it(bench:
     def wait(token: int, lock_timeout: float) -> float:
         store = bench.open(lock_timeout=lock_timeout, idle_timeout=0.1)
         store.mark("r")  # it is connected
-        with Stopwatch() as watch, pytest.raises(StoreBusy, match="for the whole lock_timeout"):
+        with Stopwatch() as watch, pytest.raises(StoreBusy, match="lock_timeout"):
             store.claim("r", Grant(token))
         return watch.seconds
 
@@ -559,7 +559,7 @@ def test_one_connection_in_a_transaction_of_the_users_is_not_used(bench: Bench) 
     with bench.server.connect() as conn:
         store = bench.open(conn)
         bench.add(conn, 1)
-        with pytest.raises(StoreFailed, match="in the middle of a transaction of yours"):
+        with pytest.raises(StoreFailed, match="open transaction"):
             store.claim("r", Grant(7))
         conn.commit()
         store.claim("r", Grant(7))

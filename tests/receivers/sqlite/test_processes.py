@@ -60,7 +60,7 @@ def test_a_stopped_process_that_has_the_database_is_named(
     child = start("stop-in-a-transaction")
     wait_until_stopped(child)
     with SqliteReceiver(path, lock_timeout=0.2) as store:
-        with pytest.raises(StoreBusy, match=rf"locked by process {child.pid} for all of 0\.2 s"):
+        with pytest.raises(StoreBusy, match=rf"locked by process {child.pid} after 0\.2 s"):
             store.claim("another", Stamp(1, op=1))
         mark = store.mark("r")  # reads wait for nobody
         assert mark is not None

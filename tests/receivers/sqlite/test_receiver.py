@@ -69,7 +69,7 @@ def run(code: str, *arguments: object) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.parametrize("path", ["", ":memory:"])
 def test_a_database_in_memory_is_refused(path: str) -> None:
-    with pytest.raises(UnsafeStore, match="ends with its connection"):
+    with pytest.raises(UnsafeStore, match="in-memory"):
         SqliteReceiver(path)
 
 
@@ -78,7 +78,7 @@ def test_what_is_no_path_is_refused(tmp_path: Path) -> None:
         SqliteReceiver(f"file:{tmp_path}/store.db?mode=memory")
     with pytest.raises(TypeError):
         SqliteReceiver(os.fsencode(tmp_path / "store.db"))  # type: ignore[arg-type]
-    with pytest.raises(StoreFailed, match="no folder"):
+    with pytest.raises(StoreFailed, match="does not exist"):
         SqliteReceiver(tmp_path / "nowhere" / "store.db")
     with pytest.raises(StoreFailed, match="SQLITE_CANTOPEN"):
         SqliteReceiver(tmp_path)
@@ -119,7 +119,7 @@ def test_a_database_that_can_only_be_read_is_refused(path: Path, monkeypatch: py
     monkeypatch.setattr(
         os, "access", lambda asked, mode: asked != path and real(asked, mode)
     )  # root may write anything
-    with pytest.raises(UnsafeStore, match="only be read"):
+    with pytest.raises(UnsafeStore, match="read-only"):
         SqliteReceiver(path)
 
 
@@ -130,7 +130,7 @@ def test_a_journal_mode_that_stays_otherwise_is_refused(path: Path, monkeypatch:
         return real(f"{name}&vfs=unix-none", **options)  # type: ignore[call-overload,no-any-return]
 
     monkeypatch.setattr(sqlite3, "connect", without_shared_memory)
-    with pytest.raises(UnsafeStore, match="journal mode stays 'delete'"):
+    with pytest.raises(UnsafeStore, match=r"journal mode .* 'delete'"):
         SqliteReceiver(path)
 
 
@@ -151,7 +151,7 @@ def test_a_connection_that_does_not_write_through_is_refused(path: Path) -> None
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(_database, "Connection", Deaf)
-        with pytest.raises(UnsafeStore, match="synchronous stays 1"):
+        with pytest.raises(UnsafeStore, match=r"synchronous .* from 1"):
             SqliteReceiver(path)
 
 
@@ -239,7 +239,7 @@ def test_what_belongs_to_the_users_database_is_left_alone(path: Path) -> None:
 
 def test_tables_of_a_newer_format_are_refused(path: Path, own: sqlite3.Connection) -> None:
     own.execute("INSERT INTO zkfence_format (version) VALUES (2)")
-    with pytest.raises(UnsafeStore, match="have the format 2, this library reads 1"):
+    with pytest.raises(UnsafeStore, match="format 2"):
         SqliteReceiver(path)
 
 
@@ -327,7 +327,7 @@ def test_who_keeps_the_database_locked_is_named_and_reads_wait_for_nobody(
     handle = store.claim("r", Stamp(7, op=1))
     handle.write(b"data")
     own.execute("BEGIN IMMEDIATE")
-    with pytest.raises(StoreBusy, match=r"locked by another thread or connection of this process for all of 0\.3 s"):
+    with pytest.raises(StoreBusy, match=r"locked by another thread or connection of this process after 0\.3 s"):
         handle.write(b"more")
     assert handle.read() == b"data"
     own.execute("ROLLBACK")
@@ -528,7 +528,7 @@ def test_it_serves_asyncio_in_threads(path: Path) -> None:
 
 
 def test_what_python_cannot_pass_on_is_a_failure_too() -> None:
-    with pytest.raises(StoreFailed, match="SQLite cannot take it"), translated("r"):
+    with pytest.raises(StoreFailed, match="too large"), translated("r"):
         raise OverflowError("BLOB longer than INT_MAX bytes")
 
 

@@ -176,7 +176,7 @@ def test_a_transaction_that_is_ended_by_hand_is_told_and_nothing_of_the_block_st
         with quiet:
             connection.execute("INSERT INTO stock VALUES (2, 2)")
     if expected is TransactionEnded:
-        assert "the receiver's" in str(caught.value)
+        assert not caught.value.committed
     assert own.execute("SELECT * FROM stock").fetchall() == [(1, 10)]
     assert store.mark("r") == before
     with handle.transaction() as connection:
@@ -307,7 +307,7 @@ def test_a_block_that_takes_the_guard_off_and_ends_its_transaction_is_found_out(
     store: SqliteReceiver, path: Path, own: sqlite3.Connection, end: str
 ) -> None:
     handle = store.claim("r", Stamp(7, op=1))
-    with pytest.raises(OutcomeUnknown, match="by hand"), handle.transaction() as connection:
+    with pytest.raises(OutcomeUnknown, match="ended its own transaction"), handle.transaction() as connection:
         connection.execute(TAKE)
         connection.set_authorizer(None)
         connection.execute(end)
@@ -400,7 +400,7 @@ def test_a_session_of_sqlalchemy_works_in_it(store: SqliteReceiver, own: sqlite3
 
 def test_a_session_that_commits_for_itself_is_told(store: SqliteReceiver, own: sqlite3.Connection) -> None:
     handle = store.claim("r", Stamp(7, op=1))
-    with pytest.raises(TransactionEnded, match="said COMMIT"), handle.transaction() as connection:
+    with pytest.raises(TransactionEnded, match="executed COMMIT"), handle.transaction() as connection:
         engine = create_engine(
             "sqlite://", creator=lambda: connection, poolclass=StaticPool, skip_autocommit_rollback=True
         )
