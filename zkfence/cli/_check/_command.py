@@ -47,7 +47,7 @@ def check(config: Config, address: Address = None, timeout: Timeout = 10.0, as_j
     """Run a health check on ZooKeeper and, optionally, a store.
 
     Checks that workers on this host can acquire locks with the given settings, and that the store is usable and
-    durable. Reports each problem and how to fix it, and leaves no data behind.
+    durable. Reports each problem and how to fix it. The store keeps the mark of a test claim (zkfence-health).
 
     Exit status: 0 if healthy, even with warnings; 1 if a check failed; 2 for invalid arguments.
 
