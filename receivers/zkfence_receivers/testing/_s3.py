@@ -124,6 +124,8 @@ class LocalS3(LocalObjectStore):
         sockets = [f"/tmp/seaweedfs-{part}-grpc-{grpc}.sock\n" for part, (_, grpc) in parts.items()]  # noqa: S108
         (self.folder / "litter").write_text("".join(sockets))
         return [
+            # With these variables set, SeaweedFS would require them as credentials.
+            *("/usr/bin/env", "-u", "AWS_ACCESS_KEY_ID", "-u", "AWS_SECRET_ACCESS_KEY"),
             binary,
             "-logtostderr=true",
             "server",
