@@ -12,7 +12,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from . import _exports, words
+from ._dataset import Dataset
 from ._receiver import ABSENT, EXISTED, Handle, Receiver, Reply, Request, Reset
+from ._snapshot import Snapshot
 from .words import (
     Action,
     AlreadyApplied,
@@ -70,6 +72,7 @@ __all__ = [
     "EXISTED",
     "Action",
     "AlreadyApplied",
+    "Dataset",
     "Decision",
     "FileReceiver",
     "Folder",
@@ -102,6 +105,7 @@ __all__ = [
     "Request",
     "Reset",
     "S3Receiver",
+    "Snapshot",
     "SqliteHandle",
     "SqliteReceiver",
     "StaleToken",

@@ -3,15 +3,23 @@
 from __future__ import annotations
 
 import getpass
+import io
 import json
+import logging
+import os
 import socket
 from abc import ABC, abstractmethod
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from types import TracebackType
-from typing import Final, Self
+from typing import IO, Any, Final, Self, TypeVar, cast
 
 from . import _listeners
+from ._snapshot import Snapshot
+from ._staged import BufferedStream, Staged, StagedStream, check_size
+from ._streams import OpenOptions, WriteBlock, writing
 from ._telling import telling
 from .words import (
     Action,
@@ -22,6 +30,7 @@ from .words import (
     Mark,
     MarkCorrupt,
     Mode,
+    OutcomeUnknown,
     ReceiverError,
     Refused,
     StaleToken,
@@ -30,12 +39,17 @@ from .words import (
     StoreFailed,
     Token,
     Verdict,
+    ZkfenceError,
     admit,
     check_name,
     digest_of,
     refusal,
 )
 from .words._stamp_counter import stamps_at
+
+S = TypeVar("S", bound=Staged)
+
+_log: Final = logging.getLogger("zkfence")
 
 
 class Receiver(ABC):
@@ -109,6 +123,25 @@ class Receiver(ABC):
 
         A store that has to read the data to know it raises `Unfenced` where the data has no mark.
         """
+        _, data = self._read_unclaimed(resource)
+        return None if data is None else len(data)
+
+    def snapshot(self, resource: str) -> Snapshot | None:
+        """Return the current version of a resource or dataset, or ``None`` if it has no data. Needs no lock.
+
+        Stores other than files and object stores read the value into memory. Raises `Unfenced` for data without a
+        mark, and `StoreFailed` if a dataset was damaged after its commit.
+        """
+        while True:
+            mark, data = self._read_unclaimed(resource)
+            if data is None:
+                return None
+            # The holder may have made its first write between the two reads.
+            if mark and (mark.written == mark.token or (self.mark(resource) or mark).written == mark.written):
+                break
+        return Snapshot(None, [], mark.written, len(data), lambda _: io.BytesIO(data))
+
+    def _read_unclaimed(self, resource: str) -> tuple[Mark | None, bytes | None]:
         mark = self.mark(resource)
         while True:
             try:
@@ -118,7 +151,7 @@ class Receiver(ABC):
                 if mark == before:
                     raise  # otherwise a newer holder has come in between
             else:
-                return None if data is None else len(data)
+                return mark, data
 
     @abstractmethod
     def perform(self, request: Request) -> Reply:
@@ -133,6 +166,20 @@ class Receiver(ABC):
         ``reset.to_json()`` on record; otherwise raise `ReceiverError` and change nothing. For `Receiver.reset_mark`.
         """
         raise ReceiverError(reset.resource, f"{type(self).__name__} cannot reset marks")
+
+    def _stream_limit(self) -> int:
+        """How many bytes a stream may buffer. The default is the limit of PostgreSQL and SQLite."""
+        return 10**9
+
+    def _begin_stream(self, resource: str, stamp: Stamp) -> StagedStream:
+        return BufferedStream(resource, self._stream_limit())
+
+    def _read_stream(self, request: Request) -> IO[bytes] | None:
+        data = self.perform(request).data
+        return None if data is None else io.BytesIO(data)
+
+    def _raise_if_fenced_off(self, resource: str, stamp: Stamp) -> None:  # noqa: B027  # buffering is cheap
+        """Raise the rejection that a commit would get, in stores where staging is expensive."""
 
     def _perform_told(self, request: Request) -> Reply:
         """`perform`, of which listeners are told."""
@@ -181,12 +228,71 @@ class Handle:
         return self._receiver._perform_told(request).data
 
     def write(self, data: bytes) -> None:
-        """Replace the resource's data. When it returns, data and mark are durable."""
+        """Replace all of the resource's data. Data and mark are durable when this returns.
+
+        A handle is not a file: each call overwrites the previous one. Use `open` with libraries that expect a file.
+        """
         self._change(Action.WRITE, check_payload(data))
 
     def delete(self) -> bool:
         """Delete the resource's data; the mark stays, for ever. Tells whether there was any."""
         return self._change(Action.DELETE).existed
+
+    def open(
+        self, mode: str = "r", *, encoding: str | None = None, errors: str | None = None, newline: str | None = None
+    ) -> IO[Any]:
+        """Open the resource as a file, in mode ``"r"``, ``"rb"``, ``"w"`` or ``"wb"``. Text defaults to UTF-8.
+
+        Reading is seekable and sees one version. It raises FileNotFoundError if the resource has no data.
+
+        Writing is sequential and requires a ``with`` block. A clean exit commits the data like one `write`; an
+        exception or a crash changes nothing. Closing the file inside the block neither commits nor discards it.
+
+        Files and object stores stream. Other stores buffer in memory and raise `StoreFailed` at their size limit.
+        """
+        options = OpenOptions(mode, encoding, errors, newline)
+        if "w" in mode:
+            return cast(IO[Any], WriteBlock(self._writing(options)))
+        request = Request(self.resource, Action.READ, self._stamps.reading(), claimed=True)
+        with telling(self._receiver, self.resource, Action.READ, request.stamp):
+            file = self._receiver._read_stream(request)
+        if file is None:
+            raise FileNotFoundError(f"resource {self.resource!r} has no data")
+        return options.wrap(file)
+
+    @contextmanager
+    def _writing(self, options: OpenOptions) -> Iterator[IO[Any]]:
+        with self._committing(self._receiver._begin_stream) as staged:
+            with writing(staged, options, self._stamps.check) as file:
+                yield file
+            staged.seal()
+
+    @contextmanager
+    def _committing(self, begin: Callable[[str, Stamp], S]) -> Iterator[S]:
+        """Yield staged data for the block to fill and seal, then commit it."""
+        self._stamps.check()
+        stamp, pid = replace(self._stamps._first, op=None), os.getpid()
+        self._receiver._raise_if_fenced_off(self.resource, stamp)
+        staged = begin(self.resource, stamp)
+        may_be_published = False
+        try:
+            try:
+                yield staged
+            except (OSError, StoreFailed):  # a successor's sweep may have removed the staged data
+                self._receiver._raise_if_fenced_off(self.resource, stamp)
+                raise
+            may_be_published = True
+            try:
+                self._change(Action.WRITE, staged.payload())
+            except ZkfenceError as error:
+                may_be_published = isinstance(error, OutcomeUnknown)
+                raise
+        finally:
+            if not may_be_published and pid == os.getpid():
+                try:
+                    staged.discard()
+                except ReceiverError as error:
+                    _log.warning("could not remove uncommitted data: %s", error)
 
     def _change(self, action: Action, payload: bytes = b"") -> Reply:
         self._stamps.check()  # before the turn too: in a forked child it may never come
@@ -223,13 +329,7 @@ class Request:
     def check_fits(self, limit: int) -> None:
         """Raises `StoreFailed` for data of more than ``limit`` bytes: a server that is sent more than it takes closes
         the connection, and leaves nobody any wiser."""
-        size = len(self.payload)
-        if size > limit:
-            raise StoreFailed(
-                self.resource,
-                f"{self.resource!r}: {size:,} bytes are too many, this store takes up to {limit:,}. "
-                "Nothing was changed. Divide them, or keep them in files or objects",
-            )
+        check_size(self.resource, len(self.payload), limit)
 
     def judge(self, mark: Mark | None, *, data_present: bool) -> Decision:
         """`admit`, with refusals raised."""

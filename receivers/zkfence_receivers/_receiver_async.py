@@ -80,6 +80,10 @@ class Receiver(ABC):
 
         Everything as `zkfence_receivers.Receiver.size`.
         """
+        _, data = await self._read_unclaimed(resource)
+        return None if data is None else len(data)
+
+    async def _read_unclaimed(self, resource: str) -> tuple[Mark | None, bytes | None]:
         mark = await self.mark(resource)
         while True:
             try:
@@ -89,7 +93,7 @@ class Receiver(ABC):
                 if mark == before:
                     raise  # otherwise a newer holder has come in between
             else:
-                return None if data is None else len(data)
+                return mark, data
 
     @abstractmethod
     async def perform(self, request: Request) -> Reply:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from zkfence_receivers import Receiver, Reply, Request
+from zkfence_receivers import Receiver, Reply, Request, Snapshot
 from zkfence_receivers import aio as receivers_aio
 from zkfence_receivers.words import (
     Action,
@@ -148,6 +148,9 @@ class RecordedReceiver(Receiver):
 
     def size(self, resource: str) -> int | None:
         return self._receiver.size(resource)
+
+    def snapshot(self, resource: str) -> Snapshot | None:
+        return self._receiver.snapshot(resource)
 
 
 class RecordedAsyncReceiver(receivers_aio.Receiver):

@@ -13,10 +13,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, Self
 
+from ..words import Action
+from ..words._admit import begin_digest
 from ._errors import InDoubt, Misplaced
 
 PRIVATE_FILE: Final = 0o600
 PRIVATE_FOLDER: Final = 0o700
+_CHUNK: Final = 2**20
 ATTRIBUTE: Final = "user.zkfence"
 
 # O_NONBLOCK: opening a planted FIFO must not hang.
@@ -76,10 +79,12 @@ class Directory:
             return False
         return (status.st_dev, status.st_ino) == self._identity
 
-    def make_subfolder(self, name: str) -> None:
+    def make_subfolder(self, name: str, mode: int = PRIVATE_FOLDER) -> None:
         """Make the folder ``name`` inside, if there is nothing of that name."""
         with suppress(FileExistsError):
-            os.mkdir(name, PRIVATE_FOLDER, dir_fd=self.fd)
+            os.mkdir(name, mode, dir_fd=self.fd)
+            if mode != PRIVATE_FOLDER:
+                os.chmod(name, mode | os.stat(name, dir_fd=self.fd).st_mode, dir_fd=self.fd)  # not left to the umask
 
     def names(self) -> list[str]:
         """The plain files inside, in order."""
@@ -189,7 +194,7 @@ class Directory:
         self,
         to: Directory,
         name: str,
-        content: bytes,
+        content: bytes | Source,
         *,
         temp: str,
         mode: int = PRIVATE_FILE,
@@ -218,17 +223,25 @@ class Directory:
             except OSError:  # what was written through it is on the disk
                 pass
 
-    def _create(self, new: Descriptor, name: str, content: bytes, mode: int, attribute: bytes | None) -> None:
+    def _create(self, new: Descriptor, name: str, content: bytes | Source, mode: int, attribute: bytes | None) -> None:
         """Leaves the file open in ``new``, which is the caller's to close, also after an error."""
         is_ours = False
         try:
-            try:
-                fd = new.open(name, _NEW, PRIVATE_FILE, dir_fd=self.fd)
-            except FileExistsError:
-                self.discard(name)
-                fd = new.open(name, _NEW, PRIVATE_FILE, dir_fd=self.fd)
-            is_ours = True
-            write_all(fd, content)
+            if isinstance(content, Source) and content.staged_digest:
+                os.rename(content.name, name, src_dir_fd=content.directory.fd, dst_dir_fd=self.fd)
+                is_ours = True
+                fd = new.open(name, os.O_WRONLY | _SAFE, dir_fd=self.fd)
+            else:
+                try:
+                    fd = new.open(name, _NEW, PRIVATE_FILE, dir_fd=self.fd)
+                except FileExistsError:
+                    self.discard(name)
+                    fd = new.open(name, _NEW, PRIVATE_FILE, dir_fd=self.fd)
+                is_ours = True
+                if isinstance(content, Source):
+                    content.feed(partial(write_all, fd))
+                else:
+                    write_all(fd, content)
             if attribute is not None:
                 os.setxattr(fd, ATTRIBUTE, attribute)
             os.fchmod(fd, mode)  # not left to the umask
@@ -282,6 +295,30 @@ class Directory:
 
 
 @dataclass(frozen=True, slots=True)
+class Source:
+    """Content that may not fit in memory. A staged file, whose digest is known, is moved; any other is copied."""
+
+    directory: Directory
+    name: str
+    staged_digest: str = ""
+
+    def feed(self, consume: Callable[[bytes], None]) -> None:
+        file = Descriptor()
+        try:
+            self.directory.open_into(file, self.name, os.O_RDONLY)
+            while chunk := os.read(file.fd, _CHUNK):
+                consume(chunk)
+        finally:
+            file.close()
+
+    def digest(self) -> str:
+        """The digest of a write of this content."""
+        digest = begin_digest(Action.WRITE)
+        self.feed(digest.update)
+        return digest.hexdigest()
+
+
+@dataclass(frozen=True, slots=True)
 class Found:
     """What was read of a file, and which file it was."""
 
@@ -327,11 +364,25 @@ class Descriptor:
         return -1 if fd is None else fd
 
 
-def write_all(fd: int, content: bytes) -> None:
+def write_all(fd: int, content: bytes | memoryview) -> None:
     """Write all of it; a system call may write less."""
     written = os.write(fd, content)
     while written < len(content):
         written += os.write(fd, memoryview(content)[written:])
+
+
+def directory_mode(file_mode: int) -> int:
+    """Let everyone who may read the files list and enter their directory, but never write to it."""
+    readers = file_mode & 0o044
+    return PRIVATE_FOLDER | readers | readers >> 2
+
+
+def sync_path(path: os.PathLike[str]) -> None:
+    file = Descriptor()
+    try:
+        sync_file(file.open(os.fspath(path), os.O_RDONLY | _SAFE))
+    finally:
+        file.close()
 
 
 def sync_file(fd: int) -> None:

@@ -45,6 +45,14 @@ def translate(resource: str, error: OSError | InDoubt) -> ReceiverError:
     return StoreFailed(resource, f"{resource!r}: the file system refused ({error}). {_NOTHING}")
 
 
+@contextmanager
+def translated(resource: str) -> Iterator[None]:
+    try:
+        yield
+    except FAILURES as error:
+        raise translate(resource, error) from error
+
+
 ONE_USER: Final = (
     "All that use a store have to be one user, since its files are private: is this another one than before (root, "
     "perhaps, or a container's)? Run as that user, or give the whole folder to this one (chown -R)"

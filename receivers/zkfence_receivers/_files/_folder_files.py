@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import ClassVar, Final
 
 from ..words import InvalidName, Mark, check_name, decode_component, encode_component
-from ._directory import Descriptor, Directory
+from ._directory import Descriptor, Directory, directory_mode
 from ._errors import Misplaced, after_commit
 from ._names import MAX_COMPONENT
 from ._resource import Record, ResourceState, encode_record
@@ -155,7 +155,7 @@ class FolderFiles(ResourceState):
     def _make_folders(self) -> None:
         """Durably, also where they are there: perhaps they were made a moment ago, by somebody who was killed then."""
         for parent, name in ((self._root.data, self._names.data), (self._root.ours, self._names.next)):
-            parent.make_subfolder(name)
+            parent.make_subfolder(name, directory_mode(self._root.file_mode))
             parent.sync()
 
     def _data(self) -> AbstractContextManager[Directory | None]:

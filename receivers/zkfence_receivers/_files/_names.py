@@ -19,7 +19,7 @@ class Names:
     """The names of one resource's files. ``data`` lies in the root, all others in our own folder.
 
     No two resources share a name, on any file system that tells upper from lower case: the encoding is reversible,
-    each file has exactly one of four suffixes, and "+" is only found where a name was too long and ends in its hash.
+    each file has exactly one of five suffixes, and "+" is only found where a name was too long and ends in its hash.
     """
 
     data: str
@@ -27,6 +27,7 @@ class Names:
     mark: str
     temp: str
     next: str
+    versions: str
 
     @classmethod
     @lru_cache(maxsize=1024)
@@ -35,7 +36,7 @@ class Names:
 
     @classmethod
     def with_stem(cls, stem: str) -> Self:
-        return cls(stem, f"{stem}.lock", f"{stem}.mark", f"{stem}.temp", f"{stem}.next")
+        return cls(stem, f"{stem}.lock", f"{stem}.mark", f"{stem}.temp", f"{stem}.next", f"{stem}.versions")
 
 
 def _stem(resource: str) -> str:

@@ -6,27 +6,35 @@ import os
 import threading
 import weakref
 from collections.abc import Callable, Mapping
-from typing import Final, Literal, TypeVar
+from pathlib import Path
+from typing import IO, Final, Literal, TypeVar
 
+from .._durations import Duration, seconds
 from .._paths import local_path
-from .._receiver import ABSENT, EXISTED, Receiver, Reply, Request, Reset
+from .._receiver import ABSENT, EXISTED, Reply, Request, Reset, read_beside_holder
+from .._snapshot import Snapshot
+from .._staged import staged_in
+from .._versioned import RETENTION, VersionedReceiver
 from ..words import (
     CLAIMS,
     Action,
     Claimant,
+    Decision,
     Mark,
     MarkCorrupt,
     OutcomeUnknown,
     ReceiverError,
     Stamp,
     StoreFailed,
+    Token,
     Unfenced,
     Verdict,
     check_name,
     with_reply,
 )
+from ._dataset_files import DatasetFiles, read_dataset
 from ._directory import PRIVATE_FILE
-from ._errors import FAILURES, InDoubt, translate
+from ._errors import FAILURES, InDoubt, OtherForm, translate, translated
 from ._folder import Folder, FolderReceiver
 from ._lock import HeldLock, Locks
 from ._names import Names
@@ -34,6 +42,8 @@ from ._recovery import current_state, kind_of
 from ._resource import Data, ResourceFiles, ResourceState
 from ._root import Keeping, Root
 from ._sidecar_files import SidecarFiles
+from ._staged import FileDataset, FileStream
+from ._versions import FileVersions, open_version, pin, pin_name, versions_path
 from ._xattr_files import XattrFiles
 
 T = TypeVar("T")
@@ -44,7 +54,7 @@ _FILES: Final[dict[Keeping, type[ResourceFiles]]] = {
 }
 
 
-class FileReceiver(Receiver):
+class FileReceiver(VersionedReceiver):
     """Keeps each resource as a plain file in the folder ``root``: exactly the bytes that were written, nothing else.
     Or as a folder of files under one mark, see `claim_folder`.
 
@@ -79,16 +89,19 @@ class FileReceiver(Receiver):
         self,
         root: str | os.PathLike[str],
         *,
-        lock_timeout: float = 10.0,
+        lock_timeout: Duration = 10.0,
         file_mode: int = PRIVATE_FILE,
+        retention: Duration = RETENTION,
         _xattrs: bool = True,
     ) -> None:
-        if not 0 <= lock_timeout <= threading.TIMEOUT_MAX:
-            raise ValueError(f"lock_timeout is a number of seconds from 0 on, not {lock_timeout!r}")
+        super().__init__(retention)
+        timeout = seconds(lock_timeout, "lock_timeout")
+        if timeout > threading.TIMEOUT_MAX:
+            raise ValueError(f"lock_timeout must be finite, got {lock_timeout!r}")
         if file_mode & ~0o777 or not file_mode & 0o400:
             raise ValueError(f"file_mode is a set of permissions that lets the owner read, not {file_mode!r}")
         self._root = Root.open(
-            local_path(root), file_mode=file_mode, locks=lambda ours: Locks(ours, lock_timeout), xattrs=_xattrs
+            local_path(root), file_mode=file_mode, locks=lambda ours: Locks(ours, timeout), xattrs=_xattrs
         )
         self._locks: Locks[ResourceState] = self._root.locks
         self._files = _FILES[self._root.keeping]
@@ -129,31 +142,42 @@ class FileReceiver(Receiver):
         """Of a folder: all of its files together."""
         return self._ask(resource, lambda files: files.size())
 
+    def snapshot(self, resource: str) -> Snapshot | None:
+        # A dataset is listed after the lock has been released.
+        found = self._ask(resource, self._locate)
+        with translated(resource):
+            return read_dataset(resource, *found) if isinstance(found, tuple) else found
+
+    def _locate(self, files: ResourceState) -> Snapshot | tuple[Path, Token | None] | None:
+        resource, token = files.resource, None if files.mark is None else files.mark.written
+        if isinstance(files, DatasetFiles):
+            return (versions_path(self._root, resource) / files.version, token) if files.version else None
+        if not isinstance(files, ResourceFiles):
+            raise OtherForm(resource, f"{resource!r} is a folder, which has no snapshots; use claim_folder()")
+        self._judge(files, read_beside_holder(resource, files.mark))
+        return None if files.data is Data.ABSENT else pin(self._root, resource, token)
+
     def _ask(self, resource: str, question: Callable[[ResourceState], T]) -> T:
         names, ours = Names.of(check_name(resource, "resource")), self._root.ours
         try:
             self._locks.check_open(resource)
             if not ours.has(names.lock) and not ours.has(names.mark):
                 files = kind_of(self._root, resource, self._files)(self._root, resource)
-                if files.mark is None:  # an unknown resource: leave no lock file behind for asking
+                # An unknown resource: leave no lock file behind. Check again, in case its first writer just came.
+                if files.mark is None and not ours.has(names.lock):
                     return question(files)
             with self._locks.hold(names.lock, resource) as lock:
                 return question(current_state(lock, kind_of(self._root, resource, self._files), self._root, resource))
         except FAILURES as error:
             raise translate(resource, error) from error
 
-    def perform(self, request: Request) -> Reply:
+    def _perform_single(self, request: Request) -> Reply:
         resource, action = request.resource, request.action
         try:
             with self._locks.hold(Names.of(resource).lock, resource) as lock:
                 files = current_state(lock, self._files, self._root, resource)
                 existed = files.data is not Data.ABSENT
-                if files.mark is None and not existed:
-                    self._root.check_unencoded(resource)
-                before = files.mark if files.orphaned_at is None else _mark_of_orphan(files, request)
-                decision = request.judge(before, data_present=existed)
-                if files.data is Data.FOREIGN and action is not Action.ADOPT:
-                    raise Unfenced(resource, request.stamp, files.mark)
+                decision = self._judge(files, request)
                 mark = decision.mark
                 if decision.verdict is Verdict.DUPLICATE:
                     assert mark is not None
@@ -168,6 +192,57 @@ class FileReceiver(Receiver):
                 return Reply(existed=existed)
         except FAILURES as error:
             raise translate(resource, error) from error
+
+    def _judge(self, files: ResourceFiles, request: Request) -> Decision:
+        existed = files.data is not Data.ABSENT
+        if files.mark is None and not existed:
+            self._root.check_unencoded(request.resource)
+        before = files.mark if files.orphaned_at is None else _mark_of_orphan(files, request)
+        decision = request.judge(before, data_present=existed)
+        if files.data is Data.FOREIGN and request.action is not Action.ADOPT:
+            raise Unfenced(request.resource, request.stamp, files.mark)
+        return decision
+
+    def _perform_dataset(self, request: Request) -> Reply:
+        resource, staged = request.resource, staged_in(request.payload)
+        with translated(resource), self._locks.hold(Names.of(resource).lock, resource) as lock:
+            files = current_state(lock, DatasetFiles, self._root, resource)
+            files.check_link()
+            mark = request.judge(files.mark, data_present=False).mark
+            assert mark is not None
+            lock.begin_change()
+            try:
+                if isinstance(staged, FileDataset):
+                    files.publish(mark, staged.version)
+                elif mark != files.mark:
+                    files.claim(mark)
+            except InDoubt as error:
+                raise OutcomeUnknown(resource, request.stamp, str(error), claiming=staged is None) from error
+            lock.end_change(files.revision, files)
+            return Reply()
+
+    def _open_current(self, request: Request) -> IO[bytes] | None:
+        resource, names = request.resource, Names.of(request.resource)
+        with translated(resource), self._locks.hold(names.lock, resource) as lock:
+            files = current_state(lock, self._files, self._root, resource)
+            self._judge(files, request)
+            return None if files.data is Data.ABSENT else open_version(resource, Path(self._root.data.path, names.data))
+
+    def _stage_stream(self, resource: str, stamp: Stamp) -> FileStream:
+        return FileStream(self._root, resource, stamp)
+
+    def _stage_dataset(self, resource: str, stamp: Stamp) -> FileDataset:
+        return FileDataset(self._root, resource, stamp)
+
+    def _versions(self, resource: str, *, staged: bool, bounded: bool) -> FileVersions:
+        def current(files: ResourceState) -> tuple[Mark | None, str]:
+            names = Names.of(resource)
+            if isinstance(files, DatasetFiles):
+                return files.mark, files.version
+            status = self._root.data.status(names.data)
+            return files.mark, "" if status is None else pin_name(resource, status)
+
+        return FileVersions(self._root, resource, lambda: self._ask(resource, current))
 
     def put_reset(self, reset: Reset) -> None:
         resource = reset.resource
@@ -193,14 +268,15 @@ def _change(lock: HeldLock[ResourceState], files: ResourceFiles, request: Reques
     action = request.action
     if action is Action.WRITE:
         lock.begin_change()
-        files.write(mark, request.payload)
+        staged = staged_in(request.payload)
+        files.write(mark, staged.source if isinstance(staged, FileStream) else request.payload)
     elif action is Action.DELETE:
         lock.begin_change()
         files.delete(with_reply(mark, request.stamp, ABSENT if files.data is Data.ABSENT else EXISTED))
-    elif files.data is Data.FOREIGN and (content := files.read()) is not None:
+    elif files.data is Data.FOREIGN:
         # A copy: whoever still has the old file open cannot change the new one.
         lock.begin_change()
-        files.write(mark, content)
+        files.write(mark, files.source)
     elif mark != files.mark:
         lock.begin_change()
         files.claim(mark)

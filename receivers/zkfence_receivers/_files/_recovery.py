@@ -5,6 +5,7 @@ from __future__ import annotations
 import stat
 from typing import TypeVar
 
+from ._dataset_files import DatasetFiles
 from ._errors import Misplaced, OtherForm
 from ._folder_files import FolderFiles
 from ._lock import HeldLock
@@ -33,11 +34,15 @@ def current_state(lock: HeldLock[ResourceState], kind: type[K], root: Root, reso
     return files
 
 
-def kind_of(root: Root, resource: str, file: type[ResourceFiles]) -> type[ResourceFiles] | type[FolderFiles]:
+def kind_of(root: Root, resource: str, file: type[ResourceFiles]) -> type[ResourceState]:
     """What the resource is; where nothing is known of it, what lies in its place, a ``file`` if there is nothing."""
     try:
         file(root, resource)
     except OtherForm:
+        try:
+            FolderFiles(root, resource)
+        except OtherForm:
+            return DatasetFiles
         return FolderFiles
     except Misplaced:
         names = Names.of(resource)

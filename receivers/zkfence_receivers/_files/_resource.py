@@ -9,7 +9,7 @@ from enum import Enum
 from typing import ClassVar, Final, TypeVar, final
 
 from ..words import Mark, MarkCorrupt, Token
-from ._directory import FileIdentity
+from ._directory import FileIdentity, Source
 from ._errors import OtherForm
 from ._names import Names
 from ._root import Root
@@ -98,6 +98,10 @@ class ResourceFiles(ResourceState):
         """The data, whoever it is from."""
         return None if self.data is Data.ABSENT else self._root.data.read(self._names.data)
 
+    @property
+    def source(self) -> Source:
+        return Source(self._root.data, self._names.data)
+
     @final
     def size(self) -> int | None:
         return None if self.data is Data.ABSENT else self._root.data.size(self._names.data)
@@ -106,7 +110,7 @@ class ResourceFiles(ResourceState):
         return self._root.data.identity(self._names.data) == self._data_identity and super().is_current()
 
     @abstractmethod
-    def write(self, mark: Mark, payload: bytes) -> None:
+    def write(self, mark: Mark, payload: bytes | Source) -> None:
         """Change data and mark in one step."""
 
     @abstractmethod
@@ -116,7 +120,7 @@ class ResourceFiles(ResourceState):
 
 FORMAT: Final = 2
 _FILE: Final = "file"  # the form of a record that names none
-_HOW: Final = {_FILE: "claim()", "folder": "claim_folder()"}
+_HOW: Final = {_FILE: "claim()", "folder": "claim_folder()", "dataset": "claim_dataset()"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,7 +167,7 @@ def decode_record(kind: type[R], raw: bytes, resource: str) -> R:
         if form not in _HOW:
             raise ValueError(f"its form is {form!r}")
         if form != kind.form:
-            raise OtherForm(resource, f"{resource!r} is a {form}, not a {kind.form}; {_HOW[form]} is for it")
+            raise OtherForm(resource, f"{resource!r} is a {form}, not a {kind.form}; use {_HOW[form]}")
         return kind(mark=Mark.from_json(mark, resource), **own)
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
         raise MarkCorrupt(resource, f"it is no record of a file store: {error}") from error

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from ..words import StoreBusy, StoreFailed, UnsafeStore
-from ._directory import ATTRIBUTE, PRIVATE_FOLDER, Descriptor, Directory, sync_file, write_all
+from ._directory import ATTRIBUTE, PRIVATE_FOLDER, Descriptor, Directory, directory_mode, sync_file, write_all
 from ._errors import ONE_USER
 from ._lock import Locks
 from ._names import MAX_COMPONENT, Names
@@ -52,7 +52,7 @@ class Root:
         if path.resolve().name == OURS:
             raise _unsafe(path, "it is where another store keeps its marks; use the folder above it")
         try:
-            data = _open_data(path)
+            data = _open_data(path, directory_mode(file_mode))
             opened.append(data)
             ours = data.subfolder(OURS)
             opened.append(ours)
@@ -142,11 +142,13 @@ def _write_store(ours: Directory, keeping: Keeping) -> None:
     )
 
 
-def _open_data(path: Path) -> Directory:
+def _open_data(path: Path, mode: int) -> Directory:
     real = path.resolve()
     made = True
     try:
-        real.mkdir(PRIVATE_FOLDER)
+        real.mkdir(mode)
+        if mode != PRIVATE_FOLDER:
+            real.chmod(mode | real.stat().st_mode)  # not left to the umask; keeps an inherited setgid bit
     except FileExistsError:
         made = False
     except FileNotFoundError:

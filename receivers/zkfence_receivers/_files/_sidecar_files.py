@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from ..words import Action, Mark, digest_of
+from ._directory import Source
 from ._errors import after_commit
 from ._resource import Data, Record, ResourceFiles, encode_record
 from ._root import Root
@@ -49,16 +50,15 @@ class SidecarFiles(ResourceFiles):
             self._finish_deletion(journal)
         elif journal is not None:
             self._look_at_data()
-            content = self.read() if self.data is Data.OURS else None
-            if content is None:
-                self._commit(journal)
+            if self.data is Data.OURS:
+                self._put_data(journal, self.source)
             else:
-                self._put_data(journal, content)
+                self._commit(journal)
 
     def claim(self, mark: Mark) -> None:
         self._commit(self._changed(mark))
 
-    def write(self, mark: Mark, payload: bytes) -> None:
+    def write(self, mark: Mark, payload: bytes | Source) -> None:
         self._put_data(self._changed(mark, Content.PRESENT), payload)
 
     def delete(self, mark: Mark) -> None:
@@ -84,13 +84,17 @@ class SidecarFiles(ResourceFiles):
             return Journal(self.resource, mark, revision, Content.ABSENT)
         return replace(self._journal, mark=mark, revision=revision, reset="")
 
-    def _put_data(self, journal: Journal, payload: bytes) -> None:
+    def _put_data(self, journal: Journal, payload: bytes | Source) -> None:
         ours, names = self._root.ours, self._names
         # In one step: what may lie there is the only safe copy of committed data whose move was interrupted.
         # And durably: a commit must not outlive its data.
         ours.replace(ours, names.next, payload, temp=names.temp, mode=self._root.file_mode)
         try:
-            self._commit(replace(journal, digest=digest_of(Action.WRITE, payload)))
+            if isinstance(payload, Source):
+                digest = payload.staged_digest or Source(ours, names.next).digest()
+            else:
+                digest = digest_of(Action.WRITE, payload)
+            self._commit(replace(journal, digest=digest))
         except OSError:
             with suppress(OSError):
                 ours.discard(names.next)
@@ -119,8 +123,8 @@ class SidecarFiles(ResourceFiles):
             self.data = Data.OURS
 
     def _next_is_committed(self, journal: Journal) -> bool:
-        waiting = self._root.ours.read(self._names.next)
-        return waiting is not None and digest_of(Action.WRITE, waiting) == journal.digest
+        ours, name = self._root.ours, self._names.next
+        return ours.has(name) and Source(ours, name).digest() == journal.digest
 
 
 @dataclass(frozen=True, slots=True)

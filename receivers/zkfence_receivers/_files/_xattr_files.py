@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from ..words import Mark, MarkCorrupt, Token
-from ._directory import FileIdentity
+from ._directory import FileIdentity, Source
 from ._errors import after_commit
 from ._resource import Data, Record, ResourceFiles, check_number, decode_record, encode_record
 from ._root import Root
@@ -56,16 +56,15 @@ class XattrFiles(ResourceFiles):
             self._finish_deletion(sidecar.mark)
         elif sidecar is not None:
             self._put_sidecar(sidecar)
-        content = self.read() if self.data is Data.OURS else None
-        if content is not None and self._tag is not None:
-            self._put_data(self._tag, content)
+        if self.data is Data.OURS and self._tag is not None:
+            self._put_data(self._tag, self.source)
 
     def claim(self, mark: Mark) -> None:
         floor, base = (0, 0) if self._sidecar is None else (self._sidecar.floor, self._sidecar.base)
         self._put_sidecar(Sidecar(self.resource, mark, self.revision + 1, floor, base))
         self.mark = mark
 
-    def write(self, mark: Mark, payload: bytes) -> None:
+    def write(self, mark: Mark, payload: bytes | Source) -> None:
         if self._sidecar is None or self._sidecar.mark.token < mark.token:
             self.claim(self._claimed(mark))
         assert self._sidecar is not None
@@ -119,7 +118,7 @@ class XattrFiles(ResourceFiles):
         self._mark_identity = ours.replace(ours, names.mark, encode_record(sidecar), temp=names.temp)
         self._sidecar, self.revision = sidecar, max(self.revision, sidecar.revision)
 
-    def _put_data(self, tag: Tag, payload: bytes) -> None:
+    def _put_data(self, tag: Tag, payload: bytes | Source) -> None:
         self._data_identity = self._root.ours.replace(
             self._root.data,
             self._names.data,

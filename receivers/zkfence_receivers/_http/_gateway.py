@@ -22,6 +22,7 @@ from ._wire import (
     EXISTED,
     FRESH,
     HEALTH,
+    LIMIT,
     MARK,
     MAX_BYTES,
     METHODS,
@@ -110,7 +111,7 @@ class _Endpoints:
         if asked.method == "HEAD":
             return await run_in_threadpool(self._head, request)
         reply = await run_in_threadpool(self._carry_out, request)
-        headers = reply_headers(reply) | FRESH
+        headers = reply_headers(reply) | FRESH | {LIMIT: str(self._max_bytes)}
         if action is not Action.READ:
             return Response(status_code=204, headers=headers)
         if reply.data is None:

@@ -20,7 +20,19 @@ from .._http_connections import open_connections
 from .._receiver import Receiver, Reply, Request, read_beside_holder
 from ..words import CLAIMS, Action, Mark, ReceiverError, Refused, StoreFailed, check_name
 from ._errors import Lost, no_gateway, read_failed, translate, unanswered
-from ._wire import CLAIMED, EXISTED, HEALTH, MARK, METHODS, YES, authorization, query_for, read_problem, read_reply
+from ._wire import (
+    CLAIMED,
+    EXISTED,
+    HEALTH,
+    LIMIT,
+    MARK,
+    METHODS,
+    YES,
+    authorization,
+    query_for,
+    read_problem,
+    read_reply,
+)
 
 _CHANGES: Final = frozenset({Action.WRITE, Action.DELETE})
 
@@ -46,7 +58,11 @@ class HttpReceiver(Receiver):
         self._tls = tls or ssl.create_default_context() if scheme == "https" else None
         limit = None if timeout is None else seconds(timeout, "timeout")
         self._timeout = urllib3.Timeout(connect=limit, read=limit)
+        self._max_bytes = super()._stream_limit()
         self._connect()
+
+    def _stream_limit(self) -> int:
+        return self._max_bytes
 
     def _connect(self) -> None:
         self._connections = open_connections(self._host, self._port, self._tls)
@@ -130,6 +146,8 @@ class HttpReceiver(Receiver):
         reply = read_reply(request.action, answer.status, answer.headers, answer.data)
         if reply is None:
             raise read_problem(answer.data, request.resource, request) or no_gateway(request.resource, answer)
+        if answer.headers.get(LIMIT, "").isdecimal():
+            self._max_bytes = int(answer.headers[LIMIT])
         return reply
 
     def _send(

@@ -49,6 +49,7 @@ HEALTH: Final = "/health"
 
 CLAIMED: Final = "Fencing-Claimed"  # the handle's request: its token has claimed the resource
 EXISTED: Final = "Fencing-Existed"  # in every reply: whether there was data
+LIMIT: Final = "Fencing-Max-Bytes"  # lets a client reject an oversized stream early
 DUPLICATE: Final = "Fencing-Duplicate"
 YES, NO = "yes", "no"
 FRESH: Final = {"Cache-Control": "no-store"}

@@ -14,6 +14,7 @@ class Backoff:
     """One deadline for the whole of a request, and pauses that grow, with jitter."""
 
     def __init__(self, timeout: float) -> None:
+        self.timeout = timeout
         self._deadline = time.monotonic() + timeout
         self._pause = _FIRST_PAUSE
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 try:
@@ -19,8 +19,10 @@ from botocore.exceptions import (
     PartialCredentialsError,
 )
 
+from .._manifest import Entry
 from ._backoff import Backoff
 from ._errors import Failed, Kind, kind_of
+from ._multipart import MultipartUpload
 from ._objects import Found, Objects
 from ._rules import ARCHIVES
 
@@ -44,7 +46,12 @@ _OF_BODIES: Final = frozenset(
     }
 )
 _SPARED: Final = 128 * 2**10
-_KINDS: Final = {"NoSuchKey": Kind.MISSING, "404": Kind.MISSING, "NotImplemented": Kind.REJECTED}
+_KINDS: Final = {
+    "NoSuchKey": Kind.MISSING,
+    "NoSuchUpload": Kind.MISSING,
+    "404": Kind.MISSING,
+    "NotImplemented": Kind.REJECTED,
+}
 _ON_OUR_SIDE: Final = (NoCredentialsError, NoRegionError, ParamValidationError, PartialCredentialsError)
 
 
@@ -65,13 +72,16 @@ class BotoObjects(Objects):
     def hasty(self) -> BotoObjects:
         return BotoObjects(self._client, self._bucket, self._for_bodies, Backoff(0))
 
-    def get(self, key: str) -> Found | None:
+    def get(self, key: str, part: range | None = None) -> Found | None:
         def load(**arguments: Any) -> Found:
             answer = self._client.get_object(**arguments)
             with contextlib.closing(answer["Body"]) as stream:
-                return Found(stream.read(), answer["ETag"])
+                data = stream.read()
+            return Found(data, answer["ETag"], int(answer.get("ContentRange", "").partition("/")[2] or len(data)))
 
-        return self._find(load, Key=key)
+        if part is None:
+            return self._find(load, Key=key)
+        return self._find(load, Key=key, Range=f"bytes={part.start}-{part.stop - 1}")
 
     def replace(self, key: str, data: bytes, etag: str | None) -> None:
         condition: dict[str, Any] = {"IfNoneMatch": "*"} if etag is None else {"IfMatch": etag}
@@ -103,12 +113,48 @@ class BotoObjects(Objects):
         listed = self._ask(self._client.list_objects_v2, Prefix=prefix, MaxKeys=1).get("Contents", [])
         return listed[0]["Key"] if listed else None
 
-    def all(self, prefix: str) -> list[str]:
-        def collect(**arguments: Any) -> list[str]:
-            pages = self._client.get_paginator("list_objects_v2").paginate(**arguments)
-            return [entry["Key"] for page in pages for entry in page.get("Contents", [])]
+    def entries(self, prefix: str) -> Iterator[tuple[str, Entry]]:
+        for page in self._pages(Prefix=prefix):
+            for found in page.get("Contents", []):
+                yield found["Key"], Entry(found["Size"], found.get("ETag", ""))
+
+    def children(self, prefix: str) -> list[str]:
+        keys = []
+        for page in self._pages(Prefix=prefix, Delimiter="/"):
+            keys += [found["Key"] for found in page.get("Contents", [])]
+            keys += [found["Prefix"] for found in page.get("CommonPrefixes", [])]
+        return [key.removeprefix(prefix).rstrip("/") for key in keys]
+
+    def _pages(self, **arguments: Any) -> Iterator[Any]:
+        while True:
+            page = self._ask(self._client.list_objects_v2, **arguments)
+            yield page
+            if not page.get("IsTruncated"):
+                return
+            arguments["ContinuationToken"] = page["NextContinuationToken"]
+
+    def url(self, key: str) -> str:
+        return f"s3://{self._bucket}/{key}"
+
+    def upload(self, key: str) -> MultipartUpload:
+        def send(call: Callable[..., T], **arguments: Any) -> T:  # each part has its own retry deadline
+            return BotoObjects(self._client, self._bucket, {}, Backoff(self.backoff.timeout))._ask(call, **arguments)
+
+        return MultipartUpload(self._client, send, key, self._for_bodies)
+
+    def uploads(self, prefix: str) -> list[tuple[str, str]]:
+        def collect(**arguments: Any) -> list[tuple[str, str]]:
+            pages = self._client.get_paginator("list_multipart_uploads").paginate(**arguments)
+            return [(found["Key"], found["UploadId"]) for page in pages for found in page.get("Uploads", [])]
 
         return self._ask(collect, Prefix=prefix)
+
+    def abort_upload(self, key: str, upload: str) -> None:
+        self._find(self._client.abort_multipart_upload, Key=key, UploadId=upload)
+
+    def _delete_batch(self, keys: list[str]) -> list[str]:
+        batch = {"Objects": [{"Key": key} for key in keys], "Quiet": True}
+        return [error["Key"] for error in self._ask(self._client.delete_objects, Delete=batch).get("Errors", [])]
 
     def lifecycle(self) -> tuple[list[dict[str, Any]], int]:
         """The bucket's rules, and up to how many bytes an object is not moved into an archive unless its rule says more

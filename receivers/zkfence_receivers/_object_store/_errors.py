@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from ..words import ReceiverError, StoreBusy, StoreFailed, UnsafeStore
@@ -17,7 +19,7 @@ _HINTS: Final = {
     "AllAccessDisabled": _NEEDS,
     "403": _NEEDS,  # a HEAD's answer has no body that could say more
     "AuthorizationHeaderMalformed": "the client's region is not the bucket's; give the client the right one",
-    "EntityTooLarge": "the data is too large for one PUT (5 GB on most stores)",
+    "EntityTooLarge": "the data is too large for one PUT (5 GB on most stores); use handle.open()",
     "ExpiredToken": "the client's credentials have expired",
     "ForkedProcess": "obstore works in no process that was forked after the first request: fork before it, or let "
     "multiprocessing spawn",
@@ -65,6 +67,15 @@ def translate(resource: str, failed: Failed) -> ReceiverError:
         )
     hint = _HINTS.get(failed.code, "the store refused" if failed.kind is Kind.REJECTED else "the store did not do it")
     return StoreFailed(resource, f"{where}{hint}; nothing was changed ({failed})")
+
+
+@contextmanager
+def translated(resource: str) -> Iterator[None]:
+    """Convert failures that changed nothing to public errors."""
+    try:
+        yield
+    except Failed as failed:
+        raise translate(resource, failed) from failed.error
 
 
 class Failed(Exception):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal
 
+from .._durations import Duration
+from .._versioned import RETENTION
 from ._backoff import Backoff
 from ._objects import Objects
 from ._receiver import BucketReceiver
@@ -41,12 +43,13 @@ class ObjectStoreReceiver(BucketReceiver):
         store: AnyStore,
         *,
         prefix: str = "zkfence",
-        timeout: float = 20.0,
+        timeout: Duration = 20.0,
+        retention: Duration = RETENTION,
         durability: Literal["verify", "asserted"] = "verify",
     ) -> None:
         from . import _obstore  # who has such a store has obstore; the name alone can be imported without it
 
-        super().__init__(prefix=prefix, timeout=timeout, durability=durability)
+        super().__init__(prefix=prefix, timeout=timeout, retention=retention, durability=durability)
         self._store = _obstore.check_store(store)
         self._make = _obstore.ObstoreObjects
 

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-import contextlib
+import logging
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Any, ClassVar, Self, TypeVar
+from typing import Any, ClassVar, Final, Self, TypeVar
 
+from .._manifest import Entry
 from ._backoff import Backoff
 from ._errors import Failed, Kind
 
 T = TypeVar("T")
+
+PART: Final = 8 * 2**20
+
+_log: Final = logging.getLogger("zkfence")
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,6 +25,24 @@ class Found:
 
     data: bytes
     etag: str
+    size: int  # of the whole object
+
+
+class Upload(ABC):
+    """A multipart upload. Its methods raise `Failed`."""
+
+    part_size = PART
+
+    @abstractmethod
+    def add(self, part: bytes) -> None:
+        """Start sending the next part. Blocks while too many are in flight."""
+
+    @abstractmethod
+    def complete(self) -> None: ...
+
+    @abstractmethod
+    def abort(self) -> None:
+        """Release the parts. The object may exist afterwards."""
 
 
 class Objects(ABC):
@@ -44,7 +67,7 @@ class Objects(ABC):
         """The same, for who does not ask a busy store again."""
 
     @abstractmethod
-    def get(self, key: str) -> Found | None:
+    def get(self, key: str, part: range | None = None) -> Found | None:
         """The object, ``None`` where there is none."""
 
     @abstractmethod
@@ -72,8 +95,43 @@ class Objects(ABC):
         """Whether there is the object, also for a key that cannot be asked for (``..``)."""
 
     @abstractmethod
-    def all(self, prefix: str) -> list[str]:
-        """The keys that begin with ``prefix``, which ends with a slash."""
+    def entries(self, prefix: str) -> Iterator[tuple[str, Entry]]:
+        """The objects under ``prefix``, which ends with a slash, in key order. Pages are fetched on demand."""
+
+    @abstractmethod
+    def children(self, prefix: str) -> list[str]:
+        """The names of the objects and directories directly under ``prefix``."""
+
+    @abstractmethod
+    def url(self, key: str) -> str:
+        """The address that other tools use."""
+
+    @abstractmethod
+    def upload(self, key: str) -> Upload:
+        """Start writing a large body."""
+
+    @abstractmethod
+    def _delete_batch(self, keys: list[str]) -> list[str]:
+        """Returns the keys that were not deleted."""
+
+    def uploads(self, prefix: str) -> list[tuple[str, str]]:
+        """Key and id of each unfinished multipart upload, if the client can list them."""
+        return []
+
+    def abort_upload(self, key: str, upload: str) -> None:
+        """Abort one of `uploads`."""
+        raise NotImplementedError
+
+    def delete_all(self, keys: list[str]) -> None:
+        for start in range(0, len(keys), 1000):
+            left = keys[start : start + 1000]
+            try:
+                left = self._delete_batch(left) if len(left) > 1 else left
+            except Failed as failed:  # not every store has batches
+                if failed.kind is Kind.TROUBLE:
+                    raise
+            for key in left:
+                self.delete(key)
 
     @abstractmethod
     def _create_body(self, key: str, data: bytes) -> None:
@@ -96,8 +154,10 @@ class Objects(ABC):
         """Delete an object that nobody will look for; what is left is litter, no harm. So who has just waited in vain
         for the store does not wait for this too."""
         if self._answers:
-            with contextlib.suppress(Failed):
+            try:
                 self.delete(key)
+            except Failed as failed:
+                _log.warning("could not delete the unused object %r: %s", key, failed)
 
     def _find(self, call: Callable[..., T], *positional: Any, **named: Any) -> T | None:
         """`_ask`, and ``None`` where there is no such object."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final, Literal, TypeAlias, TypeVar
 
 try:
@@ -20,9 +20,10 @@ from obstore.exceptions import (
 )
 from obstore.store import AzureStore, GCSStore, MemoryStore
 
+from .._manifest import Entry
 from ._backoff import Backoff
 from ._errors import Failed, Kind, kind_of
-from ._objects import Found, Objects
+from ._objects import PART, Found, Objects, Upload
 
 T = TypeVar("T")
 AnyStore: TypeAlias = AzureStore | GCSStore | MemoryStore
@@ -37,7 +38,7 @@ _KINDS: Final[dict[type[Exception], Kind]] = {
 }
 # obstore tells these things in its texts only. Where a new one has other texts, more failures are held to be unclear.
 _STATUS: Final = re.compile(r"status code: ([0-9]{3})")
-_SENT_ONCE: Final = re.compile(r"\bretries: 0,")
+_SENT_ONCE: Final = re.compile(r"^\s*retries: 0,$", re.MULTILINE)
 _NO_BUCKET: Final = ("<Code>ContainerNotFound<", "<Code>NoSuchBucket<")
 _DETAILS: Final = "\n\nDebug source:"
 
@@ -57,10 +58,10 @@ class ObstoreObjects(Objects):
     def hasty(self) -> ObstoreObjects:
         return ObstoreObjects(self._store, Backoff(0))
 
-    def get(self, key: str) -> Found | None:
+    def get(self, key: str, part: range | None = None) -> Found | None:
         def load() -> Found:
-            answer = obstore.get(self._store, key)
-            return Found(bytes(answer.bytes()), str(answer.meta[self._condition]))
+            answer = obstore.get(self._store, key, options={"range": (part.start, part.stop)} if part else None)
+            return Found(bytes(answer.bytes()), str(answer.meta[self._condition]), answer.meta["size"])
 
         return self._find(load)
 
@@ -94,8 +95,43 @@ class ObstoreObjects(Objects):
                 return False  # obstore can name no such object
             raise
 
-    def all(self, prefix: str) -> list[str]:
-        return self._ask(lambda: [found["path"] for page in obstore.list(self._store, prefix) for found in page])
+    def entries(self, prefix: str) -> Iterator[tuple[str, Entry]]:
+        pages: Any = None
+        last: str | None = None
+
+        def next_page() -> Any:
+            nonlocal pages
+            # A listing that failed reports its end next, so a retry has to start a new one.
+            listing, pages = pages or obstore.list(self._store, prefix, offset=last, chunk_size=500), None
+            page, pages = next(listing, []), listing
+            return page
+
+        while page := self._ask(next_page):
+            last = page[-1]["path"]
+            yield from ((found["path"], Entry(found["size"], found["e_tag"] or "")) for found in page)
+
+    def children(self, prefix: str) -> list[str]:
+        listed = self._ask(lambda: obstore.list_with_delimiter(self._store, prefix))
+        keys = [*listed["common_prefixes"], *(found["path"] for found in listed["objects"])]
+        return [key.removeprefix(prefix) for key in keys]
+
+    def url(self, key: str) -> str:
+        store = self._store
+        if isinstance(store, MemoryStore):
+            return f"memory:///{key}"
+        bucket = (
+            f"gs://{store.config['bucket']}"
+            if isinstance(store, GCSStore)
+            else f"az://{store.config['container_name']}"
+        )
+        return "/".join(filter(None, (bucket, store.prefix, key)))
+
+    def upload(self, key: str) -> Upload:
+        return _Writer(self.hasty()._ask, self._store, key)  # retrying a write would append it twice
+
+    def _delete_batch(self, keys: list[str]) -> list[str]:
+        self._ask(obstore.delete, self._store, keys)
+        return []
 
     def _ask(self, call: Callable[..., T], *positional: Any, **named: Any) -> T:
         _check_process()
@@ -103,11 +139,14 @@ class ObstoreObjects(Objects):
 
     def _failed(self, error: Exception, *, repeated: bool) -> Failed:
         text = str(error)
-        found = _STATUS.search(text)
+        # Only an HTTP error has a status and a response body. Its text starts with the key, which can contain anything.
+        _, is_http, response = text.partition(_DETAILS)[0].rpartition("Server returned non-2xx ")
+        response = response if is_http and not isinstance(self._store, MemoryStore) else ""
+        found = _STATUS.match(response)
         status = int(found[1]) if found else 0
         kind = next((kind for raised, kind in _KINDS.items() if isinstance(error, raised)), kind_of(status))
         code = type(error).__name__
-        if any(said in text for said in _NO_BUCKET):
+        if any(said in response for said in _NO_BUCKET):
             kind, code = Kind.REJECTED, "NoSuchBucket"
         return Failed(
             error,
@@ -118,6 +157,26 @@ class ObstoreObjects(Objects):
             repeated=repeated or (status > 0 and not _SENT_ONCE.search(text)),
             answered=status > 0,
         )
+
+
+class _Writer(Upload):
+    def __init__(self, send: Callable[..., Any], store: AnyStore, key: str) -> None:
+        self._send = send
+        self._file = send(obstore.open_writer, store, key, buffer_size=2 * PART, max_concurrency=4)
+        self._is_usable = True
+
+    def add(self, part: bytes) -> None:
+        self._is_usable = False
+        self._send(self._file.write, part)
+        self._is_usable = True
+
+    def complete(self) -> None:
+        self._is_usable = False
+        self._send(self._file.close)
+
+    def abort(self) -> None:
+        if self._is_usable:  # obstore cannot abort, but a completed object can be deleted
+            self.complete()
 
 
 _at_work = 0  # the process in which requests have been sent

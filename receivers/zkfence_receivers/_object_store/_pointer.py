@@ -5,15 +5,16 @@ from __future__ import annotations
 import enum
 import hashlib
 import json
-import re
 import secrets
 from dataclasses import dataclass
 from typing import Final, Self
 
+from .._sweep import VERSION, new_version
 from ..words import InvalidName, Mark, MarkCorrupt, Stamp, Token, encode_component
 from ..words._encoding import load_object
 
 FORMAT: Final = 1
+_DATASET: Final = {"v": 2, "form": "dataset"}  # earlier releases must not take a manifest for data
 HISTORY: Final = 32  # changes that a pointer remembers
 _KEYS: Final = frozenset({"v", "mark", "body", "history"})
 _BODY_KEYS: Final = frozenset({"key", "size", "sha256"})
@@ -31,12 +32,14 @@ class Pointer:
     mark: Mark
     body: Body | None
     history: tuple[str, ...]
+    is_dataset: bool = False
 
     @classmethod
-    def after(cls, before: Pointer | None, mark: Mark, body: Body | None) -> Self:
-        """The pointer that is to replace ``before``."""
+    def after(cls, before: Pointer | None, mark: Mark, body: Body | None, *, is_dataset: bool = False) -> Self:
+        """The pointer that is to replace ``before``. ``is_dataset`` applies only to the first one."""
+        is_dataset = is_dataset if before is None else before.is_dataset
         history = (_NOTHING,) if before is None else before.history
-        return cls(mark, body, (*history[1 - HISTORY :], secrets.token_hex(8)))
+        return cls(mark, body, (*history[1 - HISTORY :], secrets.token_hex(8)), is_dataset)
 
     def fate(self, current: Pointer | None) -> Fate:
         """What became of this one, sent to replace the one before it in its history; ``current`` was read later.
@@ -55,6 +58,8 @@ class Pointer:
         """Versioned JSON."""
         body = self.body and {"key": self.body.key, "size": self.body.size, "sha256": self.body.sha256}
         fields = {"v": FORMAT, "mark": json.loads(self.mark.to_json()), "body": body, "history": self.history}
+        if self.is_dataset:
+            fields |= _DATASET
         return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode()
 
     @classmethod
@@ -62,13 +67,16 @@ class Pointer:
         """Read `to_json`'s form; raises `MarkCorrupt` for anything else, a newer format version among it."""
         try:
             fields = load_object(text)
-            version = fields["v"]
+            is_dataset = all(fields.get(name) == value for name, value in _DATASET.items())
+            if is_dataset:
+                del fields["form"]
+            version = FORMAT if is_dataset else fields["v"]
             if type(version) is not int or version != FORMAT:
                 raise MarkCorrupt(resource, f"its pointer's format is {version!r}, this library reads {FORMAT}")
             if fields.keys() != _KEYS:
                 raise MarkCorrupt(resource, "its pointer has fields too many or too few")
             mark = Mark.from_json(json.dumps(fields["mark"]), resource)
-            return cls(mark, _body(fields["body"]), _history(fields["history"]))
+            return cls(mark, _body(fields["body"]), _history(fields["history"]), is_dataset)
         except (ValueError, TypeError, KeyError) as error:
             raise MarkCorrupt(resource, f"its pointer cannot be read: {error}") from error
 
@@ -80,6 +88,10 @@ class Body:
     key: str
     size: int
     sha256: str | None
+
+    @property
+    def version(self) -> str:
+        return self.key.rpartition("/")[2]
 
 
 class Fate(enum.Enum):
@@ -110,7 +122,6 @@ def _history(numbers: object) -> tuple[str, ...]:
 
 _MAX_PREFIX: Final = 256  # bytes; a key has at most 1,024
 _MAX_COMPONENT: Final = 240  # bytes; stores that keep objects as files allow 255
-_BODY: Final = re.compile(r"([0-9]{19})-[0-9]{16}-[0-9a-f]{16}", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,11 +139,15 @@ class Keys:
     pointer: str
     bodies: str
     resets: str
+    replaced: str
+    datasets: str
 
     @classmethod
     def of(cls, prefix: str, resource: str) -> Self:
         component = _component(resource)
         ours = f"{prefix}/.zkfence/{component}/"
+        # Tools disagree on whether to decode percent signs in a URL, so a dataset's path has none.
+        in_urls = component if component == resource else f".{hashlib.sha256(resource.encode()).hexdigest()}"
         return cls(
             plain=f"{prefix}/{component}",
             unencoded=f"{prefix}/{resource}",
@@ -140,15 +155,17 @@ class Keys:
             pointer=f"{ours}pointer.json",
             bodies=f"{ours}body/",
             resets=f"{ours}reset/",
+            replaced=f"{ours}replaced/",
+            datasets=f"{prefix}/.zkfence/{in_urls}/data/",
         )
 
     def new_body(self, stamp: Stamp) -> str:
         """A key that no other body has or will have; it tells whose it was."""
-        return f"{self.bodies}{stamp.token:019d}-{stamp.op or 0:016d}-{secrets.token_hex(8)}"
+        return self.bodies + new_version(stamp)
 
     def token_of(self, body: str) -> Token | None:
         """Whose body it is; ``None`` where the key is none of ours."""
-        found = _BODY.fullmatch(body.removeprefix(self.bodies))
+        found = VERSION.fullmatch(body.removeprefix(self.bodies))
         return Token(int(found[1])) if found and body.startswith(self.bodies) else None
 
 

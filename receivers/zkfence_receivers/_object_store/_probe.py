@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import wait
 from contextlib import contextmanager, suppress
 from typing import Final
 
 from ._errors import Failed, Kind
 from ._objects import Objects
 from ._pointer import probe_key
+from ._threads import in_thread
 
 _AT_ONCE: Final = 5  # writers in a burst; boto3 has ten connections
 _START: Final = 10.0  # seconds that they wait for each other
@@ -70,8 +71,8 @@ def _burst(objects: Objects, key: str, etag: str | None) -> None:
                 return False
             raise
 
-    with ThreadPoolExecutor(_AT_ONCE) as pool:
-        winners = list(pool.map(write, datas)).count(True)
+    writes = wait([in_thread(write, data) for data in datas]).done
+    winners = sum(future.result() for future in writes)
     if winners > 1:
         raise Unfit(_TWO_STEPS)
     if winners == 0:  # too many for the store, or the winner has sent it twice, and was told of the second time

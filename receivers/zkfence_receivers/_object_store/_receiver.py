@@ -5,38 +5,48 @@ from __future__ import annotations
 import threading
 import warnings
 from abc import abstractmethod
-from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import Literal
+from typing import IO, Literal
 
-from .._receiver import Receiver, Reply, Request, Reset
+from .._durations import Duration, seconds
+from .._manifest import dataset_snapshot
+from .._receiver import Reply, Request, Reset, read_beside_holder
+from .._snapshot import Snapshot
+from .._versioned import VersionedReceiver
 from ..words import (
     CLAIMS,
     Action,
     Mark,
     OutcomeUnknown,
     ReceiverError,
+    Stamp,
     StoreFailed,
     UnsafeStore,
     UnverifiedStore,
     check_name,
 )
 from ._backoff import Backoff
-from ._errors import Failed, InDoubt, busy, translate
+from ._errors import Failed, InDoubt, busy, translated
 from ._objects import Objects
-from ._pointer import Keys, Pointer, check_prefix
+from ._pointer import Body, Keys, Pointer, check_prefix
 from ._probe import Unfit, probe
+from ._reader import open_object
 from ._resource import Change, StoredResource
+from ._staged import ObjectDataset, ObjectStream, list_files
+from ._versions import ObjectVersions
 
 Durability = Literal["verified", "unverified", "asserted"]
 
 
-class BucketReceiver(Receiver):
+class BucketReceiver(VersionedReceiver):
     """What the receivers of object stores share: all but the client."""
 
-    def __init__(self, *, prefix: str, timeout: float, durability: Literal["verify", "asserted"]) -> None:
-        if not 0 <= timeout <= threading.TIMEOUT_MAX:
-            raise ValueError(f"timeout is a number of seconds from 0 on, not {timeout!r}")
+    def __init__(
+        self, *, prefix: str, timeout: Duration, retention: Duration, durability: Literal["verify", "asserted"]
+    ) -> None:
+        super().__init__(retention)
+        timeout = seconds(timeout, "timeout")
+        if timeout > threading.TIMEOUT_MAX:
+            raise ValueError(f"timeout must be finite, got {timeout!r}")
         if durability not in ("verify", "asserted"):
             raise ValueError(f"durability is 'verify' or 'asserted', not {durability!r}")
         self._prefix = check_prefix(prefix)
@@ -57,37 +67,63 @@ class BucketReceiver(Receiver):
         Raises `UnsafeStore` where it does not keep conditions or would remove marks, `StoreFailed` where it cannot be
         reached.
         """
-        with self._checking, _translated(""):
+        with self._checking, translated(""):
             self._checked = False
             self._check_store("")
         return self._durability
 
     def mark(self, resource: str) -> Mark | None:
         stored = self._stored(resource)
-        with _translated(resource):
+        with translated(resource):
             return stored.pointer().mark
 
     def size(self, resource: str) -> int | None:
         stored = self._stored(resource)
-        with _translated(resource):
+        with translated(resource):
             return stored.size()
 
-    def perform(self, request: Request) -> Reply:
+    def snapshot(self, resource: str) -> Snapshot | None:
+        stored, objects = self._stored(resource), self._connect()
+        with translated(resource):
+            state = stored.state()
+            read_beside_holder(resource, state.mark).judge(state.mark, data_present=state.present)
+            if state.pointer is None or (body := state.body) is None:
+                return None
+            token = state.pointer.mark.written
+            if not state.pointer.is_dataset:
+                url = objects.url(body.key)
+                return Snapshot(url, [url], token, body.size, lambda _: self._open_body(resource, body))
+            manifest, directory = stored.manifest(body), self._keys(resource).datasets + body.version
+            found = list_files(objects, directory)
+
+        def read(name: str) -> IO[bytes]:
+            return open_object(self._connect, resource, f"{directory}/{name}", manifest[name].size)
+
+        return dataset_snapshot(resource, objects.url(directory), token, manifest, found, read)
+
+    def _perform_single(self, request: Request) -> Reply:
+        return self._perform_on(request, is_dataset=False)
+
+    def _perform_dataset(self, request: Request) -> Reply:
+        return self._perform_on(request, is_dataset=True)
+
+    def _perform_on(self, request: Request, *, is_dataset: bool) -> Reply:
         resource = request.resource
-        with _translated(resource):
+        with translated(resource):
             self._check_once(resource)
             stored = self._stored(resource)
             if request.action is Action.READ:
                 return _read(stored, request)
             try:
-                return Change(stored, request).carry_out()
+                retain = is_dataset or self._retention > 0  # only a sweep removes a dataset
+                return Change(stored, request, is_dataset=is_dataset, retain=retain).carry_out()
             except InDoubt as error:
                 raise OutcomeUnknown(resource, request.stamp, str(error), claiming=request.action in CLAIMS) from error
 
     def put_reset(self, reset: Reset) -> None:
         resource = reset.resource
         changed = ReceiverError(resource, f"{resource!r}: its mark has just changed; look at it again")
-        with _translated(resource):
+        with translated(resource):
             self._check_once(resource)
             stored = self._stored(resource)
             state = stored.pointer()
@@ -106,14 +142,22 @@ class BucketReceiver(Receiver):
                 stored.drop_record(record)
                 raise
 
-    def sweep(self, resource: str) -> int:
-        """Delete what crashed or superseded writes of older holders have left of ``resource``'s data; how many objects.
+    def _open_current(self, request: Request) -> IO[bytes] | None:
+        with translated(request.resource):
+            body = _body_to_read(self._stored(request.resource), request)
+        return None if body is None else self._open_body(request.resource, body)
 
-        Safe at any time, whoever works with the resource, but while its mark is being reset: only objects go to which
-        its pointer cannot come to point any more.
-        """
-        with _translated(resource):
-            return self._stored(resource).sweep()
+    def _open_body(self, resource: str, body: Body) -> IO[bytes]:
+        return open_object(self._connect, resource, body.key, body.size)
+
+    def _stage_stream(self, resource: str, stamp: Stamp) -> ObjectStream:
+        return ObjectStream(self._connect, self._keys(resource), resource, stamp)
+
+    def _stage_dataset(self, resource: str, stamp: Stamp) -> ObjectDataset:
+        return ObjectDataset(self._connect, self._keys(resource), resource, stamp)
+
+    def _versions(self, resource: str, *, staged: bool, bounded: bool) -> ObjectVersions:
+        return ObjectVersions(self._connect(), self._keys(resource), resource, staged=staged, bounded=bounded)
 
     @abstractmethod
     def _objects(self, backoff: Backoff) -> Objects:
@@ -125,9 +169,13 @@ class BucketReceiver(Receiver):
         return ""
 
     def _stored(self, resource: str) -> StoredResource:
-        return StoredResource(
-            self._objects(Backoff(self._timeout)), Keys.of(self._prefix, check_name(resource, "resource")), resource
-        )
+        return StoredResource(self._connect(), self._keys(resource), resource)
+
+    def _connect(self) -> Objects:
+        return self._objects(Backoff(self._timeout))
+
+    def _keys(self, resource: str) -> Keys:
+        return Keys.of(self._prefix, check_name(resource, "resource"))
 
     def _check_once(self, resource: str) -> None:
         if not self._checked and self._durability != "asserted":
@@ -138,7 +186,7 @@ class BucketReceiver(Receiver):
     def _check_store(self, resource: str) -> None:
         if self._durability == "asserted":
             return
-        objects = self._objects(Backoff(self._timeout))
+        objects = self._connect()
         try:
             probe(objects, self._prefix)
         except Unfit as error:
@@ -151,28 +199,25 @@ class BucketReceiver(Receiver):
         self._checked = True
 
 
+def _body_to_read(stored: StoredResource, request: Request) -> Body | None:
+    state = stored.state()
+    state.check_form(request.resource, is_dataset=False)
+    request.judge(state.mark, data_present=state.present)
+    return state.body
+
+
 def _read(stored: StoredResource, request: Request) -> Reply:
     resource, gone = request.resource, None
     while True:
-        state = stored.state()
-        request.judge(state.mark, data_present=state.present)
-        if state.body is None:
+        body = _body_to_read(stored, request)
+        if body is None:
             return Reply()
-        data = stored.content(state.body)
+        data = stored.content(body)
         if data is not None:
             return Reply(data=data, existed=True)
         # A newer write has replaced it in between, or it was deleted past us.
-        if state.body == gone:
-            raise StoreFailed(resource, f"{resource!r}: {state.body.key!r} was removed past the receiver")
+        if body == gone:
+            raise StoreFailed(resource, f"{resource!r}: {body.key!r} was removed past the receiver")
         if stored.backoff.is_over:
             raise busy(resource)
-        gone = state.body
-
-
-@contextmanager
-def _translated(resource: str) -> Iterator[None]:
-    """Failures that have changed nothing in a receiver's words."""
-    try:
-        yield
-    except Failed as failed:
-        raise translate(resource, failed) from failed.error
+        gone = body

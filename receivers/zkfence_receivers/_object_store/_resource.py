@@ -7,11 +7,15 @@ import secrets
 import time
 from dataclasses import dataclass
 
+from .._manifest import Manifest, decode_manifest, total_size
 from .._receiver import ABSENT, EXISTED, Reply, Request
+from .._staged import staged_in
+from .._sweep import version_removed
 from ..words import Action, Mark, MarkCorrupt, ReceiverError, Stamp, StoreFailed, Verdict, with_reply
 from ._errors import Failed, InDoubt, Kind, busy, translate
 from ._objects import Objects
 from ._pointer import Body, Fate, Keys, Pointer
+from ._staged import ObjectDataset, ObjectStream
 
 
 class StoredResource:
@@ -60,8 +64,16 @@ class StoredResource:
 
     def size(self) -> int | None:
         """How many bytes of data there are, ``None`` where there are none. Raises what `state` raises."""
-        body = self.state().body
-        return self._objects.size(self._keys.plain) if body is None else body.size
+        state = self.state()
+        if state.pointer is None or state.body is None:
+            return self._objects.size(self._keys.plain)
+        return total_size(self.manifest(state.body)) if state.pointer.is_dataset else state.body.size
+
+    def manifest(self, body: Body) -> Manifest:
+        raw = self.content(body)
+        if raw is None:
+            raise version_removed(self.resource, self._objects.url(body.key))
+        return decode_manifest(raw, self.resource)
 
     def content(self, body: Body) -> bytes | None:
         """The bytes of a body, ``None`` where it is gone. Raises `StoreFailed` where they are not what was written."""
@@ -103,6 +115,14 @@ class StoredResource:
     def discard(self, body: Body) -> None:
         """Delete a body that no pointer names, nor ever will; what is left of it is litter."""
         self._objects.discard(body.key)
+
+    def retain(self, body: Body) -> None:
+        """Record that ``body`` is being replaced. Call it before the swap: a sweep takes others for abandoned."""
+        try:
+            self._objects.replace(f"{self._keys.replaced}{body.version}.{time.time_ns()}", b"", None)
+        except Failed as failed:
+            if failed.kind is not Kind.CONDITION:  # an earlier attempt of the client's has written it
+                raise
 
     def keep_record(self, record: str) -> str:
         """Write the record of a reset; returns its key. The keys are in the order of time."""
@@ -157,28 +177,6 @@ class StoredResource:
             return translate(self.resource, failure)
         return busy(self.resource)
 
-    def sweep(self) -> int:
-        """Delete the bodies of older tokens than the mark's, but for the one that the pointer names; how many.
-
-        The pointer is read after the bodies were listed. Say a body of token t was listed, and the pointer that is
-        read then has a mark above t and names another body. Could a write that names this body still be accepted? It
-        would have to replace a pointer at which t was admitted, whose mark was not above t. Such a pointer is not the
-        present one, and none comes back: marks only rise, and each pointer has a number of its own. (A reset lowers a
-        mark; whoever does that has stopped everybody before.)
-        """
-        listed = self._objects.all(self._keys.bodies)
-        state = self.pointer()
-        if state.mark is None:
-            return 0
-        current = None if state.body is None else state.body.key
-        swept = 0
-        for key in listed:
-            token = self._keys.token_of(key)
-            if token is not None and token < state.mark.token and key != current:
-                self._objects.delete(key)
-                swept += 1
-        return swept
-
 
 @dataclass(frozen=True, slots=True)
 class State:
@@ -200,12 +198,19 @@ class State:
     def present(self) -> bool:
         return self.plain or self.body is not None
 
+    def check_form(self, resource: str, *, is_dataset: bool) -> None:
+        if self.pointer is not None and self.pointer.is_dataset != is_dataset:
+            form = "not a dataset; use claim()" if is_dataset else "a dataset; use claim_dataset()"
+            raise ReceiverError(resource, f"{resource!r} is {form}")
+
 
 class Change:
     """Judges and carries out ``request``, again and again until nobody else is faster."""
 
-    def __init__(self, stored: StoredResource, request: Request) -> None:
+    def __init__(self, stored: StoredResource, request: Request, *, is_dataset: bool, retain: bool) -> None:
         self._stored = stored
+        self._is_dataset = is_dataset
+        self._retain = retain
         self._request = request
         self._backoff = stored.backoff
         self._body: Body | None = None  # ours, and no pointer names it yet
@@ -227,6 +232,7 @@ class Change:
     def _attempt(self) -> Reply | None:
         """``None`` where it has to be judged anew."""
         request, state = self._request, self._stored.state()
+        state.check_form(request.resource, is_dataset=self._is_dataset)
         decision = request.judge(state.mark, data_present=state.present)
         mark = decision.mark
         assert mark is not None  # reads are not changes
@@ -238,6 +244,8 @@ class Change:
             self._swap(state, Mark(mark.token, None, mark.lock, mark.holder), None)
             return None
         match request.action:
+            case Action.WRITE if isinstance(staged := staged_in(request.payload), ObjectStream | ObjectDataset):
+                applied = self._swap(state, mark, staged.body)
             case Action.WRITE:
                 self._body = self._body or self._stored.put(request.stamp, request.payload)
                 applied = self._swap(state, mark, self._body)
@@ -256,12 +264,15 @@ class Change:
         return done if applied else None
 
     def _swap(self, state: State, mark: Mark, body: Body | None) -> bool:
-        if not self._stored.swap(state, Pointer.after(state.pointer, mark, body)):
+        replaced = state.body if state.body != body else None
+        if replaced and self._retain:
+            self._stored.retain(replaced)
+        if not self._stored.swap(state, Pointer.after(state.pointer, mark, body, is_dataset=self._is_dataset)):
             return False
         if body is self._body:
             self._body = None
-        if state.body is not None and state.body != body:
-            self._stored.discard(state.body)
+        if replaced and not self._retain:
+            self._stored.discard(replaced)
         return True
 
     def _drop(self) -> None:

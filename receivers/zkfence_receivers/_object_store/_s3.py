@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
+from .._durations import Duration
+from .._versioned import RETENTION
 from ..words import UnsafeStore
 from ._backoff import Backoff
 from ._boto3 import BotoObjects, check_bucket, check_client, check_put_options
@@ -63,12 +65,13 @@ class S3Receiver(BucketReceiver):
         bucket: str,
         *,
         prefix: str = "zkfence",
-        timeout: float = 20.0,
+        timeout: Duration = 20.0,
+        retention: Duration = RETENTION,
         put_options: Mapping[str, Any] | None = None,
         durability: Literal["verify", "asserted"] = "verify",
     ) -> None:
         check_client(client)
-        super().__init__(prefix=prefix, timeout=timeout, durability=durability)
+        super().__init__(prefix=prefix, timeout=timeout, retention=retention, durability=durability)
         self._client = client
         self._bucket = check_bucket(bucket)
         self._put_options = check_put_options(put_options)

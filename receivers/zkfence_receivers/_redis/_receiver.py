@@ -18,7 +18,7 @@ from ._connections import ClusterConnections, Connections
 from ._keys import AllowedKeys, check_prefix, further_key
 from ._pipelines._pipeline import DEFAULT_UNDO_LIMIT, Pipeline
 from ._pipelines._recorder import Encoder, encoder_of
-from ._protocol import CheckServer, CheckSpelling, Exchange, Perform, PutReset, ReadMark, ReadSize
+from ._protocol import MAX_VALUE, CheckServer, CheckSpelling, Exchange, Perform, PutReset, ReadMark, ReadSize
 from ._scripts import Scripts, Source
 from ._settings import Durability, DurabilityOptions
 
@@ -120,6 +120,9 @@ class RedisReceiver(Receiver):
     def put_reset(self, reset: Reset) -> None:
         """Apply a mark reset and append its record to the list ``<prefix>:{<encoded name>}:resets``."""
         self._carry_out(PutReset(self._options, self._prefix, reset))
+
+    def _stream_limit(self) -> int:
+        return MAX_VALUE
 
     def _check_health(self) -> None:
         for resource in health_resources(self._client, self._prefix):

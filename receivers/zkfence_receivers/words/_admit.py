@@ -24,7 +24,7 @@ from ._stamp import Mode, Stamp
 
 
 class Action(StrEnum):
-    """What a request wants."""
+    """The kind of a request."""
 
     CLAIM = "claim"
     ADOPT = "adopt"  # a claim of data that has no mark
@@ -65,37 +65,43 @@ _REFUSALS: dict[Verdict, type[Refused]] = {
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """``mark`` is the mark that has to stand when the request is done: the next one where the request was admitted
-    (``None`` for a read of a resource that nobody has claimed), the present one otherwise."""
+    """The result of `admit`. ``mark`` is the mark to store: the new one if the request was admitted, otherwise the
+    current one. It is ``None`` for a read of an unclaimed resource.
+    """
 
     verdict: Verdict
     mark: Mark | None
 
 
+def begin_digest(action: Action) -> hashlib._Hash:
+    """`digest_of` for a payload that arrives in chunks."""
+    return _DIGESTS[action].copy()
+
+
 def digest_of(action: Action, payload: bytes) -> str:
-    """What tells a copy of a request from another request with the same number: SHA-256, in hex."""
+    """Return the SHA-256 hex digest that distinguishes a retry from a different request with the same number."""
     digest = _DIGESTS[action].copy()
     digest.update(payload)  # without a copy of it
     return digest.hexdigest()
 
 
 def refusal(verdict: Verdict, resource: str, stamp: Stamp, mark: Mark | None) -> Refused | None:
-    """The error that a verdict stands for; ``None`` where the request was admitted or is a duplicate."""
+    """Return the error for a verdict, or ``None`` if the request was admitted or is a duplicate."""
     error = _REFUSALS.get(verdict)
     return None if error is None else error(resource, stamp, mark)
 
 
 def with_reply(mark: Mark, stamp: Stamp, reply: bytes) -> Mark:
-    """The mark with the reply of the request that it was raised by, if that one is counted; kept only if small."""
+    """Return the mark with ``reply`` recorded, if the request is numbered and the reply is small enough."""
     if stamp.op is None:
         return mark
     return replace(mark, reply=reply if len(reply) <= REPLY_LIMIT else None)
 
 
 def admit(mark: Mark | None, stamp: Stamp, action: Action, digest: str = "", *, data_present: bool = False) -> Decision:
-    """Judge one request against the mark. Pure: no I/O, nothing is changed.
+    """Decide whether to accept a request, given the current mark. This is a pure function.
 
-    ``data_present`` tells whether the resource has data; it matters only where there is no mark.
+    ``data_present`` is whether the resource has data. It matters only if there is no mark.
     """
     if mark is None:
         if data_present and action is not Action.ADOPT:

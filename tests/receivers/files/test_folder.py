@@ -203,7 +203,7 @@ def test_a_resource_is_a_file_or_a_folder(store: FileReceiver) -> None:
         lambda: store.apply_stamped("job", b"x", stamp(8)),
         lambda: store.apply_stamped("job", None, stamp(8)),
     ):
-        with pytest.raises(ReceiverError, match=r"'job' is a folder, not a file; claim_folder\(\) is for it") as caught:
+        with pytest.raises(ReceiverError, match=r"'job' is a folder, not a file; use claim_folder\(\)") as caught:
             refused()
         assert not isinstance(caught.value, Refused | MarkCorrupt)
     for refused in (
@@ -211,7 +211,7 @@ def test_a_resource_is_a_file_or_a_folder(store: FileReceiver) -> None:
         lambda: store.adopt_folder("report", stamp(8)),
         lambda: store.apply_stamped_files("report", {"a": b"x"}, stamp(8)),
     ):
-        with pytest.raises(ReceiverError, match=r"'report' is a file, not a folder; claim\(\) is for it"):
+        with pytest.raises(ReceiverError, match=r"'report' is a file, not a folder; use claim\(\)"):
             refused()
     assert (job.read("a"), report.read()) == (b"one", b"one")
     job.write("a", b"two")

@@ -552,12 +552,12 @@ def test_everything_is_private_unless_the_data_is_to_be_seen(tmp_path: Path, kee
 
     umask = os.umask(0)
     try:
-        for file_mode in (0o600, 0o644):
+        for file_mode, root_mode in (0o600, 0o700), (0o644, 0o755):
             root = tmp_path / f"{file_mode:o}"
             with FileReceiver(root, file_mode=file_mode, _xattrs=keeping is Keeping.XATTR) as store:
                 store.claim("report", stamp(7)).write(b"one")
             ours = {f".zkfence/{name}": 0o600 for name in ("+store.lock", "+store.mark", "report.lock", "report.mark")}
-            assert modes(root) == {".": 0o700, ".zkfence": 0o700, "report": file_mode, **ours}
+            assert modes(root) == {".": root_mode, ".zkfence": 0o700, "report": file_mode, **ours}
     finally:
         os.umask(umask)
 

@@ -121,7 +121,7 @@ def test_a_clear_refusal_of_a_later_copy_does_not_make_an_earlier_one_clear() ->
             raise self.answers.pop(0)
 
         def get(self, key: str) -> Found:
-            return Found(self.pointers.pop(0).to_json(), '"etag"')
+            return Found(self.pointers.pop(0).to_json(), '"etag"', 0)
 
     store: Any = Store()
     with pytest.raises(InDoubt):

@@ -13,6 +13,7 @@ from ._races import RaceChecks
 from ._readers import ReaderChecks
 from ._requests import RequestChecks
 from ._rule import RuleChecks
+from ._staging import StagingChecks
 
 
 class ReceiverConformance(
@@ -22,6 +23,7 @@ class ReceiverConformance(
     RequestChecks,
     InputChecks,
     RuleChecks,
+    StagingChecks,
     RaceChecks,
     DurabilityChecks,
 ):

@@ -68,6 +68,10 @@ class Request(BaseHTTPRequestHandler):
             if self.key == "":
                 return self.list(parse_qs(urlsplit(self.path).query).get("prefix", [""])[0])
             data, generation = self.server.objects.get(self.key, (b"", 0))
+            if generation and "Range" in self.headers:
+                first, last = map(int, self.headers["Range"].removeprefix("bytes=").split("-"))
+                part = f"bytes {first}-{last}/{len(data)}"
+                return self.answer(206, data[first : last + 1], generation=generation, part=part)
             self.answer(200 if generation else 404, data, generation=generation)
         return None
 
@@ -99,12 +103,14 @@ class Request(BaseHTTPRequestHandler):
             self.answer(status, b"<Error><Code>NoSuchBucket</Code></Error>" if status == 404 else b"")
         return status is None
 
-    def answer(self, status: int, data: bytes = b"", *, generation: int = 0) -> None:
+    def answer(self, status: int, data: bytes = b"", *, generation: int = 0, part: str = "") -> None:
         if self.deaf:
             self.close_connection = True
             return
         self.send_response(status)
         self.send_header("Content-Length", str(len(data)))
+        if part:
+            self.send_header("Content-Range", part)
         self.send_header("ETag", SAME)
         self.send_header("Last-Modified", DATE)
         self.send_header("x-goog-generation", str(generation))

@@ -19,7 +19,7 @@ def stamp(token: int, op: int | None = 1, holder: str | None = None, mode: Mode 
 
 
 class Bucket:
-    """A prefix of its own in a server's bucket. ``store`` does not probe: that has tests of its own."""
+    """A prefix of its own in a server's bucket. ``store`` neither probes nor retains: those have their own tests."""
 
     def __init__(self, server: LocalS3 | LocalMoto, **config: Any) -> None:
         self.client: S3Client = server.client(**config)
@@ -31,7 +31,7 @@ class Bucket:
         self.client.close()
 
     def receiver(self, **options: Any) -> S3Receiver:
-        return S3Receiver(self.client, self.name, **{"prefix": self.prefix, **options})
+        return S3Receiver(self.client, self.name, **{"prefix": self.prefix, "retention": 0, **options})
 
     def listed(self, under: str = "") -> list[str]:
         listed = self.client.list_objects_v2(Bucket=self.name, Prefix=f"{self.prefix}/{under}")

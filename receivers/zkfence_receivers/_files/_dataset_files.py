@@ -1,0 +1,142 @@
+"""DatasetFiles: a resource that is a directory tree, replaced as a whole."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import IO, ClassVar
+
+from .._manifest import Manifest, dataset_snapshot, decode_manifest, total_size
+from .._snapshot import Snapshot
+from .._sweep import VERSION
+from ..words import Mark, Token
+from ._directory import sync_path
+from ._errors import Misplaced, after_commit
+from ._resource import Record, ResourceState, encode_record
+from ._root import Root
+from ._staged import list_files
+from ._versions import DATA, MANIFEST, SEALED, open_version, versions_path
+
+
+class DatasetFiles(ResourceState):
+    """A version is committed by renaming the record, which holds the mark and the version's name.
+
+    The symbolic link ``ROOT/NAME`` is switched afterwards, by the same request or by recovery. Until then it leads to
+    the previous version, which no sweep removes, because a sweep recovers first.
+    """
+
+    def __init__(self, root: Root, resource: str) -> None:
+        super().__init__(root, resource)
+        self._versions = versions_path(root, resource)
+        self._link = Path(root.data.path, self._names.data)
+        self._remember(self._read_sidecar(DatasetRecord))
+
+    def check_link(self) -> None:
+        """Raises `Misplaced` if switching the link would overwrite something else."""
+        if os.path.lexists(self._link) and not (self.version and self._link.is_symlink()):
+            raise Misplaced(
+                f"{self._link} exists and is not a dataset of this store. Move it away; to import its files, move "
+                "them into a stage"
+            )
+
+    def size(self) -> int | None:
+        return total_size(_manifest(self.resource, self._versions / self.version)) if self.version else None
+
+    def is_current(self) -> bool:
+        return super().is_current() and not self.needs_recovery
+
+    @property
+    def needs_recovery(self) -> bool:
+        if self._record is not None and self._record.reset:
+            return True
+        return bool(self.version) and not (self._link.is_symlink() and self._link.readlink() == self._target)
+
+    def recover(self) -> None:
+        if self._record is not None:
+            if self._record.reset:
+                self._root.resets.add(self._record.reset)
+            self._commit(replace(self._record, reset=""))
+        if self.version:
+            self.check_link()
+            self._switch_link(self._new_link(self._target))
+
+    def claim(self, mark: Mark) -> None:
+        self._commit(DatasetRecord(self.resource, mark, self.revision + 1, self.version))
+
+    def publish(self, mark: Mark, version: str) -> None:
+        """Make a sealed version the current one."""
+        link = self._new_link(self._target_of(version))  # before the commit, because it needs disk space
+        (self._versions / f"{version}{SEALED}").rename(self._versions / version)
+        sync_path(self._versions)
+        self._root.ours.sync()
+        try:
+            self._commit(DatasetRecord(self.resource, mark, self.revision + 1, version))
+        except OSError:
+            (self._versions / version).rename(self._versions / f"{version}{SEALED}")  # so that it is discarded
+            raise
+        with after_commit():
+            self._switch_link(link)
+
+    def reset(self, mark: Mark, record: str) -> None:
+        self._commit(DatasetRecord(self.resource, mark, self.revision + 1, self.version, record))
+        with after_commit():
+            self.recover()
+
+    @property
+    def _target(self) -> Path:
+        return self._target_of(self.version)
+
+    def _target_of(self, version: str) -> Path:
+        return (self._versions / version / DATA).relative_to(self._link.parent)
+
+    def _new_link(self, target: Path) -> Path:
+        link = Path(self._root.ours.path, self._names.next)
+        link.unlink(missing_ok=True)
+        link.symlink_to(target)
+        return link
+
+    def _switch_link(self, link: Path) -> None:
+        with suppress(FileNotFoundError):
+            os.utime(self._versions / self._link.readlink().parent.name)  # its retention starts now
+        self._root.ours.move(link.name, self._root.data, self._names.data)
+
+    def _commit(self, record: DatasetRecord) -> None:
+        ours, names = self._root.ours, self._names
+        self._mark_identity = ours.replace(ours, names.mark, encode_record(record), temp=names.temp)
+        self._remember(record)
+
+    def _remember(self, record: DatasetRecord | None) -> None:
+        self._record = record
+        self.mark, self.revision = (record.mark, record.revision) if record else (None, 0)
+        self.version = record.version if record else ""
+
+
+@dataclass(frozen=True, slots=True)
+class DatasetRecord(Record):
+    """``version`` is empty before the first commit. ``reset``: a reset that may not be in the store's list yet."""
+
+    form: ClassVar[str] = "dataset"
+
+    version: str
+    reset: str = ""
+
+    def __post_init__(self) -> None:
+        super(DatasetRecord, self).__post_init__()
+        if (self.version != "" and not VERSION.fullmatch(self.version)) or not isinstance(self.reset, str):
+            raise ValueError("invalid version or reset")
+
+
+def read_dataset(resource: str, version: Path, token: Token | None) -> Snapshot:
+    """Needs no lock, because a committed version does not change."""
+    manifest, data = _manifest(resource, version), version / DATA
+
+    def read(name: str) -> IO[bytes]:
+        return open_version(resource, data / name, lambda status: status.st_size == manifest[name].size)
+
+    return dataset_snapshot(resource, str(data), token, manifest, list_files(data), read)
+
+
+def _manifest(resource: str, version: Path) -> Manifest:
+    return decode_manifest((version / MANIFEST).read_bytes(), resource)

@@ -1,0 +1,116 @@
+"""Streams and datasets before their commit. Nothing here takes the resource's lock."""
+
+from __future__ import annotations
+
+import os
+import stat
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from .._manifest import Entry, Manifest, encode_manifest
+from .._staged import StagedDataset, StagedStream
+from .._sweep import new_version
+from ..words import Action, Stamp, StoreFailed
+from ..words._admit import begin_digest
+from ._directory import PRIVATE_FILE, PRIVATE_FOLDER, Source, directory_mode, sync_file, sync_path, write_all
+from ._errors import translated
+from ._root import Root
+from ._versions import DATA, MANIFEST, SEALED, STAGE, make_versions, remove_all
+
+_WRITEBACK: Final = 8 * 2**20
+
+
+class FileStream(StagedStream):
+    def __init__(self, root: Root, resource: str, stamp: Stamp) -> None:
+        self._root = root
+        self._resource = resource
+        self._hash = begin_digest(Action.WRITE)
+        self._size = self._flushed = 0
+        with translated(resource):
+            self._path = make_versions(root, resource) / f"{new_version(stamp)}{STAGE}"
+            self._file = os.fdopen(os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_FILE), "wb", 0)
+
+    @property
+    def source(self) -> Source:
+        return Source(self._root.ours, f"{self._path.parent.name}/{self._path.name}", staged_digest=self.digest)
+
+    def write(self, data: memoryview) -> None:
+        with translated(self._resource):
+            write_all(self._file.fileno(), data)
+            self._size += len(data)
+            if sys.platform == "linux" and self._size - self._flushed >= _WRITEBACK:
+                # Starts writeback without waiting, so that the disk works while the producer does.
+                os.posix_fadvise(self._file.fileno(), self._flushed, 0, os.POSIX_FADV_DONTNEED)
+                self._flushed = self._size
+        self._hash.update(data)
+
+    def seal(self) -> None:
+        with translated(self._resource), self._file:
+            sync_file(self._file.fileno())
+        self.digest = self._hash.hexdigest()
+
+    def discard(self) -> None:
+        with translated(self._resource):
+            self._file.close()
+        remove_all(self._resource, [self._path])
+
+
+class FileDataset(StagedDataset):
+    def __init__(self, root: Root, resource: str, stamp: Stamp) -> None:
+        self._root = root
+        self._resource = resource
+        self.version = new_version(stamp)
+        self.digest = self.version
+        with translated(resource):
+            self._stage = make_versions(root, resource) / f"{self.version}{STAGE}"
+            self._stage.mkdir(PRIVATE_FOLDER)
+        self._sealed = self._stage.with_suffix(SEALED)
+        self.path = str(self._stage)
+
+    def seal(self) -> None:
+        sealed, data = self._sealed, self._sealed / DATA
+        with translated(self._resource):
+            sealed.mkdir(PRIVATE_FOLDER)
+            self._stage.rename(data)  # from here on, a straggler's paths no longer lead into this version
+            if not data.is_dir():
+                raise self._unsupported(data)
+            manifest = list_files(data)
+            (sealed / MANIFEST).write_bytes(encode_manifest(manifest))
+            tree = list(_walk(sealed))
+            for path, status in tree:
+                if stat.S_ISDIR(status.st_mode):
+                    path.chmod(directory_mode(self._root.file_mode))
+                elif stat.S_ISREG(status.st_mode):
+                    path.chmod(self._root.file_mode)
+                else:
+                    raise self._unsupported(path)
+            for path, _ in tree:
+                sync_path(path)
+        self.is_empty = not manifest
+
+    def discard(self) -> None:
+        remove_all(self._resource, [self._stage, self._sealed])
+
+    def _unsupported(self, path: Path) -> StoreFailed:
+        return StoreFailed(
+            self._resource,
+            f"{self._resource!r}: cannot commit {self._stage / path.relative_to(self._sealed / DATA)}: a stage must be "
+            "a directory tree of regular files, without symbolic links. Nothing was changed",
+        )
+
+
+def list_files(directory: Path) -> Manifest:
+    start = len(str(directory)) + 1
+    files = ((path, status) for path, status in _walk(directory) if stat.S_ISREG(status.st_mode))
+    return {str(path)[start:]: Entry(status.st_size, str(status.st_mtime_ns)) for path, status in files}
+
+
+def _walk(path: Path) -> Iterator[tuple[Path, os.stat_result]]:
+    """Unlike `os.walk`, this does not skip directories that it cannot read."""
+    status = path.lstat()
+    if stat.S_ISDIR(status.st_mode):
+        for child in path.iterdir():
+            yield from _walk(child)
+    yield path, status

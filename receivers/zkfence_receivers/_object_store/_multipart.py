@@ -1,0 +1,56 @@
+"""A multipart upload to S3 with bounded memory.
+
+boto3's managed transfer does not fit: it pulls from a file, and its fixed part size limits a stream to 80 GB.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from typing import TYPE_CHECKING, Any, Final
+
+from ._objects import PART, Upload
+from ._threads import in_thread
+
+if TYPE_CHECKING:
+    from types_boto3_s3 import S3Client
+
+_IN_FLIGHT: Final = 64 * 2**20  # bytes
+_DOUBLE_AFTER: Final = 1000  # parts; S3 allows 10,000
+
+
+class MultipartUpload(Upload):
+    """``send`` makes one request with a method of ``client``."""
+
+    def __init__(self, client: S3Client, send: Callable[..., Any], key: str, options: Mapping[str, Any]) -> None:
+        self._client = client
+        self._send = send
+        # If boto3 adds a checksum to each part, S3 requires it to be declared up front.
+        checksums = getattr(client.meta.config, "request_checksum_calculation", "") == "when_supported"
+        self._checksum = {"ChecksumAlgorithm": "CRC32"} if checksums else {}
+        created = send(client.create_multipart_upload, Key=key, **self._checksum, **options)
+        self._upload = {"Key": key, "UploadId": created["UploadId"]}
+        self._parts: list[Future[dict[str, Any]]] = []
+        self._running: set[Future[dict[str, Any]]] = set()
+
+    def add(self, part: bytes) -> None:
+        while len(self._running) >= max(2, _IN_FLIGHT // self.part_size):
+            done, self._running = wait(self._running, return_when=FIRST_COMPLETED)
+            for future in done:
+                future.result()
+        self._parts.append(in_thread(self._send_part, len(self._parts) + 1, part))
+        self._running.add(self._parts[-1])
+        self.part_size = PART << len(self._parts) // _DOUBLE_AFTER
+
+    def complete(self) -> None:
+        parts = {"Parts": [future.result() for future in self._parts]}
+        self._send(self._client.complete_multipart_upload, MultipartUpload=parts, IfNoneMatch="*", **self._upload)
+
+    def abort(self) -> None:
+        wait(self._running)  # a part in flight could outlive the abort
+        self._send(self._client.abort_multipart_upload, **self._upload)
+
+    def _send_part(self, number: int, data: bytes) -> dict[str, Any]:
+        response = self._send(self._client.upload_part, PartNumber=number, Body=data, **self._checksum, **self._upload)
+        fields = ("ETag", "ChecksumCRC32") if self._checksum else ("ETag",)
+        return {"PartNumber": number} | {name: response[name] for name in fields if name in response}

@@ -1,0 +1,101 @@
+"""Streams and datasets before their commit. Each becomes a body: the data itself, or a dataset's manifest."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+from collections.abc import Callable
+
+from .._manifest import Manifest, encode_manifest
+from .._staged import StagedDataset, StagedStream
+from .._sweep import new_version
+from ..words import Stamp, StoreFailed
+from ._errors import Failed, Kind, translated
+from ._objects import PART, Objects, Upload
+from ._pointer import Body, Keys
+from ._versions import ObjectVersions
+
+
+class ObjectStream(StagedStream):
+    """``connect`` starts a new retry deadline, because a stream can outlast any timeout."""
+
+    def __init__(self, connect: Callable[[], Objects], keys: Keys, resource: str, stamp: Stamp) -> None:
+        self._connect = connect
+        self._resource = resource
+        self._key = keys.new_body(stamp)
+        self._hash = hashlib.sha256()
+        self._size = 0
+        self._part = io.BytesIO()
+        self._upload: Upload | None = None
+
+    def write(self, data: memoryview) -> None:
+        self._hash.update(data)
+        self._size += len(data)
+        while data:
+            if room := (self._upload.part_size if self._upload else PART) - self._part.tell():
+                self._part.write(data[:room])
+                data = data[room:]
+            else:
+                with translated(self._resource):
+                    self._upload = self._upload or self._connect().upload(self._key)
+                    self._upload.add(self._part.getvalue())
+                self._part = io.BytesIO()
+
+    def seal(self) -> None:
+        self.digest = self._hash.hexdigest()
+        self.body = Body(self._key, self._size, self.digest)
+        with translated(self._resource):
+            if self._upload is None:
+                self._connect().put_body(self._key, self._part.getvalue())
+                return
+            self._upload.add(self._part.getvalue())
+            failure = None
+            try:
+                self._upload.complete()
+            except Failed as failed:  # a retry fails if the first attempt succeeded
+                failure = failed
+            if self._connect().size(self._key) != self._size:
+                raise failure or StoreFailed(
+                    self._resource, f"{self._resource!r}: the store lost part of the upload. Nothing was changed"
+                )
+            self._upload = None
+
+    def discard(self) -> None:
+        with translated(self._resource):
+            try:
+                if self._upload is not None:
+                    self._upload.abort()
+            except Failed as failed:
+                if failed.kind is not Kind.MISSING:
+                    raise
+            self._connect().delete(self._key)
+
+
+class ObjectDataset(StagedDataset):
+    def __init__(self, connect: Callable[[], Objects], keys: Keys, resource: str, stamp: Stamp) -> None:
+        self._connect = connect
+        self._keys = keys
+        self._resource = resource
+        self._version = new_version(stamp)
+        self.digest = self._version
+        self.path = connect().url(keys.datasets + self._version)
+
+    def seal(self) -> None:
+        with translated(self._resource):
+            manifest = list_files(self._connect(), self._keys.datasets + self._version)
+            raw = encode_manifest(manifest)
+            self.body = Body(self._keys.bodies + self._version, len(raw), hashlib.sha256(raw).hexdigest())
+            self._connect().put_body(self.body.key, raw)
+        self.is_empty = not manifest
+
+    def discard(self) -> None:
+        versions = ObjectVersions(self._connect(), self._keys, self._resource, staged=True, bounded=False)
+        if self._version in versions.names():
+            versions.remove([self._version])
+
+
+def list_files(objects: Objects, directory: str) -> Manifest:
+    """Omits the empty objects that some tools create for directories. (obstore strips their trailing slash.)"""
+    found = {key[len(directory) + 1 :]: entry for key, entry in objects.entries(f"{directory}/")}
+    parents = {""} | {name.rpartition("/")[0] for name in found}
+    return {name: entry for name, entry in found.items() if entry.size or not (name in parents or name.endswith("/"))}

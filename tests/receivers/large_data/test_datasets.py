@@ -1,0 +1,174 @@
+"""Datasets: what a commit publishes, and what other tools see."""
+
+# ruff: noqa: PT012  # the error comes from the end of a with block
+
+import os
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from zkfence_receivers import FileReceiver, ReceiverError, StaleToken, StoreFailed, UnsafeStore
+from zkfence_receivers.conformance import Grant
+
+from .tools.places import commit, contents
+
+OLD = {"day=1/part-0": b"one", "city=São%20Paulo/a b": b"two", "_SUCCESS": b""}
+on_files = pytest.mark.parametrize("place", ["xattr"], indirect=True)
+
+
+@pytest.fixture
+def dataset(place, store):
+    dataset = store.claim_dataset("sales", Grant(5))
+    assert store.snapshot("sales") is None
+    commit(place, dataset, OLD)
+    return dataset
+
+
+def test_a_commit_replaces_all_files_and_keeps_their_names(place, store, dataset):
+    with dataset.stage() as stage:
+        place.put(f"{stage.path}/day=2/part-0", b"new")
+        before = store.snapshot("sales")
+    after = store.snapshot("sales")
+    assert (contents(before), contents(after)) == (OLD, {"day=2/part-0": b"new"})
+    assert (place.get(after.files[0]), after.token, after.size, store.size("sales")) == (b"new", 5, 3, 3)
+
+
+def test_a_failed_or_stale_stage_changes_nothing(place, store, dataset):
+    with suppress(ZeroDivisionError), dataset.stage() as stage:
+        place.put(f"{stage.path}/a", b"failed")
+        raise ZeroDivisionError
+    with pytest.raises(StaleToken), dataset.stage() as stage:
+        place.put(f"{stage.path}/a", b"stale")
+        store.claim_dataset("sales", Grant(6))
+    assert (contents(store.snapshot("sales")), place.versions()) == (OLD, 1)
+
+
+def test_a_stage_that_its_successor_swept_is_reported_as_stale(place, store, dataset):
+    with pytest.raises(StaleToken), dataset.stage() as stage:
+        place.put(f"{stage.path}/a", b"stale")
+        commit(place, store.claim_dataset("sales", Grant(6)), {"b": b"new"})
+        assert place.versions() == 2
+    assert contents(store.snapshot("sales")) == {"b": b"new"}
+
+
+def test_an_empty_stage_is_published_only_on_request(store, dataset):
+    with pytest.raises(StoreFailed, match="allow_empty"), dataset.stage():
+        pass
+    assert contents(store.snapshot("sales")) == OLD
+    with dataset.stage(allow_empty=True):
+        pass
+    assert store.snapshot("sales").files == []
+
+
+def test_a_resource_keeps_its_form(store, dataset):
+    store.claim("single", Grant(5))
+    for claim, name in (store.claim, "sales"), (store.adopt, "sales"), (store.claim_dataset, "single"):
+        with pytest.raises(ReceiverError, match="use claim"):
+            claim(name, Grant(6))
+        assert store.mark(name).token == 5
+
+
+def test_a_dataset_survives_a_reset(place, store, dataset):
+    store.reset_mark("sales", expect=5, to=2, reason="a forged token")
+    assert contents(store.snapshot("sales")) == OLD
+    commit(place, store.claim_dataset("sales", Grant(3)), {"a": b"new"})
+    assert store.snapshot("sales").token == 3
+
+
+@pytest.mark.parametrize("name", ["eu/sales 2026", "é" * 127])
+def test_any_resource_name_works(place, store, name):
+    stage = commit(place, store.claim_dataset(name, Grant(5)), OLD)
+    assert contents(store.snapshot(name)) == OLD
+    assert stage.path.startswith("/") or "%" not in stage.path
+
+
+@on_files
+def test_a_straggler_cannot_open_a_committed_file(place, store, dataset):
+    stage = commit(place, dataset, OLD)
+    place.put(f"{stage.path}/day=1/part-0", b"late")
+    assert contents(store.snapshot("sales")) == OLD
+    store.claim_dataset("sales", Grant(6))
+    place.open(retention=0).sweep("sales")
+    assert (contents(store.snapshot("sales")), place.versions()) == (OLD, 1)
+
+
+@on_files
+def test_a_straggler_with_an_open_file_is_detected(store, dataset):
+    with dataset.stage() as stage:
+        file = Path(stage.path, "part").open("wb")  # noqa: SIM115
+    with file:
+        file.write(b"late")
+    with pytest.raises(StoreFailed, match="part"):
+        store.snapshot("sales")
+
+
+@pytest.mark.parametrize("place", ["s3", "obstore"], indirect=True)
+def test_a_straggler_in_a_bucket_is_detected(place, store, dataset):
+    stage = commit(place, dataset, OLD)
+    place.put(f"{stage.path}/extra", b"late")
+    with pytest.warns(RuntimeWarning, match="extra"):
+        assert contents(store.snapshot("sales")) == OLD
+    place.put(f"{stage.path}/day=1/part-0", b"ONE")
+    with pytest.warns(RuntimeWarning, match="part-0"):
+        store.snapshot("sales")
+    place.put(f"{stage.path}/day=1/part-0", b"longer")
+    with pytest.raises(StoreFailed, match="part-0"):
+        store.snapshot("sales")
+
+
+@on_files
+def test_pyarrow_and_duckdb_read_the_partition_column(place, store, dataset):
+    import duckdb
+    import pandas as pd
+    import pyarrow.parquet as pq
+
+    with dataset.stage() as stage:
+        pd.DataFrame({"day": [1, 2], "amount": [10, 20]}).to_parquet(stage.path, partition_cols=["day"])
+        inodes = {path.stat().st_ino for path in Path(stage.path).glob("*/*")}
+    snapshot = store.snapshot("sales")
+    assert {Path(path).stat().st_ino for path in snapshot.files} == inodes  # nothing was copied
+    for path in (snapshot.path, place.root / "sales"):
+        assert pq.read_table(path).to_pydict() == {"day": [1, 2], "amount": [10, 20]}
+    with duckdb.connect(config={"autoinstall_known_extensions": False}) as database:
+        for files in (snapshot.files, f"{place.root}/sales/**/*.parquet"):
+            query = "SELECT day, amount FROM read_parquet(?) ORDER BY day"
+            assert database.execute(query, [files]).fetchall() == [(1, 10), (2, 20)]
+
+
+@on_files
+def test_links_and_existing_directories_are_rejected(place, store, dataset, tmp_path):
+    with pytest.raises(StoreFailed, match="symbolic"), dataset.stage() as stage:
+        Path(stage.path, "link").symlink_to(tmp_path)
+    assert contents(store.snapshot("sales")) == OLD
+    place.put(place.root / "legacy" / "a", b"mine")
+    with pytest.raises(UnsafeStore):
+        store.claim_dataset("legacy", Grant(5))
+    assert store.mark("legacy") is None
+
+
+@on_files
+def test_a_copy_of_the_store_works_elsewhere(place, dataset, tmp_path):
+    subprocess.run(["cp", "-a", place.root, tmp_path / "copy"], check=True)
+    assert (tmp_path / "copy" / "sales").resolve().is_relative_to(tmp_path / "copy")
+    assert contents(FileReceiver(tmp_path / "copy").snapshot("sales")) == OLD
+
+
+@on_files
+@pytest.mark.parametrize(("file_mode", "directory_bits"), [(0o644, 0o011), (0o640, 0o010), (0o600, 0)])
+def test_file_mode_applies_to_the_whole_path(place, file_mode, directory_bits):
+    umask = os.umask(0o077)
+    try:
+        store = place.open(file_mode=file_mode)
+        commit(place, store.claim_dataset("sales", Grant(5)), OLD)
+        store.claim_folder("folder", Grant(5)).write("a", b"")
+        with store.claim("stream", Grant(5)).open("w"):
+            pass
+    finally:
+        os.umask(umask)
+    for name in ("sales/day=1/part-0", "folder/a", "stream", store.snapshot("stream").path):
+        path = (place.root / name).resolve()
+        assert path.stat().st_mode & 0o777 == file_mode
+        modes = {each.stat().st_mode & 0o033 for each in path.parents if each.is_relative_to(place.root)}
+        assert modes == {directory_bits}

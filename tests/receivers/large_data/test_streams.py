@@ -1,0 +1,185 @@
+"""Handle.open() with real libraries, and the ways in which a stream can fail."""
+
+# ruff: noqa: PT012  # the error comes from the end of a with block
+
+import gc
+import gzip
+import io
+import os
+import pickle
+import shutil
+import tracemalloc
+import zipfile
+from contextlib import closing, suppress
+from dataclasses import replace
+
+import pytest
+
+from zkfence_receivers import (
+    FileReceiver,
+    MemoryReceiver,
+    Mode,
+    OutcomeUnknown,
+    ReadOnlyStamp,
+    StaleToken,
+    StoreFailed,
+)
+from zkfence_receivers.conformance import Grant
+
+from ..s3.tools.wire import Wire, answer
+
+LARGE = os.urandom(2**20 + 1) * 17  # three parts
+ROWS = {"day": [1, 2], "item": ["tea", "café"]}
+on_s3 = pytest.mark.parametrize("place", ["s3"], indirect=True)
+
+
+@pytest.fixture
+def handle(store):
+    handle = store.claim("r", Grant(5))
+    handle.write(b"old")
+    return handle
+
+
+def test_data_frames_round_trip(handle):
+    import pandas as pd
+    import polars as pl
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+
+    for mode, frame, write, read in [
+        ("b", pd.DataFrame(ROWS), pd.DataFrame.to_parquet, pd.read_parquet),
+        ("b", pd.DataFrame(ROWS), lambda frame, file: frame.to_csv(file, index=False), pd.read_csv),
+        ("", pd.DataFrame(ROWS), lambda frame, file: frame.to_csv(file, index=False), pd.read_csv),
+        ("b", pa.table(ROWS), pq.write_table, pq.read_table),
+        ("b", pl.DataFrame(ROWS), pl.DataFrame.write_parquet, pl.read_parquet),
+        ("b", pl.DataFrame(ROWS), pl.DataFrame.write_csv, pl.read_csv),
+    ]:
+        with handle.open(f"w{mode}") as file:
+            write(frame, file)
+        with handle.open(f"r{mode}") as file:
+            assert read(file).equals(frame)
+
+
+def test_the_standard_library_round_trips(handle):
+    with handle.open("wb") as file, gzip.open(file, "wb") as zipped:
+        pickle.dump(ROWS, zipped)
+    with handle.open("rb") as file, gzip.open(file) as zipped:
+        assert pickle.load(zipped) == ROWS
+    with handle.open("wb") as file:
+        pickle.dump([ROWS, LARGE[:300_000]], file, protocol=5)
+    with handle.open("rb") as file:
+        assert pickle.load(file) == [ROWS, LARGE[:300_000]]
+    with handle.open("wb") as file, zipfile.ZipFile(file, "w") as archive:
+        archive.writestr("a", "text")
+    with handle.open("rb") as file, zipfile.ZipFile(file) as archive:
+        assert archive.read("a") == b"text"
+
+
+@pytest.mark.parametrize("size", [0, 8 * 2**20, len(LARGE)])
+def test_any_size_round_trips(handle, size):
+    with handle.open("wb") as file:
+        shutil.copyfileobj(io.BytesIO(LARGE[:size]), file)
+    with handle.open("rb") as file:
+        assert file.seek(0, os.SEEK_END) == size
+        file.seek(size // 2)
+        assert file.read(9) == LARGE[:size][size // 2 :][:9]
+        file.seek(0)
+        shutil.copyfileobj(file, copy := io.BytesIO())
+    assert {copy.getvalue(), handle.read()} == {LARGE[:size]}
+
+
+def test_a_wrapper_that_closes_the_file_does_not_decide_the_outcome(place, handle):
+    with suppress(KeyboardInterrupt), handle.open("wb") as file, io.TextIOWrapper(file) as text:
+        file.write(LARGE)
+        raise KeyboardInterrupt
+    assert (handle.read(), place.versions()) == (b"old", 1)
+    with handle.open("wb") as file, io.TextIOWrapper(file) as text:
+        text.write("new")
+    assert handle.read() == b"new"
+
+
+def test_writing_outside_a_with_block_is_an_error(place, handle):
+    for misuse in (lambda file: file.write(b"x"), io.TextIOWrapper, lambda file: pickle.dump(1, file)):
+        with pytest.raises(ValueError, match=r"with handle\.open"):
+            misuse(handle.open("wb"))
+    dropped = handle.open("wb")
+    dropped.__enter__().write(b"x")
+    del dropped
+    gc.collect()
+    assert (handle.read(), place.versions()) == (b"old", 1)
+
+
+def test_bad_arguments_and_grants_fail_before_any_data_is_produced(store, handle):
+    for mode, options in [("a", {}), ("r+", {}), ("wb", {"encoding": "utf-8"}), ("w", {"encoding": "?"})]:
+        with pytest.raises((ValueError, LookupError)):
+            handle.open(mode, **options)
+    with pytest.raises(FileNotFoundError):
+        store.claim("missing", Grant(5)).open()
+    for writer, error in (store.claim("r", Grant(6, mode=Mode.READ)), ReadOnlyStamp), (handle, StaleToken):
+        with pytest.raises(error), writer.open("wb"):
+            pytest.fail("the block ran")
+
+
+def test_a_stream_that_its_successor_swept_is_reported_as_stale(place, store, handle):
+    with pytest.raises(StaleToken), handle.open("wb") as file:
+        file.write(LARGE)
+        assert place.open(retention=0).sweep("r") == 0
+        store.claim("r", Grant(6))
+        store.sweep("r")
+    assert (handle.read(), place.versions()) == (b"old", 1)
+
+
+def test_a_swallowed_write_error_prevents_the_commit(monkeypatch):
+    monkeypatch.setattr(MemoryReceiver, "_stream_limit", lambda _: 2**20)
+    handle = MemoryReceiver().claim("r", Grant(5))
+    with pytest.raises(StoreFailed), handle.open("wb") as file:
+        file.write(b"header")
+        with pytest.raises(StoreFailed):
+            file.write(LARGE)
+    assert handle.read() is None
+
+
+@on_s3
+def test_a_failed_part_leaves_the_old_version(place, handle):
+    full = [lambda _: answer(507, "InsufficientStorage")] * 20
+    with closing(Wire(place.client)) as wire, wire.meddling("UploadPart", "/body/", *full):  # noqa: SIM117
+        with pytest.raises(StoreFailed), handle.open("wb") as file:
+            file.write(LARGE)
+    assert (handle.read(), place.versions()) == (b"old", 1)
+
+
+@pytest.mark.parametrize("interrupted", [False, True])
+def test_data_is_not_discarded_when_the_commit_may_have_succeeded(store, handle, monkeypatch, interrupted):
+    def lose_response(request, perform=store.perform):
+        perform(request)
+        raise KeyboardInterrupt if interrupted else OutcomeUnknown("r", request.stamp, "no response")
+
+    with pytest.raises((OutcomeUnknown, KeyboardInterrupt)), handle.open("wb") as file:
+        file.write(b"new")
+        monkeypatch.setattr(store, "perform", lose_response)
+    monkeypatch.undo()
+    assert handle.read() == b"new"
+
+
+@pytest.mark.parametrize("place", ["xattr", "sidecar"], indirect=True)
+def test_adoption_and_recovery_do_not_load_a_file_into_memory(place, store):
+    (place.root / "r").write_bytes(LARGE)
+    tracemalloc.start()
+    try:
+        store.adopt("r", Grant(5))
+        (place.root / ".zkfence" / "r.lock").write_bytes(b"")  # as after a power failure
+        handle = place.open().claim("r", Grant(6))
+        assert tracemalloc.get_traced_memory()[1] < len(LARGE) / 2
+    finally:
+        tracemalloc.stop()
+    assert handle.read() == LARGE
+
+
+def test_a_subclass_that_transforms_payloads_sees_streams_too(tmp_path):
+    class Shouting(FileReceiver):
+        def perform(self, request):
+            return super().perform(replace(request, payload=request.payload.upper()))
+
+    with Shouting(tmp_path).claim("r", Grant(5)).open("w") as file:
+        file.write("quiet")
+    assert (tmp_path / "r").read_text() == "QUIET"
