@@ -1,0 +1,78 @@
+"""zkfence put and zkfence get"""
+
+import os
+import pty
+import subprocess
+import sysconfig
+from pathlib import Path
+
+import pytest
+
+from zkfence_receivers import FileReceiver
+from zkfence_receivers.conformance import Grant, stamp
+
+from ..tools.fresh_servers import zookeeper as zookeeper
+
+
+@pytest.fixture
+def shell(tmp_path):
+    def shell(script, stderr=subprocess.PIPE):
+        environment = os.environ | {"PATH": f"{sysconfig.get_path('scripts')}:{os.environ['PATH']}", "TERM": "xterm"}
+        return subprocess.run(
+            ["sh", "-c", script], cwd=tmp_path, env=environment, stdout=subprocess.PIPE, stderr=stderr
+        )
+
+    return shell
+
+
+@pytest.fixture
+def store(tmp_path, monkeypatch):
+    """With the environment that `zkfence run --store` provides."""
+    ours = stamp(5)
+    values = {"TOKEN": 5, "LOCK": ours.lock, "HOLDER": ours.holder, "RESOURCE": "r", "RUN_STORE": tmp_path}
+    for name, value in values.items():
+        monkeypatch.setenv(f"ZKFENCE_{name}", str(value))
+    with FileReceiver(tmp_path) as store:
+        store.claim("r", Grant(5)).write(b"old")
+        yield store
+
+
+def test_a_script_writes_and_reads_under_a_lock(shell, zookeeper):
+    script = "zkfence put -- seq 3 && zkfence get >copy && echo 4 >>copy && zkfence put <copy"
+    run = f"zkfence run dump --zk {zookeeper} --store ./store -- sh -c '{script}'"
+    done = shell(f"mkdir store && {run} && zkfence get dump --store ./store")
+    assert (done.stdout, done.stderr) == (b"1\n2\n3\n4\n", b"")
+
+
+@pytest.mark.parametrize(
+    ("script", "status"),
+    [
+        ("zkfence put -- sh -c 'seq 500000; exit 7'", 7),
+        ("zkfence put -- sh -c 'echo partial; kill -9 $$'", 137),
+        ("zkfence put -- sh -c 'echo partial; kill $PPID'", 143),
+        ("zkfence put -- no-such-command", 1),
+        ("echo partial | zkfence put", 2),
+        ("ZKFENCE_RUN_STORE= zkfence put -- echo new", 2),
+        ("ZKFENCE_TOKEN=4 zkfence put -- echo stale", 1),
+        ("zkfence get missing", 3),
+        ("zkfence get >/dev/full", 1),
+    ],
+)
+def test_a_failure_has_its_exit_status_and_changes_nothing(shell, store, tmp_path, script, status):
+    done = shell(script)
+    assert (done.returncode, (tmp_path / "r").read_bytes()) == (status, b"old")
+    assert b"Traceback" not in done.stderr
+    assert not list(tmp_path.rglob("*.stage"))
+
+
+def test_a_dataset_is_read_through_its_path(shell, store):
+    with store.claim_dataset("sales", Grant(5)).stage() as stage:
+        Path(stage.path, "a").write_text("data")
+    assert shell('zkfence get sales || cat "$(zkfence get sales --path)/a"').stdout == b"data"
+
+
+def test_a_terminal_shows_progress(shell, store):
+    screen, terminal = pty.openpty()
+    with os.fdopen(screen, "rb", 0) as output, os.fdopen(terminal, "wb"):
+        assert shell("zkfence put -- head -c 3145728 /dev/zero", stderr=terminal).returncode == 0
+        assert any(b"3.0/? MiB" in line for line in output)

@@ -1,0 +1,122 @@
+"""``zkfence put`` and ``zkfence get``: streams for shell scripts."""
+
+from __future__ import annotations
+
+import os
+import signal
+import stat
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import IO, Annotated, Final
+
+import typer
+from rich.console import Console
+from rich.progress import BarColumn, DownloadColumn, Progress, TimeElapsedColumn, TransferSpeedColumn
+
+from zkfence_receivers import Handle, Receiver, Stamp, Token, ZkfenceError, open_receiver
+from zkfence_receivers.words import Stamps
+
+from ._output import refuse
+
+_CHUNK: Final = 2**20
+_RUN_STORE: Final = "ZKFENCE_RUN_STORE"
+_NO_DATA: Final = 3
+
+
+def put(
+    command: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[-- COMMAND...]", help="Command that prints the data.", show_default=False),
+    ] = None,
+) -> None:
+    """Write to the resource that `zkfence run --store` has claimed.
+
+    \b
+      zkfence put -- pg_dump shop    commits the output only if the command exits 0
+      zkfence put < report.csv       commits a file
+
+    A pipe is rejected, because it does not reveal whether its producer failed. The exit status is that of a failed
+    command, or 1 if the write failed or was rejected.
+    """
+    if not os.environ.get(_RUN_STORE):
+        raise typer.BadParameter("put needs a lock and a store: zkfence run LOCK --store URL -- zkfence put ...")
+    if not command and not (sys.stdin and stat.S_ISREG(os.fstat(0).st_mode)):
+        raise typer.BadParameter(
+            "standard input must be a regular file, because a failed producer would publish truncated data. "
+            "Instead of `COMMAND | zkfence put`, use `zkfence put -- COMMAND`"
+        )
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # so that the upload is discarded
+    with _opened(os.environ[_RUN_STORE]) as store:
+        token, lock, holder, resource = (os.getenv(f"ZKFENCE_{n}", "") for n in ("TOKEN", "LOCK", "HOLDER", "RESOURCE"))
+        # No new claim: it would hide that a restored store has lost the claim of `zkfence run`.
+        with Handle(store, resource, Stamps(Stamp(Token.parse(token), lock, holder))).open("wb") as target:
+            if command:
+                _copy_output(command, target)
+            else:
+                _copy(sys.stdin.buffer, target, os.fstat(0).st_size)
+
+
+def get(
+    resource: Annotated[str, typer.Argument(envvar="ZKFENCE_RESOURCE", help="Resource name.", show_default=False)],
+    url: Annotated[
+        str, typer.Option("--store", envvar=_RUN_STORE, metavar="URL", help="Store URL.", show_default=False)
+    ],
+    path: Annotated[
+        bool, typer.Option("--path", help="Print the path or URL of the current version instead of its data.")
+    ] = False,
+) -> None:
+    """Print the current data of a resource. Needs no lock.
+
+    Under `zkfence run --store`, the resource and the store default to the claimed ones. The exit status is 3 if the
+    resource has no data, and 1 for other failures.
+    """
+    with _opened(url) as store:
+        snapshot = store.snapshot(resource)
+        if snapshot is None:
+            typer.echo(f"resource {resource!r} has no data", err=True)
+            raise typer.Exit(_NO_DATA)
+        if path:
+            typer.echo(snapshot.path or refuse("--path requires a file or object store"))
+        elif snapshot.path and snapshot.files != [snapshot.path]:
+            refuse(f"{resource!r} is a dataset; use --path to get its directory")
+        else:
+            with snapshot.open("rb") as source, os.fdopen(1, "wb", closefd=False) as target:
+                _copy(source, target, snapshot.size)
+
+
+@contextmanager
+def _opened(url: str) -> Iterator[Receiver]:
+    try:
+        with open_receiver(url) as store:
+            yield store
+    except BrokenPipeError:
+        raise typer.Exit(128 + signal.SIGPIPE) from None
+    except (ZkfenceError, OSError, ValueError, ImportError) as error:
+        refuse(f"{type(error).__name__}: {error}")
+
+
+def _copy_output(command: list[str], target: IO[bytes]) -> None:
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as producer:
+        assert producer.stdout is not None
+        try:
+            _copy(producer.stdout, target, None)
+            status = producer.wait()
+        except BaseException:
+            producer.terminate()
+            raise
+    if status:
+        status = status if status > 0 else 128 - status
+        typer.echo(f"{command[0]} failed with exit status {status}. Nothing was changed.", err=True)
+        raise typer.Exit(status)
+
+
+def _copy(source: IO[bytes], target: IO[bytes], total: int | None) -> None:
+    columns = BarColumn(), DownloadColumn(binary_units=True), TransferSpeedColumn(), TimeElapsedColumn()
+    console = Console(stderr=True, quiet=not os.isatty(2) or target.isatty())
+    with Progress(*columns, console=console, disable=console.quiet, redirect_stdout=False) as progress:
+        task = progress.add_task("", total=total)
+        while chunk := source.read(_CHUNK):
+            target.write(chunk)
+            progress.advance(task, len(chunk))
