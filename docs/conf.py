@@ -37,11 +37,24 @@ autodoc_typehints_format = "short"
 
 # A page that is missing here fails the build.
 NAVIGATION = {
-    "The locks": ["locks", "asyncio", "delegates", "run", "containers", "leaving-kazoo"],
-    "The stores": ["receivers", "files", "redis", "postgres", "mysql", "orm", "sqlite", "s3", "own-receiver", "tokens"],
+    "Locks": ["locks", "asyncio", "delegates", "run", "containers", "leaving-kazoo"],
+    "Stores": [
+        "receivers",
+        "guarantees",
+        "large-data",
+        "files",
+        "redis",
+        "postgres",
+        "mysql",
+        "orm",
+        "sqlite",
+        "s3",
+        "own-receiver",
+        "tokens",
+    ],
     "Services": ["gateway", "endpoints", "outbox", "redis-protocol"],
-    "In operation": ["configuration", "deploy", "errors", "security", "monitoring", "operations", "repair"],
-    "Trying and testing": ["demo", "../docker/README", "../examples/README", "testing", "verify"],
+    "Operations": ["configuration", "deploy", "errors", "security", "monitoring", "operations", "repair"],
+    "Demo and testing": ["demo", "../docker/README", "../examples/README", "testing", "verify"],
     "API reference": ["api/zkfence/index", "api/zkfence/*", "api/zkfence_receivers/index", "api/zkfence_receivers/*"],
     "For maintainers": ["architecture", "internals/*", "../CONTRIBUTING", "../tests/README", "../CHANGELOG"],
 }
