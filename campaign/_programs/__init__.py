@@ -13,6 +13,8 @@ PROGRAMS: Final[Mapping[str, str | None]] = {
     "django": "postgres",
     "pool": "redis",
     "fcall": "redis",
+    "stream": "files",
+    "dataset": "files",
     "run": None,
 }
 """The store that each program needs."""

@@ -13,7 +13,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 import zkfence
-from zkfence_receivers import PostgresReceiver
+from zkfence_receivers import FileReceiver, PostgresReceiver
 
 from .._stale_write import Breakpoint
 from .._worker_options import WorkerOptions
@@ -47,6 +47,10 @@ class Context:
     def lock(self) -> Iterator[zkfence.FencedLock]:
         with self.options.connect() as client:
             yield zkfence.FencedLock(client, self.program)
+
+    def files(self) -> FileReceiver:
+        """With a short retention, so that sweeps remove versions during the run."""
+        return FileReceiver(self.options.stores["files"], retention=2.0)
 
     def postgres(self) -> PostgresReceiver:
         """With short timeouts, so that a worker paused inside a transaction is replaced quickly."""

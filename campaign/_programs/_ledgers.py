@@ -67,6 +67,10 @@ def _read(options: WorkerOptions, program: str) -> Iterator[Entry]:
         with redis.Redis.from_url(options.stores["redis"], decode_responses=True) as client:
             for key in sorted(set(client.scan_iter(list_key(program, "*")))):
                 yield from (_parse(key, line) for line in cast(list[str], client.lrange(key, 0, -1)))
+    elif PROGRAMS[program] == "files":
+        path = Path(options.stores["files"], program)
+        for file in [path] if path.is_file() else sorted(path.glob("*/*")):
+            yield from (_parse(program, line) for line in file.read_text().splitlines())
     else:
         # A command repeats its line while it runs. It has a second entry only if another command wrote in between.
         lines = ledger_file(options, program).read_text().splitlines()

@@ -53,7 +53,7 @@ def test_every_program_works_and_is_overtaken_without_a_violation(tmp_path):
     ended = campaign(tmp_path, "--once", "--workers", "4", "--faults", faults)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     programs = json.loads((tmp_path / "results.json").read_text())["programs"]
-    assert set(programs) == {"sqlalchemy", "django", "pool", "fcall", "run"}
+    assert set(programs) == {"sqlalchemy", "django", "pool", "fcall", "stream", "dataset", "run"}
     assert all(each["acknowledged"] and each["overtaken"] for each in programs.values())
 
 

@@ -1,0 +1,31 @@
+"""Publishes a dataset with one more entry, spread over two files, while old versions and stages are swept."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from ._context import Context
+
+
+@contextmanager
+def jobs(context: Context) -> Iterator[Callable[[], None]]:
+    def job() -> None:
+        with lock as grant:
+            dataset = store.claim_dataset(context.program, grant.delegate())  # only the store can stop a delegate
+            name, token = context.new_job(), int(grant.token)
+            with context.journal.attempt(name, token), dataset.stage() as stage:
+                snapshot = store.snapshot(context.program)
+                earlier = "".join(Path(path).read_text() for path in snapshot.files) if snapshot else ""
+                _write(Path(stage.path, "part=0", "entries"), earlier)
+                context.slow_work(token)
+                _write(Path(stage.path, "part=1", "entries"), f"{name} {token}\n")
+
+    with context.lock() as lock, context.files() as store:
+        yield job
+
+
+def _write(path: Path, text: str) -> None:
+    path.parent.mkdir(parents=True)
+    path.write_text(text)
