@@ -55,7 +55,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         screen.out("the documentation was not updated, because the run is incomplete")
     elif options.save:
         _page.renew(measured, facts)
-        screen.out(f"updated: {_page.PAGE}, {_page.README}")
+        screen.out(f"updated: {_page.PAGE}; check the summary in README.md")
     return status
 
 

@@ -9,19 +9,17 @@ from pathlib import Path
 from typing import Final
 
 from ._results import Results
-from ._table import headline, report
+from ._table import report
 
 ROOT: Final = Path(__file__).parents[2]
 PAGE: Final = Path("docs/internals/benchmarks.md")
-README: Final = Path("README.md")
 _FIGURES: Final = re.compile(r"(?<=<!-- figures of the locks, by --save -->\n).*?(?=<!-- end -->)", re.DOTALL)
 
 
 def renew(measured: Sequence[Results], facts: Mapping[str, str], root: Path = ROOT) -> None:
-    """Write them between the markers in the benchmark page and the README."""
+    """Write them between the markers in the benchmark page."""
     command = f'`make bench-locks ARGS="--save"`, {time.strftime("%Y-%m-%d")}.'
     _replace(root / PAGE, f"{command}\n{report(measured, facts)}")
-    _replace(root / README, headline(measured))
 
 
 def _replace(path: Path, figures: str) -> None:

@@ -12,10 +12,9 @@ from benchmarks._locks._row import ROWS
 from benchmarks._locks._servers import Setting
 
 
-def test_the_page_and_the_readme_get_the_new_figures_and_keep_the_rest(tmp_path: Path) -> None:
-    for path in (_page.PAGE, _page.README):
-        (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(_page.ROOT / path, tmp_path / path)
+def test_the_page_gets_the_new_figures_and_keeps_the_rest(tmp_path: Path) -> None:
+    (tmp_path / _page.PAGE).parent.mkdir(parents=True)
+    shutil.copy(_page.ROOT / _page.PAGE, tmp_path / _page.PAGE)
     measured = [Results(setting, CONTENDERS, ROWS) for setting in (Setting(3, True), Setting(1, False, 0.04))]
     for results in measured:
         for (_, contender), series in results.series.items():
@@ -23,7 +22,7 @@ def test_the_page_and_the_readme_get_the_new_figures_and_keep_the_rest(tmp_path:
 
     _page.renew(measured, {"processor": "an abacus"}, tmp_path)
 
-    page, readme = ((tmp_path / path).read_text(encoding="utf-8") for path in (_page.PAGE, _page.README))
+    page, old = ((root / _page.PAGE).read_text(encoding="utf-8") for root in (tmp_path, _page.ROOT))
     assert "processor: an abacus." in page
     for line in (
         "| 8 processes, new names | 25 (1.0 / 2.0) |",
@@ -32,7 +31,5 @@ def test_the_page_and_the_readme_get_the_new_figures_and_keep_the_rest(tmp_path:
         "after idle time: zkfence 2.0 ms",
     ):
         assert line in " ".join(page.split())
-    assert "| 1 process, new names | 2.50 | 2.50 | 5.00 | 5.00 |" in " ".join(readme.split())
-    for path, new in ((_page.PAGE, page), (_page.README, readme)):
-        old = (_page.ROOT / path).read_text(encoding="utf-8")
-        assert (old[:300], old[-300:]) == (new[:300], new[-300:])
+    assert "| 1 process, new names | 2.50 | 2.50 | 5.00 | 5.00 |" in " ".join(page.split())
+    assert (old[:300], old[-300:]) == (page[:300], page[-300:])

@@ -1,4 +1,4 @@
-"""The pages for maintainers name what exists, and the architecture page has every file in the table of its room."""
+"""The pages for maintainers name what exists, and every package lists its modules."""
 
 from __future__ import annotations
 
@@ -49,25 +49,18 @@ def is_file(span: str) -> bool:
     return span.endswith((".py", ".lua", ".json", ".md"))
 
 
-def test_the_architecture_page_has_every_file_in_the_table_of_its_room() -> None:
-    listed: set[Path] = set()
-    rooms: list[Path] = []
-    for line in (DOCS / "architecture.md").read_text(encoding="utf-8").splitlines():
-        if not line.startswith("|"):
-            rooms = []
-            continue
-        first = code_in(line.split("|")[1])
-        if not rooms:
-            rooms = [place(room) for room in first if room.endswith("/")]
-            continue
-        for name in first:
-            found = [room / name for room in rooms if (room / name).exists()]
-            assert found or not is_file(name), f"there is no {name} in {', '.join(map(str, rooms))}"
-            for path in found:
-                listed |= set(path.rglob("*.py")) if path.is_dir() else {path}
-
-    there = {path for package in PACKAGES.values() for path in package.rglob("*.py") if path.name != "__init__.py"}
-    assert sorted(str(path.relative_to(ROOT)) for path in there - listed) == []
+def test_every_package_lists_its_modules() -> None:
+    missing = [
+        str(module.relative_to(ROOT))
+        for package in PACKAGES.values()
+        for module in package.rglob("*.py")
+        if module.stem != "__init__"
+        and not re.search(
+            rf"`{re.sub('_(async|base)$', '', module.stem) or module.stem}(_async|_base)?`",
+            module.with_name("__init__.py").read_text(encoding="utf-8"),
+        )
+    ]
+    assert missing == []
 
 
 def test_packages_name_modules_that_they_have() -> None:
