@@ -217,7 +217,7 @@ def test_a_restarted_server_is_looked_at_again() -> None:
         assert await client.get("zkfence:{r}:data") == b"one"
 
     with LocalRedis(config={"appendfsync": "everysec"}) as server:
-        with_client(server.port, test)
+        with_client(server.port, test, retry=Retry(NoBackoff(), 1))  # redis-py 5 does not retry by default
 
 
 def test_the_mark_is_reset_on_record(server: LocalRedis, prefix: str) -> None:

@@ -28,6 +28,9 @@ def set_patience(connection: Any, seconds: float) -> None:
     """How long a blocking connection waits from now on; where it has to connect anew, it is as before."""
     if hasattr(connection, "update_current_socket_timeout"):
         connection.update_current_socket_timeout(seconds)
+    elif getattr(connection, "_sock", None):  # older redis-py
+        connection._sock.settimeout(seconds)
+        connection._parser._buffer.socket_timeout = seconds
 
 
 def _wait_for(client: Any, seconds: float) -> None:
