@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -45,12 +46,31 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="session")
 def bare(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Environment:
     """An environment with the wheel, no extra, and what pip resolves for it."""
+    return install(str(wheel), tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def from_git(tmp_path_factory: pytest.TempPathFactory) -> Environment:
+    """Installed from the URL of a repository with a snapshot of this tree, uncommitted changes included."""
+    if not shutil.which("git"):
+        pytest.skip("git is not installed")
+    repository = tmp_path_factory.mktemp("repository")
+    git = ["git", "-c", "user.name=test", "-c", "user.email=test@example.com", "--git-dir", repository / ".git"]
+    environment = {"PATH": os.environ["PATH"]}  # without the user's hooks, signing and GIT_* variables
+    for command in (["init", "--quiet"], ["add", "."], ["commit", "--quiet", "--message", "Snapshot"]):
+        subprocess.run([*git, "--work-tree", ROOT, *command], cwd=ROOT, env=environment, check=True)
+    return install(f"git+{repository.as_uri()}", tmp_path_factory)
+
+
+def install(requirement: str, tmp_path_factory: pytest.TempPathFactory) -> Environment:
     if not WHEELHOUSE.is_dir():
         pytest.fail(f"{WHEELHOUSE} is missing: `make setup` puts the packages of constraints.txt there", pytrace=False)
     made = Environment(tmp_path_factory.mktemp("venv"), tmp_path_factory.mktemp("workplace"))
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", made.folder], check=True)
     offline = ["--isolated", "--no-index", "--find-links", WHEELHOUSE]
     pip = [sys.executable, "-m", "pip", "--python", made.folder / "bin" / "python"]  # which the new one can do without
-    installed = subprocess.run([*pip, "install", *offline, wheel], capture_output=True, text=True)
+    installed = subprocess.run(
+        [*pip, "install", *offline, "--no-cache-dir", requirement], capture_output=True, text=True
+    )
     assert installed.returncode == 0, installed.stderr
     return made

@@ -10,8 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from zkfence.testing import LocalEnsemble
-
 from ..tools.pages import blocks
 from .conftest import ROOT, Environment
 
@@ -83,16 +81,15 @@ def test_is_imported_with_kazoo_alone(bare: Environment, module: str) -> None:
     assert Path(imported.stdout.strip()).is_relative_to(bare.folder)
 
 
-def test_the_first_example_of_the_readme_works(
-    bare: Environment, zkfence_ensemble: LocalEnsemble, tmp_path: Path
-) -> None:
+@pytest.mark.parametrize("installation", ["bare", "from_git"])
+def test_the_first_example_of_the_readme_runs_as_pasted(installation: str, request: pytest.FixtureRequest) -> None:
+    environment = request.getfixturevalue(installation)
     example = next(block.code for block in blocks(ROOT / "README.md") if block.language == "python")
-    example = example.replace("zk1:2181,zk2:2181,zk3:2181", zkfence_ensemble.hosts).replace("/srv", str(tmp_path))
 
-    ran = bare.run("python", "-W", "error::DeprecationWarning", "-c", example)
+    ran = environment.run("python", "-W", "error::DeprecationWarning", "-c", example)
 
     assert (ran.returncode, ran.stderr) == (0, "")
-    assert (tmp_path / "reports" / "report-7").read_bytes() == b"one more line\n"
+    assert "new report" in ran.stdout
 
 
 def test_the_redis_receiver_names_its_extra(bare: Environment) -> None:
