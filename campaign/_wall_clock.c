@@ -3,13 +3,14 @@
    libfaketime 0.9.10 will not do: with it, Python's time.sleep() fails (EINVAL), Java's Object.wait() ends too early,
    and killed processes leave files in /dev/shm.
 
-   Waits until a moment of the wall clock do not know of it. Neither Python, Java, Redis nor PostgreSQL wait like that:
-   theirs end by the monotonic clock. */
+   Java, Redis, PostgreSQL and most Python builds time their waits with the monotonic clock. Python built for an old
+   glibc, as in conda, passes wall-clock deadlines to sem_timedwait(), so those are converted back. */
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <semaphore.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -45,6 +46,11 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
     if (status == 0 && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE))
         now->tv_sec += 3600 * *hours;
     return status;
+}
+
+int sem_timedwait(sem_t *restrict semaphore, const struct timespec *restrict deadline) {
+    struct timespec real = {deadline->tv_sec - 3600 * *hours, deadline->tv_nsec};
+    return sem_clockwait(semaphore, CLOCK_REALTIME, &real);
 }
 
 int gettimeofday(struct timeval *restrict now, void *restrict zone) {

@@ -12,11 +12,12 @@ import pytest
 from campaign._clocks import open_clocks
 
 TELLS = """
-import time
+import threading, time
 for _ in range(2):
     input()
     began = time.monotonic()
     time.sleep(0.01)
+    threading.Event().wait(0.01)
     print(time.time(), time.monotonic() - began, flush=True)
 """
 
@@ -38,4 +39,4 @@ def test_a_wall_clock_is_set_while_its_process_runs(tmp_path: Path) -> None:
                 process.stdin.flush()
                 wall, slept = map(float, process.stdout.readline().split())
                 assert round((wall - time.time()) / 3600) == hours
-                assert 0 < slept < 1800
+                assert 0.019 < slept < 1800
