@@ -17,7 +17,7 @@ from zkfence_receivers.testing._wait import wait_until
 from .conftest import Demo, StartDemo
 
 PAUSED = "is stopped"
-SECOND_HALF_OF_ACT_3 = "Act 3b: "
+FIRST_FENCED_ACT = "Act 2: "
 
 
 def has_java(demo: Demo) -> bool:
@@ -53,7 +53,7 @@ class TestSigterm:
         with zkfence_redis.client() as redis:
             keys = set(redis.keys())
             demo = start_demo("--zk", zkfence_ensemble.hosts, "--redis", zkfence_redis.url)
-            demo.read_until(SECOND_HALF_OF_ACT_3)
+            demo.read_until(FIRST_FENCED_ACT)
             assert set(zkfence_zk.get_children("/")) - nodes
             assert set(redis.keys()) - keys
             demo.read_until(PAUSED)

@@ -19,6 +19,7 @@ BOTH = pytest.mark.parametrize("kind", [LocalS3, LocalMoto])
 
 
 @BOTH
+@pytest.mark.long
 def test_it_takes_objects_and_leaves_nothing_behind(kind: Kind) -> None:
     with kind() as server, closing(server.client()) as client:
         assert client.put_object(Bucket=server.bucket, Key="key", Body=b"data")

@@ -14,6 +14,7 @@ from obstore.store import MemoryStore
 from zkfence_receivers import ObjectStoreReceiver
 from zkfence_receivers.conformance import HOOKS, Harness, ReceiverConformance
 
+from ..tools.variant import Variant
 from .tools.azurite import Azurite, azure_store
 from .tools.google import Google, google, google_store
 from .tools.harness import ObstoreHarness
@@ -67,7 +68,7 @@ class TestAzurite(ReceiverConformance):
         return AzuriteHarness(azurite)
 
 
-class TestGoogle(ReceiverConformance):
+class TestGoogle(Variant):
     required = REQUIRED
 
     @pytest.fixture
