@@ -77,7 +77,7 @@ def connect(
 
     ``session_timeout`` (default 10 s) is how long the servers keep the locks of an unresponsive worker. Locks only
     survive a ZooKeeper outage that is shorter than half of it. The servers clamp it to their limits: see
-    `Client.negotiated_timeout`. Timeouts are seconds, a `timedelta`, or a string such as ``"30s"``.
+    `Client.negotiated_timeout`. Timeouts are seconds, a timedelta, or a string such as ``"30s"``.
 
     ``auth`` is a list of credentials, such as ``[("digest", "user:secret")]``. ``sasl`` holds pure-sasl options, like
     KazooClient's ``sasl_options``. Neither is ever logged.
