@@ -90,7 +90,7 @@ ACTS: Final = (
     Act(
         Heading(
             "1",
-            "a lock without fencing",
+            "no fencing",
             "Both workers lock the report before using it. A is paused while holding it.",
             "B1 is lost: the store cannot tell that A's lock has expired.",
             Outcome(LateWrite.ACCEPTED, acknowledged=("A1", "B1"), lost=("B1",)),
@@ -101,7 +101,7 @@ ACTS: Final = (
     Act(
         Heading(
             "2",
-            "a lock with fencing",
+            "with fencing",
             "Every write carries a token. A is paused while its write is in flight.",
             "The store has seen a newer token and rejects A. B1 is preserved.",
             Outcome(LateWrite.REFUSED, acknowledged=("B1",), lost=()),
