@@ -45,7 +45,7 @@ def main(rounds: int = _ROUNDS) -> None:
                 cycle = _cpu(lambda: free.acquire().release(), listen())
                 write = _cpu(lambda: report.write(b"data"), listen())
                 least[name] = min(least[name][0], cycle), min(least[name][1], write)
-    print("who listens     lock    write")  # noqa: T201
+    print("listeners       lock    write")  # noqa: T201
     for name, (cycle, write) in least.items():
         print(f"{name:12}{cycle:8.0f}{write:9.1f}")  # noqa: T201
 

@@ -136,7 +136,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.large_data", description=__doc__)
     parser.add_argument("--only", choices=["files", "s3"])
     parser.add_argument("--sizes", type=list_of(count), default=[1024, 6144], metavar="MIB,...")
-    parser.add_argument("--files", type=count, default=1000, help="compared with ten times as many (%(default)s)")
+    parser.add_argument(
+        "--files",
+        type=count,
+        default=1000,
+        help="files in the small dataset; the large one has ten times as many (default: %(default)s)",
+    )
     parser.add_argument("--rounds", type=count, default=5)
     options, out = parser.parse_args(), Console(highlight=False).out
     if shutil.disk_usage(tempfile.gettempdir()).free < 3 * max(options.sizes) * MIB:

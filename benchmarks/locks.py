@@ -62,7 +62,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _available(contenders: Sequence[Contender], notes: Console) -> Sequence[Contender]:
     if CURATOR in contenders:
         if missing := _curator.missing():
-            notes.out(f"left out: {CURATOR.title}: {missing}")
+            notes.out(f"skipped: {CURATOR.title}: {missing}")
             return [contender for contender in contenders if contender is not CURATOR]
         _curator.compile_worker()
     return contenders

@@ -35,7 +35,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     pairs = []
     for pair in options.pairs:
         if missing := pair.missing():
-            notes.print(f"left out: {pair.title}: {missing}", highlight=False)
+            notes.print(f"skipped: {pair.title}: {missing}", highlight=False)
         else:
             pairs.append(pair)
     logs = FOLDER / "logs"

@@ -182,11 +182,11 @@ def _memory(field: str) -> float:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
-        prog="python -m benchmarks.scale", description="How time and memory grow with the work."
+        prog="python -m benchmarks.scale", description="Measure how time and memory grow with the workload."
     )
     parser.add_argument("--only", type=list_of(_subject), metavar="NAMES", default=SUBJECTS, help=",".join(SUBJECTS))
-    parser.add_argument("--rounds", type=count, metavar="N", help="the medians of these are taken (3)")
-    parser.add_argument("--quick", action="store_true", help="a look: 1 round, a tenth of the work")
+    parser.add_argument("--rounds", type=count, metavar="N", help="rounds to take the median of (default: 3)")
+    parser.add_argument("--quick", action="store_true", help="run 1 round with a tenth of the workload")
     options = parser.parse_args(arguments)
     rounds = options.rounds or (1 if options.quick else 3)
     screen = Console(width=None if sys.stdout.isatty() else 120)
@@ -206,7 +206,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _subject(name: str) -> str:
     if name not in SUBJECTS:
-        raise argparse.ArgumentTypeError(f"there is no {name!r}, but {', '.join(SUBJECTS)}")
+        raise argparse.ArgumentTypeError(f"unknown benchmark {name!r}; choose from {', '.join(SUBJECTS)}")
     return name
 
 

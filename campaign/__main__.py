@@ -46,7 +46,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            screen.print(f"another campaign runs in {options.folder}: give this one a --folder of its own")
+            screen.print(f"another campaign is running in {options.folder}; choose a different --folder")
             return VOID
         return _run(options, screen)
 
@@ -61,11 +61,11 @@ def _run(options: Options, screen: Console) -> int:
     try:
         notes = _campaign(options, facts, screen)
     except KeyboardInterrupt:
-        screen.print("interrupted; everything is stopped and removed")
+        screen.print("interrupted; all processes were stopped and cleaned up")
         return _INTERRUPTED
     except Exception:
         screen.print_exception()
-        screen.print("VOID: the campaign itself has failed.")
+        screen.print("VOID: the campaign itself failed.")
         return VOID
     notes.save(options.folder)
     return report(options.folder, open_screen())
@@ -100,10 +100,10 @@ def _campaign(options: Options, facts: dict[str, str], screen: Console) -> Notes
         left_out = {fault: why for fault in options.faults if (why := missing(fault, env))}
         if left_out:
             facts = {**facts, "left out": "; ".join(f"{name_of(fault)} ({why})" for fault, why in left_out.items())}
-            screen.print(f"left out: {facts['left out']}")
+            screen.print(f"skipped: {facts['left out']}")
         faults = [fault for fault in options.faults if fault not in left_out]
         nemesis.run(faults, options.seed, 60 * options.minutes, once=options.once)
-        progress.update(task, description="the final checks")
+        progress.update(task, description="running the final checks")
         complaints = list(final_checks(env, recorder))
         for node in env.ensemble.nodes:
             node.stop()

@@ -34,7 +34,7 @@ def final_checks(env: Environment, recorder: Recorder) -> Iterator[str]:
     wait_until(lambda: all(env.worker_options.stopped_file(name).exists() for name in names), _PATIENCE)
     for name in names:
         if not env.worker_options.stopped_file(name).exists():
-            yield f"{name} could not finish what it was at within {_PATIENCE:g} s"
+            yield f"{name} did not finish its current job within {_PATIENCE:g} s"
     yield from _orphans(env)
     yield from _read_everything(env, recorder)
     for program in env.programs:
@@ -72,7 +72,7 @@ def _unserved(env: Environment) -> Iterator[str]:
 
     wait_until(all_served, _PATIENCE, every=0.2)
     for name in waiting:
-        yield f"{name} was not granted anything within {_PATIENCE:g} s after the last fault"
+        yield f"{name} acquired no lock within {_PATIENCE:g} s after the last fault"
 
 
 def _journals(history: Path, worker: str) -> Iterator[Path]:
@@ -84,7 +84,7 @@ def _orphans(env: Environment) -> Iterator[str]:
     with env.ensemble.client() as zk:
         wait_until(lambda: not list(_ephemerals(zk, "/zkfence")), _PATIENCE, every=0.2)
         for path in _ephemerals(zk, "/zkfence"):
-            yield f"{path} is left behind"
+            yield f"{path} was left behind"
 
 
 def _ephemerals(zk: KazooClient, path: str) -> Iterator[str]:
@@ -109,4 +109,4 @@ def _read_everything(env: Environment, recorder: Recorder) -> Iterator[str]:
                         place.store.claim(page, grant).read()
                         place.control.claim(page, grant).read()
             except ZkfenceError as error:
-                yield f"{name} cannot be read in the end: {error}"
+                yield f"the final read of {name} failed: {error}"

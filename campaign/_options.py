@@ -51,23 +51,31 @@ class Options:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog="python -m campaign", description="Workers, locks and stores under real faults, and a check of it all."
+        prog="python -m campaign",
+        description="Run workers on real locks and stores, inject faults and check the recorded history.",
     )
     add = parser.add_argument
-    add("--minutes", type=seconds, default=10.0, metavar="N", help="how long there are faults (%(default)g)")
-    add("--workers", type=count, default=12, metavar="N", help="processes (%(default)s)")
-    add("--seed", default="1", help="the same faults in the same order, though not at the same moments (%(default)s)")
+    add("--minutes", type=seconds, default=10.0, metavar="N", help="minutes of fault injection (default: %(default)g)")
+    add("--workers", type=count, default=12, metavar="N", help="number of worker processes (default: %(default)s)")
+    add(
+        "--seed", default="1", help="random seed; fixes the order of faults but not their timing (default: %(default)s)"
+    )
     add("--stores", type=list_of(_store), default=STORES, metavar="NAMES", help=",".join(map(_dashed, STORES)))
-    add("--programs", type=_programs, metavar="NAMES", help=f"users' programs: {','.join(PROGRAMS)}; or none")
+    add(
+        "--programs",
+        type=_programs,
+        metavar="NAMES",
+        help=f"application workloads to run: {','.join(PROGRAMS)}; or none",
+    )
     add("--library", type=_checkout, default=ROOT, metavar="CHECKOUT", help="run the workers on another version")
     add("--mix", type=_checkout, metavar="CHECKOUT", help="run half of --workers on another version")
     add("--faults", type=list_of(_fault), default=[*_KINDS.values()], metavar="NAMES", help=",".join(_KINDS))
-    add("--once", action="store_true", help="end when each fault has come once")
+    add("--once", action="store_true", help="stop after injecting each fault once")
     add(
         "--folder",
         type=Path,
         default=FOLDER,
-        help="for history, logs and results, in place of earlier ones (%(default)s)",
+        help="directory for history, logs and results; overwrites the previous run (default: %(default)s)",
     )
     return parser
 
@@ -80,14 +88,14 @@ def _store(name: str) -> str:
     for store in STORES:
         if _dashed(store) == name:
             return store
-    raise argparse.ArgumentTypeError(f"there is no store {name!r}")
+    raise argparse.ArgumentTypeError(f"unknown store {name!r}")
 
 
 def _programs(text: str) -> list[str]:
     names = [] if text == "none" else list(dict.fromkeys(text.split(",")))
     for name in names:
         if name not in PROGRAMS:
-            raise argparse.ArgumentTypeError(f"there is no program {name!r}")
+            raise argparse.ArgumentTypeError(f"unknown program {name!r}")
     return names
 
 
@@ -100,5 +108,5 @@ def _checkout(text: str) -> Path:
 
 def _fault(name: str) -> Fault:
     if name not in _KINDS:
-        raise argparse.ArgumentTypeError(f"there is no fault {name!r}")
+        raise argparse.ArgumentTypeError(f"unknown fault {name!r}")
     return _KINDS[name]

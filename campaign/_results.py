@@ -45,7 +45,7 @@ class Notes:
             document = json.loads((folder / FILE).read_text(encoding="utf-8"))
             return cls(document["facts"], document["complaints"], document["finished"])
         except (ValueError, KeyError, TypeError) as error:
-            raise HistoryError(f"{folder / FILE} is not a campaign's") from error
+            raise HistoryError(f"{folder / FILE} is not a valid campaign file") from error
 
 
 @dataclass(frozen=True)
@@ -76,10 +76,10 @@ class Results:
             Total("requests", "requests to receivers", metrics.requests),
             Total("writes", "acknowledged writes", metrics.written),
             Total("stale_writes", "stale writes attempted", len(metrics.stale)),
-            Total("refused_as_stale", "requests refused as stale", metrics.refused),
+            Total("refused_as_stale", "requests rejected as stale", metrics.refused),
             Total("failed", "requests that failed for other reasons", metrics.failed),
-            Total("unknown", "requests of unknown outcome", metrics.unknown),
-            Total("lost_by_control", "acknowledged lines that the control has lost", len(metrics.lost)),
+            Total("unknown", "requests with an unknown outcome", metrics.unknown),
+            Total("lost_by_control", "acknowledged lines lost by the unfenced control", len(metrics.lost)),
         )
 
     @property
@@ -87,12 +87,12 @@ class Results:
         if self.wrong:
             return count_of(self.wrong, "violation")
         if not self.notes.finished:
-            return "Interrupted: no promise was broken until then; the last reads are missing"
+            return "Interrupted: no violations so far, but the final reads are missing"
         if self.metrics.void:
-            return "Void: without a fence nothing would have been lost either, so this run proves nothing"
+            return "Void: the unfenced control lost no data either, so this run is inconclusive"
         if self._untested:
             return f"Void: no holder was overtaken in {', '.join(self._untested)}"
-        return "Every promise was kept"
+        return "All guarantees held"
 
     @property
     def summary(self) -> str:
@@ -101,8 +101,8 @@ class Results:
         return (
             f"Under {count_of(metrics.faults, 'fault')} of {count_of(len(metrics.recoveries), 'kind')}, workers were "
             f"granted locks {count_of(metrics.grants, 'time')} and sent {count_of(metrics.requests, 'request')} to "
-            f"receivers, which refused {self._refused}. {count_of(self.wrong, 'violation')}; the control "
-            f"without a fence lost {count_of(len(metrics.lost), 'acknowledged line')}."
+            f"receivers, which rejected {self._refused}. {count_of(self.wrong, 'violation')}; the unfenced control "
+            f"lost {count_of(len(metrics.lost), 'acknowledged line')}."
         )
 
     @property

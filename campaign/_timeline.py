@@ -86,7 +86,7 @@ def _faults(faults: Sequence[Operation], clock: Clock) -> Row:
     line = {"symbol": "line-ns", "size": 0.8 * _LANE / _OVERSIZE, "line": {"color": _plot_style.FAULT, "width": 2}}
     lines = go.Scatter(mode="markers", y=lanes, x=begun, marker=line, **told)
     names = [name for name in (*LANES, _OTHER) if name in lanes]
-    return Row(_LANE * len(names), [bars, lines], _categories(names), title="Faults, by what they hit")
+    return Row(_LANE * len(names), [bars, lines], _categories(names), title="Faults, by target")
 
 
 def _categories(names: Sequence[str]) -> Mapping[str, Any]:
@@ -144,7 +144,7 @@ def _marks(metrics: Metrics, clock: Clock) -> Row:
     names = [name for name, ticks in marks.items() if ticks.x]
     for name in names:
         marks[name].y = [name] * len(marks[name].x)
-    title = "Stale writes, and what the control lost for want of a fence"
+    title = "Stale writes, and data lost by the unfenced control"
     return Row(_LANE * len(names), [marks[name] for name in names], _categories(names), title=title)
 
 

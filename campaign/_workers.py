@@ -59,7 +59,7 @@ class Workers:
         """Start workers again that have ended by themselves, and note it."""
         for worker in self.processes.values():
             if not worker.running:
-                self.crashes.append(f"{worker.name} has ended by itself:\n{worker.log_tail()}")
+                self.crashes.append(f"{worker.name} exited unexpectedly:\n{worker.log_tail()}")
                 self.start_one(worker)
 
     def choose_one(self, choose: random.Random) -> ServerProcess:

@@ -1,6 +1,6 @@
-"""Bounds: how long others wait for a lock when one thing fails and nothing else does: ``python -m campaign.bounds``.
+"""Measure lock failover times, injecting one fault at a time.
 
-See docs/internals/campaign.md.
+Run it with ``python -m campaign.bounds``. See docs/internals/campaign.md.
 """
 
 from __future__ import annotations
@@ -134,13 +134,13 @@ def measure(tries: int) -> Iterator[Bound]:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Returns the exit status: 1 where a bound is not kept."""
     parser = argparse.ArgumentParser(prog="python -m campaign.bounds", description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--tries", type=count, default=15, metavar="N", help="of each kind (%(default)s)")
+    parser.add_argument("--tries", type=count, default=15, metavar="N", help="trials per fault (default: %(default)s)")
     tries = parser.parse_args(arguments).tries
     logging.disable(logging.WARNING)  # lost connections are what this is about
     screen, notes = Console(width=None if sys.stdout.isatty() else _FILE_WIDTH), Console(stderr=True)
     for name, value in _machine.describe().items():
         screen.print(f"[bold]{name}[/bold]: {value}", highlight=False)
-    table = Table("what happens", "seconds")
+    table = Table("fault", "seconds")
     for heading in ("tries", "median", "worst", "bound", "kept"):
         table.add_column(heading, justify="right")
     bounds = []

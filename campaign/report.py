@@ -1,5 +1,6 @@
-"""What a campaign has shown: tables, results.json and a page with plots. ``python -m campaign.report FOLDER`` tells it
-again from a folder that was kept, without a new run.
+"""Report a campaign's results as tables, results.json and a page with plots.
+
+``python -m campaign.report FOLDER`` regenerates the report from a saved run.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ def report(folder: Path, screen: Console) -> int:
     notes = Notes.load(folder)
     history = read_history(folder / "history")
     if not history.operations:
-        raise HistoryError(f"{folder} has a history in which nothing happens")
+        raise HistoryError(f"the history in {folder} is empty")
     servers = sorted(folder.glob("node-*"))  # none where the campaign was interrupted
     checked = check(history, Nodes.read(*servers) if servers else None)
     for lost in folder.glob(LOST):  # each has the log of a time of its own
@@ -62,9 +63,11 @@ def report(folder: Path, screen: Console) -> int:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
-        prog="python -m campaign.report", description="Tell once more what a campaign has shown, from what it has left."
+        prog="python -m campaign.report", description="Regenerate the report of a saved campaign run."
     )
-    parser.add_argument("folder", type=Path, nargs="?", default=FOLDER, help="the campaign's (%(default)s)")
+    parser.add_argument(
+        "folder", type=Path, nargs="?", default=FOLDER, help="the campaign's output directory (default: %(default)s)"
+    )
     try:
         return report(parser.parse_args(arguments).folder, open_screen())
     except (HistoryError, OSError) as error:

@@ -1,1 +1,1 @@
-"""What the benchmarks have in common."""
+"""Code shared by the benchmarks."""

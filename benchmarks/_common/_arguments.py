@@ -12,14 +12,14 @@ T = TypeVar("T")
 def count(text: str) -> int:
     value = int(text)
     if value < 1:
-        raise argparse.ArgumentTypeError("it has to be 1 or more")
+        raise argparse.ArgumentTypeError("must be at least 1")
     return value
 
 
 def seconds(text: str) -> float:
     value = float(text)
     if not value > 0:
-        raise argparse.ArgumentTypeError("it has to be more than 0")
+        raise argparse.ArgumentTypeError("must be greater than 0")
     return value
 
 

@@ -46,7 +46,7 @@ class WorkerProcess:
         try:
             process.stdin.write(f"{command}\n".encode())
         except BrokenPipeError:
-            raise self._failed("has ended") from None
+            raise self._failed("has exited") from None
         answer: dict[str, Any] = json.loads(self._line(process, command, timeout))
         return answer
 
@@ -91,10 +91,10 @@ class WorkerProcess:
         deadline = time.monotonic() + timeout
         while b"\n" not in self._unread:
             if not select.select([process.stdout], [], [], max(0.0, deadline - time.monotonic()))[0]:
-                raise self._failed(f"did not answer to {command!r} within {timeout:g} s")
+                raise self._failed(f"did not respond to {command!r} within {timeout:g} s")
             chunk = os.read(process.stdout.fileno(), 65536)
             if not chunk:
-                raise self._failed("has ended")
+                raise self._failed("has exited")
             self._unread += chunk
         line, _, self._unread = self._unread.partition(b"\n")
         return line

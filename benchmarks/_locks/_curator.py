@@ -23,9 +23,9 @@ _NO_LOG: Final = DEBIAN_JARS / "slf4j-nop.jar"
 def missing() -> str | None:
     """What this machine lacks for it."""
     if _javac() is None:
-        return "there is no javac (Debian: default-jdk-headless)"
+        return "javac was not found (Debian: default-jdk-headless)"
     if not _RECIPES.exists():
-        return f"there is no {_RECIPES} (Debian: libcurator-recipes-java)"
+        return f"{_RECIPES} was not found (Debian: libcurator-recipes-java)"
     return None
 
 

@@ -45,7 +45,7 @@ class Options:
         parser = _parser()
         given = parser.parse_args(arguments)
         if (given.check or given.save) and (given.only or given.servers or given.link or not given.fsync):
-            parser.error("--check and --save choose the setup: leave out --only, --servers, --link, --no-fsync")
+            parser.error("--check and --save cannot be combined with --only, --servers, --link or --no-fsync")
         if given.save and given.rows:
             parser.error("--save measures all rows")
         if given.check and IDLE in (given.rows or ()):
@@ -73,31 +73,48 @@ class Options:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.locks",
-        description="zkfence's lock beside kazoo's and Curator's, in one run on servers of its own.",
+        description="Compare the locks of zkfence, kazoo and Curator in one run on dedicated local servers.",
     )
     add = parser.add_argument
-    add("--rounds", type=count, metavar="N", help="the medians of these are taken (5; behind the link 3)")
-    add("--seconds", type=seconds, metavar="S", help="for one contender in one round (1; behind the link 1.5)")
-    add("--warm-up", type=float, metavar="S", help="for each contender, in each of two rows (4)")
+    add("--rounds", type=count, metavar="N", help="rounds to take the median of (default: 5, or 3 with --link)")
+    add("--seconds", type=seconds, metavar="S", help="seconds per contender and round (default: 1, or 1.5 with --link)")
+    add("--warm-up", type=float, metavar="S", help="warm-up seconds per contender, in each of two rows (default: 4)")
     add("--servers", type=list_of(count), metavar="N,N", help="measure on ensembles of these sizes")
-    add("--link", type=seconds, metavar="MS", help="measure with this round-trip time (neither: --servers 3 --link 40)")
+    add(
+        "--link",
+        type=seconds,
+        metavar="MS",
+        help="simulate this round-trip time (if neither option is given: --servers 3 --link 40)",
+    )
     add("--only", type=list_of(_contender), metavar="NAMES", help=",".join(contender.name for contender in CONTENDERS))
     add("--rows", type=list_of(_row), metavar="NAMES", help=",".join(row.name for row in ROWS))
     add(
         "--fsync",
         action=argparse.BooleanOptionalAction,
         default=True,
-        help="whether --servers wait for their disk (yes)",
+        help="enable fsync on the --servers ensembles (default: enabled)",
     )
     runs = parser.add_mutually_exclusive_group()
     for name, text in (
-        ("--quick", "1 round of 0.3 s on 1 server, without warm-up"),
-        ("--check", "fail if a row misses its target behind the link"),
+        ("--quick", "run 1 round of 0.3 s on 1 server, without warm-up"),
+        ("--check", "fail if a row misses its target over the simulated link"),
         ("--save", "write the figures into the documentation"),
     ):
         runs.add_argument(name, action="store_true", help=text)
-    add("--json", type=Path, metavar="FILE", default=BUILD / "results.json", help="where the results go (%(default)s)")
-    add("--plot", type=Path, metavar="FILE", default=BUILD / "plot.html", help="where the plot goes (%(default)s)")
+    add(
+        "--json",
+        type=Path,
+        metavar="FILE",
+        default=BUILD / "results.json",
+        help="output file for results (default: %(default)s)",
+    )
+    add(
+        "--plot",
+        type=Path,
+        metavar="FILE",
+        default=BUILD / "plot.html",
+        help="output file for the plot (default: %(default)s)",
+    )
     return parser
 
 
@@ -105,11 +122,11 @@ def _contender(name: str) -> Contender:
     for contender in CONTENDERS:
         if contender.name == name:
             return contender
-    raise argparse.ArgumentTypeError(f"there is no contender {name!r}")
+    raise argparse.ArgumentTypeError(f"unknown contender {name!r}")
 
 
 def _row(name: str) -> Row:
     for row in ROWS:
         if row.name == name:
             return row
-    raise argparse.ArgumentTypeError(f"there is no row {name!r}; choose from {','.join(row.name for row in ROWS)}")
+    raise argparse.ArgumentTypeError(f"unknown row {name!r}; choose from {','.join((row.name for row in ROWS))}")

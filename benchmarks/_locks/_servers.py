@@ -83,4 +83,4 @@ class Servers:
                 for line in lines:
                     if line.startswith(label):
                         return line.removeprefix(label).strip()
-        raise OSError(f"the ZooKeeper server does not tell {label}")
+        raise OSError(f"the ZooKeeper server does not report {label}")

@@ -76,7 +76,7 @@ class Connection:
     def _result(self) -> bytes:
         error, body = self._reply()
         if error:
-            raise OSError(f"ZooKeeper answered {error}")
+            raise OSError(f"ZooKeeper returned error {error}")
         return body
 
     def _reply(self) -> tuple[int, bytes]:

@@ -1,5 +1,5 @@
-"""What `benchmarks.receivers` is made of.
+"""The implementation of `benchmarks.receivers`.
 
-A pair is one store with and without its receiver. The clients of each side run in worker processes (`_worker`), which
-obey a few commands on their standard input; the benchmark itself (`_run`) sleeps while they work.
+A pair is one store with and without its receiver. The clients of each side run in worker processes (`_worker`) that
+read commands from standard input. The coordinator (`_run`) sleeps during measurements.
 """

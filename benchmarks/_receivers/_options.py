@@ -42,18 +42,29 @@ class Options:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.receivers",
-        description="Writes through the receivers beside plain writes of the same durability, in one run.",
+        description="Compare fenced writes with plain writes of the same durability in one run.",
     )
     add = parser.add_argument
-    add("--rounds", type=count, metavar="N", help="the medians of these are taken (5)")
-    add("--seconds", type=seconds, metavar="S", help="for one side in one round (1)")
+    add("--rounds", type=count, metavar="N", help="rounds to take the median of (default: 5)")
+    add("--seconds", type=seconds, metavar="S", help="seconds per side and round (default: 1)")
     add("--only", type=list_of(_pair), metavar="NAMES", help=",".join(pair.name for pair in PAIRS))
     sizes = ",".join(map(str, SIZES))
-    add("--sizes", type=list_of(_size), metavar="N,N", help=f"bytes of a payload, 8 or more ({sizes})")
+    add("--sizes", type=list_of(_size), metavar="N,N", help=f"payload sizes in bytes, at least 8 (default: {sizes})")
     clients = ",".join(sorted({str(clients) for clients, _ in SHAPES}))
-    add("--clients", type=list_of(count), metavar="N,N", help=f"only rows with so many clients ({clients})")
-    add("--quick", action="store_true", help="a look: 1 round of 0.3 s, 1 client, 100 bytes")
-    add("--json", type=Path, metavar="FILE", default=FOLDER / "results.json", help="where the results go (%(default)s)")
+    add(
+        "--clients",
+        type=list_of(count),
+        metavar="N,N",
+        help=f"run only rows with these client counts (default: {clients})",
+    )
+    add("--quick", action="store_true", help="run 1 round of 0.3 s with 1 client and 100 bytes")
+    add(
+        "--json",
+        type=Path,
+        metavar="FILE",
+        default=FOLDER / "results.json",
+        help="output file for results (default: %(default)s)",
+    )
     return parser
 
 
@@ -61,11 +72,11 @@ def _pair(name: str) -> Pair:
     try:
         return pair_of(name)
     except KeyError:
-        raise argparse.ArgumentTypeError(f"there is no pair {name!r}") from None
+        raise argparse.ArgumentTypeError(f"unknown pair {name!r}") from None
 
 
 def _size(text: str) -> int:
     value = int(text)
     if value < 8:
-        raise argparse.ArgumentTypeError("it has to be 8 or more: a payload begins with a number")
+        raise argparse.ArgumentTypeError("must be at least 8, because each payload starts with a counter")
     return value

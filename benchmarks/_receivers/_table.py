@@ -17,7 +17,7 @@ _NOTHING = "–"
 
 def ratios(results: Results) -> Table:
     """A line for each pair in each row."""
-    table = Table(title="Fenced writes to unfenced ones, of the same durability", title_justify="left")
+    table = Table(title="Fenced writes compared with unfenced writes of the same durability", title_justify="left")
     table.add_column("store", no_wrap=True)
     table.add_column("row", no_wrap=True)
     for heading in (

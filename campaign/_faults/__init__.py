@@ -111,7 +111,7 @@ def missing(fault: Fault, env: Environment) -> str | None:
     gateway = env.gateway, "no such store"
     programs = env.programs or None, "no programs"
     clocks = env.clocks, "needs Linux and a C compiler"
-    packets = env.loses_packets or None, "needs root, a network of its own, and nftables"
+    packets = env.loses_packets or None, "needs root, a separate network namespace and nftables"
     needed: dict[Fault, Sequence[tuple[object, str]]] = {
         **{each: [programs] for each in LANES["programs"].faults},
         _stores.killed_redis: [redis],

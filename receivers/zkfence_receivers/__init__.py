@@ -1,7 +1,26 @@
-"""Receivers: storage that refuses a paused lock holder that wakes up too late.
+"""Receivers make storage reject requests from stale lock holders.
 
-A receiver compares the fencing token of every request with a durable high-water mark, and changes the data and the
-mark in one atomic step, or refuses. Claim a resource with the grant of a lock, then read and write through the handle.
+A receiver compares the fencing token of each request with a durable high-water mark. It either rejects the request or
+updates the data and the mark atomically. Claim a resource with a lock's grant, then read and write through the returned
+handle.
+
+Source layout, for maintainers:
+
+- Contract: ``_receiver`` and ``_receiver_async`` define receivers and handles, ``_memory`` is the simplest
+  implementation, ``words`` has the types shared with locks, and ``aio`` exports the asyncio API.
+- Stores: ``_files``, ``_object_store``, ``_redis``, ``_postgres``, ``_mysql``, ``_sqlite`` and ``_http``. ``endpoints``
+  adds fencing to custom web services.
+- Large data: ``_streams`` provides file objects, ``_staged`` uncommitted data, ``_dataset`` directory trees,
+  ``_manifest`` their file lists, and ``_snapshot`` reads without a lock. ``_versioned`` implements retention, and
+  ``_sweep`` decides which versions can be removed.
+- SQL: ``_outbox`` is the transactional outbox, ``_orm`` integrates SQLAlchemy and Django, ``_delivery`` handles lost
+  responses, and ``_open_blocks`` tracks open transactions.
+- Configuration: ``_urls``, ``_paths`` and ``_durations`` parse arguments, and ``_secrets`` reads secrets.
+- Monitoring: ``events`` defines events, ``_telling`` emits them for requests, ``_listeners`` delivers them, and
+  ``_health`` is the health check.
+- Support: ``_mark_cache`` caches recent marks, ``_http_connections`` pools HTTP connections, ``_fork`` handles forked
+  processes, and ``_exports`` imports public names lazily.
+- Tests: ``conformance`` is the test suite for receivers, and ``testing`` starts local servers.
 """
 
 # `_receiver` is the contract, `_memory` its simplest case, `words` is what locks and receivers share. Each store has a

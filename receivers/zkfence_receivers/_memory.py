@@ -9,7 +9,7 @@ from .words import Action, Mark, ReceiverError, Verdict, check_name, with_reply
 
 
 class MemoryReceiver(Receiver):
-    """Keeps marks and data in this process's memory. Nothing survives the process: for tests only."""
+    """Stores marks and data in memory, for tests. Everything is lost when the process exits."""
 
     def __init__(self) -> None:
         self._marks: dict[str, Mark] = {}
@@ -45,6 +45,8 @@ class MemoryReceiver(Receiver):
     def put_reset(self, reset: Reset) -> None:
         with self._step:
             if self._marks.get(reset.resource) != reset.before:
-                raise ReceiverError(reset.resource, f"{reset.resource!r}: its mark has just changed; look at it again")
+                raise ReceiverError(
+                    reset.resource, f"{reset.resource!r}: the mark was changed concurrently; read it again"
+                )
             self._marks[reset.resource] = reset.after
             self.resets.append(reset.to_json())

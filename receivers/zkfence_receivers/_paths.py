@@ -1,4 +1,4 @@
-"""Paths as people type them."""
+"""Validation and expansion of local paths."""
 
 from __future__ import annotations
 
@@ -7,18 +7,17 @@ from pathlib import Path
 
 
 def local_path(given: str | os.PathLike[str]) -> Path:
-    """``given``, where ``~`` means the user's folder, as a shell has it outside of quotes.
+    """Return ``given`` as a path, expanding a leading ``~`` to the home directory.
 
-    Raises ValueError for nothing at all, which Python would take for the current folder, and for the folder of a user
-    whom the system does not know.
+    Raises ValueError for an unknown user, and for an empty path, which Python would treat as the current directory.
     """
     text = os.fspath(given)
     if not text:
-        raise ValueError("the path is empty: is a variable not set? The current folder is '.'")
+        raise ValueError("the path is empty; check for an unset variable, or use '.' for the current directory")
     path = Path(text)
     if not text.startswith("~") or path.exists():  # 0.1.0 took ~ for a name, and what it has made there goes on
         return path
     try:
         return path.expanduser()
     except RuntimeError as error:
-        raise ValueError(f"{text}: the folder of {path.parts[0]} is unknown; name it in full") from error
+        raise ValueError(f"{text}: the home directory of {path.parts[0]} is unknown; use an absolute path") from error

@@ -1,4 +1,4 @@
-"""Receiver and Handle: the contract that every store keeps."""
+"""Receiver and Handle: the contract that every store implements."""
 
 from __future__ import annotations
 
@@ -53,15 +53,15 @@ _log: Final = logging.getLogger("zkfence")
 
 
 class Receiver(ABC):
-    """A store that compares every request's token with a durable mark and changes data and mark in one atomic step,
-    or refuses.
+    """Base class for stores that enforce fencing tokens.
 
-    Guaranteed: once `claim` has returned, no request with an older token is accepted, not even after the store was
-    killed and restarted. Not guaranteed: anything about those who reach the store past the receiver.
+    A receiver compares each request's token with a durable mark, then either rejects the request or updates the data
+    and the mark atomically. Once `claim` has returned, no request with an older token is accepted, even after the store
+    crashes and restarts. Clients that bypass the receiver are not fenced.
 
-    A receiver may be shared by threads; the changes of one grant on one resource are sent one after another, whichever
-    handle they come through. Errors are drawn in ``zkfence_receivers.words``; each leaves the data and the last op as
-    they were (the mark may already have the newer token), but for `OutcomeUnknown`.
+    Receivers are thread-safe. Changes that one grant makes to one resource are serialized, even across handles. Every
+    error except `OutcomeUnknown` leaves the data and the last request number unchanged, although the mark may already
+    have the newer token. See `zkfence_receivers.words` for the exceptions.
     """
 
     def __enter__(self) -> Self:
@@ -73,42 +73,43 @@ class Receiver(ABC):
         self.close()
 
     def close(self) -> None:  # noqa: B027  # most receivers have nothing of their own
-        """Give back what the receiver itself has opened; a client that it was given stays open."""
+        """Close the connections and files that the receiver opened. A client that you passed in stays open."""
 
     def claim(self, resource: str, grant: Claimant | Stamp) -> Handle:
-        """Tell the store of the new holder, durably, and get a handle that reads and writes.
+        """Durably record the grant's token in the store, and return a handle for reading and writing.
 
-        From here on no older token can write ``resource``. Claim before you read: what you read afterwards cannot
-        change under you. In another process, pass ``grant.delegate()`` as the grant. A numbered `Stamp` claims once.
+        After the claim, no older token can write to ``resource``. Claim before you read, so that a previous holder
+        cannot change what you have read. In another process, pass ``grant.delegate()`` as the grant. A numbered `Stamp`
+        can claim only once.
 
-        Raises `StaleToken` where a newer holder was here first, `TokenRegressed` where there was none and the token is
-        too low all the same, `WrongLock` where the resource belongs to another lock, `Unfenced` where there is data
-        without a mark.
+        Raises `StaleToken` if a newer holder has claimed the resource, `TokenRegressed` if the token is too low
+        although there was no newer holder, `WrongLock` if the resource belongs to another lock, and `Unfenced` if it
+        has data but no mark.
         """
         return Handle(self, resource, self._take(Action.CLAIM, resource, grant))
 
     def adopt(self, resource: str, grant: Claimant | Stamp) -> Handle:
-        """Claim data that was there before zkfence, on purpose. The data stays as it is.
+        """Claim existing data that was written without zkfence, leaving its content unchanged.
 
-        Where the resource has a mark already, this is `claim`.
+        If the resource already has a mark, this is the same as `claim`.
         """
         return Handle(self, resource, self._take(Action.ADOPT, resource, grant))
 
     def apply_stamped(self, resource: str, payload: bytes | None, stamp: Stamp) -> Reply:
-        """Apply one raw stamped write (``None`` deletes), for a service that receives stamps from its clients.
+        """Apply one stamped write, in a service that receives stamps from its clients.
 
-        The same stamp with the same payload may be sent again: it is applied once.
+        A ``payload`` of ``None`` deletes the data. A retry with the same stamp and payload is applied only once.
         """
         return self._perform_told(stamped_request(resource, payload, stamp))
 
     def reset_mark(self, resource: str, *, expect: Token, to: Token, reason: str) -> Mark:
-        """Lower a mark, offline: the one way out after a forged token that nothing can exceed. Returns the new mark.
+        """Lower a mark and return the new one. Use this to recover from a forged token that no grant can exceed.
 
-        Stop everybody who may hold a grant for ``resource`` before. ``expect`` is the token that its mark has now,
-        ``to`` one that is lower than every token which you want accepted: that of the last holder whom you trust. The
-        lock stays pinned. The store keeps a record of it, with ``reason``.
+        First stop every process that may hold a grant for ``resource``. The resource stays pinned to its lock.
 
-        Raises `ReceiverError` where the mark is not at ``expect``, and changes nothing.
+        :param expect: The mark's current token. If it differs, `ReceiverError` is raised and nothing changes.
+        :param to: A token lower than all those that should be accepted, normally that of the last trusted holder.
+        :param reason: An explanation for the store's permanent audit record.
         """
         reset = Reset.of(resource, self.mark(resource), expect=expect, to=to, reason=reason)
         self.put_reset(reset)
@@ -116,12 +117,15 @@ class Receiver(ABC):
 
     @abstractmethod
     def mark(self, resource: str) -> Mark | None:
-        """What the store remembers of ``resource``; ``None`` where nobody has claimed it. Raises `MarkCorrupt`."""
+        """Return the mark of ``resource``, or ``None`` if it has never been claimed.
+
+        Raises `MarkCorrupt` if the mark is unreadable.
+        """
 
     def size(self, resource: str) -> int | None:
-        """How many bytes of data the resource has, ``None`` where there is none. No claim is needed.
+        """Return the size of the data in bytes, or ``None`` if there is no data. Does not require a claim.
 
-        A store that has to read the data to know it raises `Unfenced` where the data has no mark.
+        Stores that must read the data to measure it raise `Unfenced` if the data has no mark.
         """
         _, data = self._read_unclaimed(resource)
         return None if data is None else len(data)
@@ -155,15 +159,17 @@ class Receiver(ABC):
 
     @abstractmethod
     def perform(self, request: Request) -> Reply:
-        """Judge and carry out one request in one atomic step, durable before the return.
+        """Check and apply one request atomically, and make the result durable before returning.
 
-        This is what a store implements, and all that handles call; `Request.judge` is the rule. Not for users: a
-        request that is not numbered by a handle, or sent under its turn, can be overtaken by an older one.
+        Subclasses implement this method using `Request.judge`. Applications should use a `Handle` instead, which
+        numbers and serializes requests so that an earlier one cannot overwrite a later one.
         """
 
     def put_reset(self, reset: Reset) -> None:
-        """In one atomic and durable step: if the mark still is ``reset.before``, make it ``reset.after`` and keep
-        ``reset.to_json()`` on record; otherwise raise `ReceiverError` and change nothing. For `Receiver.reset_mark`.
+        """Store a reset. Subclasses implement this method to support `Receiver.reset_mark`.
+
+        If the mark still equals ``reset.before``, replace it with ``reset.after`` and record ``reset.to_json()`` in one
+        atomic, durable step. Otherwise raise `ReceiverError` and change nothing.
         """
         raise ReceiverError(reset.resource, f"{type(self).__name__} cannot reset marks")
 
@@ -211,10 +217,10 @@ class Receiver(ABC):
 
 
 class Handle:
-    """A claimed resource: reads and writes that carry the grant's token.
+    """A claimed resource. Every read and write carries the grant's token.
 
-    Every method raises what the grant raises where it is known to be over (before anything is sent), and `StaleToken`
-    where the store has heard of a newer holder.
+    If the grant is known to be lost or released, methods raise the grant's error without sending a request. They raise
+    `StaleToken` if the store has seen a newer holder.
     """
 
     def __init__(self, receiver: Receiver, resource: str, stamps: Stamps) -> None:
@@ -223,7 +229,7 @@ class Handle:
         self.resource = resource
 
     def read(self) -> bytes | None:
-        """The resource's data, ``None`` where there is none."""
+        """Return the resource's data, or ``None`` if it has none."""
         request = Request(self.resource, Action.READ, self._stamps.reading(), claimed=True)
         return self._receiver._perform_told(request).data
 
@@ -235,7 +241,7 @@ class Handle:
         self._change(Action.WRITE, check_payload(data))
 
     def delete(self) -> bool:
-        """Delete the resource's data; the mark stays, for ever. Tells whether there was any."""
+        """Delete the resource's data and return whether it existed. The mark is never deleted."""
         return self._change(Action.DELETE).existed
 
     def open(
@@ -310,10 +316,10 @@ ABSENT: Final = b"0"
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One stamped request, checked and ready for a store.
+    """A validated, stamped request for a store.
 
-    ``claimed``: the stamp's token has claimed the resource, so a store that has no mark of at least that token has
-    forgotten an acknowledged claim (it was flushed, or restored from a copy), and must not go on.
+    ``claimed`` is true if the stamp's token has already claimed the resource. A missing or lower mark then means that
+    the store has lost an acknowledged claim, for example in a flush or a restore, and must reject the request.
     """
 
     resource: str
@@ -327,20 +333,23 @@ class Request:
         return digest_of(self.action, self.payload)
 
     def check_fits(self, limit: int) -> None:
-        """Raises `StoreFailed` for data of more than ``limit`` bytes: a server that is sent more than it takes closes
-        the connection, and leaves nobody any wiser."""
+        """Raise `StoreFailed` if the payload exceeds ``limit`` bytes.
+
+        Call this before sending, because servers often drop the connection on an oversized request without an error
+        message.
+        """
         check_size(self.resource, len(self.payload), limit)
 
     def judge(self, mark: Mark | None, *, data_present: bool) -> Decision:
-        """`admit`, with refusals raised."""
+        """Apply `admit` to this request and return the decision, or raise the matching error if it is rejected."""
         forgotten = not data_present if mark is None else mark.token < self.stamp.token
         if self.claimed and forgotten:
             raise MarkCorrupt(
                 self.resource,
                 "the store has forgotten a claim that it had acknowledged",
-                "Is this another database than that of the claim? If it was emptied, or restored from a backup, other "
-                "writes are missing too, and older workers have to be stopped: `zkfence docs repair`. Then acquire the "
-                "lock again, and read what is there",
+                "Check that this is the database where the claim was made. If it was emptied or restored from a "
+                "backup, other writes are missing too and older workers must be stopped: see `zkfence docs repair`. "
+                "Then acquire the lock again and reread the data",
             )
         decision = admit(mark, self.stamp, self.action, self.digest, data_present=data_present)
         if decision.verdict is not Verdict.ADMITTED:
@@ -348,7 +357,7 @@ class Request:
         return decision
 
     def raise_refusal(self, verdict: Verdict, mark: Mark | None) -> None:
-        """Raise what ``verdict`` stands for; return where the request was admitted or is a duplicate."""
+        """Raise the error for ``verdict``, unless the request was admitted or is a duplicate with a stored reply."""
         error = refusal(verdict, self.resource, self.stamp, mark)
         if error is not None:
             raise error
@@ -358,11 +367,11 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """What a store answered.
+    """A store's response to a `Request`.
 
-    ``data`` is what a read found, ``None`` where there is nothing.
-    ``existed`` tells, for a deletion, whether there was something to delete.
-    ``duplicate`` tells that this request had been applied before, and was not applied again.
+    :param data: The data that a read found, or ``None`` if there is none.
+    :param existed: For a deletion, whether there was data to delete.
+    :param duplicate: Whether the request had already been applied, and was therefore not applied again.
     """
 
     data: bytes | None = None
@@ -379,7 +388,9 @@ def stamped_request(resource: str, payload: bytes | None, stamp: Stamp) -> Reque
     """One raw stamped write, ``None`` a deletion. Raises `InvalidName` and TypeError."""
     check_name(resource, "resource")
     if not isinstance(stamp, Stamp):
-        raise TypeError(f"a Stamp is needed, not {type(stamp).__name__}; Stamp.from_json reads one from the wire")
+        raise TypeError(
+            f"stamp must be a Stamp, got {type(stamp).__name__}; use Stamp.from_json to parse a serialized stamp"
+        )
     if payload is None:
         return Request(resource, Action.DELETE, stamp)
     return Request(resource, Action.WRITE, stamp, check_payload(payload))
@@ -390,7 +401,7 @@ def check_payload(data: bytes) -> bytes:
     if type(data) is bytes:
         return data
     if not isinstance(data, bytes | bytearray | memoryview):
-        raise TypeError(f"a receiver stores bytes, not {type(data).__name__}; encode it first")
+        raise TypeError(f"data must be bytes, got {type(data).__name__}; encode it first")
     return bytes(data)
 
 
@@ -399,10 +410,10 @@ _RESET_FORMAT: Final = 1
 
 @dataclass(frozen=True, slots=True)
 class Reset:
-    """A mark that is to be lowered.
+    """A request to lower a mark.
 
-    ``before`` is what the store must still have when ``after`` is put in its place; `to_json` is what it keeps of it,
-    for ever.
+    The store replaces the mark with ``after`` only if it still equals ``before``, and stores the result of `to_json`
+    permanently.
     """
 
     resource: str
@@ -414,23 +425,27 @@ class Reset:
 
     @classmethod
     def of(cls, resource: str, mark: Mark | None, *, expect: Token, to: Token, reason: str) -> Self:
-        """Raises ReceiverError where it is not what the caller believes it to be, and ValueError for arguments that
-        cannot be."""
+        """Validate the arguments of `Receiver.reset_mark` and create a reset.
+
+        Raises `ReceiverError` if the mark is missing, is not at ``expect`` or is not above ``to``, and ValueError if an
+        argument is invalid.
+        """
         expect, to = Token(expect), Token(to)
         if not reason.strip():
-            raise ValueError("a reset is kept on record for ever: say why, in words that others will understand")
+            raise ValueError("reason must not be empty: explain the reset for the permanent audit record")
         if mark is None:
             raise ReceiverError(resource, f"{resource!r} has no mark, so there is nothing to reset")
         if mark.token != expect:
             raise ReceiverError(
                 resource,
-                f"{resource!r}: its mark is at token {mark.token.dotted}, not at {expect.dotted} as you expect. "
-                "Nothing was changed. Look at it again; is somebody still working with it?",
+                f"{resource!r}: the mark is at token {mark.token.dotted}, not at {expect.dotted} as expected. Nothing "
+                "was changed. Check that no worker is still using the resource, then read the mark again",
             )
         if to >= mark.token:
             raise ReceiverError(
                 resource,
-                f"{resource!r}: {to.dotted} is not below its mark, {mark.token.dotted}; a mark is raised by a claim",
+                f"{resource!r}: {to.dotted} is not below its mark, {mark.token.dotted}; to raise a mark, claim the "
+                "resource",
             )
         written = None if mark.written is None else min(mark.written, to)
         # No holder: even the grant of that very token has to be a new one.
@@ -438,7 +453,7 @@ class Reset:
         return cls(resource, mark, after, reason.strip(), _who(), datetime.now(UTC).isoformat(timespec="seconds"))
 
     def to_json(self) -> str:
-        """The record of it: versioned JSON, tokens as strings."""
+        """Return the audit record as versioned JSON, with tokens encoded as strings."""
         fields = {
             "v": _RESET_FORMAT,
             "when": self.when,

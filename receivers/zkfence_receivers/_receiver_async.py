@@ -33,10 +33,12 @@ from .words._stamp_counter import stamps_at
 
 
 class Receiver(ABC):
-    """`zkfence_receivers.Receiver` for asyncio: the same guarantees and errors, with coroutines.
+    """The asyncio version of `zkfence_receivers.Receiver`, with the same guarantees and errors.
 
-    A request that is cancelled may have been applied. The next one of the same grant is judged after it, or instead of
-    it: it has a higher number. Requests of a delegate have no number, and may be applied in either order.
+    A cancelled request may still be applied, but never after the same grant's next request, which has a higher number.
+    A delegate's requests are not numbered and may be applied in either order.
+
+    For streams, datasets and snapshots, use a blocking receiver inside ``asyncio.to_thread``.
     """
 
     async def __aenter__(self) -> Self:
@@ -48,37 +50,40 @@ class Receiver(ABC):
         await self.aclose()
 
     async def aclose(self) -> None:  # noqa: B027  # most receivers have nothing of their own
-        """Give back what the receiver itself has opened; a client that it was given stays open."""
+        """Close the connections and files that the receiver opened. A client that you passed in stays open."""
 
     async def claim(self, resource: str, grant: Claimant | Stamp) -> Handle:
-        """Tell the store of the new holder, durably, and get a handle that reads and writes.
+        """Durably record the grant's token in the store, and return a handle for reading and writing.
 
-        Everything as `zkfence_receivers.Receiver.claim`.
+        See `zkfence_receivers.Receiver.claim`.
         """
         return Handle(self, resource, await self._take(Action.CLAIM, resource, grant))
 
     async def adopt(self, resource: str, grant: Claimant | Stamp) -> Handle:
-        """Claim data that was there before zkfence, on purpose. The data stays as it is."""
+        """Claim existing data that was written without zkfence, leaving its content unchanged."""
         return Handle(self, resource, await self._take(Action.ADOPT, resource, grant))
 
     async def apply_stamped(self, resource: str, payload: bytes | None, stamp: Stamp) -> Reply:
-        """Apply one raw stamped write (``None`` deletes), for a service that receives stamps from its clients."""
+        """Apply one stamped write or deletion. See `zkfence_receivers.Receiver.apply_stamped`."""
         return await self._perform_told(stamped_request(resource, payload, stamp))
 
     async def reset_mark(self, resource: str, *, expect: Token, to: Token, reason: str) -> Mark:
-        """Lower a mark, offline: see `zkfence_receivers.Receiver.reset_mark`."""
+        """Lower a mark while all workers are stopped. See `zkfence_receivers.Receiver.reset_mark`."""
         reset = Reset.of(resource, await self.mark(resource), expect=expect, to=to, reason=reason)
         await self.put_reset(reset)
         return reset.after
 
     @abstractmethod
     async def mark(self, resource: str) -> Mark | None:
-        """What the store remembers of ``resource``; ``None`` where nobody has claimed it. Raises `MarkCorrupt`."""
+        """Return the mark of ``resource``, or ``None`` if it has never been claimed.
+
+        Raises `MarkCorrupt` if the mark is unreadable.
+        """
 
     async def size(self, resource: str) -> int | None:
-        """How many bytes of data the resource has, ``None`` where there is none.
+        """Return the size of the data in bytes, or ``None`` if there is no data.
 
-        Everything as `zkfence_receivers.Receiver.size`.
+        See `zkfence_receivers.Receiver.size`.
         """
         _, data = await self._read_unclaimed(resource)
         return None if data is None else len(data)
@@ -97,11 +102,13 @@ class Receiver(ABC):
 
     @abstractmethod
     async def perform(self, request: Request) -> Reply:
-        """Judge and carry out one request in one atomic step, durable before the return. Not for users: see
-        `zkfence_receivers.Receiver.perform`."""
+        """Check and apply one request atomically, and make the result durable before returning.
+
+        Subclasses implement this method. See `zkfence_receivers.Receiver.perform`.
+        """
 
     async def put_reset(self, reset: Reset) -> None:
-        """As `zkfence_receivers.Receiver.put_reset`."""
+        """Store a reset. See `zkfence_receivers.Receiver.put_reset`."""
         raise ReceiverError(reset.resource, f"{type(self).__name__} cannot reset marks")
 
     async def _perform_told(self, request: Request) -> Reply:
@@ -132,7 +139,7 @@ class Receiver(ABC):
 
 
 class Handle:
-    """A claimed resource: reads and writes that carry the grant's token. See `zkfence_receivers.Handle`."""
+    """A claimed resource. Every read and write carries the grant's token. See `zkfence_receivers.Handle`."""
 
     def __init__(self, receiver: Receiver, resource: str, stamps: Stamps) -> None:
         self._receiver = receiver
@@ -140,16 +147,16 @@ class Handle:
         self.resource = resource
 
     async def read(self) -> bytes | None:
-        """The resource's data, ``None`` where there is none."""
+        """Return the resource's data, or ``None`` if it has none."""
         request = Request(self.resource, Action.READ, self._stamps.reading(), claimed=True)
         return (await self._receiver._perform_told(request)).data
 
     async def write(self, data: bytes) -> None:
-        """Replace the resource's data. When it returns, data and mark are durable."""
+        """Replace all of the resource's data. Data and mark are durable when this returns."""
         await self._change(Action.WRITE, check_payload(data))
 
     async def delete(self) -> bool:
-        """Delete the resource's data; the mark stays, for ever. Tells whether there was any."""
+        """Delete the resource's data and return whether it existed. The mark is never deleted."""
         return (await self._change(Action.DELETE)).existed
 
     async def _change(self, action: Action, payload: bytes = b"") -> Reply:
@@ -220,14 +227,14 @@ class ThreadedReceiver(Receiver):
 
 
 def in_threads(receiver: _blocking.Receiver) -> ThreadedReceiver:
-    """A receiver for asyncio of a blocking one, which stays usable and is closed with it.
+    """Wrap a blocking receiver for use with asyncio. The original stays usable until either of them is closed.
 
-    A request that is cancelled before a thread has begun it is never made. After that it is waited for, since a thread
-    cannot be stopped: so a grant's next request does not overtake it. Its result is lost; the cancellation is raised
-    then.
+    A request that is cancelled before its thread starts is never sent. A running thread cannot be interrupted, so a
+    later cancellation waits for the request to finish, discards its result and then propagates. This keeps the grant's
+    requests in order.
     """
     if not isinstance(receiver, _blocking.Receiver):
-        raise TypeError(f"a blocking Receiver is needed, not {type(receiver).__name__}")
+        raise TypeError(f"receiver must be a blocking Receiver, got {type(receiver).__name__}")
     return ThreadedReceiver(receiver)
 
 

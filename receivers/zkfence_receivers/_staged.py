@@ -79,6 +79,6 @@ def check_size(resource: str, size: int, limit: int) -> None:
     if size > limit:
         raise StoreFailed(
             resource,
-            f"{resource!r}: {size:,} bytes are too many, this store takes up to {limit:,}. "
-            "Nothing was changed. Split the data, or use a file or object store",
+            f"{resource!r}: {size:,} bytes exceeds this store's limit of {limit:,}. Nothing was changed. Split the "
+            "data, or use a file or object store",
         )

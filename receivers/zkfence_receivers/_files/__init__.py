@@ -1,7 +1,13 @@
-"""What `FileReceiver` is made of: folders, locks, records, and the two ways of keeping them.
+"""The file receiver: marks and data in a local directory.
 
-``_receiver`` is the class for files, ``_folder`` the one for folders. ``_lock`` lets one request at a time to a
-resource, ``_recovery`` brings in order what a crash has left. ``_xattr_files``, ``_sidecar_files`` and
-``_folder_files`` are three ways to commit mark and data; ``_resource`` is what they share. ``_root`` is the store's
-folder, ``_directory`` replaces files durably, ``_names`` names them.
+- ``_receiver`` defines `FileReceiver`, and ``_folder`` defines `Folder` and its batches.
+- ``_lock`` serializes the requests for a resource across processes.
+- ``_recovery`` completes or rolls back changes that a crash interrupted.
+- ``_xattr_files`` and ``_sidecar_files`` commit a file and its mark, with and without extended attributes.
+  ``_folder_files`` and ``_dataset_files`` do so for folders and datasets. ``_resource`` has their shared state and
+  record format.
+- ``_staged`` holds uncommitted streams and datasets, and ``_versions`` retains and removes old versions.
+- ``_root`` opens the store's directory and checks the file system.
+- ``_directory`` replaces files durably, ``_names`` maps resources to file names, and ``_errors`` translates operating
+  system errors.
 """

@@ -66,7 +66,7 @@ class Directory:
         except OSError as error:
             if error.errno in _NOT_A_FOLDER:
                 raise Misplaced(
-                    f"{self.path}/{name} is no folder; find out who put it there, and move it away"
+                    f"{self.path}/{name} is not a directory; check what created it, then move it out of the store"
                 ) from error
             raise
         return Directory(file, f"{self.path}/{name}")
@@ -290,8 +290,10 @@ class Directory:
     def _misplaced(self, name: str) -> Misplaced:
         status = self.status(name)
         folder = status is not None and stat.S_ISDIR(status.st_mode)
-        hint = " (it is a folder: adopt_folder() takes one in)" if folder else ""
-        return Misplaced(f"{self.path}/{name} is no plain file; find out who put it there, and move it away{hint}")
+        hint = " (to adopt a directory, use adopt_folder())" if folder else ""
+        return Misplaced(
+            f"{self.path}/{name} is not a regular file; check what created it, then move it out of the store{hint}"
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,7 +42,7 @@ def translate(resource: str, error: OSError | InDoubt) -> ReceiverError:
         return UnsafeStore(resource, f"{resource!r}: {error}. {_NOTHING}")
     if isinstance(error, PermissionError):
         return UnsafeStore(resource, f"{resource!r}: {error}. {_NOTHING}. {ONE_USER}")
-    return StoreFailed(resource, f"{resource!r}: the file system refused ({error}). {_NOTHING}")
+    return StoreFailed(resource, f"{resource!r}: file system error ({error}). {_NOTHING}")
 
 
 @contextmanager
@@ -54,7 +54,7 @@ def translated(resource: str) -> Iterator[None]:
 
 
 ONE_USER: Final = (
-    "All that use a store have to be one user, since its files are private: is this another one than before (root, "
-    "perhaps, or a container's)? Run as that user, or give the whole folder to this one (chown -R)"
+    "All processes that use a store must run as one user, because its files are private. If another user created it "
+    "(such as root or a container's user), run as that user or change the directory's owner (chown -R)"
 )
-_NOTHING: Final = "Nothing of this request was applied"
+_NOTHING: Final = "The request was not applied"

@@ -31,16 +31,16 @@ from ._root import Root
 
 
 class Folder:
-    """A claimed resource that is a folder: reads and changes of its files that carry the grant's token.
+    """A claimed flat directory of files, as returned by `FileReceiver.claim_folder`.
 
-    One mark guards the whole folder, and every change of it, of one file or of many, is one counted request. File names
-    are free text, encoded on the disk as resource names are; a name whose encoded form is longer than 255 bytes is
-    refused.
+    One mark protects the whole folder, and each change or batch is one numbered request that carries the grant's token.
+    File names are arbitrary strings, percent-encoded on disk like resource names. An encoded name must not exceed 255
+    bytes.
 
-    Guaranteed: who reads through a receiver never sees a part of a batch, not even after a kill or a power loss. Not
-    guaranteed: that for those who look into the folder past the receiver; each single file is whole for them, too.
+    Readers that use a receiver see all of a batch or none of it, even after a crash or power failure. Programs that
+    read the directory directly can see a mix of complete old and new files.
 
-    Errors are those of `Handle`.
+    Methods raise the same errors as those of `Handle`.
     """
 
     def __init__(self, receiver: FolderReceiver, resource: str, stamps: Stamps) -> None:
@@ -49,27 +49,28 @@ class Folder:
         self.resource = resource
 
     def names(self) -> list[str]:
-        """The names of all files, in order."""
+        """Return the sorted names of all files."""
         data = self._read(b"")
         return [] if data is None else list(json.loads(data))
 
     def read(self, name: str) -> bytes | None:
-        """A file's content, ``None`` where there is no such file."""
+        """Return a file's content, or ``None`` if the file does not exist."""
         component_of(name)
         return self._read(name.encode())
 
     def write(self, name: str, data: bytes) -> None:
-        """Replace one file's content, or make the file. When it returns, file and mark are durable."""
+        """Create or replace a file. File and mark are durable when this returns."""
         self._change({name: check_payload(data)})
 
     def delete(self, name: str) -> bool:
-        """Delete one file. Tells whether it was there."""
+        """Delete a file and return whether it existed."""
         return self._change({name: None}).existed
 
     def batch(self) -> Batch:
-        """Changes of any number of files that become one step at the end of the ``with`` block.
+        """Collect changes to any number of files, and apply them atomically when the ``with`` block exits.
 
-        Nothing is sent before, and nothing at all if the block ends with an exception or names no file.
+        The batch has the methods ``write(name, data)`` and ``delete(name)``. Nothing is applied if the block raises an
+        exception or the batch is empty.
         """
         return Batch(self)
 
@@ -89,7 +90,7 @@ class Folder:
 
 
 class Batch:
-    """The changes of a `Folder.batch` block. The last word about a file counts."""
+    """The pending changes of a `Folder.batch` block. The last change to each file takes effect."""
 
     def __init__(self, folder: Folder) -> None:
         self._folder = folder
@@ -97,16 +98,16 @@ class Batch:
         self._is_open = False
 
     def write(self, name: str, data: bytes) -> None:
-        """Have the file with this content at the end."""
+        """Create or replace a file when the batch commits."""
         self._set(name, check_payload(data))
 
     def delete(self, name: str) -> None:
-        """Have no such file at the end."""
+        """Delete a file when the batch commits."""
         self._set(name, None)
 
     def __enter__(self) -> Self:
         if self._is_open:
-            raise RuntimeError("a batch is one with block; ask the folder for another one")
+            raise RuntimeError("a batch cannot be reused; call folder.batch() again")
         self._is_open = True
         return self
 
@@ -121,7 +122,7 @@ class Batch:
     def _set(self, name: str, content: bytes | None) -> None:
         component_of(name)
         if not self._is_open:
-            raise RuntimeError("a batch takes changes in its with block only")
+            raise RuntimeError("a batch accepts changes only inside its with block")
         self._changes[name] = content
 
 
@@ -144,7 +145,7 @@ class FolderReceiver(Receiver):
         )
 
     def mark(self, resource: str) -> Mark | None:
-        raise NotImplementedError("FileReceiver.mark is for both forms")
+        raise NotImplementedError("use FileReceiver.mark for both files and folders")
 
     def perform(self, request: Request) -> Reply:
         resource, stamp = request.resource, request.stamp
@@ -178,10 +179,10 @@ def _check_for_strangers(files: FolderFiles, root: Root, request: Request) -> No
     if strangers:
         raise StoreFailed(
             request.resource,
-            f"{request.resource!r}: the folder has {', '.join(map(repr, strangers[:5]))}"
-            f"{' …' if len(strangers) > 5 else ''}, which no receiver can see: names are percent-encoded "
-            "('report 1.csv' is 'report%201.csv'), and hidden files, folders and links are none. Rename or move them, "
-            "then adopt. Nothing was changed",
+            f"{request.resource!r}: the directory contains unsupported entries: "
+            f"{', '.join(map(repr, strangers[:5]))}{' …' if len(strangers) > 5 else ''}. Names must be "
+            "percent-encoded ('report 1.csv' becomes 'report%201.csv'), and hidden files, subdirectories and links "
+            "are not allowed. Rename or move them, then adopt again. Nothing was changed",
         )
 
 
@@ -201,7 +202,7 @@ def _change(lock: HeldLock[ResourceState], files: FolderFiles, request: Request,
         lock.begin_change()
         files.change(mark, changes)
     elif request.action not in CLAIMS:
-        raise ReceiverError(request.resource, f"a folder has no {request.action}; change its files")
+        raise ReceiverError(request.resource, f"a folder does not support {request.action}; change its files instead")
     elif mark != files.mark:
         lock.begin_change()
         files.claim(mark)

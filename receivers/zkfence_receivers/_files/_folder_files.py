@@ -182,10 +182,10 @@ class FolderJournal(Record):
     def __post_init__(self) -> None:
         super(FolderJournal, self).__post_init__()
         if not isinstance(self.reset, str):
-            raise ValueError("its reset is no text")
+            raise ValueError("the reset field is not a string")
         for name in (*self.moves, *self.removes):
             if not _is_component(name):
-                raise ValueError(f"{name!r} is no file name")
+                raise ValueError(f"{name!r} is not a valid file name")
 
     @property
     def is_pending(self) -> bool:
@@ -223,8 +223,8 @@ def component_of(name: str) -> str:
     component = encode_component(check_name(name, "file"))
     if len(component) > MAX_COMPONENT:
         raise InvalidName(
-            f"the file name {name!r} is too long: encoded for the disk it has {len(component)} bytes, "
-            f"and {MAX_COMPONENT} is the limit"
+            f"the file name {name!r} is too long: it is {len(component)} bytes when percent-encoded, and the limit is "
+            f"{MAX_COMPONENT}"
         )
     return component
 
@@ -252,7 +252,7 @@ def _opened(parent: Directory, name: str) -> Iterator[Directory | None]:
 
 def _existing(folder: Directory | None, parent: Directory, name: str) -> Directory:
     if folder is None:
-        raise Misplaced(f"the folder {parent.path}/{name} is gone; put it back, it may be empty")
+        raise Misplaced(f"the directory {parent.path}/{name} is missing; restore it, or create an empty one")
     return folder
 
 

@@ -129,7 +129,7 @@ class Locks(Generic[T]):
             status = self._directory.status(file.name)
             if status is not None and (status.st_dev, status.st_ino) == file.inode:
                 if status.st_nlink > 1:  # the header would be written into somebody else's file
-                    raise Misplaced(f"{self._directory.path}/{file.name} has a second name; remove that link")
+                    raise Misplaced(f"{self._directory.path}/{file.name} has another hard link; remove that link")
                 return os.pread(file.fd, HEADER_SIZE, 0)
             file.close()  # a person deleted or moved the lock file: others lock the new one
 

@@ -55,34 +55,35 @@ _FILES: Final[dict[Keeping, type[ResourceFiles]]] = {
 
 
 class FileReceiver(VersionedReceiver):
-    """Keeps each resource as a plain file in the folder ``root``: exactly the bytes that were written, nothing else.
-    Or as a folder of files under one mark, see `claim_folder`.
+    """Stores each resource as a plain file under ``root`` that contains exactly the bytes written.
 
-    A resource's file is named after it, percent-encoded (``reports/7`` is ``reports%2F7``; a name that gets too long
-    ends in a hash). Marks and locks are in ``root/.zkfence``, one small file of each per resource, for ever: never
-    delete them, and back the folder up as a whole, with extended attributes. The list of all resets of marks is there
-    too, in ``+resets``.
+    It also supports streams (`Handle.open`), directory trees that are replaced atomically (`claim_dataset`), flat
+    directories that are updated in place (`claim_folder`), and reads without a grant (`Receiver.snapshot`).
 
-    Guaranteed on a local file system that keeps its own promises (fsync, rename, flock; ext4, XFS and the like): what
-    the base class says, through kill -9 and power loss at any moment, for all threads and processes that use the same
-    root on one machine. All of them have to be one user. A claim and a write cost an fsync of a file and one of a
-    folder each, a deletion two and three; without extended attributes (older tmpfs and NFS, macOS) a write costs as
-    much as a deletion. A change in a folder costs one of each new file, and two of files and four of folders beside.
-    Not guaranteed: anything about those who change files in the root without a receiver. New files that they bring are
-    noticed (`Unfenced`), changes within a file of ours are not; without extended attributes, neither are new files in
-    the place of ours.
+    File names are percent-encoded resource names: ``reports/7`` becomes ``reports%2F7``, and very long names end in a
+    hash. ``root/.zkfence`` holds a permanent mark and lock file for each resource, as well as datasets, retained
+    versions and the audit log ``+resets``. Never delete it. Back up ``root`` as a whole, with extended attributes.
 
-    ``root`` is made if only its parent exists; ``~`` is the user's folder. ``lock_timeout``: seconds that a request
-    waits while others use the same resource, before it raises `StoreBusy`; a stopped process keeps a resource locked, a
-    dead one does not. ``file_mode``: permissions of data files; everything else that is made is private to the user,
-    ``root`` too.
+    The guarantees of `Receiver` hold across crashes and power failures on a local file system with working fsync,
+    rename and flock, such as ext4 or XFS. All processes must run on one machine as the same user. Programs that write
+    to ``root`` directly are not fenced. A file that they add raises `Unfenced`, but changes inside an existing file go
+    undetected, and so does its replacement if there are no extended attributes.
 
-    Errors beside those of the base class: `UnsafeStore` where the file system lacks something, where a symbolic link
-    or the like lies in the place of a file, or where the files belong to another user; `StoreFailed` where the file
-    system refused (disk full) and nothing was applied; `OutcomeUnknown` where it failed too late to say.
+    :param root: The store's directory, which is created if its parent exists. A leading ``~`` is expanded.
+    :param lock_timeout: How long a request waits for other requests on the same resource before it raises `StoreBusy`,
+        in seconds or as a duration such as ``"30s"``. A paused process keeps the resource locked, but a dead one does
+        not.
+    :param file_mode: Permissions of new data files, which are private by default. Users who may read them may also
+        enter the directories that the receiver creates.
+    :param retention: How long a replaced version stays readable through a `Snapshot`. The default is one hour. Use the
+        same value for every writer.
 
-    A context manager: `close` gives the open files back, two folders and at most 256 lock files (those of all receivers
-    together are at most a quarter of the files that the process may open).
+    Raises `UnsafeStore` if the file system lacks a required feature, a symbolic link or special file has replaced a
+    regular file, or the files belong to another user. A file system error, such as a full disk, raises `StoreFailed` if
+    nothing was applied and `OutcomeUnknown` if the change may have been applied.
+
+    Use the receiver as a context manager, or call `close`. It keeps two directories and up to 256 lock files open. The
+    lock files of all receivers together use at most a quarter of the process's file descriptor limit.
     """
 
     def __init__(
@@ -99,7 +100,7 @@ class FileReceiver(VersionedReceiver):
         if timeout > threading.TIMEOUT_MAX:
             raise ValueError(f"lock_timeout must be finite, got {lock_timeout!r}")
         if file_mode & ~0o777 or not file_mode & 0o400:
-            raise ValueError(f"file_mode is a set of permissions that lets the owner read, not {file_mode!r}")
+            raise ValueError(f"file_mode must be permission bits that let the owner read, got {file_mode!r}")
         self._root = Root.open(
             local_path(root), file_mode=file_mode, locks=lambda ours: Locks(ours, timeout), xattrs=_xattrs
         )
@@ -109,7 +110,7 @@ class FileReceiver(VersionedReceiver):
 
     @property
     def keeping(self) -> Literal["xattr", "sidecar"]:
-        """Where the records of writes are: in extended attributes of the files, or beside them."""
+        """Whether write records are stored in extended attributes (``"xattr"``) or separate files (``"sidecar"``)."""
         return self._root.keeping.value
 
     @property
@@ -117,29 +118,30 @@ class FileReceiver(VersionedReceiver):
         return FolderReceiver(self._root, self._locks, self)
 
     def close(self) -> None:
-        """Close folders and lock files; no request may be under way. Later requests raise `StoreFailed`."""
+        """Close the directories and lock files. No request may be in progress; later ones raise `StoreFailed`."""
         self._close()
 
     def claim_folder(self, resource: str, grant: Claimant | Stamp) -> Folder:
-        """`Receiver.claim` for a folder: several files under one mark, changed together in one step.
+        """Like `Receiver.claim`, for a flat directory of files that share one mark and can change atomically.
 
-        A resource is a file or a folder, for ever; who comes with the other one gets a `ReceiverError`.
+        The first claim decides permanently whether a resource is a folder; using it in another way raises
+        `ReceiverError`.
         """
         return self._folders.folder(Action.CLAIM, resource, grant)
 
     def adopt_folder(self, resource: str, grant: Claimant | Stamp) -> Folder:
-        """`Receiver.adopt` for a folder that was there before zkfence, with the files in it, as they are."""
+        """Like `Receiver.adopt`, for an existing directory. Its files are left unchanged."""
         return self._folders.folder(Action.ADOPT, resource, grant)
 
     def apply_stamped_files(self, resource: str, changes: Mapping[str, bytes | None], stamp: Stamp) -> Reply:
-        """`Receiver.apply_stamped` for a folder: new contents by file names, ``None`` for what is to be deleted."""
+        """Like `Receiver.apply_stamped`, for a folder. Map each file name to its content, or to ``None`` to delete it."""
         return self._folders.apply(resource, changes, stamp)
 
     def mark(self, resource: str) -> Mark | None:
         return self._ask(resource, _mark_of)
 
     def size(self, resource: str) -> int | None:
-        """Of a folder: all of its files together."""
+        """Like `Receiver.size`. For a folder or dataset, return the total size of its files."""
         return self._ask(resource, lambda files: files.size())
 
     def snapshot(self, resource: str) -> Snapshot | None:
@@ -250,14 +252,14 @@ class FileReceiver(VersionedReceiver):
             with self._locks.hold(Names.of(resource).lock, resource) as lock:
                 files = current_state(lock, kind_of(self._root, resource, self._files), self._root, resource)
                 if files.mark != reset.before:
-                    raise ReceiverError(resource, f"{resource!r}: its mark has just changed; look at it again")
+                    raise ReceiverError(resource, f"{resource!r}: the mark was changed concurrently; read it again")
                 lock.begin_change()
                 try:
                     files.reset(reset.after, reset.to_json())
                 except InDoubt as error:
                     raise StoreFailed(
                         resource,
-                        f"{resource!r}: the file system refused ({error}). Look at the mark: it may be reset",
+                        f"{resource!r}: file system error ({error}). Check the mark, because it may have been reset",
                     ) from error
                 lock.end_change(files.revision, files)
         except FAILURES as error:
@@ -295,8 +297,8 @@ def _check_mark(files: ResourceState) -> None:
     if token is not None:
         raise MarkCorrupt(
             files.resource,
-            f"its file in .zkfence is gone; the data itself only tells that its token is {token.dotted}. If the file "
-            "cannot be had back, adopt() takes the data in under any newer token",
+            f"the mark file in .zkfence is missing; the data file records only its token, {token.dotted}. If you "
+            "cannot restore the mark file, call adopt() with any newer token",
         )
 
 

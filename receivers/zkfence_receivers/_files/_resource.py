@@ -56,7 +56,7 @@ class ResourceState(ABC):
             return None
         record = decode_record(kind, found.content, self.resource)
         if record.resource != self.resource:
-            raise MarkCorrupt(self.resource, f"it is the mark of {record.resource!r}")
+            raise MarkCorrupt(self.resource, f"the mark belongs to {record.resource!r}")
         return record
 
     @property
@@ -141,7 +141,7 @@ class Record:
     def __post_init__(self) -> None:
         """Raises ValueError for a field that cannot be."""
         if not isinstance(self.resource, str):
-            raise ValueError("its resource is no text")
+            raise ValueError("the resource field is not a string")
         check_number(self.revision, "revision", 1)
 
 
@@ -163,16 +163,16 @@ def decode_record(kind: type[R], raw: bytes, resource: str) -> R:
         own = json.loads(line)
         version, form = own.pop("v"), own.pop("form", _FILE)
         if type(version) is not int or version != FORMAT:
-            raise MarkCorrupt(resource, f"its format is {version!r}, this library reads {FORMAT}")
+            raise MarkCorrupt(resource, f"unsupported format {version!r}; this version reads format {FORMAT}")
         if form not in _HOW:
-            raise ValueError(f"its form is {form!r}")
+            raise ValueError(f"unknown resource type {form!r}")
         if form != kind.form:
             raise OtherForm(resource, f"{resource!r} is a {form}, not a {kind.form}; use {_HOW[form]}")
         return kind(mark=Mark.from_json(mark, resource), **own)
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
-        raise MarkCorrupt(resource, f"it is no record of a file store: {error}") from error
+        raise MarkCorrupt(resource, f"invalid file store record: {error}") from error
 
 
 def check_number(number: object, what: str, lowest: int = 0) -> None:
     if type(number) is not int or not lowest <= number < 2**63:
-        raise ValueError(f"its {what} is {number!r}")
+        raise ValueError(f"invalid {what}: {number!r}")

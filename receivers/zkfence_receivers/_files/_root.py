@@ -50,7 +50,7 @@ class Root:
         """Open a store, or make a new one; raises `UnsafeStore`, and `StoreBusy` where others keep it locked."""
         opened: list[Directory] = []
         if path.resolve().name == OURS:
-            raise _unsafe(path, "it is where another store keeps its marks; use the folder above it")
+            raise _unsafe(path, "it holds the marks of another store; use its parent directory")
         try:
             data = _open_data(path, directory_mode(file_mode))
             opened.append(data)
@@ -79,9 +79,9 @@ class Root:
         if not (self.ours.lies_at(OURS, self.data) and self.data.lies_at(self.data.path)):
             raise StoreFailed(
                 resource,
-                f"{resource!r}: the store's folder {self.data.path}, or {OURS} in it, was moved, removed or replaced "
-                "while it was in use. Nothing was changed. Stop all who use it before you do that, and start them "
-                "again afterwards",
+                f"{resource!r}: the store's directory {self.data.path} or its {OURS} subdirectory was moved, removed "
+                "or replaced while in use. Nothing was changed. Stop all processes that use a store before you move "
+                "or replace it, and restart them afterwards",
             )
 
     def check_unencoded(self, resource: str) -> None:
@@ -93,8 +93,8 @@ class Root:
             return  # nothing, or the data of another resource: of one whose encoded name this is, or a folder's file
         raise StoreFailed(
             resource,
-            f"{resource!r}: {self.data.path} has a file of this name, which a receiver would look for as {encoded!r}. "
-            "Rename it, then adopt() it; or move it away. Nothing was changed",
+            f"{resource!r}: {self.data.path} contains a file with this name, but the receiver expects the encoded "
+            f"name {encoded!r}. Rename the file and adopt() it, or move it out of the store. Nothing was changed",
         )
 
     def close(self) -> None:
@@ -114,12 +114,12 @@ def _keeping_of(ours: Directory, xattrs: bool) -> Keeping | None:
     except (ValueError, TypeError, KeyError) as error:
         raise _unsafe(ours.path, f"{_STORE.mark} cannot be read ({error}); restore it from a backup") from error
     if type(version) is not int or version != FORMAT:
-        raise _unsafe(ours.path, f"it has format {version!r}, this library reads {FORMAT}; upgrade zkfence")
+        raise _unsafe(ours.path, f"it has format {version!r}, but this version reads format {FORMAT}; upgrade zkfence")
     if keeping is Keeping.XATTR and not (xattrs and _has_attribute(ours, _STORE.mark)):
         raise _unsafe(
             ours.path,
-            f"its marks are in the extended attribute {ATTRIBUTE}, but its own file has lost it: move the store to "
-            "a file system with such attributes, and copy it together with them (cp -a, rsync -aX)",
+            f"it stores marks in the extended attribute {ATTRIBUTE}, which is missing from its metadata file. Use a "
+            "file system with extended attributes, and preserve them when copying the store (cp -a, rsync -aX)",
         )
     return keeping
 
@@ -152,7 +152,7 @@ def _open_data(path: Path, mode: int) -> Directory:
     except FileExistsError:
         made = False
     except FileNotFoundError:
-        raise _unsafe(path, f"the folder {real.parent} does not exist; make it first") from None
+        raise _unsafe(path, f"the directory {real.parent} does not exist; create it first") from None
     try:
         parent = Directory.open(str(real.parent))
     except PermissionError:
@@ -170,17 +170,17 @@ def _open_data(path: Path, mode: int) -> Directory:
 def _check_folders(data: Directory, ours: Directory) -> None:
     status = os.fstat(ours.fd)
     if status.st_dev != os.fstat(data.fd).st_dev:
-        raise _unsafe(data.path, f"{OURS} is on another file system; files must move into place by a rename")
+        raise _unsafe(data.path, f"{OURS} is on another file system, so files cannot be renamed into place")
     if status.st_uid != os.geteuid():
         raise _unsafe(
-            data.path, f"{OURS} belongs to user {status.st_uid}, this process runs as {os.geteuid()}. {ONE_USER}"
+            data.path, f"{OURS} belongs to user {status.st_uid}, but this process runs as {os.geteuid()}. {ONE_USER}"
         )
     if status.st_mode & _OTHERS_WRITE:
-        raise _unsafe(data.path, f"others may write into {OURS}; take their permission away")
+        raise _unsafe(data.path, f"{OURS} is writable by other users; remove their write permission")
     if os.fpathconf(data.fd, "PC_NAME_MAX") < MAX_COMPONENT:
-        raise _unsafe(data.path, f"its file system cannot hold file names of {MAX_COMPONENT} bytes")
+        raise _unsafe(data.path, f"its file system does not support file names of {MAX_COMPONENT} bytes")
     if not os.access(".", os.W_OK | os.X_OK, dir_fd=data.fd):
-        raise _unsafe(data.path, "it is not writable for this process")
+        raise _unsafe(data.path, "it is not writable by this process")
     for directory in (data, ours):
         _sync(directory)
 
@@ -190,7 +190,7 @@ def _check_case(directory: Directory, name: str) -> None:
     with suppress(FileNotFoundError):
         other = os.stat(name.upper(), dir_fd=directory.fd, follow_symlinks=False)
         if (exact.st_dev, exact.st_ino) == (other.st_dev, other.st_ino):
-            raise _unsafe(directory.path, "it does not tell upper from lower case: two resources would share a file")
+            raise _unsafe(directory.path, "its file system is case-insensitive, so two resources could share a file")
 
 
 def _check_locks(ours: Directory) -> None:
@@ -209,7 +209,7 @@ def _sync(directory: Directory) -> None:
     try:
         directory.sync()
     except OSError as error:
-        raise _unsafe(directory.path, f"its file system cannot fsync a folder ({error})") from error
+        raise _unsafe(directory.path, f"its file system cannot fsync a directory ({error})") from error
 
 
 def _can_have_attributes(ours: Directory) -> bool:
@@ -245,7 +245,7 @@ def _is_there(directory: Directory, path: str) -> bool:
 
 
 def _unsafe(path: Path | str, reason: str) -> UnsafeStore:
-    return UnsafeStore("", f"{path} cannot be a file store: {reason}")
+    return UnsafeStore("", f"{path} cannot be used as a file store: {reason}")
 
 
 _RESETS: Final = "+resets"  # no resource has a file with such a name

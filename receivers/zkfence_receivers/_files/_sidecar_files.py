@@ -144,7 +144,7 @@ class Journal(Record):
         object.__setattr__(self, "content", Content(self.content))
         for text in (self.digest, self.reset):
             if not isinstance(text, str):
-                raise ValueError(f"{text!r} is no text")
+                raise ValueError(f"{text!r} is not a string")
 
 
 class Content(StrEnum):

@@ -162,7 +162,7 @@ class Sidecar(Record):
         check_number(self.floor, "floor")
         check_number(self.base, "base")
         if not isinstance(self.reset, str):
-            raise ValueError("its reset is no text")
+            raise ValueError("the reset field is not a string")
 
     @property
     def is_deleting(self) -> bool:
@@ -229,8 +229,8 @@ class TagCodec:
             full = decode_record(FullTag, raw, self._resource)
             return Tag(raw, full.revision, full.mark, True) if full.resource == self._resource else None
         if not raw or raw[0] != _VERSION or len(raw) != _COMPACT.size:
-            what = f"its format is {raw[0]}" if raw and raw[0] > _VERSION else "it is no record of a file store"
-            raise MarkCorrupt(self._resource, f"{what}; this library reads {_VERSION}")
+            what = f"unsupported format {raw[0]}" if raw and raw[0] > _VERSION else "invalid file store record"
+            raise MarkCorrupt(self._resource, f"{what}; this version reads format {_VERSION}")
         _, token, op, revision, digest, name = _COMPACT.unpack(raw)
         if name != self._name:
             return None
@@ -238,7 +238,7 @@ class TagCodec:
             token = Token(token)
             check_number(revision, "revision", 1)
         except ValueError as error:
-            raise MarkCorrupt(self._resource, f"it is no record of a file store: {error}") from error
+            raise MarkCorrupt(self._resource, f"invalid file store record: {error}") from error
         known = sidecar is not None and sidecar.token == token
         mark = Mark(
             token,

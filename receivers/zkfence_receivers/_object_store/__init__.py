@@ -1,21 +1,20 @@
-"""S3Receiver, ObjectStoreReceiver: mark and data in an object store, changed by conditional writes of a small object.
+"""S3Receiver and ObjectStoreReceiver: fencing in object stores through conditional writes.
 
-A resource's *pointer*, ``<prefix>/.zkfence/<encoded name>/pointer.json``, holds the mark, and says which object holds
-the data, the *body*. A body is written once, under a key of its own, and never changed: what changes is the pointer,
-and only by a conditional write that names the ETag which was read (``If-Match``, ``If-None-Match: *``). So mark and
-data change in one step.
+A resource's *pointer*, ``<prefix>/.zkfence/<encoded name>/pointer.json``, holds the mark and the key of the *body*, an
+immutable object with the data or a dataset's manifest. Only the pointer is ever replaced, on the condition that it has
+not changed since it was read (``If-Match``, ``If-None-Match: *``). Mark and data therefore change atomically.
+``docs/s3.md`` shows how other tools read the data.
 
-Others read the data in two steps, with any tool, and get exactly the bytes that were written::
+The mark cannot share an object with the data. In the content, it would force every reader to unwrap an envelope. In the
+metadata, it would not affect the ETag, which is usually a hash of the content, so a stale holder's conditional write
+would still succeed after a claim or a write of identical bytes. Each pointer contains a new random number, so every
+accepted change produces a new ETag.
 
-    key=$(aws s3 cp "s3://$BUCKET/$PREFIX/.zkfence/report-7/pointer.json" - | jq -r .body.key)
-    aws s3 cp "s3://$BUCKET/$key" report-7
-
-Why not the mark and the data in one object? In its bytes, an envelope, everybody else would have to take it apart. In
-its metadata, it would leave the ETag as it was: the ETag of most stores is a hash of the bytes, so a claim that leaves
-the data alone, or a write of equal bytes, would not make an older holder's conditional write fail. A pointer has a new
-random number in it each time, so its ETag is new with every accepted stamp.
-
-``_resource`` has the objects of one resource and their change, ``_pointer`` the format of the pointer and the keys.
-``_objects`` is what is used of a store, ``_boto3`` and ``_obstore`` do it, ``_backoff`` is how long it is tried;
-``_probe`` finds out whether a store keeps conditions.
+- ``_s3`` and ``_object_store`` define the public classes, and ``_receiver`` their shared base.
+- ``_resource`` updates a pointer and resolves ambiguous responses. ``_pointer`` defines its format and the keys.
+- ``_objects`` is the storage interface that ``_boto3`` and ``_obstore`` implement. ``_errors`` translates their errors,
+  and ``_backoff`` schedules retries.
+- ``_staged`` holds uncommitted streams and datasets, and ``_versions`` retains and removes old versions.
+- ``_multipart`` uploads in parts, ``_reader`` reads with range requests, and ``_threads`` runs requests concurrently.
+- ``_probe`` tests conditional writes, and ``_rules`` checks lifecycle rules.
 """

@@ -192,13 +192,13 @@ def failed_call(error: Exception, *, repeated: bool = False) -> Failed:
 def check_client(client: object) -> None:
     """Raises TypeError for what is no boto3 client for S3."""
     if not isinstance(client, BaseClient) or client.meta.service_model.service_name != "s3":
-        raise TypeError(f"a client as from boto3.client('s3') is needed, not {client!r}")
+        raise TypeError(f"client must be created with boto3.client('s3'), got {client!r}")
 
 
 def check_bucket(bucket: object) -> str:
     """Return ``bucket``; raises TypeError for what names none."""
     if not isinstance(bucket, str) or not bucket:
-        raise TypeError(f"a bucket is named by text, not {bucket!r}")
+        raise TypeError(f"bucket must be a non-empty string, got {bucket!r}")
     return bucket
 
 
@@ -207,10 +207,14 @@ def check_put_options(options: Mapping[str, Any] | None) -> dict[str, Any]:
     if options is None:
         return {}
     if not isinstance(options, Mapping):
-        raise TypeError(f"put_options is a mapping of put_object's arguments, not {type(options).__name__}")
+        raise TypeError(f"put_options must be a mapping of put_object arguments, got {type(options).__name__}")
     if strange := [name for name in options if name not in _OF_BODIES | _ENCRYPTION]:
         allowed = ", ".join(sorted(_OF_BODIES | _ENCRYPTION))
-        raise ValueError(f"put_options cannot have {', '.join(map(repr, strange))}; what it can have: {allowed}")
+        raise ValueError(
+            f"put_options does not support {', '.join(map(repr, strange))}; the supported options are: {allowed}"
+        )
     if options.get("StorageClass") in ARCHIVES:
-        raise ValueError(f"what is put into {options['StorageClass']} cannot be read at once; use another StorageClass")
+        raise ValueError(
+            f"objects in {options['StorageClass']} must be restored before they can be read; use another StorageClass"
+        )
     return dict(options)

@@ -10,29 +10,30 @@ from typing import Final
 from ..words import ReceiverError, StoreBusy, StoreFailed, UnsafeStore
 
 _NEEDS: Final = (
-    "the client's user may not do this. It needs s3:GetObject, s3:PutObject and s3:DeleteObject on the prefix's "
-    "objects and s3:ListBucket on the bucket, better s3:GetLifecycleConfiguration too"
+    "access denied. The client needs s3:GetObject, s3:PutObject and s3:DeleteObject on the objects under the prefix, "
+    "and s3:ListBucket and preferably s3:GetLifecycleConfiguration on the bucket"
 )
-_TOO_OFTEN: Final = "the store was asked more often than it allows, for the whole time that the request had"
+_TOO_OFTEN: Final = "the store throttled every attempt until the request timed out"
 _HINTS: Final = {
     "AccessDenied": _NEEDS,
     "AllAccessDisabled": _NEEDS,
     "403": _NEEDS,  # a HEAD's answer has no body that could say more
-    "AuthorizationHeaderMalformed": "the client's region is not the bucket's; give the client the right one",
+    "AuthorizationHeaderMalformed": "the client's region is wrong; configure the bucket's region",
     "EntityTooLarge": "the data is too large for one PUT (5 GB on most stores); use handle.open()",
     "ExpiredToken": "the client's credentials have expired",
-    "ForkedProcess": "obstore works in no process that was forked after the first request: fork before it, or let "
-    "multiprocessing spawn",
-    "InvalidAccessKeyId": "the store does not know the client's access key",
-    "InvalidObjectState": "the object is in an archive and must be restored first",
+    "ForkedProcess": "obstore does not work in a process that was forked after its first request; fork earlier, or "
+    "use the spawn start method of multiprocessing",
+    "InvalidAccessKeyId": "the store does not recognize the client's access key",
+    "InvalidObjectState": "the object is archived and must be restored first",
     "NoCredentialsError": "the client has no credentials, so nothing was sent",
     "NoRegionError": "the client has no region, so nothing was sent",
-    "NoSuchBucket": "the bucket does not exist; create it, the receiver does not",
-    "ParamValidationError": "the client refused to send it",
-    "PartialCredentialsError": "the client has only a part of its credentials, so nothing was sent",
-    "PermissionDeniedError": "the store's credentials may not read, write, delete and list these objects",
-    "PermanentRedirect": "the bucket is in another region; give the client that one",
-    "QuotaExceeded": "the store is full, or the user's part of it",
+    "NoSuchBucket": "the bucket does not exist; create it first",
+    "ParamValidationError": "the client rejected the request's parameters",
+    "PartialCredentialsError": "the client's credentials are incomplete, so nothing was sent",
+    "PermissionDeniedError": "access denied. The credentials must allow reading, writing, deleting and listing these "
+    "objects",
+    "PermanentRedirect": "the bucket is in another region; configure the client for that region",
+    "QuotaExceeded": "the store is full or the user's quota is exceeded",
     "RequestTimeTooSkewed": "this machine's clock is wrong",
     "SignatureDoesNotMatch": "the client's secret key is wrong",
     "SlowDown": _TOO_OFTEN,
@@ -56,16 +57,19 @@ def translate(resource: str, failed: Failed) -> ReceiverError:
     if failed.code in ("NotImplemented", "InvalidArgument") and "checksum" in str(failed).lower():
         return StoreFailed(
             resource,
-            f"{where}the store does not know the checksums that boto3 adds ({failed}). Nothing was changed. Give the "
-            f"client {_WITHOUT_CHECKSUMS}",
+            f"{where}the store does not support the checksums that boto3 adds ({failed}). Nothing was changed. Create "
+            f"the client with {_WITHOUT_CHECKSUMS}",
         )
     if failed.code == "NotImplemented":
         return UnsafeStore(
             resource,
-            f"{where}the store does not know conditional writes, or the checksums that boto3 adds ({failed}). Try it "
-            f"without these: give the client {_WITHOUT_CHECKSUMS}. If it says the same, use another store",
+            f"{where}the store does not support either conditional writes or the checksums that boto3 adds "
+            f"({failed}). To disable the checksums, create the client with {_WITHOUT_CHECKSUMS}. If the error "
+            "persists, use another store",
         )
-    hint = _HINTS.get(failed.code, "the store refused" if failed.kind is Kind.REJECTED else "the store did not do it")
+    hint = _HINTS.get(
+        failed.code, "the store rejected the request" if failed.kind is Kind.REJECTED else "the request failed"
+    )
     return StoreFailed(resource, f"{where}{hint}; nothing was changed ({failed})")
 
 
@@ -112,8 +116,8 @@ class InDoubt(Exception):
 def busy(resource: str) -> StoreBusy:
     return StoreBusy(
         resource,
-        f"{resource!r}: others kept changing it for the whole time that was allowed; nothing was changed. Try again, "
-        "or give the receiver a longer timeout",
+        f"{resource!r}: the request timed out because of concurrent changes; nothing was changed. Retry, or increase "
+        "the receiver's timeout",
     )
 
 

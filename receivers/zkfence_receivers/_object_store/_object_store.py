@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class ObjectStoreReceiver(BucketReceiver):
-    """Keeps marks and data in a container of Azure Blob Storage or a bucket of Google Cloud Storage.
+    """Stores marks and data in Azure Blob Storage or Google Cloud Storage.
 
     ::
 
@@ -23,19 +23,22 @@ class ObjectStoreReceiver(BucketReceiver):
         with lock as grant:
             report = store.claim("report-7", grant)
 
-    ``store`` is an ``AzureStore`` or a ``GCSStore`` of ``obstore.store``; its timeouts and retries are followed. (A
-    ``MemoryStore`` does for tests.) Threads may share it. ``timeout`` is the number of seconds after which a request
-    that others keep overtaking, that is one too many for the store, or that gets no clear answer, is not tried again.
+    It has the same object layout and guarantees as `S3Receiver`, and also supports streams, datasets and snapshots.
+    Lifecycle rules are not checked: make sure that none deletes or archives objects under ``<prefix>/.zkfence/``.
 
-    ``prefix`` begins every key. The objects are those of `S3Receiver`, and so are the guarantees.
+    :param store: An ``AzureStore`` or ``GCSStore`` from ``obstore.store``, or a ``MemoryStore`` in tests. Its timeouts
+        and retry settings apply, and threads may share it.
+    :param prefix: The prefix of every key.
+    :param timeout: How long to retry a request after conflicts, throttling or ambiguous responses, in seconds or as a
+        duration such as ``"30s"``.
+    :param retention: How long a replaced version stays readable. The default is one hour. Use the same value for every
+        writer.
+    :param durability: With ``"verify"``, the receiver tests conditional writes, including concurrent ones, on temporary
+        objects before its first request. If the test fails, every request raises `UnsafeStore`. ``"asserted"`` skips
+        the test.
 
-    ``durability="verify"``: before the first request, objects of its own are written to find out whether the store
-    keeps conditions, for several writers at once too. Where it does not, every request raises `UnsafeStore`. Lifecycle
-    rules are not read: let none remove or archive anything under ``<prefix>/.zkfence/``. ``durability="asserted"``: you
-    know better, and nothing is tried.
-
-    Nothing is sent when it is made: errors come with the first request. Those of obstore never come out: `StoreFailed`
-    and `StoreBusy` where nothing was changed, `OutcomeUnknown` where that is not certain.
+    The constructor sends no requests, so connection errors appear on first use. obstore's exceptions are translated to
+    `StoreFailed` or `StoreBusy` if nothing was changed, and to `OutcomeUnknown` if the change may have been applied.
     """
 
     def __init__(

@@ -195,6 +195,6 @@ def check_store(store: object) -> AnyStore:
     if isinstance(store, AzureStore | GCSStore | MemoryStore):
         return store
     raise TypeError(
-        f"an AzureStore or a GCSStore of obstore.store is needed, not {store!r}. For S3 there is S3Receiver, for files "
-        "FileReceiver"
+        f"store must be an AzureStore or a GCSStore from obstore.store, got {store!r}. Use S3Receiver for S3 and "
+        "FileReceiver for local files"
     )

@@ -72,13 +72,15 @@ class Pointer:
                 del fields["form"]
             version = FORMAT if is_dataset else fields["v"]
             if type(version) is not int or version != FORMAT:
-                raise MarkCorrupt(resource, f"its pointer's format is {version!r}, this library reads {FORMAT}")
+                raise MarkCorrupt(
+                    resource, f"unsupported pointer format {version!r}; this version reads format {FORMAT}"
+                )
             if fields.keys() != _KEYS:
-                raise MarkCorrupt(resource, "its pointer has fields too many or too few")
+                raise MarkCorrupt(resource, "the pointer has missing or unexpected fields")
             mark = Mark.from_json(json.dumps(fields["mark"]), resource)
             return cls(mark, _body(fields["body"]), _history(fields["history"]), is_dataset)
         except (ValueError, TypeError, KeyError) as error:
-            raise MarkCorrupt(resource, f"its pointer cannot be read: {error}") from error
+            raise MarkCorrupt(resource, f"the pointer cannot be read: {error}") from error
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,16 +109,16 @@ def _body(fields: object) -> Body | None:
     if fields is None:
         return None
     if not isinstance(fields, dict) or fields.keys() != _BODY_KEYS:
-        raise ValueError("its body has fields too many or too few")
+        raise ValueError("the body has missing or unexpected fields")
     key, size, sha256 = fields["key"], fields["size"], fields["sha256"]
     if not isinstance(key, str) or type(size) is not int or not (sha256 is None or isinstance(sha256, str)):
-        raise ValueError("a field of its body has the wrong type")
+        raise ValueError("a field of the body has the wrong type")
     return Body(key, size, sha256)
 
 
 def _history(numbers: object) -> tuple[str, ...]:
     if not isinstance(numbers, list) or len(numbers) < 2 or not all(isinstance(number, str) for number in numbers):
-        raise ValueError("its history is no list of two numbers or more")
+        raise ValueError("the history must be a list of at least two numbers")
     return tuple(numbers)
 
 
@@ -177,11 +179,11 @@ def probe_key(prefix: str) -> str:
 def check_prefix(prefix: str) -> str:
     """Return ``prefix``, or raise `InvalidName`."""
     if not isinstance(prefix, str):
-        raise InvalidName(f"a prefix of keys is text, not {type(prefix).__name__}")
+        raise InvalidName(f"prefix must be a string, got {type(prefix).__name__}")
     if not prefix.isascii() or not prefix.isprintable() or len(prefix) > _MAX_PREFIX:
-        raise InvalidName(f"a prefix of keys is printable ASCII of at most {_MAX_PREFIX} bytes, not {prefix!r}")
+        raise InvalidName(f"prefix must be printable ASCII of at most {_MAX_PREFIX} bytes, got {prefix!r}")
     if any(part in ("", ".", "..") for part in prefix.split("/")):
-        raise InvalidName(f"a prefix of keys has no empty part, no '.' and no '..' between its slashes: {prefix!r}")
+        raise InvalidName(f"prefix must not contain empty, '.' or '..' segments, got {prefix!r}")
     return prefix
 
 

@@ -15,10 +15,10 @@ from ._threads import in_thread
 
 _AT_ONCE: Final = 5  # writers in a burst; boto3 has ten connections
 _START: Final = 10.0  # seconds that they wait for each other
-_NOT_READ: Final = "what it has acknowledged is not what is read then, or a refused write was carried out"
+_NOT_READ: Final = "a read did not return the last acknowledged write, or a rejected write was applied"
 _TWO_STEPS: Final = (
-    "it checks a condition and writes in two steps, so that two writers can both be told that they won, or its ETags "
-    "do not change with the object"
+    "its conditional writes are not atomic, so two conflicting writes can both succeed, or its ETags do not change "
+    "with the object"
 )
 
 
@@ -34,12 +34,12 @@ def probe(objects: Objects, prefix: str) -> None:
     with _trial(objects, prefix) as key:
         _accepted(objects, key, b"first", None)
         if _accepted(objects, key, b"second", None):
-            raise Unfit("it ignores If-None-Match: it let an object be created twice")
+            raise Unfit("it ignores If-None-Match: the same object was created twice")
         found = objects.get(key)
         if found is None or found.data != b"first":
             raise Unfit(_NOT_READ)
         if _accepted(objects, key, b"wrong", objects.no_etag):
-            raise Unfit("it ignores If-Match: it let an object be replaced that is not the one which was named")
+            raise Unfit("it ignores If-Match: an object was replaced although its ETag did not match")
         _burst(objects, key, found.etag)
     with _trial(objects, prefix) as key:
         _burst(objects, key, None)

@@ -48,7 +48,7 @@ class BucketReceiver(VersionedReceiver):
         if timeout > threading.TIMEOUT_MAX:
             raise ValueError(f"timeout must be finite, got {timeout!r}")
         if durability not in ("verify", "asserted"):
-            raise ValueError(f"durability is 'verify' or 'asserted', not {durability!r}")
+            raise ValueError(f"durability must be 'verify' or 'asserted', got {durability!r}")
         self._prefix = check_prefix(prefix)
         self._timeout = timeout
         self._durability: Durability = "asserted" if durability == "asserted" else "unverified"
@@ -57,15 +57,18 @@ class BucketReceiver(VersionedReceiver):
 
     @property
     def durability(self) -> Durability:
-        """What is known of the store: ``"verified"``, ``"unverified"`` (before the first request, or where the
-        lifecycle rules of an S3 bucket cannot be read or take away large objects) or ``"asserted"`` by you."""
+        """The result of the store check: ``"verified"``, ``"unverified"``, or ``"asserted"`` if you disabled it.
+
+        It is ``"unverified"`` before the first request, and if an S3 bucket's lifecycle rules are unreadable or affect
+        large objects.
+        """
         return self._durability
 
     def check(self) -> Durability:
-        """Try the store now, as the first request would, and return `durability`.
+        """Check the store now instead of on the first request, and return `durability`.
 
-        Raises `UnsafeStore` where it does not keep conditions or would remove marks, `StoreFailed` where it cannot be
-        reached.
+        Raises `UnsafeStore` if the store does not enforce conditional writes or would remove marks, and `StoreFailed`
+        if it is unreachable.
         """
         with self._checking, translated(""):
             self._checked = False
@@ -122,7 +125,7 @@ class BucketReceiver(VersionedReceiver):
 
     def put_reset(self, reset: Reset) -> None:
         resource = reset.resource
-        changed = ReceiverError(resource, f"{resource!r}: its mark has just changed; look at it again")
+        changed = ReceiverError(resource, f"{resource!r}: the mark was changed concurrently; read it again")
         with translated(resource):
             self._check_once(resource)
             stored = self._stored(resource)
@@ -136,7 +139,7 @@ class BucketReceiver(VersionedReceiver):
                     raise changed
             except InDoubt as error:
                 raise ReceiverError(
-                    resource, f"{resource!r}: whether the mark was reset is unknown ({error}); look at it again"
+                    resource, f"{resource!r}: the outcome of the reset is unknown ({error}); check the mark"
                 ) from error
             except (Failed, ReceiverError):
                 stored.drop_record(record)
@@ -190,10 +193,10 @@ class BucketReceiver(VersionedReceiver):
         try:
             probe(objects, self._prefix)
         except Unfit as error:
-            raise UnsafeStore(resource, f"this store cannot fence anybody off: {error}. Use another one") from error
+            raise UnsafeStore(resource, f"this store cannot enforce fencing: {error}. Use another store") from error
         doubt = self._doubt(objects, resource)
         if doubt:
-            advice = f'If you know that this is all right, say {type(self).__name__}(…, durability="asserted")'
+            advice = f'If you have verified that this is safe, use {type(self).__name__}(…, durability="asserted")'
             warnings.warn(f"{doubt}. {advice}", UnverifiedStore, stacklevel=2)
         self._durability = "unverified" if doubt else "verified"
         self._checked = True
@@ -217,7 +220,9 @@ def _read(stored: StoredResource, request: Request) -> Reply:
             return Reply(data=data, existed=True)
         # A newer write has replaced it in between, or it was deleted past us.
         if body == gone:
-            raise StoreFailed(resource, f"{resource!r}: {body.key!r} was removed past the receiver")
+            raise StoreFailed(
+                resource, f"{resource!r}: {body.key!r} was removed by a client that bypassed the receiver"
+            )
         if stored.backoff.is_over:
             raise busy(resource)
         gone = body

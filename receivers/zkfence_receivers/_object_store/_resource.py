@@ -34,7 +34,9 @@ class StoredResource:
             return State(None)
         pointer = Pointer.from_json(found.data, self.resource)
         if pointer.body is not None and self._keys.token_of(pointer.body.key) is None:
-            raise MarkCorrupt(self.resource, f"its pointer names {pointer.body.key!r}, which is no body of it")
+            raise MarkCorrupt(
+                self.resource, f"the pointer refers to {pointer.body.key!r}, which does not belong to this resource"
+            )
         return State(pointer, found.etag)
 
     def state(self) -> State:
@@ -49,7 +51,7 @@ class StoredResource:
             return state
         state = self.pointer()  # the first ones may have come just now
         if state.pointer is None:
-            raise MarkCorrupt(self.resource, "its pointer was removed, and its data is still there")
+            raise MarkCorrupt(self.resource, "the pointer was removed, but the data still exists")
         return state
 
     def _check_unencoded(self) -> None:
@@ -58,8 +60,8 @@ class StoredResource:
         if unencoded != self._keys.plain and objects.has(unencoded) and not objects.has(self._keys.namesake):
             raise StoreFailed(
                 self.resource,
-                f"{self.resource!r}: there is an object {unencoded!r}, which a receiver would look for as "
-                f"{self._keys.plain!r}. Copy it there, then adopt() it; or remove it. Nothing was changed",
+                f"{self.resource!r}: the object {unencoded!r} exists, but the receiver expects the encoded key "
+                f"{self._keys.plain!r}. Copy the object to that key and adopt() it, or remove it. Nothing was changed",
             )
 
     def size(self) -> int | None:
@@ -82,7 +84,9 @@ class StoredResource:
             return None
         intact = body.sha256 in (None, hashlib.sha256(found.data).hexdigest()) and len(found.data) == body.size
         if not intact:
-            raise StoreFailed(self.resource, f"{self.resource!r}: {body.key!r} was changed past the receiver")
+            raise StoreFailed(
+                self.resource, f"{self.resource!r}: {body.key!r} was changed by a client that bypassed the receiver"
+            )
         return found.data
 
     def put(self, stamp: Stamp, data: bytes) -> Body:
@@ -169,7 +173,7 @@ class StoredResource:
         if fate is not Fate.UNKNOWN:
             return fate
         if unclear:
-            raise InDoubt("too many other changes were accepted since to tell")
+            raise InDoubt("too many other changes have been accepted since then to determine the outcome")
         return Fate.NEVER  # every copy of it was refused
 
     def _gave_up(self, failure: Failed) -> ReceiverError:
@@ -259,7 +263,7 @@ class Change:
                 applied = mark == state.mark or self._swap(state, mark, state.body)
             case _:
                 raise ReceiverError(
-                    request.resource, f"{request.resource!r}: an object store knows no {request.action}"
+                    request.resource, f"{request.resource!r}: object stores do not support {request.action}"
                 )
         return done if applied else None
 

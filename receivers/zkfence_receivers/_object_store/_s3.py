@@ -20,8 +20,7 @@ if TYPE_CHECKING:
 
 
 class S3Receiver(BucketReceiver):
-    """Keeps marks and data in a bucket of an S3-style object store that knows conditional writes (Amazon S3 and most
-    others of today).
+    """Stores marks and data in Amazon S3, or in a compatible service that supports conditional writes.
 
     ::
 
@@ -29,34 +28,38 @@ class S3Receiver(BucketReceiver):
         with lock as grant:
             report = store.claim("report-7", grant)
 
-    ``client`` is boto3's client for S3; it stays yours to close. Threads may share it. Its own timeouts and retries
-    are followed: with boto3's defaults a store that hangs makes you wait for minutes, and ``Config(read_timeout=5)``
-    and the like shorten that. ``timeout`` is the number of seconds after which a request that others keep overtaking,
-    that is one too many for the store (429, 503), or that gets no clear answer, is not tried again.
+    It also supports streams (`Handle.open`), directory trees that are replaced atomically (`claim_dataset`), and reads
+    without a grant (`Receiver.snapshot`).
 
-    ``prefix`` begins every key. What ``report-7`` holds is an object of its own, of exactly the bytes that were
-    written; ``<prefix>/.zkfence/report-7/pointer.json`` has the mark and says which object that is. The package's
-    docstring shows how others read it. A claim or deletion costs a GET and a PUT, a write a GET and two PUTs, a read
-    two GETs. Never let a lifecycle rule remove or archive anything under ``<prefix>/.zkfence/``.
+    Each write creates an object that contains exactly the bytes written. ``<prefix>/.zkfence/report-7/pointer.json``
+    holds the mark and the current object's key. No lifecycle rule may delete or archive objects under
+    ``<prefix>/.zkfence/``.
 
-    Data that was there before zkfence is the plain object ``<prefix>/report-7`` (the name percent-encoded): a claim
-    raises `Unfenced`, `Receiver.adopt` lets the store copy it (up to 5 GB) and leaves the plain object where it is.
-    From then on nobody looks at that one any more: delete it when nothing else reads it.
+    If a plain object ``<prefix>/report-7`` already exists (with the name percent-encoded), the first claim raises
+    `Unfenced`. `Receiver.adopt` makes a server-side copy of up to 5 GB and ignores the original from then on. Delete
+    the original when no reader needs it.
 
-    ``put_options``: arguments of ``put_object`` for the data's objects, such as ``ContentType`` or ``Metadata``;
-    those on encryption are used for all objects.
+    :param client: A boto3 S3 client, which threads may share. The receiver does not close it. Its timeouts and retry
+        settings apply, so by default an unresponsive store blocks for minutes; shorten that with options such as
+        ``Config(read_timeout=5)``.
+    :param bucket: The name of an existing bucket.
+    :param prefix: The prefix of every key.
+    :param timeout: How long to retry a request after conflicts, throttling (429, 503) or ambiguous responses, in
+        seconds or as a duration such as ``"30s"``.
+    :param retention: How long a replaced version stays readable. The default is one hour. Use the same value for every
+        writer.
+    :param put_options: ``put_object`` arguments for data objects, such as ``ContentType`` or ``Metadata``. Encryption
+        options apply to all objects that the receiver writes.
+    :param durability: With ``"verify"``, the receiver tests conditional writes, including concurrent ones, on temporary
+        objects and reads the lifecycle rules before its first request. If the test fails or a rule affects marks, every
+        request raises `UnsafeStore`. Rules that are unreadable or affect only large objects cause an `UnverifiedStore`
+        warning. ``"asserted"`` skips both checks.
 
-    ``durability="verify"``: before the first request, objects of its own are written to find out whether the store
-    keeps conditions, for several writers at once too, and its lifecycle rules are read. Where it does not keep them,
-    every request raises `UnsafeStore`. Where the rules cannot be read, or take away large objects, the receiver works,
-    warns with `UnverifiedStore`, and `durability` says so. ``durability="asserted"``: you know better, and nothing is
-    tried.
+    The receiver relies on the service for durability and read-after-write consistency. Its guarantees do not cover
+    clients that write the keys directly or read through a cache.
 
-    Guaranteed by the store, not by this class: that what it has acknowledged is durable, and is what is read next.
-    Not guaranteed: anything about those who write the keys past a receiver, or read through a cache.
-
-    Nothing is sent when it is made: errors come with the first request. Those of boto3 never come out:
-    `StoreFailed` and `StoreBusy` where nothing was changed, `OutcomeUnknown` where that is not certain.
+    The constructor sends no requests, so connection errors appear on first use. boto3's exceptions are translated to
+    `StoreFailed` or `StoreBusy` if nothing was changed, and to `OutcomeUnknown` if the change may have been applied.
     """
 
     def __init__(
@@ -86,11 +89,14 @@ class S3Receiver(BucketReceiver):
         except Failed as failed:
             if failed.kind is Kind.TROUBLE and failed.code != "NotImplemented":
                 raise
-            return f"the lifecycle rules of the bucket {self._bucket!r} cannot be read ({failed}): one may remove marks"
+            return (
+                f"the lifecycle rules of the bucket {self._bucket!r} cannot be read ({failed}), so a rule that "
+                "removes marks would go undetected"
+            )
         if rule is None:
             return ""
         doubt = f"the bucket {self._bucket!r} has a lifecycle rule, {rule.name!r}, that {rule.does}"
         if rule.takes_marks:
             where = f"{self._prefix}/.zkfence/"
-            raise UnsafeStore(resource, f"{doubt} marks. Limit it to other prefixes than {where!r}")
-        return f"{doubt} data of more than {rule.above:,} bytes, though no marks"
+            raise UnsafeStore(resource, f"{doubt} marks. Restrict the rule to prefixes outside {where!r}")
+        return f"{doubt} data of more than {rule.above:,} bytes, but not marks"

@@ -1,6 +1,6 @@
-"""The receivers for asyncio: the same contract, with coroutines.
+"""Receivers for asyncio, with the same contract as the blocking ones.
 
-`in_threads` makes one of every receiver that has none of its own: of files, SQLite, object stores, or a stranger's.
+PostgreSQL and Redis have native implementations. Wrap any other receiver, including a custom one, with `in_threads`.
 """
 
 # The modules are beside their blocking twins: _receiver_async.py, and one in each store's folder.

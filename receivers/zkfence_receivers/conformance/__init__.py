@@ -1,20 +1,18 @@
-'''The conformance kit: what every receiver keeps, as tests that yours is run through, be it blocking or for asyncio.
+"""A pytest suite that checks a blocking or asyncio receiver against the receiver contract.
 
-Tell the kit how to reach your store, and apply it in a test module of yours (it needs pytest)::
+Write a `Harness` that connects to your store, and subclass `ReceiverConformance` in a test module::
 
     import pytest
     from zkfence_receivers.conformance import Harness, ReceiverConformance
 
     class MyHarness(Harness):
-        """A store of its own for each test."""
-
-        def open(self):                     # another client of this store; `async def` does as well
+        def open(self):                     # create a new client; may be `async def`
             return MyReceiver(self.url)
 
-        def data(self, resource):           # what lies in the store: past the receiver
+        def data(self, resource):           # read directly, bypassing the receiver
             return self.client.get(resource)
 
-        def plant(self, resource, data):    # put data there: past the receiver
+        def plant(self, resource, data):    # write directly, bypassing the receiver
             self.client.put(resource, data)
 
     class TestMyReceiver(ReceiverConformance):
@@ -25,16 +23,20 @@ Tell the kit how to reach your store, and apply it in a test module of yours (it
             with my_server(tmp_path) as url:
                 yield MyHarness(url)
 
-Each test has a harness of its own, which therefore has to be cheap: share the server, and give each harness a prefix,
-a folder or a table of its own. The kit closes the receivers that it has opened.
+Each test needs a new harness with an isolated store. To make that cheap, share the server and give each harness a
+separate prefix, directory or table. The suite closes the receivers that it opens.
 
-Some things can only be proved with more help: see `Harness` for its hooks. A test whose hook is missing is skipped, and
-says what is *not proven*; name the hooks that have to be there in ``required``.
+Some tests need optional hooks of `Harness`. If a hook is missing, the test is skipped and reports what is *not proven*.
+List a hook in ``required`` to make its absence a failure.
 
-What passes keeps the contract in the ways in which receivers are known to break it: comparison of tokens, atomicity,
-durability, pinning of the lock, order and duplicates of requests, failed changes, readers. It is no proof for a store
-that lies about what it keeps: the kit kills processes, it does not pull the plug.
-'''
+The suite covers token comparison, atomicity, durability, lock pinning, reordered and duplicate requests, failed
+changes, readers, streams, snapshots and datasets. It kills processes but does not simulate power failures, so it cannot
+detect a store that acknowledges writes before they reach the disk.
+
+Source layout, for maintainers: ``_checks`` contains the tests, ``_harness`` the interface to the store, and ``_grant``
+and ``_vectors`` the test inputs. ``_interleaving`` interleaves two clients line by line, ``_load`` generates concurrent
+load, and ``_child`` runs ``_process`` as a client that can be killed. ``_blocking`` adapts asyncio receivers.
+"""
 
 # `_checks` has the tests. `_harness` is what a store has to offer them, `_grant` and `_vectors` what they try;
 # `_interleaving`, `_load`, `_child` and its program `_process` let many clients at a store; `_blocking` lets an asyncio

@@ -106,7 +106,7 @@ def opened(open_one: Callable[[], Opened]) -> Receiver:
     if isinstance(receiver, aio.Receiver):
         return BlockingReceiver(receiver, loop)
     loop.close()
-    raise TypeError(f"Harness.open() makes a Receiver, not {type(receiver).__name__}")
+    raise TypeError(f"Harness.open() must return a Receiver, got {type(receiver).__name__}")
 
 
 def behind(receiver: Receiver) -> AnyReceiver:

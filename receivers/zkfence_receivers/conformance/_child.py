@@ -49,7 +49,7 @@ class Child:
     def wait_until_ready(self) -> None:
         """Return when it has opened its receiver."""
         if self._answers.readline() != b'"ready"\n':
-            raise AssertionError("a child process could not open a receiver; it has said why on standard error")
+            raise AssertionError("a child process could not open a receiver; see its standard error for the cause")
 
     def go(self) -> None:
         """Let it begin."""

@@ -104,9 +104,9 @@ def check_race(events: list[Event], mark: Mark | None, data: bytes | None) -> No
     accepted = [event for event in events if event.answer == "accepted"]
     maybe = [event for event in events if event.answer == "unknown"]
     writes = [event for event in accepted if event.write]
-    assert writes, "nothing was accepted"
-    assert late_ones(accepted) == [], "accepted after a newer one had been accepted"
-    assert unjustified(events) == [], "refused without a reason"
+    assert writes, "no request was accepted"
+    assert late_ones(accepted) == [], "a stale request was accepted after a newer one"
+    assert unjustified(events) == [], "a valid request was rejected"
     assert mark is not None
     highest = max(event.token for event in accepted)
     assert mark.token in {highest, *(event.token for event in maybe if event.token > highest)}
@@ -161,15 +161,15 @@ def work(
 
 def check_kept(claimed: int, written: tuple[int, int], mark: Mark | None, data: bytes | None) -> None:
     """What was acknowledged before ``mark`` and ``data`` were read (the mark last) is in them, or was overtaken."""
-    assert mark is not None, "an acknowledged mark is gone"
-    assert mark.token >= claimed, "an acknowledged claim is gone"
+    assert mark is not None, "an acknowledged mark was lost"
+    assert mark.token >= claimed, "an acknowledged claim was lost"
     if written == (0, 0):
         return
-    assert data is not None, "acknowledged data is gone"
+    assert data is not None, "acknowledged data was lost"
     token, op = map(int, data.split())
-    assert (token, op) >= written, "an acknowledged write is gone"
+    assert (token, op) >= written, "an acknowledged write was lost"
     assert mark.written is not None
-    assert mark.written >= token, "there is data that the mark does not know of"
+    assert mark.written >= token, "the store has data that the mark does not record"
 
 
 def rising_token(index: int) -> Callable[[], int]:

@@ -110,7 +110,7 @@ def history(vector: Vector, resource: str) -> History:
             like = replace(end.mark, digest=vector.mark.digest, reply=vector.mark.reply) if near else end.mark
             if like == vector.mark and _verdict(vector, end) is vector.verdict:
                 return found
-    raise LookupError(f"no requests are known that lead to where {vector.name!r} begins")
+    raise LookupError(f"no known sequence of requests reaches the initial state of {vector.name!r}")
 
 
 def _verdict(vector: Vector, start: Oracle) -> Verdict:

@@ -1,6 +1,11 @@
-"""The tests themselves, by what they ask.
+"""The conformance tests, grouped by topic.
 
-A file for each question; ``_kit`` puts them together, ``_bench`` is the store under test.
+- ``_kit`` combines the groups, ``_base`` provides their fixtures, and ``_bench`` wraps the store under test.
+- ``_claims`` tests a single holder, ``_holders`` competing holders, and ``_readers`` read locks.
+- ``_requests`` tests duplicate, late and failed requests, and ``_input`` invalid input.
+- ``_rule`` compares the receiver with `admit`, and ``_races`` runs concurrent clients.
+- ``_durability`` tests crashes, format versions and resets.
+- ``_staging`` tests streams, snapshots and datasets.
 """
 
 from ._kit import ReceiverConformance

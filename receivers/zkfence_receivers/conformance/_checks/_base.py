@@ -19,7 +19,7 @@ class Checks:
     @pytest.fixture
     def harness(self) -> Harness:
         """The store under test."""
-        raise NotImplementedError(f"{type(self).__name__} needs a fixture 'harness' that makes a Harness")
+        raise NotImplementedError(f"{type(self).__name__} needs a fixture 'harness' that returns a Harness")
 
     @pytest.fixture
     def bench(self, harness: Harness) -> Iterator[Bench]:

@@ -58,7 +58,7 @@ class Bench:
             if reason is None:
                 continue
             if hook in self._required:
-                pytest.fail(f"{hook} is required, and {reason}", pytrace=False)
+                pytest.fail(f"{hook} is required, but {reason}", pytrace=False)
             pytest.skip(f"NOT PROVEN {HOOKS[hook]}: {reason}")
 
     def data(self, resource: str = "r") -> bytes | None:
@@ -89,7 +89,7 @@ class Bench:
             with pytest.raises(error) as caught:
                 attempt()
             assert type(caught.value) is error, f"attempt {number}: {caught.value!r}"
-            assert self.state(resource) == before, f"attempt {number} was refused, and yet changed something"
+            assert self.state(resource) == before, f"attempt {number} was rejected but changed the store"
             check_error(caught.value)
             if isinstance(caught.value, Refused):
                 assert (caught.value.resource, caught.value.mark) == (resource, before[0])
@@ -108,7 +108,9 @@ def check_error(error: BaseException) -> None:
     """A receiver's error is one that nobody's retry helper repeats."""
     if not isinstance(error, ZkfenceError):
         return
-    assert not isinstance(error, OSError), "retry helpers repeat OSError, ConnectionError and TimeoutError"
+    assert not isinstance(error, OSError), "a rejection must not be an OSError, which retry helpers would retry"
     for module, name in _RETRIED:
         kind = getattr(sys.modules.get(module), name, None)
-        assert kind is None or not isinstance(error, kind), f"retry helpers repeat {module}.{name}"
+        assert kind is None or not isinstance(error, kind), (
+            f"a rejection must not be a {module}.{name}, which retry helpers would retry"
+        )

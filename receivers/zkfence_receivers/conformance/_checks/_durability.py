@@ -80,7 +80,7 @@ class DurabilityChecks(Checks):
         bench.harness.set_mark_version("r", version + newer)
         self._refuses_everything(bench, handle)
         bench.harness.set_mark_version("r", version)
-        assert bench.state() == (mark, b"data"), "nothing was changed meanwhile"
+        assert bench.state() == (mark, b"data"), "no change was made during the test"
         handle.write(b"it goes on")
 
     def test_a_mark_that_cannot_be_read_refuses_everything(self, bench: Bench) -> None:

@@ -27,7 +27,7 @@ class ReceiverConformance(
     RaceChecks,
     DurabilityChecks,
 ):
-    """Subclass it, and define a fixture ``harness`` that makes a `Harness`; see the package's text."""
+    """The conformance tests. Subclass this and define a ``harness`` fixture that returns a `Harness`."""
 
     required: ClassVar[Collection[str]] = ()
-    """The hooks (see `HOOKS`) without which a test fails rather than being skipped."""
+    """The hooks (see `HOOKS`) whose absence fails a test instead of skipping it."""

@@ -41,13 +41,13 @@ class RaceChecks(Checks):
     """Checking and changing is one step, whoever else is there."""
 
     stops: ClassVar[int] = 24
-    """At how many lines a request is stopped for another one to come between."""
+    """The number of lines at which a request is paused so that another one can run."""
 
     seconds: ClassVar[float] = 1.0
-    """How long a race lasts."""
+    """The duration of each race, in seconds."""
 
     kills: ClassVar[int] = 3
-    """How often the store, or a client, is killed under load."""
+    """The number of times that the store or a client is killed under load."""
 
     @pytest.fixture
     def stepper(self) -> Iterator[Stepper]:
@@ -84,7 +84,7 @@ class RaceChecks(Checks):
             where = f"stopped before line {step} of its {action}"
             mark = bench.mark(old.resource)
             assert (mark.token, mark.holder, mark.op) == (8, "guid-8", 1), f"an older holder moved the mark, {where}"
-            assert bench.data(old.resource) == seen, f"it changed under the eyes of the newer holder, {where}"
+            assert bench.data(old.resource) == seen, f"the data changed after the newer holder read it, {where}"
             handle.write(b"new")
             assert bench.data(old.resource) == handle.read() == b"new"
 
@@ -179,7 +179,7 @@ class RaceChecks(Checks):
             for token in itertools.count(LOWEST, 2):
                 list(pool.map(write, (0, 1), (token, token + 1)))
                 assert (bench.mark().token, bench.mark().written) == (token + 1, token + 1)
-                assert bench.data() == b"%d" % (token + 1), "the older one came last"
+                assert bench.data() == b"%d" % (token + 1), "the older request was applied last"
                 if time.monotonic() > until:
                     break
 

@@ -148,7 +148,7 @@ class RequestChecks(Checks):
 
         with ThreadPoolExecutor(3) as pool:
             list(pool.map(write, handles))
-        assert bench.mark().op == 3, "delegates leave the holder's number alone"
+        assert bench.mark().op == 3, "delegates must not change the holder's request number"
         for number, handle in enumerate(handles):
             handle.write(b"%d" % number)
             assert {each.read() for each in handles} == {b"%d" % number}
@@ -166,7 +166,7 @@ class RequestChecks(Checks):
         assert bench.data() == LARGE
         assert mark.token in (7, 8)
         assert mark.written == 7
-        assert mark.op in (before.op, 0), "the number is never recorded without its data"
+        assert mark.op in (before.op, 0), "a request number must not be recorded without its data"
         assert not bench.store.apply_stamped("r", LARGER, stamp(8, 1)).duplicate
         assert bench.data() == LARGER
         assert bench.store.apply_stamped("r", LARGER, stamp(8, 1)).duplicate

@@ -23,7 +23,7 @@ class RuleChecks(Checks):
     """Each request is judged as `admit` judges it."""
 
     seeds: ClassVar[range] = range(8)
-    """Random histories, each of 60 requests."""
+    """The number of random histories to test, each with 60 requests."""
 
     def test_the_shared_table(self, bench: Bench) -> None:
         self._follow_the_table(bench, change=False)
@@ -64,7 +64,7 @@ class RuleChecks(Checks):
                 problem = _differs(bench, oracle, request, receivers[chance.randrange(2)])
                 if problem:
                     shown = "\n".join(map(_shown, sent))
-                    pytest.fail(f"seed {seed}: {problem}\nAfter, and including, these requests:\n{shown}")
+                    pytest.fail(f"seed {seed}: {problem}\nRequests up to and including the failing one:\n{shown}")
 
 
 def _random(chance: random.Random, resource: str) -> Request:

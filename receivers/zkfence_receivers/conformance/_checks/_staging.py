@@ -53,7 +53,7 @@ class StagingChecks(Checks):
     def test_a_dataset_is_committed_only_by_the_newest_holder(self, bench: Bench) -> None:
         store = bench.store
         if not isinstance(store, VersionedReceiver):
-            pytest.skip("this store has no datasets")
+            pytest.skip("this store does not support datasets")
         with pytest.raises(StaleToken), store.claim_dataset("r", Grant(5)).stage(allow_empty=True):
             successor = store.claim_dataset("r", Grant(6))
         assert store.snapshot("r") is None
