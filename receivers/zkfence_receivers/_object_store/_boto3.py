@@ -85,12 +85,15 @@ class BotoObjects(Objects):
 
     def replace(self, key: str, data: bytes, etag: str | None) -> None:
         condition: dict[str, Any] = {"IfNoneMatch": "*"} if etag is None else {"IfMatch": etag}
-        self._ask(
-            self._client.put_object, Key=key, Body=data, ContentType="application/json", **condition, **self._for_all
-        )
+        self._ask(self._put, Key=key, Body=data, ContentType="application/json", **condition, **self._for_all)
+
+    def _put(self, **arguments: Any) -> None:
+        # After an empty PUT on the same connection, botocore before 1.44 can report a rejection with status 200.
+        if "ETag" not in self._client.put_object(**arguments):
+            raise OSError("the response to a PUT has no ETag")
 
     def _create_body(self, key: str, data: bytes) -> None:
-        self._ask(self._client.put_object, Key=key, Body=data, IfNoneMatch="*", **self._for_bodies)
+        self._ask(self._put, Key=key, Body=data, IfNoneMatch="*", **self._for_bodies)
 
     def copy(self, source: str, key: str) -> None:
         where = {"Bucket": self._bucket, "Key": source}

@@ -123,7 +123,7 @@ class StoredResource:
     def retain(self, body: Body) -> None:
         """Record that ``body`` is being replaced. Call it before the swap: a sweep takes others for abandoned."""
         try:
-            self._objects.replace(f"{self._keys.replaced}{body.version}.{time.time_ns()}", b"", None)
+            self._objects.replace(f"{self._keys.replaced}{body.version}.{time.time_ns()}", b"{}", None)
         except Failed as failed:
             if failed.kind is not Kind.CONDITION:  # an earlier attempt of the client's has written it
                 raise

@@ -13,7 +13,7 @@ from zkfence_receivers._object_store._pointer import HISTORY
 from zkfence_receivers.testing import LocalMoto
 
 from .tools.bench import Bucket, stamp
-from .tools.wire import Handler, Wire, answer, silence
+from .tools.wire import Handler, Raw, Wire, answer, silence
 
 POINTER, BODY = "/pointer.json", "/body/"
 
@@ -71,6 +71,7 @@ def instead(told: Handler, *meanwhile: Callable[[], object]) -> Handler:
 
 
 TOLD = {
+    "412 as 200": lambda _: AWSResponse("http://test", 200, {}, Raw(b"")),  # a bug of older botocore
     "409": lambda _: answer(409, "ConditionalRequestConflict"),
     "412": lambda _: answer(412, "PreconditionFailed"),
     "500": lambda _: answer(500, "InternalError"),
