@@ -19,12 +19,9 @@ Source layout, for maintainers:
 - Monitoring: ``events`` defines events, ``_telling`` emits them for requests, ``_listeners`` delivers them, and
   ``_health`` is the health check.
 - Support: ``_mark_cache`` caches recent marks, ``_http_connections`` pools HTTP connections, ``_fork`` handles forked
-  processes, and ``_exports`` imports public names lazily.
+  processes, ``_threads`` runs work concurrently, and ``_exports`` imports public names lazily.
 - Tests: ``conformance`` is the test suite for receivers, and ``testing`` starts local servers.
 """
-
-# `_receiver` is the contract, `_memory` its simplest case, `words` is what locks and receivers share. Each store has a
-# folder of its own; `conformance` has the tests that all of them pass.
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ class Dataset:
 
     @contextmanager
     def stage(self, *, allow_empty: bool = False) -> Iterator[Stage]:
-        """Yield a `Stage`. When the block exits cleanly, its files atomically replace the whole dataset.
+        """Yield a stage, whose ``path`` is an empty directory or a URL. On a clean exit, it replaces the dataset.
 
         Any number of processes may write under ``stage.path``; wait for all of them inside the block. An exception
         discards the stage. The commit copies no data and raises the same errors as `Handle.write`.

@@ -139,9 +139,9 @@ class Locks(Generic[T]):
             header = Header.decode(self._directory.read(name) or b"")
         return StoreBusy(
             resource,
-            f"{resource!r}: it stayed locked for all of {self._timeout:g} s"
-            f"{f' (the last to begin a change was {header.who})' if header.who else ''}; nothing was changed. "
-            "Try again; if a process that uses it hangs or is stopped, resume it or end it",
+            f"{resource!r}: still locked after {self._timeout:g} s"
+            f"{f' (last writer: {header.who})' if header.who else ''}; nothing was changed. "
+            "Retry, or resume or terminate the process that is holding it",
         )
 
     def _close_one(self) -> bool:

@@ -134,7 +134,7 @@ class FileReceiver(VersionedReceiver):
         return self._folders.folder(Action.ADOPT, resource, grant)
 
     def apply_stamped_files(self, resource: str, changes: Mapping[str, bytes | None], stamp: Stamp) -> Reply:
-        """Like `Receiver.apply_stamped`, for a folder. Map each file name to its content, or to ``None`` to delete it."""
+        """Like `Receiver.apply_stamped`, for a folder. Map file names to contents, or to ``None`` to delete."""
         return self._folders.apply(resource, changes, stamp)
 
     def mark(self, resource: str) -> Mark | None:

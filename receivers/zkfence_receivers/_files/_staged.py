@@ -6,12 +6,14 @@ import os
 import stat
 import sys
 from collections.abc import Iterator
+from concurrent.futures import Future
 from pathlib import Path
 from typing import Final
 
 from .._manifest import Entry, Manifest, encode_manifest
 from .._staged import StagedDataset, StagedStream
 from .._sweep import new_version
+from .._threads import in_thread
 from ..words import Action, Stamp, StoreFailed
 from ..words._admit import begin_digest
 from ._directory import PRIVATE_FILE, PRIVATE_FOLDER, Source, directory_mode, sync_file, sync_path, write_all
@@ -27,6 +29,8 @@ class FileStream(StagedStream):
         self._root = root
         self._resource = resource
         self._hash = begin_digest(Action.WRITE)
+        self._unhashed = bytearray()
+        self._hashing: Future[None] | None = None
         self._size = self._flushed = 0
         with translated(resource):
             self._path = make_versions(root, resource) / f"{new_version(stamp)}{STAGE}"
@@ -38,16 +42,27 @@ class FileStream(StagedStream):
 
     def write(self, data: memoryview) -> None:
         with translated(self._resource):
-            write_all(self._file.fileno(), data)
-            self._size += len(data)
-            if sys.platform == "linux" and self._size - self._flushed >= _WRITEBACK:
-                # Starts writeback without waiting, so that the disk works while the producer does.
-                os.posix_fadvise(self._file.fileno(), self._flushed, 0, os.POSIX_FADV_DONTNEED)
-                self._flushed = self._size
-        self._hash.update(data)
+            for start in range(0, len(data), _WRITEBACK):
+                chunk = data[start : start + _WRITEBACK]
+                write_all(self._file.fileno(), chunk)
+                self._unhashed += chunk
+                self._size += len(chunk)
+                if self._size - self._flushed >= _WRITEBACK:
+                    self._start_background_work()
+
+    def _start_background_work(self) -> Future[None]:
+        """Let hashing and the disk run while the producer does."""
+        if sys.platform == "linux":  # starts writeback without waiting for it
+            os.posix_fadvise(self._file.fileno(), self._flushed, 0, os.POSIX_FADV_DONTNEED)
+        if self._hashing is not None:
+            self._hashing.result()
+        self._hashing = in_thread(self._hash.update, self._unhashed)
+        self._unhashed, self._flushed = bytearray(), self._size
+        return self._hashing
 
     def seal(self) -> None:
         with translated(self._resource), self._file:
+            self._start_background_work().result()
             sync_file(self._file.fileno())
         self.digest = self._hash.hexdigest()
 

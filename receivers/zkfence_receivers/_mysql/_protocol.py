@@ -58,7 +58,7 @@ class Requests:
         self._sessions = sessions
         self._settings = settings
         self.cache = MarkCache()
-        self._most_bytes = 0  # of data, that the server takes; as long as nobody has asked, none
+        self.most_bytes = 0  # of data, that the server takes; as long as nobody has asked, none
 
     def migrate(self) -> None:
         with self._sessions.borrow() as session:
@@ -144,7 +144,7 @@ class Requests:
         ``False``: nothing was changed, it has to be done in full.
         """
         resource, expected = request.resource, self.cache.expected(request)
-        if expected is None or len(request.payload) > self._most_bytes:
+        if expected is None or len(request.payload) > self.most_bytes:
             return False
         known, mark = (each.to_json().encode() for each in expected)
         with self._sessions.borrow() as session:
@@ -166,7 +166,7 @@ class Requests:
         with self._sessions.borrow() as session:
             with translated(resource):
                 locked = Locked(session, self._settings, resource)
-                self._most_bytes = locked.most_bytes
+                self.most_bytes = locked.most_bytes
                 request.check_fits(locked.most_bytes)
                 decision = request.judge(locked.mark, data_present=locked.mark is not None or locked.has_data())
                 mark = decision.mark

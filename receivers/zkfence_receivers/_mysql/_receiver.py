@@ -122,6 +122,9 @@ class MySQLReceiver(Receiver):
     def perform(self, request: Request) -> Reply:
         return self._requests.perform(request)
 
+    def _stream_limit(self) -> int:
+        return self._requests.most_bytes or super()._stream_limit()
+
     def put_reset(self, reset: Reset) -> None:
         self._requests.put_reset(reset)
 

@@ -9,13 +9,13 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from typing import TYPE_CHECKING, Any, Final
 
+from .._threads import in_thread
 from ._objects import PART, Upload
-from ._threads import in_thread
 
 if TYPE_CHECKING:
     from types_boto3_s3 import S3Client
 
-_IN_FLIGHT: Final = 64 * 2**20  # bytes
+_IN_FLIGHT: Final = 48 * 2**20  # bytes
 _DOUBLE_AFTER: Final = 1000  # parts; S3 allows 10,000
 
 

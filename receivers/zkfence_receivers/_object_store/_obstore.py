@@ -102,8 +102,9 @@ class ObstoreObjects(Objects):
         def next_page() -> Any:
             nonlocal pages
             # A listing that failed reports its end next, so a retry has to start a new one.
-            listing, pages = pages or obstore.list(self._store, prefix, offset=last, chunk_size=500), None
-            page, pages = next(listing, []), listing
+            listing = pages or obstore.list(self._store, prefix, offset=last, chunk_size=500)
+            pages = None
+            page, pages = next(listing, None), listing
             return page
 
         while page := self._ask(next_page):

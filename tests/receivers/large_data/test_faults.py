@@ -89,9 +89,21 @@ def test_the_reported_outcome_is_true_wherever_the_file_system_starts_failing(pl
         assert direct.read_bytes() in possible
         assert list(contents(store.snapshot("r")).values()) == [direct.read_bytes()]
         assert direct.read_bytes() in possible
+        assert store.snapshot("r").token == 2 * step + (direct.read_bytes() == b"new")
         if possible == [b"new"]:
             break
     assert step > 6
+
+
+def test_a_dataset_is_on_disk_before_its_record_names_it(tmp_path, monkeypatch):
+    place, synced = Files(tmp_path), []
+    with place.open() as store:
+        dataset = store.claim_dataset("r", Grant(5))
+        monkeypatch.setattr(os, "fsync", lambda fd: synced.append(os.fstat(fd).st_ino))
+        commit(place, dataset, dict.fromkeys(NAMES, b"data"))
+    ours = tmp_path / ".zkfence"
+    needed = {path.stat().st_ino for path in (ours, ours / "r.versions", *ours.glob("r.versions/**/*"))}
+    assert needed <= set(synced[: synced.index((ours / "r.mark").stat().st_ino)])
 
 
 @pytest.mark.parametrize("form", ["stream", "dataset"])

@@ -86,6 +86,9 @@ def test_a_version_committed_during_a_sweep_is_not_removed(place, store, monkeyp
     def commit_afterwards(current=versions.current):
         found = current()
         block.__exit__(None, None, None)
+        if hasattr(place, "prefix"):  # the next writer records the replacement, and dies before it commits
+            stored = store._stored("r")
+            stored.retain(stored.pointer().body)
         return found
 
     monkeypatch.setattr(versions, "current", commit_afterwards)

@@ -17,15 +17,18 @@ import pytest
 
 from zkfence_receivers import (
     FileReceiver,
+    HttpReceiver,
     MemoryReceiver,
     Mode,
     OutcomeUnknown,
     ReadOnlyStamp,
     StaleToken,
     StoreFailed,
+    gateway,
 )
 from zkfence_receivers.conformance import Grant
 
+from ...compat.tools.wire import serving
 from ..s3.tools.wire import Wire, answer
 
 LARGE = os.urandom(2**20 + 1) * 17  # three parts
@@ -129,14 +132,17 @@ def test_a_stream_that_its_successor_swept_is_reported_as_stale(place, store, ha
     assert (handle.read(), place.versions()) == (b"old", 1)
 
 
-def test_a_swallowed_write_error_prevents_the_commit(monkeypatch):
-    monkeypatch.setattr(MemoryReceiver, "_stream_limit", lambda _: 2**20)
-    handle = MemoryReceiver().claim("r", Grant(5))
-    with pytest.raises(StoreFailed), handle.open("wb") as file:
-        file.write(b"header")
-        with pytest.raises(StoreFailed):
-            file.write(LARGE)
-    assert handle.read() is None
+def test_a_size_limit_fails_early_and_prevents_the_commit_even_if_swallowed():
+    with (
+        serving(gateway(MemoryReceiver(), key="k" * 32, max_bytes=2**20)) as url,
+        HttpReceiver(url, key="k" * 32) as store,
+    ):
+        handle = store.claim("r", Grant(5))
+        with pytest.raises(StoreFailed), handle.open("wb") as file:
+            file.write(b"header")
+            with pytest.raises(StoreFailed):
+                file.write(LARGE)
+        assert handle.read() is None
 
 
 @on_s3

@@ -1,4 +1,4 @@
-"""Concurrent requests on plain threads: `concurrent.futures` rejects new work once the main thread has finished."""
+"""Concurrent work on plain threads: `concurrent.futures` rejects new work once the main thread has finished."""
 
 from __future__ import annotations
 
@@ -19,5 +19,5 @@ def in_thread(call: Callable[..., T], *arguments: Any) -> Future[T]:
         except BaseException as error:
             future.set_exception(error)
 
-    threading.Thread(target=run, name="zkfence-object-store", daemon=True).start()
+    threading.Thread(target=run, name="zkfence-receiver", daemon=True).start()
     return future
