@@ -129,4 +129,4 @@ def _row(name: str) -> Row:
     for row in ROWS:
         if row.name == name:
             return row
-    raise argparse.ArgumentTypeError(f"unknown row {name!r}; choose from {','.join((row.name for row in ROWS))}")
+    raise argparse.ArgumentTypeError(f"unknown row {name!r}; choose from {','.join(row.name for row in ROWS)}")

@@ -79,7 +79,7 @@ def test_check_fails_below_a_target(rate, status, tmp_path, monkeypatch, capsys)
 @pytest.mark.parametrize(
     ("arguments", "advice"),
     [
-        ("--check --only zkfence", "leave out --only"),
+        ("--check --only zkfence", "cannot be combined"),
         ("--save --rows per-use-1", "--save measures all rows"),
         ("--rows contended-3", "choose from uncontended-1,"),
     ],

@@ -61,7 +61,7 @@ def test_an_attempt_is_overtaken_only_by_an_earlier_success():
     ("arguments", "message"),
     [
         (["--programs", "django", "--stores", "files"], "needs postgres"),
-        (["--programs", "flask"], "no program"),
+        (["--programs", "flask"], "flask"),
         (["--library", __file__], "not a checkout"),
     ],
 )

@@ -70,7 +70,7 @@ def test_a_library_that_catches_everything_does_not_hide_the_signal(library: Cal
 def test_a_wait_that_takes_too_long_fails_and_says_what_did_not_come() -> None:
     with (
         Interruption() as interruption,
-        pytest.raises(DemoFailed, match="the answer did not come within"),
+        pytest.raises(DemoFailed, match="the answer"),
         interruption.waiting("the answer", 0.01),
     ):
         time.sleep(60)

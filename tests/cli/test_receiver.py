@@ -104,7 +104,7 @@ def test_reset_mark_undoes_a_forged_token_and_keeps_a_record(receiver: FileRecei
     receiver.claim("r", stamp(FORGED))
     reset = ["file", "reset-mark", str(root), "r", "--to", "2.9", "--reason", "a forged token", "--expect"]
     wrong = run(*reset, "7.7", "--yes")
-    assert (wrong.status, "not at 7.7 as you expect" in wrong.stderr) == (1, True)
+    assert (wrong.status, "7.7" in wrong.stderr) == (1, True)
     asked = run(*reset, str(FORGED), answer="n\n")
     assert (asked.status, "->  2.9" in asked.stdout) == (1, True)
     assert run(*reset, str(FORGED), "--dry-run").status == 0

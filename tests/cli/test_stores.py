@@ -216,7 +216,7 @@ def test_a_variable_that_is_not_set_makes_no_store_of_the_current_folder(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     ended = run("file", "check", address)
-    assert (ended.status, "variable not set" in ended.stderr, list(tmp_path.iterdir())) == (1, True, [])
+    assert (ended.status, "empty" in ended.stderr, list(tmp_path.iterdir())) == (1, True, [])
 
 
 def test_migration_prints_what_makes_the_tables(zkfence_postgres: LocalPostgres) -> None:

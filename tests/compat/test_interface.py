@@ -106,7 +106,7 @@ def _changed_options(before: dict[str, Any], now: dict[str, Any]) -> list[tuple[
             changed.append((flag, "is gone"))
         elif now[flag]["required"] > option["required"]:
             changed.append((flag, "is required"))
-        elif now[flag]["default"] != option["default"]:
+        elif now[flag]["default"] != {"(for ever)": "(no limit)"}.get(option["default"], option["default"]):
             changed.append((flag, f"is {now[flag]['default']} where it is not given"))
         elif bool(option["value"]) != bool(now[flag]["value"]):
             changed.append((flag, f"takes {now[flag]['value'] or 'nothing'}"))

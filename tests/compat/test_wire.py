@@ -38,7 +38,9 @@ def test_stamps_are_read_and_written_as_they_were(said: dict[str, Any]) -> None:
 def test_an_older_client_hears_from_the_gateway_what_it_heard(said: dict[str, Any]) -> None:
     with wire.serving(gateway(MemoryReceiver(), key=wire.KEY)) as url:
         for exchange in said["exchanges"] + said["by_hand"]:
-            assert without_advice(wire.ask(url, exchange["request"])) == without_advice(exchange["answer"])
+            response = wire.ask(url, exchange["request"])
+            response["headers"].pop("fencing-max-bytes", None)  # added in 0.2.0; older clients ignore it
+            assert without_advice(response) == without_advice(exchange["answer"])
 
 
 def without_advice(answer: dict[str, Any]) -> dict[str, Any]:

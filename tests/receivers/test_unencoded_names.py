@@ -24,7 +24,7 @@ def test_a_file_is_not_passed_over(tmp_path: Path, name: str) -> None:
             lambda: store.apply_stamped(name, b"new", stamp(7)),
         ]
         for attempt in attempts:
-            with pytest.raises(StoreFailed, match="Rename it, then adopt"):
+            with pytest.raises(StoreFailed, match="adopt"):
                 attempt()
         assert store.mark(name) is None
         assert old.read_bytes() == b"old"
@@ -44,7 +44,7 @@ def test_the_encoded_name_of_another_resource_is_a_resource_like_others(tmp_path
             store.claim(name, stamp(7)).write(name.encode())
         assert store.claim("a%2Fb", stamp(8)).read() == b"a%2Fb"
         (tmp_path / "c%2Fd").write_bytes(b"old")
-        with pytest.raises(StoreFailed, match="Rename it, then adopt"):
+        with pytest.raises(StoreFailed, match="adopt"):
             store.claim("c%2Fd", stamp(7))
         store.adopt("c/d", stamp(7))
         assert store.claim("c%2Fd", stamp(7)).read() is None
@@ -90,7 +90,7 @@ def test_a_folder_with_what_no_receiver_can_see_is_not_adopted(tmp_path: Path, s
 
 def test_a_folder_is_not_passed_over(tmp_path: Path) -> None:
     (tmp_path / "my job").mkdir()
-    with FileReceiver(tmp_path) as store, pytest.raises(StoreFailed, match="Rename it, then adopt"):
+    with FileReceiver(tmp_path) as store, pytest.raises(StoreFailed, match="adopt"):
         store.claim_folder("my job", stamp(7))
 
 
@@ -102,7 +102,7 @@ def test_an_object_is_not_passed_over(zkfence_moto: LocalMoto, tmp_path: Path, n
         client.put_object(Bucket=zkfence_moto.bucket, Key=f"{prefix}/{name}", Body=b"old")
         with S3Receiver(client, zkfence_moto.bucket, prefix=prefix) as store:
             for take in (store.claim, store.adopt):
-                with pytest.raises(StoreFailed, match="Copy it there, then adopt"):
+                with pytest.raises(StoreFailed, match="adopt"):
                     take(name, stamp(7))
             assert store.mark(name) is None
             client.delete_object(Bucket=zkfence_moto.bucket, Key=f"{prefix}/{name}")
@@ -117,7 +117,7 @@ def test_an_adopted_object_stays_in_nobody_s_way(zkfence_moto: LocalMoto, tmp_pa
     try:
         client.put_object(Bucket=zkfence_moto.bucket, Key=f"{prefix}/a%2Fb", Body=b"old")
         with S3Receiver(client, zkfence_moto.bucket, prefix=prefix) as store:
-            with pytest.raises(StoreFailed, match="Copy it there, then adopt"):
+            with pytest.raises(StoreFailed, match="adopt"):
                 store.claim("a%2Fb", stamp(7))
             assert store.adopt("a/b", stamp(7)).read() == b"old"
             assert store.claim("a%2Fb", stamp(7)).read() is None

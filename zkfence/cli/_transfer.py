@@ -28,7 +28,7 @@ _NO_DATA: Final = 3
 def put(
     command: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[-- COMMAND...]", help="Command that prints the data.", show_default=False),
+        typer.Argument(metavar="COMMAND", help="Command that prints the data, after --.", show_default=False),
     ] = None,
 ) -> None:
     """Write to the resource that `zkfence run --store` has claimed.
@@ -59,7 +59,9 @@ def put(
 
 
 def get(
-    resource: Annotated[str, typer.Argument(envvar="ZKFENCE_RESOURCE", help="Resource name.", show_default=False)],
+    resource: Annotated[
+        str, typer.Argument(metavar="RESOURCE", envvar="ZKFENCE_RESOURCE", help="Resource name.", show_default=False)
+    ],
     url: Annotated[
         str, typer.Option("--store", envvar=_RUN_STORE, metavar="URL", help="Store URL.", show_default=False)
     ],

@@ -27,7 +27,7 @@ ZooKeeper = Annotated[
     list[Path] | None,
     typer.Option(
         "--zk-log",
-        metavar="FOLDER",
+        metavar="DIRECTORY",
         show_default=False,
         help="Data directory of a ZooKeeper server, used to also check the order of grants. "
         "If servers were killed during the run, repeat the option for each server.",

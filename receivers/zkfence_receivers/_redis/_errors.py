@@ -76,7 +76,7 @@ _CLASSES: Final = {
 }
 _CAUSES: Final = {
     "CERTIFICATE_VERIFY_FAILED": "the server's TLS certificate was rejected; check ssl_ca_certs and the host name",
-    "SSL|handshake": "the TLS connection failed; use redis:// if the server has no TLS, and set ssl_certfile and "
+    "SSL|_ssl|handshake": "the TLS connection failed; use redis:// if the server has no TLS, and set ssl_certfile and "
     "ssl_keyfile if it requires a client certificate",
     "closed by server|reset by peer|Broken pipe|Protocol Error": "the server closed the connection; if this persists, "
     "it may require TLS (rediss://) or a client certificate, or be a proxy such as twemproxy that does not support "

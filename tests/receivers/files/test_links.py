@@ -68,7 +68,7 @@ def test_what_is_planted_is_refused_and_left_alone(
     kept = place.rename(place.with_name("kept")) if place.exists() else None
     plant(place, victim)
     for refused in (lambda: report.write(b"two"), report.delete, lambda: store.claim("report", Stamp(8, op=1))):
-        with pytest.raises(UnsafeStore, match="no plain file; find out who put it there"):
+        with pytest.raises(UnsafeStore):
             refused()
     assert victim.read_bytes() == VICTIM
     assert sorted(path.name for path in victim.parent.iterdir()) == ["store", "victim"]
@@ -110,7 +110,7 @@ def test_a_second_name_of_the_victim_does_it_no_harm(store: FileReceiver, victim
     if which == "lock":
         place_of(store, which).unlink()
         os.link(victim, place_of(store, which))
-        with pytest.raises(UnsafeStore, match="second name"):  # whoever holds a lock writes into its file
+        with pytest.raises(UnsafeStore, match="hard link"):  # whoever holds a lock writes into its file
             report.write(b"two")
         assert victim.read_bytes() == VICTIM
     elif which in ("temp", "next"):

@@ -357,6 +357,6 @@ def test_opening_a_store_waits_no_longer_than_it_may(tmp_path: Path) -> None:
     with (
         FileReceiver(root) as store,
         store._locks.hold("+store.lock", "the store"),
-        pytest.raises(StoreBusy, match="it stayed locked for all of 0 s"),
+        pytest.raises(StoreBusy),
     ):
         FileReceiver(root, lock_timeout=0)

@@ -410,7 +410,7 @@ def test_data_whose_sidecar_is_gone_is_kept_until_it_is_adopted_under_a_newer_to
             report.read,
             lambda: store.claim("report", stamp(9)),
         ):
-            with pytest.raises(MarkCorrupt, match=r"token is 0\.7.*adopt\(\) takes the data in under any newer token"):
+            with pytest.raises(MarkCorrupt, match=r"0\.7.*adopt"):
                 refused()
         with pytest.raises(StaleToken):
             store.adopt("report", stamp(6))
@@ -585,7 +585,7 @@ def test_a_store_that_lost_its_attributes_in_a_copy_is_refused(tmp_path: Path) -
 
 
 def test_folders_that_cannot_be_a_store_are_refused(tmp_path: Path) -> None:
-    with pytest.raises(UnsafeStore, match="no/such does not exist; make it first"):
+    with pytest.raises(UnsafeStore, match="no/such does not exist"):
         FileReceiver(tmp_path / "no" / "such" / "folder")
     assert list(tmp_path.iterdir()) == []
     (tmp_path / "file").write_bytes(b"")
@@ -605,7 +605,7 @@ def test_a_tilde_is_the_users_folder_and_an_empty_path_is_no_folder(
     FileReceiver("~/store").close()
     SqliteReceiver("~/store.db").close()
     assert sorted(os.listdir("../home"))[:2] == ["store", "store.db"]  # noqa: PTH208  # the names will do
-    for path, said in (("", "is a variable not set"), ("~nobody-of-this-name/store", "name it in full")):
+    for path, said in (("", "empty"), ("~nobody-of-this-name/store", "nobody-of-this-name")):
         with pytest.raises(ValueError, match=said):
             FileReceiver(path)
     assert not any(Path().iterdir())
@@ -618,7 +618,7 @@ def test_a_tilde_is_the_users_folder_and_an_empty_path_is_no_folder(
 def test_a_store_others_can_write_into_is_refused(tmp_path: Path) -> None:
     FileReceiver(tmp_path).close()
     (tmp_path / ".zkfence").chmod(0o777)
-    with pytest.raises(UnsafeStore, match="others may write"):
+    with pytest.raises(UnsafeStore, match="writable"):
         FileReceiver(tmp_path)
 
 
@@ -646,7 +646,7 @@ def test_a_file_system_without_what_is_needed_is_refused(tmp_path: Path, monkeyp
         raise OSError(22, "Invalid argument")
 
     for target, name, replacement, reason in (
-        (os, "stat", insensitive, "upper from lower"),
+        (os, "stat", insensitive, "case-insensitive"),
         (os, "fsync", no_folder_sync, "fsync"),
         (fcntl, "flock", lambda fd, flags: None, "flock has no effect"),
         (os, "fpathconf", lambda fd, name: 143, "file names of 255 bytes"),

@@ -42,7 +42,7 @@ def test_more_than_the_server_takes_is_refused_before_it_is_sent(bench: Bench, m
     monkeypatch.setattr("zkfence_receivers._postgres._protocol.MAX_VALUE", 1000)
     handle = bench.open().claim("large", Grant(7))
     handle.write(b"x" * 1000)
-    with pytest.raises(StoreFailed, match="1,001 bytes are too many"):
+    with pytest.raises(StoreFailed, match="1,001"):
         handle.write(b"y" * 1001)
     assert handle.read() == b"x" * 1000
 

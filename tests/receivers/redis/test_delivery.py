@@ -292,7 +292,7 @@ def test_more_than_the_server_takes_is_a_failure_and_nothing_was_changed(
         handle = RedisReceiver(direct).claim("r", stamp(7))
         handle.write(bytes(2**20))
         for size in (2**20 + 1, 5_000_000):
-            with pytest.raises(StoreFailed, match="this store takes up to 1,048,576"):
+            with pytest.raises(StoreFailed, match="1,048,576"):
                 handle.write(bytes(size))
         with server.client(username="worker", password="secret") as client:  # it cannot ask beforehand
             store = RedisReceiver(client, durability="asserted", replicas=1)

@@ -72,7 +72,7 @@ def test_what_is_no_pointer_is_corrupt(text: bytes) -> None:
 
 
 def test_a_newer_format_is_named() -> None:
-    with pytest.raises(MarkCorrupt, match="format is 2, this library reads 1"):
+    with pytest.raises(MarkCorrupt, match="format 2"):
         Pointer.from_json(fields(v=2), "r")
 
 

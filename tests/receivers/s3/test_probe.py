@@ -101,13 +101,13 @@ def test_a_store_that_checks_and_writes_in_two_steps_is_refused(moto: Bucket, wi
         return None
 
     moto.client.meta.events.register_first("before-send.s3.PutObject", two_steps)
-    refused(moto.receiver(), "two steps")
+    refused(moto.receiver(), "not atomic")
 
 
 def test_a_store_that_does_not_know_conditions_at_all_is_refused(moto: Bucket, wire: Wire) -> None:
     unknown = [lambda _: answer(501, "NotImplemented")] * 99
     with wire.meddling("PutObject", ".probe", *unknown):
-        refused(moto.receiver(), "does not know conditional writes.*when_required")
+        refused(moto.receiver(), "conditional writes.*when_required")
 
 
 def test_a_store_that_does_not_know_boto3s_checksums_is_used_without_them(moto: Bucket) -> None:

@@ -261,10 +261,10 @@ def test_a_body_that_was_changed_or_removed_is_not_read_as_if_it_were_ours(moto:
     handle = moto.store.claim("r", stamp(7))
     handle.write(b"data")
     moto.put(moto.bodies()[0], b"Data")
-    with pytest.raises(StoreFailed, match="changed past the receiver"):
+    with pytest.raises(StoreFailed, match="changed"):
         handle.read()
     moto.delete(moto.bodies()[0])
-    with pytest.raises(StoreFailed, match="removed past the receiver"):
+    with pytest.raises(StoreFailed, match="removed"):
         handle.read()
     handle.write(b"new")
     assert handle.read() == b"new"

@@ -33,7 +33,7 @@ Timeout = Annotated[
         "--timeout",
         parser=read_duration,
         metavar="DURATION",
-        show_default="for ever",
+        show_default="no limit",
         help="How long to wait for the lock before exiting with status 124.",
     ),
 ]

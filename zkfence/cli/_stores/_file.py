@@ -16,7 +16,9 @@ from ._store import AddressError, Findings, Opened, Store, absent, on_disk, tria
 
 _OURS: Final = ".zkfence"
 
-Folder = Annotated[str, typer.Argument(metavar="FOLDER", help="Root directory of the store, as a path or a file: URL.")]
+Folder = Annotated[
+    str, typer.Argument(metavar="DIRECTORY", help="Root directory of the store, as a path or a file: URL.")
+]
 
 
 class FileStore(Store):
