@@ -2,12 +2,12 @@
 
 .DEFAULT_GOAL := help
 .SUFFIXES:
-.PHONY: help setup test-setup demo test test-lowest lint long simulate exhaust mutants campaign soak bounds kill-stores power-loss bench-locks bench-receivers bench-scale docs wheel wheel-check constraints clean distclean
+.PHONY: help setup test-setup demo test test-lowest lint long simulate exhaust mutants campaign soak bounds kill-stores power-loss bench-locks bench-receivers bench-large-data bench-scale docs wheel wheel-check constraints clean distclean
 
 BIN := .venv/bin
 # Most tests wait for servers most of the time. A file stays in one process, which has servers of its own.
 # They go by name, since the last ones are short.
-PARALLEL := --numprocesses 3 --dist loadfile --no-loadscope-reorder
+PARALLEL := --numprocesses 4 --dist loadfile --no-loadscope-reorder
 SEEDS ?= 20000
 MINUTES ?= 10
 TESTS ?= tests/receivers
@@ -95,6 +95,9 @@ bench-locks: ## Compare lock performance with kazoo and Curator; writes to build
 
 bench-receivers: test-setup ## Compare fenced and unfenced writes at equal durability (10 minutes)
 	@$(BIN)/python -m benchmarks.receivers $(ARGS)
+
+bench-large-data: test-setup ## Compare streams with plain copies, and time dataset commits (30 minutes, 18 GiB of disk)
+	@$(BIN)/python -m benchmarks.large_data $(ARGS)
 
 bench-scale: test-setup ## Measure how time and memory scale with contenders, lock names and data size (10 minutes)
 	@$(BIN)/python -m benchmarks.scale $(ARGS)
