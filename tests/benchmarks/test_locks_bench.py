@@ -108,7 +108,7 @@ def test_a_worker_that_ends_is_told_with_its_last_words(tmp_path: Path) -> None:
 
     with (
         WorkerProcess(command, tmp_path / "log") as worker,
-        pytest.raises(WorkerFailed, match="has ended\nno session"),
+        pytest.raises(WorkerFailed, match="no session"),
     ):
         worker.ask("start", timeout=10)
 

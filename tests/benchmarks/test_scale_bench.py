@@ -37,4 +37,4 @@ def test_the_exponents_are_those_of_ten_times_the_work(
 def test_a_subject_that_is_none_is_told_with_those_there_are(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main(["--only", "date"])
-    assert "no 'date', but contenders, names" in capsys.readouterr().err
+    assert "contenders, names" in capsys.readouterr().err

@@ -43,7 +43,7 @@ def test_the_fence_holds_and_its_control_does_not(tmp_path: Path) -> None:
     }
     assert results["refused_as_stale"] >= results["stale_writes"] >= 2
     assert results["lost_by_control"] >= 1
-    assert "<html" in (folder / "report.html").read_text()
+    assert "All guarantees held" in (folder / "report.html").read_text()
     assert results["violations"] == results["complaints"] == []
 
 

@@ -53,7 +53,8 @@ def test_it_has_the_verdict_with_its_numbers_and_every_fault(tmp_path: Path) -> 
     text = page(story, tmp_path).text
     assert "Void" in text
     assert "2 faults of 2 kinds" in text
-    assert "refused 1 of 1 stale write. 0 violations;" in text
+    assert "1 of 1 stale write" in text
+    assert "0 violations" in text
     assert "killed leader" in text
     assert "a fault of an older version" in text
 

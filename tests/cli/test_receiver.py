@@ -116,7 +116,7 @@ def test_reset_mark_undoes_a_forged_token_and_keeps_a_record(receiver: FileRecei
     assert token_of(receiver, "r") == OLD
     receiver.claim("r", stamp(OLD + 1))
     empty = run("file", "reset-mark", str(root), "r", "--expect", "2.10", "--to", "1.1", "--reason", " ", "--yes")
-    assert (empty.status, "say why" in empty.stderr) == (1, True)
+    assert (empty.status, "reason" in empty.stderr) == (1, True)
 
 
 def test_a_folder_of_files_is_told_as_one(receiver: FileReceiver, root: Path) -> None:

@@ -62,7 +62,7 @@ def test_tables_without_transactions_are_refused(bench: Bench) -> None:
 
 def test_more_than_the_server_takes_is_refused_before_it_is_sent(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7))
-    with pytest.raises(StoreFailed, match="too many"):
+    with pytest.raises(StoreFailed, match="9,000,000"):
         handle.write(bytes(9_000_000))  # of 16 MiB, twice
     handle.write(bytes(8_000_000))
 

@@ -34,7 +34,7 @@ def test_no_two_pointers_are_equal_whatever_they_say() -> None:
 
 
 def fields(**changes: Any) -> bytes:
-    return json.dumps({**json.loads(Pointer.after(None, MARK, BODY).to_json()), **changes}).encode()
+    return json.dumps({**json.loads(Pointer(MARK, BODY, ("", "1")).to_json()), **changes}).encode()
 
 
 @pytest.mark.parametrize(
