@@ -89,6 +89,8 @@ class BotoObjects(Objects):
 
     def _put(self, **arguments: Any) -> None:
         # After an empty PUT on the same connection, botocore before 1.44 can report a rejection with status 200.
+        if not arguments["Body"]:
+            del arguments["Body"]  # omits the Expect header, which triggers that bug
         if "ETag" not in self._client.put_object(**arguments):
             raise OSError("the response to a PUT has no ETag")
 
