@@ -25,7 +25,7 @@ def print_tables(results: Results, screen: Console) -> None:
         for violation in each.violations[:_SHOWN]:
             screen.print(f"[red]{name}:[/red] {escape(violation)}", highlight=False)
     for complaint in results.notes.complaints:
-        screen.print(f"[red]wrong:[/red] {escape(complaint)}", highlight=False)
+        screen.print(f"[red]violation:[/red] {escape(complaint)}", highlight=False)
 
 
 def _faults(metrics: Metrics) -> Table:

@@ -108,9 +108,9 @@ def check_error(error: BaseException) -> None:
     """A receiver's error is one that nobody's retry helper repeats."""
     if not isinstance(error, ZkfenceError):
         return
-    assert not isinstance(error, OSError), "a rejection must not be an OSError, which retry helpers would retry"
+    assert not isinstance(error, OSError), "errors must not subclass OSError, which callers retry"
     for module, name in _RETRIED:
         kind = getattr(sys.modules.get(module), name, None)
         assert kind is None or not isinstance(error, kind), (
-            f"a rejection must not be a {module}.{name}, which retry helpers would retry"
+            f"errors must not subclass {module}.{name}, which callers retry"
         )

@@ -29,7 +29,7 @@ class DurabilityChecks(Checks):
 
     @pytest.mark.parametrize("last", ["claim", "write", "delete"])
     def test_a_token_below_the_mark_is_refused_after_a_restart(self, bench: Bench, last: str) -> None:
-        """The store is killed right after the acknowledgement: nothing that comes later makes it durable."""
+        """Kill the store right after the acknowledgement, so that no later request can make the change durable."""
         bench.need("restart")
         bench.store.claim("r", Grant(9)).write(b"before")
         handle = bench.store.claim("r", Grant(10))

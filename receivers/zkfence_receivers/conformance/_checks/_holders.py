@@ -24,7 +24,7 @@ class HolderChecks(Checks):
         zombie.write(b"one")
         bench.open().claim("r", Grant(8))
         bench.refused([lambda: zombie.write(b"late"), zombie.delete], StaleToken)
-        assert zombie.read() == b"one", "the mark must not record a write by the newer holder"
+        assert zombie.read() == b"one", "a stale holder can read until a newer one writes"
 
     def test_a_zombie_that_claims_late_is_refused_and_the_new_holder_writes_on(self, bench: Bench) -> None:
         handle = bench.store.claim("r", Grant(8))

@@ -39,7 +39,7 @@ class RequestChecks(Checks):
                 assert bench.state() == state
 
     def test_a_copy_is_not_applied_over_what_somebody_brought_meanwhile(self, bench: Bench) -> None:
-        """Whether it was applied again can be seen where the data is another by now."""
+        """Change the data in between, so that applying the request twice would be visible."""
         bench.store.apply_stamped("r", b"one", stamp(7, 1))
         bench.store.apply_stamped("r", None, stamp(7, 2))
         assert bench.data() is None
@@ -72,7 +72,7 @@ class RequestChecks(Checks):
 
     @pytest.mark.parametrize("action", [Action.WRITE, Action.CHANGE])
     def test_a_client_that_was_overtaken_gets_nothing_late_in(self, bench: Bench, action: Action) -> None:
-        """A client may remember its own last request, and what the store has by now may look like that."""
+        """A client may cache its last request, and the store's newer state may resemble it."""
         if action is Action.CHANGE:
             bench.need("change")
         other = bench.open()
