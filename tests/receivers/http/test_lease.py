@@ -124,12 +124,13 @@ async def an_async_function(_: Stamp) -> bool:
     return True
 
 
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 def test_what_gives_no_answer_lets_nobody_through() -> None:
     def fails(_: Stamp) -> bool:
         raise OSError("no route")
 
-    for is_current, said in ((fails, "OSError: no route"), (an_async_function, "must be synchronous")):
+    coroutine = an_async_function(stamp(7))
+    coroutine.close()  # or its warning would reach whichever test collects it
+    for is_current, said in ((fails, "OSError: no route"), (lambda _: coroutine, "must be synchronous")):
         with serving(gateway(MemoryReceiver(), is_current=is_current)) as url:
             answer = urllib3.request("POST", f"{url}/claim?resource=r", headers=stamp(7).to_headers(), retries=False)
         assert (answer.status, answer.headers["Retry-After"]) == (503, "1")
