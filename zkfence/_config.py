@@ -78,6 +78,8 @@ def load(arguments: Mapping[str, Any], *, environment: bool) -> Config:
         if environment and name not in overridden:
             text = secret(variable) if name in _SECRETS else os.environ.get(variable)
             if text := (text or "").rstrip("\r\n"):  # a Kubernetes secret that was made from a file ends in a newline
+                if name == "namespace" and text != text.rstrip():  # its locks would not exclude the intended ones
+                    raise ValueError(f"{variable}: remove the whitespace at the end of {text!r}")
                 values[name] = parse(name, text, variable)
     if "hosts" not in values:
         raise ValueError("no ZooKeeper hosts are configured: set ZKFENCE_ZK, or pass hosts (--zk on the command line)")

@@ -112,6 +112,7 @@ def test_commands_accept_durations_and_a_rebuilt_namespace_gets_the_acl(zkfence_
         ("ZKFENCE_ZK", ""),
         ("ZKFENCE_ZK", "worker:hunter2@127.0.0.1"),
         ("ZKFENCE_NAMESPACE", "relative"),
+        ("ZKFENCE_NAMESPACE", "/reports "),
         ("ZKFENCE_SESSION_TIMEOUT", "0s"),
         ("ZKFENCE_CONNECT_TIMEOUT", "soon"),
         ("ZKFENCE_ZK_TLS", "maybe"),

@@ -60,6 +60,8 @@ class StoreUrl:
 
     def __init__(self, text: str, kind: str | None = None, **flags: str | None) -> None:
         self.kind = kind or kind_of(text)
+        if text != text.rstrip() and text.startswith(_SCHEMES[self.kind]):  # as part of a prefix, it splits the fence
+            raise ValueError("the store URL ends with a space or a newline: remove it")
         self.options: dict[str, Any] = {}
         self.address, query = _split(text, self.kind)
         for_driver = self._take_options(query)
