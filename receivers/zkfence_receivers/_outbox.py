@@ -9,6 +9,7 @@ import sys
 import time
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib import import_module
@@ -200,7 +201,8 @@ class Outbox:
 
         ``leadership`` is a ``zkfence.Leadership`` on the same lock in every process. ``send`` delivers one entry. It
         should set a timeout and use ``entry.key`` as the idempotency key. Its return value is stored as the response:
-        bytes and ``None`` unchanged, anything else as text.
+        bytes and ``None`` unchanged, anything else as text. For a `concurrent.futures.Future`, the relay waits for
+        the result.
 
         If ``send`` raises (even a `BaseException` such as ``gevent.Timeout``), the entry is retried with exponential
         backoff, from 1 second up to about an hour. Only later entries of the same resource wait for it. After ``tries``
@@ -335,9 +337,7 @@ class _Relay:
         if not self.term.lasts():
             return withdrawn
         try:
-            answer = self.send(entry)
-            if inspect.isawaitable(answer):
-                raise TypeError("send() returned an awaitable, so nothing was sent: wrap the call in asyncio.run()")
+            answer = _completed(self.send(entry))
         except BaseException as error:
             if not _ends_relay(error):
                 return self._failure(entry, error)
@@ -386,6 +386,17 @@ class _Relay:
         if not isinstance(answer, bytes | bytearray | memoryview):
             answer = _shown(answer, str).encode(errors="backslashreplace")
         return bytes(answer)[: self.table.database.most_bytes]
+
+
+def _completed(response: object) -> object:
+    """Return the result of ``send``, which must not count as delivered while its work is still pending."""
+    if isinstance(response, Future):
+        return _completed(response.result())
+    if inspect.isawaitable(response):
+        raise TypeError("send() returned an awaitable, so nothing was sent: wrap the call in asyncio.run()")
+    if inspect.isgenerator(response) or inspect.isasyncgen(response):
+        raise TypeError("send() returned a generator, whose code has not run: return the response instead of yielding")
+    return response
 
 
 def _batches(keys: list[str]) -> Iterator[list[str]]:

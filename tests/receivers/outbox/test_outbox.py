@@ -9,6 +9,7 @@ import re
 import time
 import tracemalloc
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import gevent
@@ -243,6 +244,23 @@ def test_a_call_that_is_still_to_be_awaited_was_not_made(desk: Desk) -> None:
         desk.relay(send)
     [failed] = desk.outbox.failed()
     assert "asyncio.run()" in str(failed.error)
+
+
+def test_a_generator_does_not_count_as_delivered(desk):
+    def send(entry):
+        yield
+
+    desk.add(b"mail")
+    desk.relay(send)
+    assert len(desk.outbox.failed()) == 1
+
+
+def test_a_future_is_delivered_only_if_it_succeeds(desk):
+    desk.add(b"7", b"not a number")
+    with ThreadPoolExecutor(1) as pool:
+        desk.relay(lambda entry: pool.submit(int, entry.body))
+    assert desk.sql("SELECT answer FROM {outbox} WHERE sent IS NOT NULL") == [(b"7",)]
+    assert [entry.body for entry in desk.outbox.failed()] == [b"not a number"]
 
 
 @pytest.mark.parametrize("timeout", [gevent.Timeout, asyncio.CancelledError])
