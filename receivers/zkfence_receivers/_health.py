@@ -17,11 +17,12 @@ def check_health(receiver: Receiver) -> None:
     getattr(receiver, "_check_health", lambda: trial_claim(receiver))()
 
 
-def trial_claim(receiver: Receiver, resource: str = RESOURCE) -> None:
-    """Claim a reserved resource. It has a mark and no data. Listeners are not notified."""
+def trial_claim(receiver: Receiver, resource: str = RESOURCE, *, write: bool = False) -> None:
+    """Claim a reserved resource, and optionally write and delete its data. Listeners are not notified."""
     mark = receiver.mark(resource)
     stamp = Stamp(Token(1 if mark is None else mark.token + 1), LOCK)  # stores do not rewrite an unchanged mark
     with suppress(StaleToken):  # a concurrent health check has just succeeded
-        receiver.perform(Request(resource, Action.CLAIM, stamp))
+        for action in (Action.CLAIM, Action.WRITE, Action.DELETE) if write else (Action.CLAIM,):
+            receiver.perform(Request(resource, action, stamp))
     # Looking up a resource that has no mark takes other permissions, such as s3:ListBucket.
     receiver.perform(read_beside_holder(f"{RESOURCE}-unclaimed", None))

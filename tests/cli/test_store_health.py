@@ -48,7 +48,7 @@ def server() -> Iterator[LocalRedis]:
         yield server
 
 
-@pytest.mark.parametrize("rules", ["resetkeys ~other:*", "-set", "-exists", "-@scripting"])
+@pytest.mark.parametrize("rules", ["resetkeys ~other:*", "-set", "-exists", "-@scripting", "-mset", "-strlen"])
 def test_a_redis_user_without_a_permission(server: LocalRedis, rules: str) -> None:
     url = f"redis://app:pw@{server.host}:{server.port}?prefix=app"
     with server.client() as admin:
@@ -56,6 +56,14 @@ def test_a_redis_user_without_a_permission(server: LocalRedis, rules: str) -> No
         assert run("check", url).status == 0
         admin.execute_command("ACL", "SETUSER", "app", *rules.split())
     assert "lacks a permission" in failure("check", url)
+
+
+def test_a_full_redis_that_still_accepts_claims(server):
+    assert run("check", server.url).status == 0
+    with server.client() as admin:
+        assert admin.keys() == [b"zkfence:{zkfence-health}:mark"]
+        admin.config_set("maxmemory", 1)
+    assert "maxmemory" in failure("check", server.url)
 
 
 def test_a_permission_that_is_missing_on_one_cluster_node() -> None:

@@ -126,7 +126,7 @@ class RedisReceiver(Receiver):
 
     def _check_health(self) -> None:
         for resource in health_resources(self._client, self._prefix):
-            trial_claim(self, resource)
+            trial_claim(self, resource, write=True)  # claims succeed at maxmemory, and need fewer permissions
 
     def _handle(self, resource: str, stamps: Stamps) -> RedisHandle:
         allowed = AllowedKeys(self._prefix, resource, one_slot=isinstance(self._client, RedisCluster))

@@ -6,11 +6,15 @@
 local WHOLE_DATABASE = {SELECT = true, SWAPDB = true, FLUSHDB = true, FLUSHALL = true}
 
 -- Catches accidents, such as a cleanup that deletes keys by pattern. It is not a sandbox.
-local function guarded(call, prefix)
+local function guarded(call, mark)
+  local prefix, own = mark:match('^[^{]*{'), mark:sub(1, -#'mark' - 1)
+  local function is_protected(key)
+    return key:sub(1, #prefix) == prefix and (key:sub(1, #own) ~= own or key == mark or key == own .. 'resets')
+  end
   return function(name, ...)
     local forbidden = WHOLE_DATABASE[tostring(name):upper()] and name
     for _, word in ipairs({...}) do
-      forbidden = forbidden or type(word) == 'string' and word:sub(-6) == '}:mark' and word:sub(1, #prefix) == prefix and word
+      forbidden = forbidden or type(word) == 'string' and is_protected(word) and word
     end
     if forbidden then
       error('a fenced script must not use ' .. forbidden, 2)
@@ -30,8 +34,8 @@ define('script', {}, function(keys, argv)
   if unsaved then
     return takes_no_writes(unsaved.err) and unsaved or {'not-done', '0', unsaved.err}
   end
-  local input, prefix = cmsgpack.unpack(argv[4]), keys[1]:match('^[^{]*{')
-  local api = setmetatable({call = guarded(redis.call, prefix), pcall = guarded(redis.pcall, prefix)}, {__index = redis})
+  local input = cmsgpack.unpack(argv[4])
+  local api = setmetatable({call = guarded(redis.call, keys[1]), pcall = guarded(redis.pcall, keys[1])}, {__index = redis})
   local finished, result = pcall(user_script, input[1], input[2], api, api)
   local err = (not finished or type(error_of(result)) == 'string') and message_of(result)
   redis.set_repl(redis.REPL_ALL) -- the script may have changed it

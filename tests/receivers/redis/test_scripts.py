@@ -89,6 +89,8 @@ def test_only_the_current_writer_runs_it(client: redis.Redis, handle: RedisHandl
         ("return redis.error_reply('LOADING ' .. string.rep('long ', 200))", "long long"),
         ("return judge", "nonexistent global"),
         ("redis.call('DEL', unpack(redis.call('KEYS', '*')))", "must not use zkfence:{r}:mark"),
+        ("redis.call('SET', 'zkfence:{other}:data', 1)", "must not use zkfence:{other}:data"),
+        ("redis.call('DEL', 'zkfence:{r}:data', 'zkfence:{r}:resets')", "must not use zkfence:{r}:resets"),
         ("redis.pcall('select', 1)", "must not use select"),
     ],
 )
