@@ -121,6 +121,7 @@ def test_the_command_is_told_its_token_and_its_status_is_passed_on(
         ),
         (["report-7", "--", "/etc/passwd"], 126, "'/etc/passwd' cannot be executed"),
         (["--no-wait", "--", "nice", "sleep", "6"], 2, "the lock's name is missing before `--`"),
+        (["a", "--no-wait", "df", "-h"], 2, "put `--` before df"),
         (["--", "-nightly", "no-such-command"], 127, "command not found: 'no-such-command'"),
         (["report-7", "--store", "nowhere", "--", "true"], 2, "existing directory"),
         (["a", "--hold-at-least", "soon", "--", "true"], 2, "1h30m"),
@@ -420,6 +421,31 @@ def test_a_job_that_is_stopped_while_waiting_neither_runs_nor_blocks_others(star
     assert int(run.line()) > meanwhile.token
     run.process.send_signal(signal.SIGTSTP)
     eventually(run.is_stopped, "the job is stopped with its command")
+
+
+def test_a_background_writer_finishes_after_the_command_has_exited(start):
+    run = start(command=("sh", "-c", "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; echo flushed) & exit 3"))
+    assert run.end() == (3, "flushed\n", "")
+
+
+def test_a_background_process_that_does_not_finish_is_terminated_and_reported(start):
+    run = start(command=("sh", "-c", "sleep 1000 &"))
+    status, _, errors = run.end()
+    assert (status, "terminating sleep" in errors, run.family()) == (0, True, [])
+
+
+def test_a_lock_loss_that_cuts_off_a_background_writer_is_not_a_success(start, lock, zkfence_zk, zkfence_namespace):
+    path = f"{zkfence_namespace}/locks/a"
+    run = start(command=("sh", "-c", "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; echo; sleep 1000) &"))
+    assert run.line()
+    zkfence_zk.delete(path, recursive=True)
+    assert run.end()[0] == 123
+
+
+def test_a_denied_release_preserves_the_exit_status_and_frees_the_lock(start, lock):
+    status, _, errors = start("--acl", "world:anyone:crwa", command=("sh", "-c", "exit 3")).end()
+    assert (status, "AccessDenied" in errors, "Traceback" in errors) == (3, True, False)
+    assert lock.contenders() == []
 
 
 def test_closed_descriptors_stay_closed(zkfence_ensemble, zkfence_namespace):

@@ -52,6 +52,8 @@ def test_a_script_writes_and_reads_under_a_lock(shell, zookeeper):
         ("zkfence put -- sh -c 'echo partial; kill $PPID'", 143),
         ("zkfence put -- no-such-command", 1),
         ("echo partial | zkfence put", 2),
+        ("zkfence put df -h", 2),
+        ("zkfence get --path >&-", 1),
         ("ZKFENCE_RUN_STORE= zkfence put -- echo new", 2),
         ("ZKFENCE_TOKEN=4 zkfence put -- echo stale", 1),
         ("zkfence get missing", 3),

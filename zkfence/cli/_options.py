@@ -3,14 +3,27 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import typer
+import typer.core
 
 from zkfence_receivers._durations import seconds
 from zkfence_receivers.words import InvalidToken, Token
 
 _DOTTED: Final = re.compile(r"([0-9]{1,10})\.([0-9]{1,10})", re.ASCII)
+
+
+class WrapperCommand(typer.core.TyperCommand):
+    """A command that runs another one, given in its parameter ``words``."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        if "--" not in args:
+            found, *_ = self.make_parser(ctx).parse_args(list(args))
+            # Otherwise `zkfence run LOCK df -h` would print our help and report success without running anything.
+            if found.get("help") and isinstance(words := found.get("words"), tuple) and words:
+                raise typer.BadParameter(f"put `--` before {words[0]}, so that its options are passed to it", ctx)
+        return super().parse_args(ctx, args)
 
 
 def read_token(text: str) -> Token:

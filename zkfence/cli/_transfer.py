@@ -18,15 +18,18 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TimeElapsedColumn
 from zkfence_receivers import Handle, Receiver, Stamp, Token, ZkfenceError, open_receiver
 from zkfence_receivers.words import Stamps
 
+from ._options import WrapperCommand
 from ._output import refuse
 
 _CHUNK: Final = 2**20
 _RUN_STORE: Final = "ZKFENCE_RUN_STORE"
 _NO_DATA: Final = 3
 
+Parser = WrapperCommand  # `_app` looks it up
+
 
 def put(
-    command: Annotated[
+    words: Annotated[
         list[str] | None,
         typer.Argument(metavar="COMMAND", help="Command that prints the data, after --.", show_default=False),
     ] = None,
@@ -42,7 +45,7 @@ def put(
     """
     if not os.environ.get(_RUN_STORE):
         raise typer.BadParameter("put needs a lock and a store: zkfence run LOCK --store URL -- zkfence put ...")
-    if not command and not (sys.stdin and stat.S_ISREG(os.fstat(0).st_mode)):
+    if not words and not (sys.stdin and stat.S_ISREG(os.fstat(0).st_mode)):
         raise typer.BadParameter(
             "standard input must be a regular file, because a failed producer would publish truncated data. "
             "Instead of `COMMAND | zkfence put`, use `zkfence put -- COMMAND`"
@@ -52,8 +55,8 @@ def put(
         token, lock, holder, resource = (os.getenv(f"ZKFENCE_{n}", "") for n in ("TOKEN", "LOCK", "HOLDER", "RESOURCE"))
         # No new claim: it would hide that a restored store has lost the claim of `zkfence run`.
         with Handle(store, resource, Stamps(Stamp(Token.parse(token), lock, holder))).open("wb") as target:
-            if command:
-                _copy_output(command, target)
+            if words:
+                _copy_output(words, target)
             else:
                 _copy(sys.stdin.buffer, target, os.fstat(0).st_size)
 
@@ -74,6 +77,8 @@ def get(
     Under `zkfence run --store`, the resource and the store default to the claimed ones. The exit status is 3 if the
     resource has no data, and 1 for other failures.
     """
+    if sys.stdout is None:  # its descriptor would be reused, perhaps for the connection to the store
+        refuse("standard output is closed")
     with _opened(url) as store:
         snapshot = store.snapshot(resource)
         if snapshot is None:

@@ -12,10 +12,9 @@ from pathlib import Path
 from typing import Annotated, Any, Final
 
 import typer
-import typer.core
 
 from ..._config import Config
-from .._options import read_duration
+from .._options import WrapperCommand, read_duration
 from .._zookeeper import with_config
 from ._front import FAILED, Front, tell
 from ._hold import Wish
@@ -79,7 +78,7 @@ SignalMainOnly = Annotated[
 ]
 
 
-class Parser(typer.core.TyperCommand):
+class Parser(WrapperCommand):
     """Finds out whether the lock's name was forgotten: the command's first word would be taken for it."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -107,7 +106,11 @@ def run(
     hold_at_least: HoldAtLeast = 0,
     signal_main_only: SignalMainOnly = False,
 ) -> None:
-    """Run a command while holding a lock: zkfence run report-7 -- ./report.sh 7
+    """Run a command while holding a lock.
+
+    \b
+    Example:
+      zkfence run report-7 -- ./report.sh 7
 
     The fencing token is passed in ZKFENCE_TOKEN. If ZooKeeper becomes unreachable, the command and its descendants are
     terminated before another client can acquire the lock. To survive an outage, set --session-timeout to three times

@@ -6,16 +6,19 @@ import os
 import signal
 import threading
 import time
+from collections.abc import Callable
 from enum import Enum, auto
 from queue import Empty, SimpleQueue
 from typing import Final
+
+from zkfence_receivers.words import ZkfenceError
 
 from ..._errors import LockTimeout, NotConnected
 from ..._logging import get_logger
 from ..._signals import Closer
 from ._front import FAILED, Front
 from ._hold import Hold, Wish
-from ._processes import Command, adopt_orphans, descendants, disconnect, reap, rename, signal_each
+from ._processes import Command, adopt_orphans, descendants, disconnect, reap, rename, running_names, signal_each
 from ._signals import HANDLED, SUSPENDING
 from ._terminal import Terminal
 
@@ -27,6 +30,7 @@ NOT_GRANTED: Final = 124
 # Of the session timeout. A healthy session has about half of it left at least: the rest is for short outages.
 _TO_TIDY_UP: Final = 0.1  # between SIGTERM and SIGKILL
 _TO_DIE: Final = 0.05  # between SIGKILL and the deadline
+_BACKGROUND_GRACE: Final = 5.0  # seconds for the command's children to finish after it has exited
 _CLOSING: Final = 2.0  # seconds for a session that ends before its lock is granted
 _AGAIN: Final = 0.05  # seconds until whoever is still there is killed again
 _STUBBORN: Final = 100  # times, until that is worth a word
@@ -74,12 +78,17 @@ class Keeper:
             return int(ended.args[0])
         try:
             status = self._attend(hold, wish)
+            if status is not None and status < 128 and not self._await_background(hold):
+                status = None
         finally:  # also before an unexpected error is reported
             self._end_everybody(hold)
         self._terminal.take_back()
         if status is not None and status != 128 + signal.SIGINT:  # Ctrl-C may have reached only the command
             self._hold_until(hold, hold.acquired_at + wish.hold_at_least)
-        hold.close(answered=status is not None and _safe_for(hold) > 0)
+        try:
+            hold.close(answered=status is not None and _safe_for(hold) > 0)
+        except ZkfenceError as error:  # closing the session has freed the lock anyway
+            _log.error("%s: %s", type(error).__name__, error)
         return LOST if status is None else status
 
     # --- what happens ---------------------------------------------------------------------------------------------
@@ -173,9 +182,24 @@ class Keeper:
         else:
             self._command.send(signum)
 
-    def _hold_until(self, hold: Hold, end: float) -> None:
+    def _await_background(self, hold: Hold) -> bool:
+        """Let processes such as the ``gzip`` of ``exec > >(gzip > log)`` finish: shells do not wait for them. Returns
+        false if the lock is lost first."""
+        self._hold_until(hold, time.monotonic() + _BACKGROUND_GRACE, done=lambda: not running_names())
+        if self._front.shutdown.is_requested() or not (names := running_names()):
+            return True
+        _log.warning(
+            "terminating %s, which outlived the command: any output may be incomplete. Make the command wait for its "
+            "background processes or stop them",
+            ", ".join(names),
+        )
+        return _safe_for(hold) > 0
+
+    def _hold_until(self, hold: Hold, end: float, done: Callable[[], bool] = lambda: False) -> None:
         """Keep the lock after the command has exited."""
-        while not self._front.shutdown.is_requested() and (left := min(end - time.monotonic(), _safe_for(hold))) > 0:
+        while not (self._front.shutdown.is_requested() or done()):
+            if (left := min(end - time.monotonic(), _safe_for(hold))) <= 0:
+                return
             self._next(left)
 
     def _end_everybody(self, hold: Hold) -> None:

@@ -80,6 +80,16 @@ def descendants(but: Set[int] = frozenset()) -> set[int]:
     return found
 
 
+def running_names() -> list[str]:
+    """Reap the children that have exited, and return the distinct program names of the remaining descendants."""
+    list(reap())
+    names = set()
+    for pid in descendants():
+        with contextlib.suppress(OSError):  # it has just exited
+            names.add(Path(f"/proc/{pid}/comm").read_text(errors="replace").strip())
+    return sorted(names)
+
+
 def signal_each(pids: Iterable[int], signum: int) -> None:
     for pid in pids:
         with contextlib.suppress(ProcessLookupError, PermissionError):
