@@ -31,8 +31,8 @@ class Dataset:
     def stage(self, *, allow_empty: bool = False) -> Iterator[Stage]:
         """Yield a stage, whose ``path`` is an empty directory or a URL. On a clean exit, it replaces the dataset.
 
-        Any number of processes may write under ``stage.path``; wait for all of them inside the block. An exception
-        discards the stage. The commit copies no data and raises the same errors as `Handle.write`.
+        Any number of processes may write under ``stage.path``; close their files and wait for them inside the block. An
+        exception discards the stage. The commit copies no data and raises the same errors as `Handle.write`.
 
         A stage without files raises `StoreFailed`, unless ``allow_empty`` is set.
         """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import io
 import os
 from collections.abc import Callable, Iterator
@@ -37,7 +38,12 @@ class OpenOptions:
         if "b" in self.mode:
             return file
         # Not the locale's encoding: the reader is usually on another machine.
-        return io.TextIOWrapper(file, self.encoding or "utf-8", self.errors, self.newline)
+        encoding = self.encoding or "utf-8"
+        if file.seekable() or (codec := codecs.lookup(encoding).name) not in ("utf-16", "utf-32"):
+            return io.TextIOWrapper(file, encoding, self.errors, self.newline)
+        text = io.TextIOWrapper(file, f"{codec}-le", self.errors, self.newline)
+        text.write("\N{BYTE ORDER MARK}")  # TextIOWrapper omits it unless the file is seekable
+        return text
 
 
 class WriteBlock(io.IOBase):

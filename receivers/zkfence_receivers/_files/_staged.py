@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
+import signal
 import stat
 import sys
+import time
 from collections.abc import Iterator
 from concurrent.futures import Future
 from pathlib import Path
@@ -22,6 +25,8 @@ from ._root import Root
 from ._versions import DATA, MANIFEST, SEALED, STAGE, make_versions, remove_all
 
 _WRITEBACK: Final = 8 * 2**20
+_WRITER_POLLS: Final = 50
+_NOT_REGULAR: Final = "a stage must be a directory tree of regular files, without symbolic links"
 
 
 class FileStream(StagedStream):
@@ -90,17 +95,20 @@ class FileDataset(StagedDataset):
             sealed.mkdir(PRIVATE_FOLDER)
             self._stage.rename(data)  # from here on, a straggler's paths no longer lead into this version
             if not data.is_dir():
-                raise self._unsupported(data)
+                raise self._rejected(data, _NOT_REGULAR)
+            for path, status in _walk(data):  # before the manifest records sizes, which are final without a writer
+                if stat.S_ISREG(status.st_mode) and _has_writer(path):
+                    raise self._rejected(path, "it is still open for writing. Close it inside the stage's block")
             manifest = list_files(data)
             (sealed / MANIFEST).write_bytes(encode_manifest(manifest))
             tree = list(_walk(sealed))
             for path, status in tree:
                 if stat.S_ISDIR(status.st_mode):
                     path.chmod(directory_mode(self._root.file_mode))
-                elif stat.S_ISREG(status.st_mode):
+                elif not stat.S_ISREG(status.st_mode):
+                    raise self._rejected(path, _NOT_REGULAR)
+                elif status.st_nlink == 1:  # a hard link shares its mode with a file outside the stage
                     path.chmod(self._root.file_mode)
-                else:
-                    raise self._unsupported(path)
             for path, _ in tree:
                 sync_path(path)
         self.is_empty = not manifest
@@ -108,12 +116,28 @@ class FileDataset(StagedDataset):
     def discard(self) -> None:
         remove_all(self._resource, [self._stage, self._sealed])
 
-    def _unsupported(self, path: Path) -> StoreFailed:
-        return StoreFailed(
-            self._resource,
-            f"{self._resource!r}: cannot commit {self._stage / path.relative_to(self._sealed / DATA)}: a stage must be "
-            "a directory tree of regular files, without symbolic links. Nothing was changed",
-        )
+    def _rejected(self, path: Path, why: str) -> StoreFailed:
+        staged = self._stage / path.relative_to(self._sealed / DATA)
+        return StoreFailed(self._resource, f"{self._resource!r}: cannot commit {staged}: {why}. Nothing was changed")
+
+
+def _has_writer(path: Path) -> bool:
+    """Whether any process has the file open for writing, in which case Linux denies a read lease."""
+    if sys.platform != "linux":
+        return False
+    with path.open("rb", 0) as file:
+        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # if the lease is broken, the default SIGIO would kill us
+        for _ in range(_WRITER_POLLS):
+            try:
+                fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+                fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+            except BlockingIOError:
+                time.sleep(0.01)  # a child process has copies of our descriptors until its exec
+                continue
+            except OSError:  # no leases here, or another user's hard-linked file: readers detect a later change
+                pass
+            return False
+    return True
 
 
 def list_files(directory: Path) -> Manifest:

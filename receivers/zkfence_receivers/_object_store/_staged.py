@@ -78,11 +78,19 @@ class ObjectDataset(StagedDataset):
         self._resource = resource
         self._version = new_version(stamp)
         self.digest = self._version
-        self.path = connect().url(keys.datasets + self._version)
+        self._directory = keys.datasets + self._version
+        self.path = connect().url(self._directory)
 
     def seal(self) -> None:
         with translated(self._resource):
-            manifest = list_files(self._connect(), self._keys.datasets + self._version)
+            if self._connect().size(self._directory):  # no listing of the directory would include it
+                self._connect().delete(self._directory)
+                raise StoreFailed(
+                    self._resource,
+                    f"{self._resource!r}: data was written to stage.path itself, which is a directory. Nothing was "
+                    "changed. Write to f'{stage.path}/name' instead",
+                )
+            manifest = list_files(self._connect(), self._directory)
             raw = encode_manifest(manifest)
             self.body = Body(self._keys.bodies + self._version, len(raw), hashlib.sha256(raw).hexdigest())
             self._connect().put_body(self.body.key, raw)

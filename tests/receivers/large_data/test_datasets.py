@@ -4,7 +4,7 @@
 
 import os
 import subprocess
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -95,13 +95,34 @@ def test_a_straggler_cannot_open_a_committed_file(place, store, dataset):
 
 
 @on_files
-def test_a_straggler_with_an_open_file_is_detected(store, dataset):
-    with dataset.stage() as stage:
-        file = Path(stage.path, "part").open("wb")  # noqa: SIM115
-    with file:
-        file.write(b"late")
+def test_a_file_that_is_still_being_written_prevents_the_commit(store, dataset):
+    with (
+        ExitStack() as stragglers,
+        pytest.raises(StoreFailed, match="part"),
+        dataset.stage() as stage,
+        Path(stage.path, "part").open("wb") as file,  # closed before the commit, but not in the child
+    ):
+        stragglers.enter_context(subprocess.Popen("cat", stdin=subprocess.PIPE, stdout=file))
+    assert contents(store.snapshot("sales")) == OLD
+
+
+@on_files
+def test_a_hard_linked_file_keeps_its_mode_and_a_change_through_it_is_detected(place, store, dataset, tmp_path):
+    place.put(source := tmp_path / "source.csv", b"mine")
+    source.chmod(0o664)
+    with source.open("rb"), dataset.stage() as stage:  # readers do not prevent a commit
+        Path(stage.path, "part").hardlink_to(source)
+    assert (contents(store.snapshot("sales")), source.stat().st_mode & 0o777) == ({"part": b"mine"}, 0o664)
+    source.write_bytes(b"changed")
     with pytest.raises(StoreFailed, match="part"):
         store.snapshot("sales")
+
+
+@pytest.mark.parametrize("place", ["s3", "obstore"], indirect=True)
+def test_an_object_in_place_of_the_directory_prevents_the_commit(place, store, dataset):
+    with pytest.raises(StoreFailed, match="itself"), dataset.stage(allow_empty=True) as stage:
+        place.put(stage.path, b"data")
+    assert (contents(store.snapshot("sales")), place.versions()) == (OLD, 1)
 
 
 @pytest.mark.parametrize("place", ["s3", "obstore"], indirect=True)

@@ -91,6 +91,14 @@ def test_any_size_round_trips(handle, size):
     assert {copy.getvalue(), handle.read()} == {LARGE[:size]}
 
 
+@pytest.mark.parametrize("place", ["xattr"], indirect=True)
+@pytest.mark.parametrize("encoding", ["UTF16", "utf-32", "utf-16-be", "utf-8-sig"])
+def test_text_has_the_byte_order_mark_of_its_encoding(handle, encoding):
+    with handle.open("w", encoding=encoding) as file:
+        file.write("café")
+    assert handle.read() == "café".encode(encoding)
+
+
 def test_a_wrapper_that_closes_the_file_does_not_decide_the_outcome(place, handle):
     with suppress(KeyboardInterrupt), handle.open("wb") as file, io.TextIOWrapper(file) as text:
         file.write(LARGE)
