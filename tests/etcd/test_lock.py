@@ -325,6 +325,12 @@ def test_closing_the_client_notifies_its_holders_and_frees_their_locks(zkfence_e
     assert notified.empty()
 
 
+@pytest.mark.parametrize("take_away", [revoke, delete])
+def test_raise_if_lost_detects_a_loss_since_the_last_renewal(etcd, take_away):
+    with pytest.raises(LockLost), lock_of(etcd, raise_if_lost=True) as grant:
+        take_away(etcd, grant)
+
+
 def test_raise_if_lost_does_not_replace_the_error_of_the_block(etcd: EtcdClient) -> None:
     with pytest.raises(KeyError), lock_of(etcd, raise_if_lost=True):  # noqa: PT012
         etcd.close()

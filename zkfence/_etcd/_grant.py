@@ -223,6 +223,8 @@ class EtcdGrant(BlockingGrant):
 
     def _loss(self, error: BaseException | None) -> LockLost | None:
         is_wanted = self._raises_if_lost and error is None and os.getpid() == self._pid
+        if is_wanted and self.remaining():  # etcd does not notify a holder whose lease was revoked
+            self._renew(min(self._lease.ends_at, now() + _PATIENCE))
         return LockLost(self.lock_name, self._reason) if is_wanted and self.lost.is_set() else None
 
     def _start(self, callback: Callable[[EtcdGrant], object]) -> None:
@@ -255,11 +257,12 @@ class EtcdGrant(BlockingGrant):
             elif now() >= beat_at:
                 beat_at = now() + self._lease.interval
                 with contextlib.suppress(RuntimeError):  # no thread to be had: the next beat tries again
-                    threading.Thread(target=self._renew, name="zkfence-etcd-beat", daemon=True).start()
+                    until = self._lease.ends_at
+                    threading.Thread(target=self._renew, args=(until,), name="zkfence-etcd-beat", daemon=True).start()
 
-    def _renew(self) -> None:
+    def _renew(self, until: float) -> None:
         try:
-            is_there = self._lease.renew(self._lease.ends_at)
+            is_there = self._lease.renew(until)
         except LockError as error:
             _log.info("the lease of lock %r could not be renewed: %s", self.lock_name, error)
         else:
