@@ -424,8 +424,8 @@ def test_a_job_that_is_stopped_while_waiting_neither_runs_nor_blocks_others(star
 
 
 def test_a_background_writer_finishes_after_the_command_has_exited(start):
-    run = start(command=("sh", "-c", "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; echo flushed) & exit 3"))
-    assert run.end() == (3, "flushed\n", "")
+    run = start(command=("sh", "-c", "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; echo flushed) & exit 255"))
+    assert run.end() == (255, "flushed\n", "")
 
 
 def test_a_background_process_that_does_not_finish_is_terminated_and_reported(start):
@@ -434,12 +434,15 @@ def test_a_background_process_that_does_not_finish_is_terminated_and_reported(st
     assert (status, "terminating sleep" in errors, run.family()) == (0, True, [])
 
 
-def test_a_lock_loss_that_cuts_off_a_background_writer_is_not_a_success(start, lock, zkfence_zk, zkfence_namespace):
-    path = f"{zkfence_namespace}/locks/a"
+@pytest.mark.parametrize("status", [123, 143])
+def test_interrupting_a_background_writer_is_not_a_success(status, start, zkfence_zk, zkfence_namespace):
     run = start(command=("sh", "-c", "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; echo; sleep 1000) &"))
     assert run.line()
-    zkfence_zk.delete(path, recursive=True)
-    assert run.end()[0] == 123
+    if status == 123:
+        zkfence_zk.delete(f"{zkfence_namespace}/locks/a", recursive=True)
+    else:
+        run.process.terminate()
+    assert run.end()[0] == status
 
 
 def test_a_denied_release_preserves_the_exit_status_and_frees_the_lock(start, lock):

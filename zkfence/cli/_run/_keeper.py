@@ -78,8 +78,6 @@ class Keeper:
             return int(ended.args[0])
         try:
             status = self._attend(hold, wish)
-            if status is not None and status < 128 and not self._await_background(hold):
-                status = None
         finally:  # also before an unexpected error is reported
             self._end_everybody(hold)
         self._terminal.take_back()
@@ -160,8 +158,10 @@ class Keeper:
             self._command.start(hold.environment)
         while (left := _safe_for(hold)) > 0:
             for pid, status in reap():
-                if pid == self._command.pid and not os.WIFSTOPPED(status):
-                    return 128 + os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status)
+                if pid == self._command.pid and os.WIFSIGNALED(status):
+                    return 128 + os.WTERMSIG(status)
+                if pid == self._command.pid and os.WIFEXITED(status):
+                    return self._await_background(hold, os.WEXITSTATUS(status))
                 if pid == self._command.pid:
                     self._front.report(running=self._terminal.stopped(os.WSTOPSIG(status)))
             event = self._next(left)
@@ -182,18 +182,22 @@ class Keeper:
         else:
             self._command.send(signum)
 
-    def _await_background(self, hold: Hold) -> bool:
+    def _await_background(self, hold: Hold, status: int) -> int | None:
         """Let processes such as the ``gzip`` of ``exec > >(gzip > log)`` finish: shells do not wait for them. Returns
-        false if the lock is lost first."""
+        the command's ``status``, unless a shutdown or the loss of the lock interrupts them."""
+        if self._front.shutdown.is_requested():
+            return status
         self._hold_until(hold, time.monotonic() + _BACKGROUND_GRACE, done=lambda: not running_names())
-        if self._front.shutdown.is_requested() or not (names := running_names()):
-            return True
+        if not (names := running_names()):
+            return status
         _log.warning(
             "terminating %s, which outlived the command: any output may be incomplete. Make the command wait for its "
             "background processes or stop them",
             ", ".join(names),
         )
-        return _safe_for(hold) > 0
+        if _safe_for(hold) <= 0:
+            return None
+        return 128 + signal.SIGTERM if self._front.shutdown.is_requested() else status
 
     def _hold_until(self, hold: Hold, end: float, done: Callable[[], bool] = lambda: False) -> None:
         """Keep the lock after the command has exited."""
