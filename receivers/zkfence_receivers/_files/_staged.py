@@ -27,6 +27,10 @@ from ._versions import DATA, MANIFEST, SEALED, STAGE, make_versions, remove_all
 _WRITEBACK: Final = 8 * 2**20
 _WRITER_POLLS: Final = 50
 _NOT_REGULAR: Final = "a stage must be a directory tree of regular files, without symbolic links"
+_STILL_OPEN: Final = (
+    "a process still has it open for writing. Close it inside the stage's block. Workers of a process pool inherit the "
+    "files that are open when they fork, so shut the pool down inside the block or use the 'spawn' start method"
+)
 
 
 class FileStream(StagedStream):
@@ -98,7 +102,7 @@ class FileDataset(StagedDataset):
                 raise self._rejected(data, _NOT_REGULAR)
             for path, status in _walk(data):  # before the manifest records sizes, which are final without a writer
                 if stat.S_ISREG(status.st_mode) and _has_writer(path):
-                    raise self._rejected(path, "it is still open for writing. Close it inside the stage's block")
+                    raise self._rejected(path, _STILL_OPEN)
             manifest = list_files(data)
             (sealed / MANIFEST).write_bytes(encode_manifest(manifest))
             tree = list(_walk(sealed))

@@ -252,7 +252,7 @@ class OutcomeUnknown(ReceiverError):
             advice = "send the same payload again with the stamp of this error, or claim again and read the resource"
         super().__init__(
             resource,
-            f"{resource!r}: no response from the store ({reason}). Whether {what} was applied is unknown; {advice}",
+            f"{resource!r}: no confirmation from the store ({reason}). Whether {what} was applied is unknown; {advice}",
         )
         self.stamp = stamp
         self.reason = reason
