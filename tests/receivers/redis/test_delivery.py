@@ -332,7 +332,7 @@ def test_a_user_who_may_not_run_scripts(server: LocalRedis, direct: redis.Redis)
 @pytest.mark.parametrize("left", [("PING",), ("HELLO", 3), ("GET", "nothing")])
 def test_an_answer_that_nobody_has_read_is_not_taken_for_ours(server: LocalRedis, left: tuple[str | int, ...]) -> None:
     """As after a signal whose handler has raised: redis-py looks for such answers, but not under protocol 3."""
-    with server.client(protocol=3) as client:
+    with server.client(protocol=3, retry=Retry(NoBackoff(), 1)) as client:  # redis-py 5 does not retry by default
         handle = RedisReceiver(client).claim("r", stamp(7))
         pool = client.connection_pool
         changes: list[Callable[[], object]] = [lambda: handle.write(b"new"), handle.read, handle.delete, handle.read]
