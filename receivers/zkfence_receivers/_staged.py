@@ -12,7 +12,7 @@ class Staged(ABC):
     """An uncommitted version of a resource. Its methods raise only `ReceiverError`."""
 
     digest: str = ""
-    """Identifies the content, so that a retried commit is recognized. Set by `seal`."""
+    """Identifies the data by a hash or a unique name, so that a retried commit is recognized. Final after `seal`."""
 
     @abstractmethod
     def seal(self) -> None:

@@ -298,7 +298,7 @@ class Directory:
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """Content that may not fit in memory. A staged file, whose digest is known, is moved; any other is copied."""
+    """Content that may not fit in memory. A staged file, which has a `Staged.digest`, is moved; any other is copied."""
 
     directory: Directory
     name: str

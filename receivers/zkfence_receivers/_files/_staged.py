@@ -9,19 +9,17 @@ import stat
 import sys
 import time
 from collections.abc import Iterator
-from concurrent.futures import Future
 from pathlib import Path
 from typing import Final
 
 from .._manifest import Entry, Manifest, encode_manifest
 from .._staged import StagedDataset, StagedStream
 from .._sweep import new_version
-from .._threads import in_thread
 from ..words import Action, Stamp, StoreFailed
 from ..words._admit import begin_digest
 from ._directory import PRIVATE_FILE, PRIVATE_FOLDER, Source, directory_mode, sync_file, sync_path, write_all
 from ._errors import translated
-from ._root import Root
+from ._root import Keeping, Root
 from ._versions import DATA, MANIFEST, SEALED, STAGE, make_versions, remove_all
 
 _WRITEBACK: Final = 8 * 2**20
@@ -37,12 +35,12 @@ class FileStream(StagedStream):
     def __init__(self, root: Root, resource: str, stamp: Stamp) -> None:
         self._root = root
         self._resource = resource
-        self._hash = begin_digest(Action.WRITE)
-        self._unhashed = bytearray()
-        self._hashing: Future[None] | None = None
+        self.digest = version = new_version(stamp)
+        # Only a sidecar's crash recovery needs a hash of the content, and SHA-256 is slower than a fast disk.
+        self._hash = begin_digest(Action.WRITE) if root.keeping is Keeping.SIDECAR else None
         self._size = self._flushed = 0
         with translated(resource):
-            self._path = make_versions(root, resource) / f"{new_version(stamp)}{STAGE}"
+            self._path = make_versions(root, resource) / f"{version}{STAGE}"
             self._file = os.fdopen(os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_FILE), "wb", 0)
 
     @property
@@ -51,29 +49,20 @@ class FileStream(StagedStream):
 
     def write(self, data: memoryview) -> None:
         with translated(self._resource):
-            for start in range(0, len(data), _WRITEBACK):
-                chunk = data[start : start + _WRITEBACK]
-                write_all(self._file.fileno(), chunk)
-                self._unhashed += chunk
-                self._size += len(chunk)
-                if self._size - self._flushed >= _WRITEBACK:
-                    self._start_background_work()
-
-    def _start_background_work(self) -> Future[None]:
-        """Let hashing and the disk run while the producer does."""
-        if sys.platform == "linux":  # starts writeback without waiting for it
-            os.posix_fadvise(self._file.fileno(), self._flushed, 0, os.POSIX_FADV_DONTNEED)
-        if self._hashing is not None:
-            self._hashing.result()
-        self._hashing = in_thread(self._hash.update, self._unhashed)
-        self._unhashed, self._flushed = bytearray(), self._size
-        return self._hashing
+            write_all(self._file.fileno(), data)
+            self._size += len(data)
+            if sys.platform == "linux" and self._size - self._flushed >= _WRITEBACK:
+                # Starts writeback without waiting for it, so that the disk runs while the producer does.
+                os.posix_fadvise(self._file.fileno(), self._flushed, 0, os.POSIX_FADV_DONTNEED)
+                self._flushed = self._size
+        if self._hash is not None:
+            self._hash.update(data)
 
     def seal(self) -> None:
         with translated(self._resource), self._file:
-            self._start_background_work().result()
             sync_file(self._file.fileno())
-        self.digest = self._hash.hexdigest()
+        if self._hash is not None:
+            self.digest = self._hash.hexdigest()
 
     def discard(self) -> None:
         with translated(self._resource):

@@ -9,8 +9,8 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from typing import TYPE_CHECKING, Any, Final
 
-from .._threads import in_thread
 from ._objects import PART, Upload
+from ._threads import in_thread
 
 if TYPE_CHECKING:
     from types_boto3_s3 import S3Client

@@ -8,10 +8,10 @@ from concurrent.futures import wait
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from .._threads import in_thread
 from ._errors import Failed, Kind
 from ._objects import Objects
 from ._pointer import probe_key
+from ._threads import in_thread
 
 _AT_ONCE: Final = 5  # writers in a burst; boto3 has ten connections
 _START: Final = 10.0  # seconds that they wait for each other
