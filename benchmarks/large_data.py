@@ -31,6 +31,9 @@ if TYPE_CHECKING:
     from types_boto3_s3 import S3Client
 
 MIB: Final = 2**20
+# Seconds. A hypervisor may reclaim free memory, which is then several times slower to use as page cache. Without a
+# rest, the rate of a large copy depends on how recently the previous one was deleted.
+_REST: Final = 10
 
 
 @dataclass(frozen=True)
@@ -102,6 +105,7 @@ def _stream_row(kind: str, mebibytes: int, rounds: int) -> str:
         source.truncate(mebibytes * MIB)
         for number in range(rounds):
             for write in (_fenced, _plain)[:: -1 if number % 2 else 1]:
+                time.sleep(_REST if kind == "files" and mebibytes >= 1024 else 0)
                 with _empty(kind) as place, multiprocessing.get_context("spawn").Pool(1) as process:
                     took, peak = process.apply(_with_peak, (write, place, Path(source.name)))
                 seconds[write].append(took)
