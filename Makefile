@@ -96,10 +96,10 @@ bench-locks: ## Compare lock performance with kazoo and Curator; writes to build
 bench-receivers: test-setup ## Compare fenced and unfenced writes at equal durability (10 minutes)
 	@$(BIN)/python -m benchmarks.receivers $(ARGS)
 
-bench-large-data: test-setup ## Compare streams with plain copies, and time dataset commits (30 minutes, 18 GiB of disk)
+bench-large-data: test-setup ## Compare streams with plain copies, and time dataset commits (20 minutes, 18 GiB of disk)
 	@$(BIN)/python -m benchmarks.large_data $(ARGS)
 
-bench-scale: test-setup ## Measure how time and memory scale with contenders, lock names and data size (10 minutes)
+bench-scale: test-setup ## Measure how time and memory scale with contenders, lock names and data size (2 minutes)
 	@$(BIN)/python -m benchmarks.scale $(ARGS)
 
 docs: setup ## Build the documentation site in build/site; fails on broken references

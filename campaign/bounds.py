@@ -87,7 +87,7 @@ def _terminated_holder(servers: BoundsServers, tries: int) -> Iterator[Bound]:
             began = _lease.now()
             holder.stop()
             seconds.append(next_grant.result() - began)
-    yield Bound("a holder is told to end (SIGTERM)", "until the next grant", 0.25, seconds)
+    yield Bound("a holder receives SIGTERM", "until the next grant", 0.25, seconds)
 
 
 def _cut_off_holder(servers: BoundsServers, tries: int) -> Iterator[Bound]:
@@ -108,9 +108,9 @@ def _cut_off_holder(servers: BoundsServers, tries: int) -> Iterator[Bound]:
                 for holder in (*listening, *calling):
                     holder.kill()
         name = cut_off.__name__.replace("_", " ")
-        yield Bound(f"a holder is cut off: {name}", "from its deadline until it is told", 0.0, late)
+        yield Bound(f"a holder is cut off: {name}", "from its deadline until it is notified", 0.0, late)
     yield Bound("… in all these ways", "from the deadline until its last guarded call that succeeds", 0.0, let_through)
-    yield Bound("… by links", "from the next grant until it is told", 0.0, after_grant)
+    yield Bound("… by connection faults", "from the next grant until it is notified", 0.0, after_grant)
 
 
 def _shares(tries: int) -> Iterator[int]:
@@ -141,7 +141,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     for name, value in _machine.describe().items():
         screen.print(f"[bold]{name}[/bold]: {value}", highlight=False)
     table = Table("fault", "seconds")
-    for heading in ("tries", "median", "worst", "bound", "kept"):
+    for heading in ("trials", "median", "worst", "bound", "met"):
         table.add_column(heading, justify="right")
     bounds = []
     for bound in measure(tries):
