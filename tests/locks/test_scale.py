@@ -150,9 +150,11 @@ def test_a_full_session_ends_and_the_ensemble_lives(ensemble: LocalEnsemble) -> 
     client.close()
     ensemble.wait_for_quorum()
     for node in ensemble.nodes:
-        with zkfence.connect(node.address) as other:
-            lock = FencedLock(other, "000000".ljust(220, "x"))
-            assert lock.acquire(timeout=60).token > held[0].token
+        with (
+            zkfence.connect(node.address) as other,
+            FencedLock(other, "000000".ljust(220, "x")).acquire(timeout=60) as grant,
+        ):
+            assert grant.token > held[0].token
 
 
 # --- what a held lock takes in the client -----------------------------------------------------------------------
@@ -211,8 +213,11 @@ def test_a_hundred_thousand_locks_are_held_over_several_sessions(ensemble: Local
         client.stop()
         client.close()
     ensemble.wait_for_quorum()
-    with zkfence.connect(ensemble.hosts) as other:
-        assert FencedLock(other, "reports/000000", namespace="/m").acquire(timeout=60).token > grants[0].token
+    with (
+        zkfence.connect(ensemble.hosts) as other,
+        FencedLock(other, "reports/000000", namespace="/m").acquire(timeout=60) as grant,
+    ):
+        assert grant.token > grants[0].token
 
 
 def resident_bytes() -> int:
