@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import threading
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -12,7 +11,9 @@ from typing import Any, Final
 from kazoo.security import ACL
 
 from zkfence_receivers._durations import seconds
-from zkfence_receivers._secrets import secret
+from zkfence_receivers._paths import local_path
+from zkfence_receivers._secrets import Secret, input_file, secret
+from zkfence_receivers._settings_text import boolean, check_text, variable
 
 from ._acl_text import parse_acl
 from ._client._hosts import read_hosts
@@ -38,7 +39,6 @@ VARIABLES: Final = {
 }
 _SECRETS: Final = ("acl", "auth", "sasl", "keyfile_password")  # an ACL can contain unsalted password hashes
 _NEED_TLS: Final = ("ca", "certfile", "keyfile", "keyfile_password")
-_BOOLEANS: Final = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
 # The session timeout is sent in milliseconds, as a signed 32-bit integer.
 _MAX_SECONDS: Final = {"session_timeout": 2**31 / 1000 - 1, "connect_timeout": threading.TIMEOUT_MAX}
 
@@ -54,36 +54,48 @@ class Config:
     acl: Sequence[ACL] | None = field(default=None, repr=False)
     auth: Sequence[tuple[str, str]] = field(default=(), repr=False)
     sasl: Mapping[str, str] | None = field(default=None, repr=False)
-    tls: bool = False
+    tls: bool | SSLContext = False
     ca: File | None = None
     certfile: File | None = None
     keyfile: File | None = None
     keyfile_password: str | None = field(default=None, repr=False)
     check_hostname: bool = True
     verify: bool = True
+    secrets: Mapping[str, Secret] = field(default_factory=dict, repr=False, compare=False)  # from the environment
+
+    def credentials(self) -> tuple[Sequence[tuple[str, str]], Mapping[str, str] | None]:
+        """Return ``auth`` and ``sasl``. Reads their files on every call, and raises `ValueError` if one is unusable."""
+        return self._current("auth"), self._current("sasl")
 
     def tls_context(self) -> SSLContext | None:
-        """Reads the files on every call, so that a new client uses renewed certificates."""
-        files = {name: getattr(self, name) for name in _NEED_TLS if getattr(self, name) is not None}
+        """Reads the files on every call, and raises `ValueError` or `OSError` if one is unusable."""
+        files = {name: self._current(name) for name in _NEED_TLS if getattr(self, name) is not None}
+        if isinstance(self.tls, SSLContext):
+            if unused := [*files, *(name for name in ("check_hostname", "verify") if not getattr(self, name))]:
+                raise ValueError(f"tls=SSLContext cannot be combined with {', '.join(unused)}: configure the context")
+            return self.tls
         if files and not self.tls:
             raise ValueError(f"TLS is required for {', '.join(files)}: set tls=True, --zk-tls or ZKFENCE_ZK_TLS=1")
         return tls_context(**files, check_hostname=self.check_hostname, verify=self.verify) if self.tls else None
+
+    def _current(self, name: str) -> Any:
+        return parse(name, self.secrets[name](), VARIABLES[name]) if name in self.secrets else getattr(self, name)
 
 
 def load(arguments: Mapping[str, Any], *, environment: bool) -> Config:
     """Settings that are missing or ``None`` come from the environment, if it is enabled, and then from the defaults."""
     values = {name: _validate(name, value) for name, value in arguments.items() if value is not None}
-    overridden = {*values, *(() if values.get("tls", True) else _NEED_TLS)}
-    for name, variable in VARIABLES.items():
+    overridden = {*values, *(() if values.get("tls", True) is True else (*_NEED_TLS, "check_hostname"))}
+    secrets = {}
+    for name, source in VARIABLES.items():
         if environment and name not in overridden:
-            text = secret(variable) if name in _SECRETS else os.environ.get(variable)
-            if text := (text or "").rstrip("\r\n"):  # a Kubernetes secret that was made from a file ends in a newline
-                if name == "namespace" and text != text.rstrip():  # its locks would not exclude the intended ones
-                    raise ValueError(f"{variable}: remove the whitespace at the end of {text!r}")
-                values[name] = parse(name, text, variable)
+            if name in _SECRETS and (found := secret(source)):
+                secrets[name] = found
+            if text := secrets[name]() if name in secrets else variable(source):
+                values[name] = parse(name, text, source)
     if "hosts" not in values:
         raise ValueError("no ZooKeeper hosts are configured: set ZKFENCE_ZK, or pass hosts (--zk on the command line)")
-    return Config(**values)
+    return Config(**values, secrets=secrets)
 
 
 def namespace_of(client: object, namespace: str | None) -> str:
@@ -93,6 +105,12 @@ def namespace_of(client: object, namespace: str | None) -> str:
 
 def parse(name: str, text: str, source: str) -> Any:
     """Convert the text of the flag or variable ``source``. Errors never quote a secret."""
+    if name in ("ca", "certfile", "keyfile"):
+        input_file(text, source)
+    elif name == "namespace":
+        check_text(text, source)
+    elif name not in _SECRETS:  # whitespace has never had a meaning in these
+        check_text(" ".join(text.split()), source)
     try:
         return _validate(name, _from_text(name, text))
     except ValueError as error:
@@ -102,7 +120,7 @@ def parse(name: str, text: str, source: str) -> Any:
 def _from_text(name: str, text: str) -> object:
     match name, text.split(":", 1 if name == "auth" else 2):
         case "auth", [scheme, credential]:
-            return [(scheme, credential)]
+            return [(check_text(scheme, "the scheme"), credential)]
         case "auth", _:
             raise ValueError("expected SCHEME:CREDENTIAL, such as digest:user:password")
         case "sasl", ["DIGEST-MD5", username, password]:
@@ -111,17 +129,21 @@ def _from_text(name: str, text: str) -> object:
             return dict(zip(("mechanism", "service", "principal"), parts, strict=False))
         case "sasl", _:
             raise ValueError("expected DIGEST-MD5:USER:PASSWORD or GSSAPI[:SERVICE[:PRINCIPAL]]")
-        case "tls" | "check_hostname", _:
-            if text.lower() not in _BOOLEANS:
-                raise ValueError(f"expected one of {', '.join(_BOOLEANS)}, got {text!r}")
-            return _BOOLEANS[text.lower()]
+        case "session_timeout" | "connect_timeout", _:
+            return text.strip()
     return text
 
 
 def _validate(name: str, value: Any) -> Any:
     match name:
         case "hosts":
-            return read_hosts(value)
+            return check_text(read_hosts(value), "the connection string")
+        case "tls" if isinstance(value, SSLContext):
+            return value
+        case "tls" | "check_hostname" | "verify":
+            return boolean(value, name)
+        case "ca" | "certfile" | "keyfile":
+            return local_path(value).absolute()  # it is read again later, perhaps from another directory
         case "namespace":
             return Layout(value).namespace
         case "session_timeout" | "connect_timeout":

@@ -15,7 +15,8 @@ Source layout, for maintainers:
   ``_sweep`` decides which versions can be removed.
 - SQL: ``_outbox`` is the transactional outbox, ``_orm`` integrates SQLAlchemy and Django, ``_delivery`` handles lost
   responses, and ``_open_blocks`` tracks open transactions.
-- Configuration: ``_urls``, ``_paths`` and ``_durations`` parse arguments, and ``_secrets`` reads secrets.
+- Configuration: ``_urls``, ``_paths`` and ``_durations`` parse arguments, ``_settings_text`` checks text and
+  booleans, and ``_secrets`` reads secrets.
 - Monitoring: ``events`` defines events, ``_telling`` emits them for requests, ``_listeners`` delivers them, and
   ``_health`` is the health check.
 - Support: ``_mark_cache`` caches recent marks, ``_http_connections`` pools HTTP connections, ``_fork`` handles forked

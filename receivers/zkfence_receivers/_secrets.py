@@ -1,31 +1,79 @@
-"""Secrets from the environment, or from files as Docker and Kubernetes mount them."""
+"""Secrets from the environment, or from files as Docker and Kubernetes mount and renew them."""
 
 from __future__ import annotations
 
+import codecs
+import logging
 import os
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
+from typing import Final, Generic, TypeAlias, TypeVar
+
+from ._settings_text import check_text, trimmed, variable
+
+T = TypeVar("T")
+Secret: TypeAlias = Callable[[], str]  # returns the current value; raises ValueError
+
+_log: Final = logging.getLogger("zkfence.secrets")
 
 
-def secret(name: str) -> str | None:
-    """Return the environment variable ``name``, or the content of the file that ``name + "_FILE"`` points to.
+def secret(name: str) -> Secret | None:
+    """Return the environment variable ``name``, or the file that ``name + "_FILE"`` points to.
 
     Empty variables count as unset. Raises `ValueError` if both are set, or if the file is unreadable or empty.
     """
-    value, path = os.environ.get(name), os.environ.get(f"{name}_FILE")
+    value, path = variable(name), variable(f"{name}_FILE")
     if value and path:
         raise ValueError(f"both {name} and {name}_FILE are set: unset one of them")
-    return read_secret(path, f"{name}_FILE") if path else value or None
+    return secret_file(path, f"{name}_FILE") if path else (lambda: value) if value else None
 
 
-def read_secret(path: str | os.PathLike[str], what: str) -> str:
-    """Return the content of a file without trailing newlines. ``what`` names the setting in errors."""
+def secret_file(path: str, what: str) -> Secret:
+    """``what`` names the setting in errors. A pipe is read only once."""
+    file = input_file(path, what)
+    value = _read(file, what)
+    return partial(_read, file, what) if file.is_file() else lambda: value
+
+
+def input_file(path: str, what: str) -> Path:
+    """Return a path that survives a change of directory. Symbolic links are kept, because a renewal replaces them."""
+    file = Path(os.path.expanduser(path)).absolute()  # noqa: PTH111  # pathlib would quote an unknown user
+    if not os.path.exists(file):  # noqa: PTH110  # also false for a name that is too long
+        check_text(path, what)
+    return file
+
+
+def _read(file: Path, what: str) -> str:
     # The path is left out of the messages: a common mistake is to put the secret itself there.
     try:
-        value = Path(path).expanduser().read_text(encoding="utf-8").rstrip("\r\n")
+        data = file.read_bytes()
+        text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8")
     except OSError as error:
         raise ValueError(f"cannot read the file that {what} points to: {error.strerror}") from None
     except UnicodeError:
-        raise ValueError(f"the file that {what} points to is not UTF-8 text") from None
-    if not value:
+        text = "\0"
+    if "\0" in text:  # also UTF-16 without a byte order mark
+        raise ValueError(f"the file that {what} points to is not UTF-8 text")
+    if not trimmed(text):
         raise ValueError(f"the file that {what} points to is empty")
-    return value
+    return trimmed(text)
+
+
+class Renewable(Generic[T]):
+    """A value that is loaded from files on every call. Only the constructor raises the errors of ``load``.
+
+    Later, the last usable value is returned instead: a file may be half-renewed, or deleted after the start.
+    """
+
+    def __init__(self, load: Callable[[], T]) -> None:
+        self._load, self._value, self._is_failing = load, load(), False
+
+    def __call__(self) -> T:
+        try:
+            self._value, self._is_failing = self._load(), False
+        except (OSError, ValueError) as error:
+            if not self._is_failing:
+                _log.warning("cannot reload a secret or certificate, so the previous one stays in use: %s", error)
+            self._is_failing = True
+        return self._value

@@ -79,7 +79,7 @@ def test_an_existing_path_is_taken_literally(tmp_path: Path, name: str) -> None:
         ("http://HOST?key=s3cret", "key_file"),
         ("file:new?mode=640", "file_mode"),
         ("new.db?durability=yes", "verify or asserted"),
-        ("redis://HOST?prefix=a ", "ends with a space"),
+        ("redis://HOST?prefix=a ", "a space"),
         ("s3://bucket/prefix?endpoint_url=http://HOST\n", "newline"),
         ("file:new\r", "newline"),
         ("./misspelt", "does not exist"),

@@ -13,7 +13,10 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import sys
+from pathlib import Path
 from typing import Final
 
 from ._plain import write_plainly
@@ -26,6 +29,7 @@ _EXTRA: Final = frozenset({"typer", "rich"})
 def main() -> None:
     """Run the command line and exit with its status, or with 2 if the extra is not installed."""
     write_plainly(sys.stdout)
+    _undo_locale_coercion()
     try:
         from ._app import app
 
@@ -42,3 +46,12 @@ def main() -> None:
             "    pip install 'zkfence[cli]'\n"
         )
         sys.exit(2)
+
+
+def _undo_locale_coercion() -> None:
+    """In the C locale, Python sets LC_CTYPE at startup (PEP 538), which the user's commands must not inherit."""
+    if os.environ.get("LC_CTYPE") in ("C.UTF-8", "C.utf8", "UTF-8"):
+        with contextlib.suppress(OSError):  # only Linux keeps the original environment
+            original = Path("/proc/self/environ").read_bytes().split(b"\0")
+            del os.environ["LC_CTYPE"]
+            os.environb.update(each.partition(b"=")[::2] for each in original if each.startswith(b"LC_CTYPE="))

@@ -18,6 +18,7 @@ import typer
 from zkfence_receivers import Receiver, Stamp
 from zkfence_receivers._http import _wire
 from zkfence_receivers._paths import local_path
+from zkfence_receivers._secrets import Renewable
 from zkfence_receivers._urls._open import GATEWAY_KEY, gateway_key
 
 from .._admin import is_current
@@ -117,7 +118,10 @@ def _serve(
         refuse(str(error) if "zkfence[" in str(error) else "serve needs uvicorn: pip install 'zkfence[gateway]'")
     if tls is not None:
         tls = local_path(tls)
-        _check_certificate(tls)
+        try:
+            certificate = Renewable(partial(_tls_context, tls.absolute()))
+        except OSError as error:  # OpenSSL's too
+            refuse(f"--tls: {tls} must be a PEM file with a certificate and its private key ({error})")
     try:
         application = gateway(receiver, key=key, max_bytes=max_bytes, is_current=is_current)
     except ValueError as error:
@@ -137,6 +141,8 @@ def _serve(
             backlog=crowd.at_once,
         )
         config.load()
+        if config.ssl:  # OpenSSL calls this in every handshake, also without a server name
+            config.ssl.sni_callback = lambda connection, *_: setattr(connection, "context", certificate())
         config.http_protocol_class = crowd.watched(config.http_protocol_class)
         server = uvicorn.Server(config)
 
@@ -152,11 +158,10 @@ def _serve(
         server.run([listener])
 
 
-def _check_certificate(path: Path) -> None:
-    try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(path)
-    except OSError as error:  # OpenSSL's too
-        refuse(f"--tls: {path} must be a PEM file with a certificate and its private key ({error})")
+def _tls_context(path: Path) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(path)
+    return context
 
 
 def _listening(host: str, port: int) -> socket.socket:

@@ -14,6 +14,7 @@ from typing import Final
 
 from .._health import LOCK, RESOURCE, check_health
 from .._receiver import Receiver, Reply, Request
+from .._secrets import Secret
 from .._telling import telling
 from ..words import Action, InvalidStamp, Stamp, StoreFailed, Token, ZkfenceError
 from ._endpoints import answer_refusal, check_lease
@@ -57,7 +58,7 @@ _log: Final = logging.getLogger("zkfence.gateway")
 def gateway(
     receiver: Receiver,
     *,
-    key: str | None = None,
+    key: str | Callable[[], str] | None = None,
     max_bytes: int = MAX_BYTES,
     is_current: Callable[[Stamp], bool] | None = None,
 ) -> Starlette:
@@ -66,8 +67,9 @@ def gateway(
     Clients get the receiver's guarantees without having the store's credentials, so they cannot bypass the fence.
     `HttpReceiver` is the Python client; ``zkfence docs gateway`` describes the HTTP API and the health check.
 
-    ``key`` is a secret that requests must send as ``Authorization: Bearer …``. Without it, any client that can reach
-    the gateway can read, write and forge tokens. ``max_bytes`` limits the request body, which is buffered in memory.
+    ``key`` is a secret that requests must send as ``Authorization: Bearer …``, or a function that returns the
+    current secret. Without it, any client that can reach the gateway can read, write and forge tokens. ``max_bytes``
+    limits the request body, which is buffered in memory.
 
     ``is_current``, usually ``functools.partial(zkfence.is_current, zk)``, is called in a thread before each claim and
     write. A client that has lost its lock gets `LeaseOver`; if the function raises, the response is 503. Marks are
@@ -90,10 +92,10 @@ def gateway(
 
 class _Endpoints:
     def __init__(
-        self, receiver: Receiver, key: str | None, max_bytes: int, is_current: Callable[[Stamp], bool] | None
+        self, receiver: Receiver, key: str | Secret | None, max_bytes: int, is_current: Callable[[Stamp], bool] | None
     ) -> None:
         self._receiver = receiver
-        self._authorization = None if key is None else authorization(key).encode()
+        self._authorization = None if key is None else authorization(key)
         self._max_bytes = max_bytes
         self._is_current = is_current
         self._health_lock = threading.Lock()
@@ -168,7 +170,7 @@ class _Endpoints:
 
     def _authorize(self, asked: requests.Request) -> None:
         given = asked.headers.get("Authorization", "").encode("latin-1")
-        if self._authorization is not None and not hmac.compare_digest(given, self._authorization):
+        if self._authorization is not None and not hmac.compare_digest(given, self._authorization().encode()):
             raise HTTPException(401, "the gateway key is missing or wrong", {"WWW-Authenticate": "Bearer"})
 
     async def _body(self, asked: requests.Request) -> bytes:

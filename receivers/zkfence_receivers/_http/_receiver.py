@@ -9,6 +9,7 @@ except ImportError as error:
 
 import os
 import ssl
+from collections.abc import Callable
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -40,21 +41,28 @@ _CHANGES: Final = frozenset({Action.WRITE, Action.DELETE})
 class HttpReceiver(Receiver):
     """A client for the store behind a `gateway`, with the same guarantees and errors as the store itself.
 
-    ``url`` is the gateway's base URL, and ``key`` its secret, if it requires one. Pass an SSL context as ``tls`` for a
-    private CA or a client certificate. ``timeout`` is the connect and read timeout, in seconds or as a duration such as
-    ``"30s"``.
+    ``url`` is the gateway's base URL, and ``key`` its secret, if it requires one, or a function that returns the
+    current secret. Pass an SSL context as ``tls`` for a private CA or a client certificate. ``timeout`` is the connect
+    and read timeout, in seconds or as a duration such as ``"30s"``.
 
     If the connection is lost, a write with a numbered stamp (as handles send) is retried once and applied at most once.
     Marks cannot be reset through a gateway: run ``zkfence receiver reset-mark`` on the store.
     """
 
     def __init__(
-        self, url: str, *, key: str | None = None, tls: ssl.SSLContext | None = None, timeout: Duration | None = 60.0
+        self,
+        url: str,
+        *,
+        key: str | Callable[[], str] | None = None,
+        tls: ssl.SSLContext | None = None,
+        timeout: Duration | None = 60.0,
     ) -> None:
         scheme, self._host, self._port, self._path = _parts(url)
         if tls is not None and scheme != "https":
             raise ValueError("tls and the ssl_* options require an https:// URL")
-        self._headers = {} if key is None else {"Authorization": authorization(key)}
+        if tls is not None and not hasattr(tls, "wrap_socket"):
+            raise TypeError(f"tls must be an SSLContext, such as ssl.create_default_context(), got {tls!r}")
+        self._authorization = None if key is None else authorization(key)
         self._tls = tls or ssl.create_default_context() if scheme == "https" else None
         limit = None if timeout is None else seconds(timeout, "timeout")
         self._timeout = urllib3.Timeout(connect=limit, read=limit)
@@ -156,12 +164,14 @@ class HttpReceiver(Receiver):
         if self._owner != os.getpid():
             self._connect()  # a forked child: both would read each other's answers
         target = f"{self._path}{path}?{query_for(resource)}"
+        if self._authorization:
+            headers = headers | {"Authorization": self._authorization()}
         try:
             return self._connections.request(
                 method,
                 target,
                 body=body,
-                headers=self._headers | headers,
+                headers=headers,
                 timeout=self._timeout,
                 retries=False,  # nor redirections
             )

@@ -9,6 +9,7 @@ from typing import Any, Final
 from urllib.parse import quote, unquote_to_bytes
 
 from .._receiver import Reply, Request
+from .._secrets import Renewable, Secret
 from ..words import (
     CLAIMS,
     Action,
@@ -88,8 +89,12 @@ def refusal_headers(status: int) -> dict[str, str]:
     return FRESH | ({"Retry-After": "1"} if status == 503 else {})
 
 
-def authorization(key: str) -> str:
+def authorization(key: str | Secret) -> Secret:
     """The value of the header. Raises ValueError for a key that no header can carry; it is not in the message."""
+    return Renewable(lambda: _bearer(key() if callable(key) else key))
+
+
+def _bearer(key: str) -> str:
     if not (key and key.isascii() and key.isprintable() and " " not in key):
         raise ValueError("the gateway key is sent in a header, so it must be printable ASCII without whitespace")
     return f"Bearer {key}"

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import ssl
+from collections.abc import Callable
 from contextlib import ExitStack, closing
 from importlib import import_module
-from typing import Any, Final
+from pathlib import Path
+from typing import Any, Final, Self
 
 from .._receiver import Receiver
-from .._secrets import read_secret, secret
+from .._secrets import Renewable, Secret, input_file, secret, secret_file
 from ._parse import StoreUrl
 
 GATEWAY_KEY: Final = "ZKFENCE_GATEWAY_KEY"
@@ -36,9 +38,10 @@ def open_receiver(url: str | os.PathLike[str]) -> Receiver:
     The scheme selects the receiver class, and the query sets its keyword arguments and the connection options
     (``zkfence docs configuration``). Closing the receiver also closes the client that was created for it.
 
-    Secret files are read once, by this call. A ``file:`` directory or an SQLite file is created if its parent exists; a
-    directory given as a plain path must exist. Servers are contacted by the first request, except that Redis is queried
-    immediately to detect a cluster, unless the URL has ``sentinel=`` or ``cluster=false``.
+    Secret files and certificates are read again for each new connection. A ``file:`` directory or an SQLite file is
+    created if its parent exists; a directory given as a plain path must exist. Servers are contacted by the first
+    request, except that Redis is queried immediately to detect a cluster, unless the URL has ``sentinel=`` or
+    ``cluster=false``.
 
     Raises `ValueError` for a malformed URL, an unknown option or an unreadable secret file, `ImportError` if the
     store's extra is not installed, and `StoreFailed` if Redis is unreachable.
@@ -50,20 +53,25 @@ def open_url(url: StoreUrl, *, verify: bool = True) -> Receiver:
     """With ``verify=False``, a store is not rejected for its durability settings."""
     kind = getattr(import_module("zkfence_receivers"), _RECEIVERS[url.kind])  # reports which extra is missing
     options = dict(url.options)  # the functions below remove the client's options, and the receiver gets the rest
-    if not verify and url.kind not in ("file", "gateway"):
+    if not verify and url.kind != "gateway":
         options["durability"] = "asserted"
     with ExitStack() as clients:
         arguments: list[object] = [url.address]
         if url.kind == "redis":
             from ._redis import connect
 
-            arguments = [connect(url.address, options, clients)]
+            arguments = [connect(url, options, clients)]
         elif url.kind == "s3":
             bucket, options["prefix"] = url.bucket_and_prefix()
             arguments = [clients.enter_context(closing(_s3_client(options))), bucket]
         elif url.kind == "objects":
             bucket, options["prefix"] = url.bucket_and_prefix()
             arguments = [_obstore(bucket, options.pop("endpoint_url", None), azure=url.address.startswith("az:"))]
+        elif url.kind == "mysql" and url.password:
+            from .._mysql._url import connecting_to
+
+            factory = Renewable(lambda: connecting_to(url.current_address()))
+            arguments = [lambda: factory()()]
         elif url.kind == "gateway":
             options.update(key=gateway_key(options.pop("key_file", None)), tls=_tls(options))
         receiver: Receiver = kind(*arguments, **options)
@@ -74,18 +82,35 @@ def open_url(url: StoreUrl, *, verify: bool = True) -> Receiver:
         return receiver
 
 
-def gateway_key(key_file: str | None = None) -> str | None:
-    return read_secret(key_file, "key_file") if key_file else secret(GATEWAY_KEY)
+def gateway_key(key_file: str | None = None) -> Secret | None:
+    return secret_file(key_file, "key_file") if key_file else secret(GATEWAY_KEY)
 
 
 def _tls(options: dict[str, Any]) -> ssl.SSLContext | None:
-    authority, certificate, key = (options.pop(name, None) for name in ("ssl_ca", "ssl_cert", "ssl_key"))
-    if not (authority or certificate or key):
-        return None
+    authority, certificate, key = (
+        input_file(options.pop(name), name) if name in options else None for name in ("ssl_ca", "ssl_cert", "ssl_key")
+    )
+    return _RenewedContext(lambda: _context(authority, certificate, key)) if authority or certificate or key else None
+
+
+class _RenewedContext(ssl.SSLContext):
+    """Wraps each new connection with a context that has the current certificates."""
+
+    def __new__(cls, _: Callable[[], ssl.SSLContext]) -> Self:
+        return super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
+
+    def __init__(self, load: Callable[[], ssl.SSLContext]) -> None:
+        self._current = Renewable(load)
+
+    def wrap_socket(self, *arguments: Any, **options: Any) -> ssl.SSLSocket:
+        return self._current().wrap_socket(*arguments, **options)
+
+
+def _context(authority: Path | None, certificate: Path | None, key: Path | None) -> ssl.SSLContext:
     try:
         context = ssl.create_default_context(cafile=authority)
-        if certificate or key:
-            context.load_cert_chain(certificate or key, key)
+        if chain := certificate or key:
+            context.load_cert_chain(chain, key)
     except OSError as error:
         raise ValueError(f"ssl_ca, ssl_cert and ssl_key must be readable PEM files: {error}") from error
     return context

@@ -15,7 +15,8 @@ from urllib.parse import quote, unquote
 
 from .._durations import seconds
 from .._paths import local_path
-from .._secrets import read_secret
+from .._secrets import secret_file
+from .._settings_text import boolean, check_text
 
 _SCHEMES: Final = {
     "redis": ("redis://", "rediss://", "unix://"),
@@ -35,11 +36,11 @@ _OPTIONS: Final = {
     "s3": "durability timeout retention put_options endpoint_url region",
     "objects": "durability timeout retention endpoint_url",
     "gateway": "timeout key_file ssl_ca ssl_cert ssl_key",
-    "file": "lock_timeout file_mode retention",
-    "sqlite": "lock_timeout durability",
+    "file": "lock_timeout file_mode retention durability read_only",
+    "sqlite": "lock_timeout durability read_only",
 }
 _TYPES: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
-    "cluster": ({"true": True, "false": False}.__getitem__, "true or false"),
+    **{name: (partial(boolean, what=name), "true or false") for name in ("cluster", "read_only")},
     "durability": ({"verify": "verify", "asserted": "asserted"}.__getitem__, "verify or asserted"),
     "file_mode": (partial(int, base=8), "an octal number such as 640"),
     "put_options": (lambda text: dict(json.loads(text)), "a JSON object"),
@@ -49,6 +50,8 @@ _RELATIVE_FILE: Final = re.compile(
     r"(?:^|&)(?:\w+file|ssl_?(?:ca|ca_certs|ca_path|cert|rootcert|crl|key))=(?![/~&]|%2[fF]|$|system(?:&|$))"
 )
 _URL: Final = re.compile(r"([\w+]+://)(?:([^:@/?#]*)(:[^@/?#]*)?@)?([^@?#]*)(\?[^@]*)?", re.ASCII)
+_PASSWORDS: Final = re.compile(r"(?<=://)[^/]*@|(?<=password=)[^&\r\n]*[^&\s]")
+_ESCAPE: Final = ", or percent-encode it in the URL if it is intended"
 
 
 class StoreUrl:
@@ -56,26 +59,33 @@ class StoreUrl:
 
     ``address`` is the path, or the URL as the driver takes it, **including the password**. ``options`` are the options
     that the driver does not take. ``flags`` are options from the command line, ``None`` if they were not given.
+    ``password`` reads ``password_file``, if the URL has one.
     """
 
     def __init__(self, text: str, kind: str | None = None, **flags: str | None) -> None:
         self.kind = kind or kind_of(text)
-        if text != text.rstrip() and text.startswith(_SCHEMES[self.kind]):  # as part of a prefix, it splits the fence
-            raise ValueError("the store URL ends with a space or a newline: remove it")
+        _check(text, self.kind)
         self.options: dict[str, Any] = {}
         self.address, query = _split(text, self.kind)
         for_driver = self._take_options(query)
         self.where = self.address if self.kind in ("file", "sqlite") else masked(text)
         for name, value in flags.items():
+            check_text(value or "", f"--{name.replace('_', '-')}", _ESCAPE)
             if value is not None and self.options.setdefault(name, value) != value:
                 raise ValueError(f"the store URL and a flag set {name} to different values: remove one of them")
-        if path := self.options.pop("password_file", None):
-            parts = _URL.fullmatch(self.address)
-            if parts is None or parts[3] or "password" in for_driver:
-                raise ValueError("the store URL has both a password and password_file: remove one of them")
-            self.address = f"{parts[1]}{parts[2] or ''}:{quote(read_secret(path, 'password_file'), safe='')}@{parts[4]}"
-        if for_driver:
-            self.address += "?" + "&".join(for_driver.values())
+        path, self._parts = self.options.pop("password_file", None), _URL.fullmatch(self.address)
+        if path and (self._parts is None or self._parts[3] or "password" in for_driver):
+            raise ValueError("the store URL has both a password and password_file: remove one of them")
+        self.password = secret_file(path, "password_file") if path else None
+        self._query = "?" + "&".join(for_driver.values()) if for_driver else ""
+        self.address = self.current_address() if path else self.address + self._query
+
+    def current_address(self) -> str:
+        """Return ``address`` with the password that ``password_file`` contains now."""
+        assert self._parts is not None
+        assert self.password is not None
+        scheme, user, _, place, _ = self._parts.groups("")
+        return f"{scheme}{user}:{quote(self.password(), safe='')}@{place}{self._query}"
 
     def bucket_and_prefix(self) -> tuple[str, str]:
         bucket, _, prefix = self.address.partition("://")[2].partition("/")
@@ -125,6 +135,7 @@ def kind_of(text: str) -> str:
         return "postgres"
     if Path(path).is_file() or path.endswith((".db", ".sqlite", ".sqlite3")):
         return "sqlite"
+    check_text(text, "the store URL")
     if path and "/" in text and Path(path).parent.is_dir():
         raise ValueError(f"{path} does not exist. Check the path, or create it first")
     forms = ", ".join(f"{schemes[0]}…" for schemes in _SCHEMES.values())
@@ -152,6 +163,18 @@ def masked(url: str) -> str:
     return f"{scheme}{known}{place}{'?…' if options else ''}"  # options can have a password too
 
 
+def _check(text: str, kind: str) -> None:
+    """Reject stray text: as part of a prefix or a path, it would select another store."""
+    if kind in ("file", "sqlite"):
+        name, path = text.partition("?")[0].rpartition("/")[2], Path(_split(text, kind)[0])
+        meant = re.sub(r"\s[#;].*", "", path.name).strip()
+        # An existing store may have any name, unless an earlier release may have created it next to the intended one.
+        if not os.path.exists(path) or (meant != path.name and meant and os.path.exists(path.parent / meant)):  # noqa: PTH110
+            check_text(name if "/" in text else re.sub(r"^(file|sqlite):", "", name), "the store URL", _ESCAPE)
+    elif kind != "postgres" or "://" in text.partition("=")[0]:  # libpq checks key=value strings, which have quotes
+        check_text(_PASSWORDS.sub("x", text), "the store URL", _ESCAPE)
+
+
 def _split(text: str, kind: str) -> tuple[str, str]:
     """Return the address and the query."""
     if kind == "postgres":  # libpq allows a ? in the password, and key=value strings have no query
@@ -173,6 +196,7 @@ def _value(name: str, text: str) -> object:
         raise ValueError(f"{name} is empty in the store URL: is a variable unset?")
     if re.search(r"[?;,\s]\w+=|#", text):
         raise ValueError(f"{name} is malformed in the store URL: separate options with &, and percent-encode = and #")
+    check_text(text, f"{name} in the store URL", _ESCAPE)
     if name.endswith(("timeout", "retention")):
         duration = seconds(unquote(text), name)
         return int(duration) if duration.is_integer() else duration  # MySQL takes whole seconds

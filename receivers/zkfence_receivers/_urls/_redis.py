@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import inspect
+import re
 from contextlib import ExitStack, suppress
 from typing import Any, Final, cast
 from urllib.parse import urlsplit
@@ -13,26 +14,35 @@ from redis import ConnectionPool, Redis
 from redis.backoff import NoBackoff
 from redis.cluster import ClusterNode, RedisCluster
 from redis.connection import SSLConnection, parse_url
+from redis.credentials import CredentialProvider
 from redis.exceptions import ConnectionError, RedisClusterException, RedisError, ResponseError
 from redis.retry import Retry
 from redis.sentinel import Sentinel
 
 from .._redis._errors import explain
-from .._secrets import read_secret, secret
+from .._secrets import Renewable, Secret, secret, secret_file
 from ..words import StoreFailed
+from ._parse import StoreUrl
 
 DRIVER_OPTIONS: Final = {"max_connections"}.union(
     *(inspect.signature(kind).parameters for kind in SSLConnection.__mro__)
 ) - {"args", "kwargs"}
+_CREDENTIALS: Final = re.compile(r"(?<=://)[^/?]*@|(?<=[?&])(?:username|password)=[^&]*")
 _TIMEOUT: Final = 10.0  # seconds for a response
 _CONNECT_TIMEOUT: Final = 5.0  # below the timeout of `zkfence check`, so that it can report the cause
 _SENTINEL_TIMEOUT: Final = 2.0  # there are others to try
 
 
-def connect(address: str, options: dict[str, Any], clients: ExitStack) -> Redis | RedisCluster:
+def connect(url: StoreUrl, options: dict[str, Any], clients: ExitStack) -> Redis | RedisCluster:
     """Create the client, and remove its options from ``options``. Raises `ValueError` and `StoreFailed`."""
     service, cluster = options.pop("sentinel", None), options.pop("cluster", None)
-    first, hosts = _hosts(address, 26379 if service else 6379)
+    first, hosts = _hosts(url.address, 26379 if service else 6379)
+    given = parse_url(first)
+    password = url.password or (
+        (lambda: given["password"]) if "password" in given else secret("ZKFENCE_REDIS_PASSWORD")
+    )
+    if password:  # redis-py rejects credentials in the URL in addition to a provider
+        first = _CREDENTIALS.sub("", first)
     timeouts: dict[str, float] = {
         name: options.pop(name) for name in ("socket_timeout", "socket_connect_timeout") if name in options
     }
@@ -41,13 +51,13 @@ def connect(address: str, options: dict[str, Any], clients: ExitStack) -> Redis 
     settings = {
         "socket_timeout": _TIMEOUT + options.get("replicas_timeout", 0),
         "socket_connect_timeout": _CONNECT_TIMEOUT,
-        "password": secret("ZKFENCE_REDIS_PASSWORD"),
+        "credential_provider": password and _Credentials(given.get("username"), password),
         **timeouts,
     }
     if service:
         if cluster or first.startswith("unix:"):
             raise ValueError("sentinel cannot be combined with cluster=true or unix://")
-        return _master(service, hosts, settings | parse_url(first), timeouts, options, clients)
+        return _master(service, hosts, settings | parse_url(first), password, timeouts, options, clients)
     if any(name.startswith("sentinel_") for name in options) or (len(hosts) > 1 and not cluster):
         raise ValueError("add sentinel=MASTER_NAME to the store URL, or cluster=true if the hosts are cluster nodes")
     try:
@@ -86,26 +96,35 @@ def _master(
     service: str,
     hosts: list[tuple[str, int]],
     settings: dict[str, Any],
+    redis_password: Secret | None,
     timeouts: dict[str, float],
     options: dict[str, Any],
     clients: ExitStack,
 ) -> Redis:
     settings["ssl"] = settings.pop("connection_class", None) is SSLConnection
     user, path = options.pop("sentinel_username", None), options.pop("sentinel_password_file", None)
-    password = read_secret(path, "sentinel_password_file") if path else secret("ZKFENCE_REDIS_SENTINEL_PASSWORD")
+    password = secret_file(path, "sentinel_password_file") if path else secret("ZKFENCE_REDIS_SENTINEL_PASSWORD")
+    password = password or (redis_password if user else None)
     theirs = {name: value for name, value in settings.items() if name.startswith("ssl")}
     theirs |= {"socket_timeout": _SENTINEL_TIMEOUT, "socket_connect_timeout": _SENTINEL_TIMEOUT, **timeouts}
-    theirs |= {
-        "username": user,
-        "password": password or (user and settings["password"]),
-        "retry": Retry(NoBackoff(), 0),
-    }
+    theirs |= {"credential_provider": _Credentials(user, password)} if password else {"username": user}
+    theirs |= {"retry": Retry(NoBackoff(), 0)}
     sentinel = _Sentinel(hosts, sentinel_kwargs=theirs)
     for each in sentinel.sentinels:
         clients.enter_context(each)
     # The retry looks up the new master after a failover.
     master: Redis = sentinel.master_for(service, retry=Retry(NoBackoff(), 1, (ConnectionError,)), **settings)
     return clients.enter_context(master)
+
+
+class _Credentials(CredentialProvider):
+    """redis-py calls it for each new connection, for which it also reads the certificate files."""
+
+    def __init__(self, user: str | None, password: Secret) -> None:
+        self._user, self._password = user, Renewable(password)
+
+    def get_credentials(self) -> tuple[str] | tuple[str, str]:
+        return (self._user, self._password()) if self._user else (self._password(),)
 
 
 class _Sentinel(Sentinel):

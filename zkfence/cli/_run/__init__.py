@@ -8,5 +8,6 @@ Two processes supervise the command, so the lock survives Ctrl-Z, and if either 
 - ``_hold``: acquires the lock, claims the resource and builds the command's environment.
 - ``_signals``: which signals are forwarded, and which request a shutdown.
 - ``_processes``: starts the command, and tracks and signals its descendants.
+- ``_systemd``: passes socket activation and the watchdog on to the command.
 - ``_terminal``: hands the terminal to the command and back.
 """

@@ -31,7 +31,7 @@ class Front:
         for stream in (sys.stdin, sys.stdout, sys.stderr):
             if stream is None:  # closed: reserve its number, or stray output could end up in a connection
                 os.open(os.devnull, os.O_RDWR)
-        self._pid = os.getpid()
+        self.pid = os.getpid()
         self._command_runs = mmap.mmap(-1, 1)  # shared with the keeper
         self._others = descendants()  # of a shell that has become this process: `sidecar & exec zkfence run …`
         adopt_orphans()
@@ -57,7 +57,7 @@ class Front:
     def report(self, *, running: bool) -> None:
         """Called in the keeper when the command starts, stops or resumes."""
         self._command_runs[0] = running
-        signal_each([self._pid], signal.SIGCHLD)
+        signal_each([self.pid], signal.SIGCHLD)
 
     def _pass_signals_on(self, keeper: int) -> int:
         job_control: int = signal.SIGCONT  # the latest such signal
@@ -79,12 +79,12 @@ class Front:
     def _suspend(self, signum: int) -> None:
         """Stop this process. Returns with SIGCONT pending, which then resumes the command."""
         if signal.SIGCONT not in signal.sigpending():
-            os.kill(self._pid, signum)
+            os.kill(self.pid, signum)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signum})
             signal.pthread_sigmask(signal.SIG_BLOCK, {signum})
         if signal.SIGCONT not in signal.sigpending():  # the kernel does not stop a job that no shell could resume
             time.sleep(_RESUME_DELAY)
-            os.kill(self._pid, signal.SIGCONT)
+            os.kill(self.pid, signal.SIGCONT)
 
     def _end_after(self, keeper: int, status: int) -> int:
         while left := descendants(but=self._others):  # it has not come to that: its session may end at any time

@@ -94,7 +94,7 @@ class Hold:
             except StaleToken as error:
                 raise self.grant.diagnose(error) from None
         key = gateway_key(store.options.get("key_file")) if store.kind == "gateway" else None
-        return {"Fencing-Claimed": "yes"} | ({"Authorization": f"Bearer {key}"} if key else {})
+        return {"Fencing-Claimed": "yes"} | ({"Authorization": f"Bearer {key()}"} if key else {})
 
     def _await_heartbeat(self) -> None:
         """After a slow connect, the session is proved for a moment only, until the heartbeat has come twice: a command

@@ -20,6 +20,7 @@ from ._front import FAILED, Front
 from ._hold import Hold, Wish
 from ._processes import Command, adopt_orphans, descendants, disconnect, reap, rename, running_names, signal_each
 from ._signals import HANDLED, SUSPENDING
+from ._systemd import Watchdog, handed_over
 from ._terminal import Terminal
 
 _log: Final = get_logger()  # never write to stderr here: the command may have filled the pipe
@@ -62,6 +63,7 @@ class Keeper:
         self._command = Command(words, front.mask)
         self._terminal = Terminal(self._command, group)
         self._front = front
+        self._watchdog = Watchdog(front.pid)
         self._suspended = False
         self._front_is_alive = front_is_alive
         self._events: SimpleQueue[int | _Event | Hold | BaseException] = SimpleQueue()
@@ -79,6 +81,7 @@ class Keeper:
         try:
             status = self._attend(hold, wish)
         finally:  # also before an unexpected error is reported
+            self._watchdog.command_runs = False
             self._end_everybody(hold)
         self._terminal.take_back()
         if status is not None and status != 128 + signal.SIGINT:  # Ctrl-C may have reached only the command
@@ -155,7 +158,8 @@ class Keeper:
         disconnect(self._front.pipes)
         if _safe_for(hold) > 0:  # a claim may have taken long
             self._front.report(running=True)
-            self._command.start(hold.environment)
+            self._watchdog.command_runs = True
+            self._command.start(hold.environment | handed_over(self._front.pid, self._command.pid))
         while (left := _safe_for(hold)) > 0:
             for pid, status in reap():
                 if pid == self._command.pid and os.WIFSIGNALED(status):

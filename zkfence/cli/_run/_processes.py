@@ -149,7 +149,10 @@ def _wait_and_become(words: list[str], go: int, mask: Iterable[int]) -> NoReturn
             environment = pipe.read()
         if not environment:  # the lock was not granted
             os._exit(0)
-        os.environ.update(json.loads(environment))
+        variables = json.loads(environment)
+        os.environ.update(variables)
+        if "LISTEN_PID" in variables:  # newer systemd versions also name the front in this optional variable
+            os.environ.pop("LISTEN_PIDFDID", None)
         for signum in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
             signal.signal(signum, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)

@@ -1,0 +1,51 @@
+"""The one rule for settings that arrive as text: variables, secret files, flags and URLs.
+
+Variables and files lose what an editor adds: a byte order mark and final line ends. The rest of a secret is literal. In
+any other setting, quotes, comments and surrounding whitespace are rejected rather than removed, because a worker of an
+earlier release treats them as part of the name.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import Final
+
+_STRAY: Final = {
+    "quotes": re.compile(r"""^["'\u2018\u201c]|["'\u2019\u201d]\Z"""),
+    "a comment": re.compile(r"\s[#;]"),
+    "a newline": re.compile(r"[\r\n]"),
+    "a byte order mark or a zero-width space": re.compile(r"[\ufeff\u200b]"),
+    "a space at its start or end": re.compile(r"^\s|\s\Z"),
+}
+_BOOLEANS: Final = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
+
+
+def trimmed(text: str) -> str:
+    return text.removeprefix("\ufeff").rstrip("\r\n")
+
+
+def variable(name: str) -> str | None:
+    """Return an environment variable, or ``None`` if it is empty. Raises `ValueError` if its name is damaged."""
+    if name not in os.environ and any(each.strip("\ufeff \t") == name for each in os.environ):
+        raise ValueError(f"the name of {name} has a byte order mark or a space: remove it from the environment file")
+    return trimmed(os.environ.get(name, "")) or None
+
+
+def check_text(text: str, what: str, advice: str = "") -> str:
+    """Return a setting that is not a secret, or raise `ValueError` without quoting it."""
+    for stray, pattern in _STRAY.items():
+        if pattern.search(text):
+            raise ValueError(f"{what} contains {stray}, which would be part of the value: remove that{advice}")
+    return text
+
+
+def boolean(value: object, what: str) -> bool:
+    """Convert a boolean argument. Python's truth test would turn ``"false"`` into ``True``."""
+    if isinstance(value, str) and value.strip().lower() in _BOOLEANS:
+        return _BOOLEANS[value.strip().lower()]
+    if value in (True, False, None, ""):
+        return bool(value)
+    if isinstance(value, str):
+        raise ValueError(f"{what} must be one of {', '.join(_BOOLEANS)}, got {value!r}")
+    raise TypeError(f"{what} must be True or False, got {type(value).__name__}")

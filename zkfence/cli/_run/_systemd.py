@@ -1,0 +1,36 @@
+"""systemd's socket activation and watchdog, which address the process that systemd has started."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import threading
+import time
+from typing import Final
+
+_PINGS_PER_TIMEOUT: Final = 4
+
+
+def handed_over(front: int, command: int) -> dict[str, str]:
+    """The variables that name the front, for the command: a service ignores its sockets and watchdog otherwise."""
+    return {name: str(command) for name in ("LISTEN_PID", "WATCHDOG_PID") if os.environ.get(name) == str(front)}
+
+
+class Watchdog:
+    """Keeps systemd from killing a service whose command is not running, such as a standby."""
+
+    def __init__(self, front: int) -> None:
+        self.command_runs = False  # then its own pings count, so that systemd notices if it hangs
+        address, timeout = os.environ.get("NOTIFY_SOCKET"), os.environ.get("WATCHDOG_USEC", "")
+        if address and timeout.isdecimal() and int(timeout) and os.environ.get("WATCHDOG_PID") in (None, str(front)):
+            address = "\0" + address[1:] if address.startswith("@") else address
+            interval = min(int(timeout) / 1e6 / _PINGS_PER_TIMEOUT, 1.0)
+            threading.Thread(target=self._ping, args=(address, interval), daemon=True).start()
+
+    def _ping(self, address: str, interval: float) -> None:
+        while True:
+            if not self.command_runs:
+                with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+                    manager.sendto(b"WATCHDOG=1", socket.MSG_DONTWAIT, address)
+            time.sleep(interval)
