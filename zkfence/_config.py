@@ -13,7 +13,7 @@ from kazoo.security import ACL
 from zkfence_receivers._durations import seconds
 from zkfence_receivers._paths import local_path
 from zkfence_receivers._secrets import Secret, input_file, secret
-from zkfence_receivers._settings_text import boolean, check_text, variable
+from zkfence_receivers._settings_text import boolean, check_text, trimmed, variable
 
 from ._acl_text import parse_acl
 from ._client._hosts import read_hosts
@@ -110,7 +110,7 @@ def parse(name: str, text: str, source: str) -> Any:
     elif name == "namespace":
         check_text(text, source)
     elif name not in _SECRETS:  # whitespace has never had a meaning in these
-        check_text(" ".join(text.split()), source)
+        check_text(" ".join(trimmed(text).split()), source)
     try:
         return _validate(name, _from_text(name, text))
     except ValueError as error:
@@ -137,7 +137,7 @@ def _from_text(name: str, text: str) -> object:
 def _validate(name: str, value: Any) -> Any:
     match name:
         case "hosts":
-            return check_text(read_hosts(value), "the connection string")
+            return check_text(trimmed(read_hosts(value)), "the connection string")
         case "tls" if isinstance(value, SSLContext):
             return value
         case "tls" | "check_hostname" | "verify":

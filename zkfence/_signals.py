@@ -18,6 +18,7 @@ from typing import Any, Final
 from kazoo.client import KazooClient
 
 from zkfence_receivers._durations import Duration, seconds
+from zkfence_receivers._settings_text import boolean
 
 from . import _etcd
 from ._client._client import Client
@@ -68,7 +69,7 @@ def exit_on_signals(*signals: signal.Signals, grace: Duration = 7.0, interrupt: 
 
     Raises `RuntimeError` if entered outside the main thread, or if a program that embeds Python handles the signal.
     """
-    return ExitOnSignals(signals or (signal.SIGTERM,), seconds(grace, "grace"), interrupt)
+    return ExitOnSignals(signals or (signal.SIGTERM,), seconds(grace, "grace"), boolean(interrupt, "interrupt"))
 
 
 class _State(Enum):

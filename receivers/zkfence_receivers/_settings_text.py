@@ -22,7 +22,7 @@ _BOOLEANS: Final = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromke
 
 
 def trimmed(text: str) -> str:
-    return text.removeprefix("\ufeff").rstrip("\r\n")
+    return re.sub(r"\A\ufeff|[\r\n]\s*\Z", "", text)
 
 
 def variable(name: str) -> str | None:

@@ -228,6 +228,19 @@ def test_it_wants_the_key_and_speaks_tls(files: list[str], tmp_path: Path) -> No
             stranger.claim("r", Grant(8))
 
 
+def test_a_renewed_certificate_and_key_need_no_restart(files: list[str], tmp_path: Path) -> None:
+    certificate, key = tmp_path / "gateway.pem", tmp_path / "key"
+    trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(certificate)
+    key.write_text("first")
+    with serving(*files, "--tls", str(certificate), ZKFENCE_GATEWAY_KEY_FILE=str(key)) as (url, _):
+        authority, trusting = trustme.CA(), ssl.create_default_context()
+        authority.configure_trust(trusting)
+        authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(certificate)
+        key.write_text("second")
+        with HttpReceiver(url, tls=trusting, key="second") as store:
+            assert store.mark("r") is None
+
+
 def refused(*arguments: str, **environment: str) -> str:
     result = CliRunner(env=environment).invoke(app, ["receiver", *arguments])
     assert result.exit_code in (1, 2), (result.output, result.exception)

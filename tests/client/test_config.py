@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import subprocess
 import sys
 import traceback
@@ -113,6 +114,12 @@ def test_commands_accept_durations_and_a_rebuilt_namespace_gets_the_acl(zkfence_
         ("ZKFENCE_ZK", "worker:hunter2@127.0.0.1"),
         ("ZKFENCE_NAMESPACE", "relative"),
         ("ZKFENCE_NAMESPACE", "/reports "),
+        ("ZKFENCE_NAMESPACE", "/reports # production"),
+        ("ZKFENCE_NAMESPACE", "/reports\t; production"),
+        ("ZKFENCE_NAMESPACE", '/teams/"reports"'),
+        ("ZKFENCE_NAMESPACE", "/reports\u200b"),
+        ("ZKFENCE_ZK", "127.0.0.1:1/teams # production"),
+        ("ZKFENCE_ZK_CA", '"ca.pem"'),
         ("ZKFENCE_SESSION_TIMEOUT", "0s"),
         ("ZKFENCE_CONNECT_TIMEOUT", "soon"),
         ("ZKFENCE_ZK_TLS", "maybe"),
@@ -129,6 +136,42 @@ def test_errors_name_the_variable_and_hide_secrets(monkeypatch, variable, value)
     result = invoke("locks list")
     assert (result.exit_code, variable in result.output) == (2, True)
     assert "hunter2" not in result.output + "".join(traceback.format_exception(caught.value))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_secret_file_is_literal_but_for_its_encoding_and_is_read_again(tmp_path, encoding):
+    config = load({}, environment=True)
+    (tmp_path / "auth").write_bytes('digest:worker: "é" # x \r\n \r\n'.encode(encoding))
+    assert config.credentials() == ([("digest", 'worker: "é" # x ')], None)
+
+
+def test_variables_from_a_windows_file_mean_the_same(monkeypatch):
+    expected = load({}, environment=True)
+    for name in (
+        "ZKFENCE_ZK",
+        "ZKFENCE_NAMESPACE",
+        "ZKFENCE_SESSION_TIMEOUT",
+        "ZKFENCE_ZK_AUTH_FILE",
+        "ZKFENCE_ZK_TLS",
+    ):
+        monkeypatch.setenv(name, f"\ufeff{os.environ[name]}\r\n")
+    assert load({}, environment=True) == expected
+
+
+@pytest.mark.parametrize("name", ["\ufeffZKFENCE_NAMESPACE", "ZKFENCE_NAMESPACE "])
+def test_a_damaged_variable_name_does_not_select_the_default_namespace(monkeypatch, name):
+    monkeypatch.delenv("ZKFENCE_NAMESPACE")
+    monkeypatch.setenv(name, "/reports")
+    with pytest.raises(ValueError, match="name of ZKFENCE_NAMESPACE"):
+        zkfence.connect()
+
+
+def test_flags_follow_the_rule_of_variables(nobody):
+    for words in (
+        ["locks", "list", "--namespace", "/reports # production"],
+        ["receiver", "redis", "check", f"redis://{nobody}", "--prefix", "reports # production"],
+    ):
+        assert "contains a comment" in CliRunner().invoke(app, words).output
 
 
 def test_the_repr_hides_secrets():

@@ -48,12 +48,34 @@ def test_a_file_url_and_the_constructor_share_one_fence(tmp_path: Path) -> None:
         direct.claim("r", Grant(7))
 
 
-@pytest.mark.parametrize("name", ["a?b=c", "a%20b"])
+@pytest.mark.parametrize("name", ["a?b=c", "a%20b", "Project #1", "'a' "])
 def test_an_existing_path_is_taken_literally(tmp_path: Path, name: str) -> None:
     (tmp_path / name).mkdir()
     for url in (tmp_path / name, f"file:{tmp_path / name}"):
         open_receiver(url).close()
     assert [each.name for each in tmp_path.iterdir()] == [name]
+
+
+def test_a_store_that_a_comment_has_split_is_rejected_unless_it_is_encoded(tmp_path: Path) -> None:
+    for name in ("reports", "reports # production"):
+        (tmp_path / name).mkdir()
+    with pytest.raises(ValueError, match="comment"):
+        open_receiver(f"file:{tmp_path}/reports # production")
+    open_receiver((tmp_path / "reports # production").as_uri()).close()
+
+
+def test_passwords_are_literal_but_for_a_final_newline(monkeypatch: pytest.MonkeyPatch) -> None:
+    password = "'a ;b'"
+    with LocalRedis() as server, server.client() as admin:
+        admin.config_set("requirepass", password)
+        monkeypatch.setenv("ZKFENCE_REDIS_PASSWORD", "overridden")
+        urls = [server.url.replace("//", f"//:{password}@"), f"{server.url}?password={password}"]
+        for url in urls:
+            with open_receiver(url) as store:
+                assert store.mark("r") is None
+        monkeypatch.setenv("ZKFENCE_REDIS_PASSWORD", f"{password}\r\n")
+        with open_receiver(server.url) as store:
+            assert store.mark("r") is None
 
 
 @pytest.mark.parametrize(
@@ -82,6 +104,16 @@ def test_an_existing_path_is_taken_literally(tmp_path: Path, name: str) -> None:
         ("redis://HOST?prefix=a ", "a space"),
         ("s3://bucket/prefix?endpoint_url=http://HOST\n", "newline"),
         ("file:new\r", "newline"),
+        ('redis://HOST?prefix="a"&replicas=1', "quotes"),
+        ("redis://HOST?prefix=a &replicas=1", "a space"),
+        ("'redis://:s3cret@HOST'", "quotes"),
+        ("\ufeffredis://:s3cret@HOST", "byte order mark"),
+        ("postgresql://me:s3cret@HOST/db # production", "comment"),
+        ("s3://bucket/prefix # production?endpoint_url=http://HOST", "comment"),
+        ("file:new # production", "comment"),
+        ('sqlite:"new.db"', "quotes"),
+        (" new.db", "a space"),
+        ("\ufeffnew.db", "byte order mark"),
         ("./misspelt", "does not exist"),
         ("ftp://me:s3cret@HOST/x.db", "redis://"),
     ],
@@ -135,6 +167,14 @@ def test_mysql_takes_durations_and_a_password_file(zkfence_mariadb: LocalMariaDB
     secret_file.write_text(zkfence_mariadb.password)
     url = zkfence_mariadb.url.replace(f":{zkfence_mariadb.password}@", "@")
     with open_receiver(f"{url}&lock_timeout=1m&charset=utf8mb4&password_file={secret_file}") as store:
+        assert store.check()
+
+
+def test_mysql_ignores_a_newline_in_its_variable(
+    zkfence_mariadb: LocalMariaDB, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("MYSQL_PWD", f"{zkfence_mariadb.password}\n")
+    with open_receiver(zkfence_mariadb.url.replace(f":{zkfence_mariadb.password}@", "@")) as store:
         assert store.check()
 
 

@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from zkfence_receivers._durations import Duration, seconds
+from zkfence_receivers._settings_text import boolean
 from zkfence_receivers.words import Mode, Stamp, Token, check_name, encode_component
 
 from .._contender import Contender
@@ -68,7 +69,7 @@ class EtcdLock:
         self.name: Final = check_name(name, "lock")
         self._client = client
         self._ttl = int(ttl)
-        self._raises_if_lost = raise_if_lost
+        self._raises_if_lost = boolean(raise_if_lost, "raise_if_lost")
         self._namespace = namespace.rstrip("/")
         self._folder = f"{self._namespace}/locks/{encode_component(name)}/"
         self._info = str(info or "")

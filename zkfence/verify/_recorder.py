@@ -8,6 +8,7 @@ from types import TracebackType
 from typing import Any, Final, Self, TypeVar, cast
 
 from zkfence_receivers._paths import local_path
+from zkfence_receivers._settings_text import boolean
 
 from ._history import Invocation, Journal
 
@@ -69,6 +70,7 @@ class Recorder:
 
         is_async = inspect.iscoroutinefunction(getattr(receiver, "perform", None))
         inner = cast(Any, receiver)
+        appending = boolean(appending, "appending")
         return cast(R, (RecordedAsyncReceiver if is_async else RecordedReceiver)(self.invoke, inner, store, appending))
 
     def invoke(self, action: str, **fields: object) -> Invocation:

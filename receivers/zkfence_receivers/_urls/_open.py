@@ -67,6 +67,8 @@ def open_url(url: StoreUrl, *, verify: bool = True) -> Receiver:
         elif url.kind == "objects":
             bucket, options["prefix"] = url.bucket_and_prefix()
             arguments = [_obstore(bucket, options.pop("endpoint_url", None), azure=url.address.startswith("az:"))]
+        elif url.kind == "postgres" and url.password:
+            arguments = [Renewable(url.current_address)]
         elif url.kind == "mysql" and url.password:
             from .._mysql._url import connecting_to
 

@@ -151,6 +151,7 @@ def run(
         raise typer.BadParameter(str(error)) from error
     logging.basicConfig(format="zkfence: %(message)s", level=logging.ERROR)
     logging.getLogger("zkfence").setLevel(logging.WARNING)
+    logging.getLogger("kazoo.client").setLevel(logging.WARNING)  # why a standby cannot connect
     logging.getLogger("zkfence.exposure").setLevel(logging.ERROR)  # cron would send it by mail, after each run
     status = _take_turns(words, wish, restart=restart)
     if status == 128 + signal.SIGINT:  # a shell ends its loop or script only if this process dies of Ctrl-C as well
