@@ -20,7 +20,7 @@ Source layout, for maintainers:
 - Monitoring: ``events`` defines events, ``_telling`` emits them for requests, ``_listeners`` delivers them, and
   ``_health`` is the health check.
 - Support: ``_mark_cache`` caches recent marks, ``_http_connections`` pools HTTP connections, ``_fork`` handles forked
-  processes, and ``_exports`` imports public names lazily.
+  processes, ``_mounts`` detects unsafe file systems, and ``_exports`` imports public names lazily.
 - Tests: ``conformance`` is the test suite for receivers, and ``testing`` starts local servers.
 """
 

@@ -73,6 +73,22 @@ def test_a_dataset_is_read_through_its_path(shell, store):
     assert shell('zkfence get sales || cat "$(zkfence get sales --path)/a"').stdout == b"data"
 
 
+def test_get_creates_no_store(shell, tmp_path):
+    done = shell("for url in . file:new sqlite:new.db; do zkfence get r --store $url; echo $?; done")
+    assert (done.stdout, list(tmp_path.iterdir())) == (b"3\n3\n3\n", [])
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="changing the owner requires root")
+def test_root_reads_another_users_store_and_leaves_nothing_behind(shell, store, tmp_path):
+    before = sorted(tmp_path.rglob("*"))
+    done = shell('chown -R 65534 . && zkfence get && cat "$(zkfence get --path)" && zkfence receiver show . r')
+    assert (done.returncode, done.stdout[:6], sorted(tmp_path.rglob("*"))) == (0, b"oldold", before)
+
+
+def test_the_path_of_a_file_outlasts_the_next_write(shell, store):
+    assert shell('path=$(zkfence get --path) && zkfence put -- echo new && cat "$path"').stdout == b"old"
+
+
 def test_a_terminal_shows_progress(shell, store):
     screen, terminal = pty.openpty()
     with os.fdopen(screen, "rb", 0) as output, os.fdopen(terminal, "wb"):

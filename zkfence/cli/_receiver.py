@@ -33,7 +33,7 @@ def show(store: Store, resource: options.Resource, as_json: options.Json = False
     Exit status: 0 on success, 1 if the store cannot be read, 2 for invalid arguments, 3 if the resource has no mark.
     """
     output = Output(as_json)
-    with store.open(as_it_is=True) as (receiver, where):
+    with store.open_to_read() as (receiver, where):
         mark, data = receiver.mark(resource), _data(store, receiver, resource)
     output.put({"resource": resource, "mark": None if mark is None else _fields(mark), "data": data})
     output.tell(f"resource  {resource!r} in {where}")

@@ -8,18 +8,21 @@ import stat
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import IO, Annotated, Final
 
 import typer
 from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TimeElapsedColumn, TransferSpeedColumn
 
-from zkfence_receivers import Handle, Receiver, Stamp, Token, ZkfenceError, open_receiver
+from zkfence_receivers import Handle, Receiver, Stamp, Token, UnsafeStore, ZkfenceError, open_receiver
+from zkfence_receivers._urls._open import open_url
+from zkfence_receivers._urls._parse import StoreUrl, kind_of
 from zkfence_receivers.words import Stamps
 
 from ._options import WrapperCommand
 from ._output import refuse
+from ._stores._store import for_reading
 
 _CHUNK: Final = 2**20
 _RUN_STORE: Final = "ZKFENCE_RUN_STORE"
@@ -79,8 +82,12 @@ def get(
     """
     if sys.stdout is None:  # its descriptor would be reused, perhaps for the connection to the store
         refuse("standard output is closed")
-    with _opened(url) as store:
+    with _opened(url, read_only=True) as store:
         snapshot = store.snapshot(resource)
+        if path and snapshot and snapshot.files == [snapshot.path] and kind_of(url) == "file":
+            # Only the store's own user can link the version, so that the path outlasts the next write.
+            with suppress(UnsafeStore), open_receiver(url) as owned:
+                snapshot = owned.snapshot(resource)
         if snapshot is None:
             typer.echo(f"resource {resource!r} has no data", err=True)
             raise typer.Exit(_NO_DATA)
@@ -94,9 +101,9 @@ def get(
 
 
 @contextmanager
-def _opened(url: str) -> Iterator[Receiver]:
+def _opened(url: str, *, read_only: bool = False) -> Iterator[Receiver]:
     try:
-        with open_receiver(url) as store:
+        with open_url(for_reading(StoreUrl(url))) if read_only else open_receiver(url) as store:
             yield store
     except BrokenPipeError:
         raise typer.Exit(128 + signal.SIGPIPE) from None

@@ -3,6 +3,7 @@
 - ``_receiver`` defines `FileReceiver`, and ``_folder`` defines `Folder` and its batches.
 - ``_lock`` serializes the requests for a resource across processes.
 - ``_recovery`` completes or rolls back changes that a crash interrupted.
+- ``_reader`` serves read-only receivers, which cannot do that.
 - ``_xattr_files`` and ``_sidecar_files`` commit a file and its mark, with and without extended attributes.
   ``_folder_files`` and ``_dataset_files`` do so for folders and datasets. ``_resource`` has their shared state and
   record format.

@@ -51,12 +51,13 @@ class FolderFiles(ResourceState):
         return sorted(decode_component(component) for component in components if _is_component(component))
 
     def size(self) -> int | None:
-        """All files together."""
-        with self._data() as data:
-            if data is None:
-                return None
-            sizes = [data.size(component) or 0 for component in data.names()]
-            return sum(sizes) if sizes else None
+        """All files together, including a committed change that recovery has yet to finish."""
+        moves, removes = (self._journal.moves, self._journal.removes) if self._journal else ([], [])
+        with self._data() as data, self._next() as staging:
+            places = dict.fromkeys(data.names(), data) if data else {}
+            places |= {name: staging for name in moves if staging and staging.has(name)}
+            sizes = [place.size(name) or 0 for name, place in places.items() if name not in removes]
+        return sum(sizes) if sizes else None
 
     def strangers(self) -> list[str]:
         """What lies there and is no file that a receiver would give."""

@@ -10,7 +10,7 @@ import threading
 import time
 import weakref
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from resource import RLIM_INFINITY, RLIMIT_NOFILE, getrlimit
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
@@ -100,6 +100,22 @@ class Locks(Generic[T]):
                     file.mutex.release()
                 except RuntimeError:  # whether it was acquired only the mutex knows for certain
                     mine = False
+
+    @contextmanager
+    def share(self, name: str, resource: str) -> Iterator[int]:
+        """Exclude writers without writing anything, if the lock file exists. Yields the durable revision."""
+        with closing(Descriptor()) as file:
+            if not self._directory.has(name):
+                yield UNKNOWN
+                return
+            self._directory.open_into(file, name, os.O_RDONLY)
+            try:
+                deadline = time.monotonic() + self._timeout
+                if not (_try(file.fd, fcntl.LOCK_SH) or _wait_for(file.fd, deadline, fcntl.LOCK_SH)):
+                    raise self._busy(name, resource)
+                yield Header.decode(os.pread(file.fd, HEADER_SIZE, 0)).revision
+            finally:
+                fcntl.flock(file.fd, fcntl.LOCK_UN)  # closing is not enough if a child was forked meanwhile
 
     def _new_file(self, name: str, resource: str) -> LockFile[T]:
         self.check_open(resource)
@@ -301,19 +317,19 @@ class Writer:
         return header
 
 
-def _try(fd: int) -> bool:
+def _try(fd: int, mode: int = fcntl.LOCK_EX) -> bool:
     try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(fd, mode | fcntl.LOCK_NB)
     except BlockingIOError:
         return False
     return True
 
 
-def _wait_for(fd: int, deadline: float) -> bool:
+def _wait_for(fd: int, deadline: float, mode: int = fcntl.LOCK_EX) -> bool:
     delay = _FIRST_DELAY
     while (rest := deadline - time.monotonic()) > 0:
         time.sleep(min(delay, rest))
-        if _try(fd):
+        if _try(fd, mode):
             return True
         delay = min(2 * delay, _LAST_DELAY)
     return False

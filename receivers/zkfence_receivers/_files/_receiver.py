@@ -7,9 +7,10 @@ import threading
 import weakref
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import IO, Final, Literal, TypeVar
+from typing import IO, Literal, TypeVar
 
 from .._durations import Duration, seconds
+from .._mounts import check_file_system, is_read_only
 from .._paths import local_path
 from .._receiver import ABSENT, EXISTED, Reply, Request, Reset, read_beside_holder
 from .._snapshot import Snapshot
@@ -28,30 +29,25 @@ from ..words import (
     StoreFailed,
     Token,
     Unfenced,
+    UnsafeStore,
     Verdict,
     check_name,
     with_reply,
 )
+from . import _reader
 from ._dataset_files import DatasetFiles, read_dataset
 from ._directory import PRIVATE_FILE
 from ._errors import FAILURES, InDoubt, OtherForm, translate, translated
 from ._folder import Folder, FolderReceiver
 from ._lock import HeldLock, Locks
 from ._names import Names
-from ._recovery import current_state, kind_of
+from ._recovery import FILES, current_state, kind_of, state_of
 from ._resource import Data, ResourceFiles, ResourceState
-from ._root import Keeping, Root
-from ._sidecar_files import SidecarFiles
+from ._root import Root
 from ._staged import FileDataset, FileStream
 from ._versions import FileVersions, open_version, pin, pin_name, versions_path
-from ._xattr_files import XattrFiles
 
 T = TypeVar("T")
-
-_FILES: Final[dict[Keeping, type[ResourceFiles]]] = {
-    Keeping.XATTR: XattrFiles,
-    Keeping.SIDECAR: SidecarFiles,
-}
 
 
 class FileReceiver(VersionedReceiver):
@@ -77,6 +73,11 @@ class FileReceiver(VersionedReceiver):
         enter the directories that the receiver creates.
     :param retention: How long a replaced version stays readable through a `Snapshot`. The default is one hour. Use the
         same value for every writer.
+    :param durability: With ``"verify"``, a network file system raises `UnsafeStore`, and FUSE or a directory shared
+        with a virtual machine causes an `UnverifiedStore` warning. ``"asserted"`` skips this check.
+    :param read_only: Allow only `snapshot`, `size` and `mark`, and create nothing. A read-only mount implies it. The
+        process must run as the store's user or as root. A snapshot of a file then stays readable through
+        `Snapshot.open`, but its ``path`` is valid only until the next change.
 
     Raises `UnsafeStore` if the file system lacks a required feature, a symbolic link or special file has replaced a
     regular file, or the files belong to another user. A file system error, such as a full disk, raises `StoreFailed` if
@@ -93,6 +94,8 @@ class FileReceiver(VersionedReceiver):
         lock_timeout: Duration = 10.0,
         file_mode: int = PRIVATE_FILE,
         retention: Duration = RETENTION,
+        durability: Literal["verify", "asserted"] = "verify",
+        read_only: bool = False,
         _xattrs: bool = True,
     ) -> None:
         super().__init__(retention)
@@ -101,12 +104,30 @@ class FileReceiver(VersionedReceiver):
             raise ValueError(f"lock_timeout must be finite, got {lock_timeout!r}")
         if file_mode & ~0o777 or not file_mode & 0o400:
             raise ValueError(f"file_mode must be permission bits that let the owner read, got {file_mode!r}")
-        self._root = Root.open(
-            local_path(root), file_mode=file_mode, locks=lambda ours: Locks(ours, timeout), xattrs=_xattrs
+        self._path, self._lock_timeout = local_path(root).resolve(), timeout
+        read_only = is_read_only(str(self._path), read_only)
+        check_file_system(str(self._path), durability, sqlite=False, read_only=read_only)
+        self._writable = (
+            None if read_only else Root.open(self._path, file_mode=file_mode, timeout=timeout, xattrs=_xattrs)
         )
-        self._locks: Locks[ResourceState] = self._root.locks
-        self._files = _FILES[self._root.keeping]
-        self._close = weakref.finalize(self, self._root.close)
+        self._close = weakref.finalize(self, self._writable.close if self._writable else lambda: None)
+
+    @property
+    def _root(self) -> Root:
+        """Every change needs this, so a read-only receiver cannot make one."""
+        if self._writable is None:
+            raise UnsafeStore(
+                "", f"{self._path} is mounted or opened read-only, which allows only snapshot(), size() and mark()"
+            )
+        return self._writable
+
+    @property
+    def _locks(self) -> Locks[ResourceState]:
+        return self._root.locks
+
+    @property
+    def _files(self) -> type[ResourceFiles]:
+        return FILES[self._root.keeping]
 
     @property
     def keeping(self) -> Literal["xattr", "sidecar"]:
@@ -153,23 +174,30 @@ class FileReceiver(VersionedReceiver):
     def _locate(self, files: ResourceState) -> Snapshot | tuple[Path, Token | None] | None:
         resource, token = files.resource, None if files.mark is None else files.mark.written
         if isinstance(files, DatasetFiles):
-            return (versions_path(self._root, resource) / files.version, token) if files.version else None
+            return (versions_path(files._root, resource) / files.version, token) if files.version else None
         if not isinstance(files, ResourceFiles):
             raise OtherForm(resource, f"{resource!r} is a folder, which has no snapshots; use claim_folder()")
         self._judge(files, read_beside_holder(resource, files.mark))
-        return None if files.data is Data.ABSENT else pin(self._root, resource, token)
+        source = files.committed()
+        if source is None:
+            return None
+        return pin(self._root, resource, token) if self._writable else _reader.hold_open(resource, source, token)
 
-    def _ask(self, resource: str, question: Callable[[ResourceState], T]) -> T:
-        names, ours = Names.of(check_name(resource, "resource")), self._root.ours
+    def _ask(self, resource: str, question: Callable[[ResourceState], T]) -> T | None:
+        names = Names.of(check_name(resource, "resource"))
+        if not self._close.alive:
+            raise StoreFailed(resource, f"{resource!r}: this receiver was closed; nothing was changed")
+        if self._writable is None:
+            return _reader.ask(self._path, self._lock_timeout, resource, question)
+        ours = self._root.ours
         try:
-            self._locks.check_open(resource)
             if not ours.has(names.lock) and not ours.has(names.mark):
-                files = kind_of(self._root, resource, self._files)(self._root, resource)
+                files = state_of(self._root, resource)
                 # An unknown resource: leave no lock file behind. Check again, in case its first writer just came.
                 if files.mark is None and not ours.has(names.lock):
                     return question(files)
             with self._locks.hold(names.lock, resource) as lock:
-                return question(current_state(lock, kind_of(self._root, resource, self._files), self._root, resource))
+                return question(current_state(lock, kind_of(self._root, resource), self._root, resource))
         except FAILURES as error:
             raise translate(resource, error) from error
 
@@ -198,7 +226,7 @@ class FileReceiver(VersionedReceiver):
     def _judge(self, files: ResourceFiles, request: Request) -> Decision:
         existed = files.data is not Data.ABSENT
         if files.mark is None and not existed:
-            self._root.check_unencoded(request.resource)
+            files._root.check_unencoded(request.resource)
         before = files.mark if files.orphaned_at is None else _mark_of_orphan(files, request)
         decision = request.judge(before, data_present=existed)
         if files.data is Data.FOREIGN and request.action is not Action.ADOPT:
@@ -244,13 +272,13 @@ class FileReceiver(VersionedReceiver):
             status = self._root.data.status(names.data)
             return files.mark, "" if status is None else pin_name(resource, status)
 
-        return FileVersions(self._root, resource, lambda: self._ask(resource, current))
+        return FileVersions(self._root, resource, lambda: self._ask(resource, current) or (None, ""))
 
     def put_reset(self, reset: Reset) -> None:
         resource = reset.resource
         try:
             with self._locks.hold(Names.of(resource).lock, resource) as lock:
-                files = current_state(lock, kind_of(self._root, resource, self._files), self._root, resource)
+                files = current_state(lock, kind_of(self._root, resource), self._root, resource)
                 if files.mark != reset.before:
                     raise ReceiverError(resource, f"{resource!r}: the mark was changed concurrently; read it again")
                 lock.begin_change()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import stat
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from ._dataset_files import DatasetFiles
 from ._errors import Misplaced, OtherForm
@@ -11,9 +11,13 @@ from ._folder_files import FolderFiles
 from ._lock import HeldLock
 from ._names import Names
 from ._resource import ResourceFiles, ResourceState
-from ._root import Root
+from ._root import Keeping, Root
+from ._sidecar_files import SidecarFiles
+from ._xattr_files import XattrFiles
 
 K = TypeVar("K", bound=ResourceState)
+
+FILES: Final[dict[Keeping, type[ResourceFiles]]] = {Keeping.XATTR: XattrFiles, Keeping.SIDECAR: SidecarFiles}
 
 
 def current_state(lock: HeldLock[ResourceState], kind: type[K], root: Root, resource: str) -> K:
@@ -34,8 +38,14 @@ def current_state(lock: HeldLock[ResourceState], kind: type[K], root: Root, reso
     return files
 
 
-def kind_of(root: Root, resource: str, file: type[ResourceFiles]) -> type[ResourceState]:
-    """What the resource is; where nothing is known of it, what lies in its place, a ``file`` if there is nothing."""
+def state_of(root: Root, resource: str) -> ResourceState:
+    """Read the state of a resource of any kind, without recovery."""
+    return kind_of(root, resource)(root, resource)
+
+
+def kind_of(root: Root, resource: str) -> type[ResourceState]:
+    """What the resource is; where nothing is known of it, what lies in its place, a file if there is nothing."""
+    file = FILES[root.keeping]
     try:
         file(root, resource)
     except OtherForm:

@@ -102,9 +102,14 @@ class ResourceFiles(ResourceState):
     def source(self) -> Source:
         return Source(self._root.data, self._names.data)
 
+    def committed(self) -> Source | None:
+        """Where the current data is, even before recovery."""
+        return None if self.data is Data.ABSENT else self.source
+
     @final
     def size(self) -> int | None:
-        return None if self.data is Data.ABSENT else self._root.data.size(self._names.data)
+        source = self.committed()
+        return None if source is None else source.directory.size(source.name)
 
     def is_current(self) -> bool:
         return self._root.data.identity(self._names.data) == self._data_identity and super().is_current()

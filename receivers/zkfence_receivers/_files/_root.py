@@ -6,15 +6,26 @@ import errno
 import fcntl
 import json
 import os
-from collections.abc import Callable
-from contextlib import suppress
+import stat
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final, Self
 
+from .._mounts import mounted_in
 from ..words import StoreBusy, StoreFailed, UnsafeStore
-from ._directory import ATTRIBUTE, PRIVATE_FOLDER, Descriptor, Directory, directory_mode, sync_file, write_all
+from ._directory import (
+    ATTRIBUTE,
+    PRIVATE_FILE,
+    PRIVATE_FOLDER,
+    Descriptor,
+    Directory,
+    directory_mode,
+    sync_file,
+    write_all,
+)
 from ._errors import ONE_USER
 from ._lock import Locks
 from ._names import MAX_COMPONENT, Names
@@ -23,7 +34,7 @@ FORMAT: Final = 2
 OURS: Final = ".zkfence"
 _STORE: Final = Names.with_stem("+store")  # no resource has such a name
 _LARGE_TAG: Final = b"x" * 3072
-_OTHERS_WRITE: Final = 0o022
+_FS_GROUP: Final = stat.S_ISGID | stat.S_IWGRP
 _NO_ATTRIBUTES: Final = frozenset({errno.ENOTSUP, errno.E2BIG, errno.ERANGE})
 
 
@@ -44,38 +55,46 @@ class Root:
     resets: Resets
     keeping: Keeping
     file_mode: int
+    mounted: frozenset[str]  # the entries of `data` that are mount points
 
     @classmethod
-    def open(cls, path: Path, *, file_mode: int, locks: Callable[[Directory], Locks[Any]], xattrs: bool) -> Self:
+    def open(cls, path: Path, *, file_mode: int, timeout: float, xattrs: bool) -> Self:
         """Open a store, or make a new one; raises `UnsafeStore`, and `StoreBusy` where others keep it locked."""
-        opened: list[Directory] = []
-        if path.resolve().name == OURS:
-            raise _unsafe(path, "it holds the marks of another store; use its parent directory")
-        try:
-            data = _open_data(path, directory_mode(file_mode))
-            opened.append(data)
-            ours = data.subfolder(OURS)
-            opened.append(ours)
-            _check_folders(data, ours)
-            its_locks = locks(ours)
-            with its_locks.hold(_STORE.lock, str(path)):
+        with _opening(path) as opened:
+            data = opened.enter_context(closing(_open_data(path, directory_mode(file_mode))))
+            ours = opened.enter_context(closing(data.subfolder(OURS)))
+            mounted = mounted_in(data.path)
+            _check_folders(data, ours, mounted, file_mode)
+            locks = Locks[Any](ours, timeout)
+            with locks.hold(_STORE.lock, str(path)):
                 _check_locks(ours)
                 for directory, name in ((data, OURS), (ours, _STORE.lock)):
                     _check_case(directory, name)
                 keeping = _keeping_of(ours, xattrs) or _choose_keeping(ours, xattrs)
-            return cls(data, ours, its_locks, Resets(ours, its_locks), keeping, file_mode)
-        except BaseException as error:
-            for directory in opened:
-                directory.close()
-            if isinstance(error, PermissionError):
-                raise _unsafe(path, f"{error}. {ONE_USER}") from error
-            if isinstance(error, OSError):
-                raise _unsafe(path, f"{error}") from error
-            raise
+            opened.pop_all()
+            return cls(data, ours, locks, Resets(ours, locks), keeping, file_mode, mounted)
+
+    @classmethod
+    def open_to_read(cls, path: Path, timeout: float) -> Self | None:
+        """Open a store without changing anything. Returns ``None`` if no writer has created it yet."""
+        with _opening(path) as opened, suppress(FileNotFoundError):
+            data = opened.enter_context(closing(Directory.open(str(path))))
+            ours = data.open_subfolder(OURS, opened.enter_context(closing(Descriptor())))
+            if ours is not None and (keeping := _keeping_of(ours, xattrs=True)):
+                locks, mounted = Locks[Any](ours, timeout), mounted_in(data.path)
+                opened.pop_all()
+                return cls(data, ours, locks, Resets(ours, locks), keeping, PRIVATE_FILE, mounted)
+        return None
 
     def check_place(self, resource: str) -> None:
         """Raises `StoreFailed` where other folders lie in the place of those that are open: whoever opens the store
         now locks other files and reads other marks, so nothing that is done here would be fenced."""
+        if self.mounted and (name := Names.of(resource).data) in self.mounted:
+            raise UnsafeStore(
+                resource,
+                f"{resource!r}: {self.data.path}/{name} is a mount point, so it cannot be replaced and its mark is "
+                "not shared. Mount the store's whole directory instead. Nothing was changed",
+            )
         if not (self.ours.lies_at(OURS, self.data) and self.data.lies_at(self.data.path)):
             raise StoreFailed(
                 resource,
@@ -101,6 +120,19 @@ class Root:
         self.locks.close()
         self.data.close()
         self.ours.close()
+
+
+@contextmanager
+def _opening(path: Path) -> Iterator[ExitStack]:
+    if path.resolve().name == OURS:
+        raise _unsafe(path, "it holds the marks of another store; use its parent directory")
+    if not path.resolve().parent.exists():
+        raise _unsafe(path, f"the directory {path.resolve().parent} does not exist; create it first")
+    try:
+        with ExitStack() as opened:
+            yield opened
+    except OSError as error:
+        raise _unsafe(path, f"{error}. {ONE_USER}" if isinstance(error, PermissionError) else str(error)) from error
 
 
 def _keeping_of(ours: Directory, xattrs: bool) -> Keeping | None:
@@ -151,8 +183,6 @@ def _open_data(path: Path, mode: int) -> Directory:
             real.chmod(mode | real.stat().st_mode)  # not left to the umask; keeps an inherited setgid bit
     except FileExistsError:
         made = False
-    except FileNotFoundError:
-        raise _unsafe(path, f"the directory {real.parent} does not exist; create it first") from None
     try:
         parent = Directory.open(str(real.parent))
     except PermissionError:
@@ -167,15 +197,17 @@ def _open_data(path: Path, mode: int) -> Directory:
     return Directory.open(str(real))
 
 
-def _check_folders(data: Directory, ours: Directory) -> None:
+def _check_folders(data: Directory, ours: Directory, mounted: frozenset[str], file_mode: int) -> None:
     status = os.fstat(ours.fd)
-    if status.st_dev != os.fstat(data.fd).st_dev:
-        raise _unsafe(data.path, f"{OURS} is on another file system, so files cannot be renamed into place")
+    if status.st_dev != os.fstat(data.fd).st_dev or OURS in mounted:
+        raise _unsafe(data.path, f"{OURS} is on another file system or mount, so files cannot be renamed into place")
     if status.st_uid != os.geteuid():
         raise _unsafe(
             data.path, f"{OURS} belongs to user {status.st_uid}, but this process runs as {os.geteuid()}. {ONE_USER}"
         )
-    if status.st_mode & _OTHERS_WRITE:
+    if status.st_mode & (_FS_GROUP | stat.S_IWOTH) == _FS_GROUP:
+        _undo_fs_group(data, ours, file_mode)
+    elif status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
         raise _unsafe(data.path, f"{OURS} is writable by other users; remove their write permission")
     if os.fpathconf(data.fd, "PC_NAME_MAX") < MAX_COMPONENT:
         raise _unsafe(data.path, f"its file system does not support file names of {MAX_COMPONENT} bytes")
@@ -183,6 +215,30 @@ def _check_folders(data: Directory, ours: Directory) -> None:
         raise _unsafe(data.path, "it is not writable by this process")
     for directory in (data, ours):
         _sync(directory)
+
+
+def _undo_fs_group(data: Directory, ours: Directory, file_mode: int) -> None:
+    """Kubernetes gives a Pod's fsGroup write access to everything in a volume, whenever it mounts it."""
+    for name in os.listdir(ours.fd):  # noqa: PTH208  # by descriptor
+        _deny_group_write(ours.fd, name, files=not (file_mode & stat.S_IWGRP and name.endswith(".versions")))
+        if name.endswith(".mark"):
+            _deny_group_write(data.fd, name.removesuffix(".mark"), files=not file_mode & stat.S_IWGRP)
+    # Last, so that the next start repeats an interrupted attempt.
+    os.fchmod(ours.fd, os.fstat(ours.fd).st_mode & ~0o070 | directory_mode(file_mode) & stat.S_IXGRP)
+
+
+def _deny_group_write(parent: int, name: str, *, files: bool) -> None:
+    """Works on descriptors, because the group can still replace any entry with a symbolic link."""
+    with closing(Descriptor()) as file:
+        try:
+            status = os.fstat(file.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent))
+        except OSError:  # a dataset's link, or a file that a running worker has just removed
+            return
+        is_directory = stat.S_ISDIR(status.st_mode)
+        if status.st_mode & stat.S_IWGRP and status.st_uid == os.geteuid() and (is_directory or files):
+            os.fchmod(file.fd, status.st_mode & ~stat.S_IWGRP)
+        for child in os.listdir(file.fd) if is_directory else ():  # noqa: PTH208  # by descriptor
+            _deny_group_write(file.fd, child, files=files)
 
 
 def _check_case(directory: Directory, name: str) -> None:

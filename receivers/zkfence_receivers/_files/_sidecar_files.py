@@ -37,6 +37,12 @@ class SidecarFiles(ResourceFiles):
             return True
         return self._root.ours.has(self._names.next)
 
+    def committed(self) -> Source | None:
+        journal = self._journal
+        if journal is not None and journal.content is Content.PRESENT and self._next_is_committed(journal):
+            return Source(self._root.ours, self._names.next)
+        return None if journal is not None and journal.content is Content.LEAVING else super().committed()
+
     def recover(self) -> None:
         journal, ours, names = self._journal, self._root.ours, self._names
         ours.discard(names.temp)

@@ -3,9 +3,10 @@
 - ``_receiver``: the public receiver and handle; executes requests.
 - ``_tables``: tables and SQL statements.
 - ``_database``: WAL mode, durability, and detection of a replaced file.
+- ``_read_only``: connections that create no files.
 - ``_connections``: pooling, forks and the write lock.
 - ``_authorizer``: prevents the user's SQL from ending the transaction.
-- ``_linux``: detects network file systems and finds the process that holds a lock.
+- ``_linux``: finds the process that holds a lock.
 - ``_errors``: translates SQLite errors.
 - ``_outbox``: the outbox's table and SQL dialect.
 """

@@ -13,11 +13,12 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias, TypeVar
 from urllib.parse import quote
 
+from .._mounts import mounted_in
 from .._paths import local_path
 from ..words import MarkCorrupt, StoreBusy, StoreFailed, UnsafeStore
 from . import _tables
 from ._errors import is_busy, translated
-from ._linux import holder_of, objection
+from ._linux import holder_of
 
 T = TypeVar("T")
 Prepare: TypeAlias = Callable[[sqlite3.Connection], object]
@@ -72,30 +73,27 @@ class Database:
         self._opened: weakref.WeakSet[Connection] = weakref.WeakSet()
         self._opening = threading.Lock()
 
-    def check_place(self, *, check_file_system: bool) -> None:
+    def check_place(self, *, read_only: bool = False) -> None:
         """Raises `UnsafeStore` or `StoreFailed` where there can be no database at the path."""
         folder = Path(self.path).parent
         if not folder.is_dir():
             raise StoreFailed(self.path, f"the directory {folder} does not exist; create it first")
-        for path in (Path(self.path), folder):
+        if not mounted_in(self._folder).isdisjoint(Path(path).name for path in self._paths):
+            raise self._unsafe(
+                "it is mounted as a single file, so each container has its own -wal and -shm files and misses the "
+                "commits of the others. Mount the directory that contains it instead"
+            )
+        for path in () if read_only else (Path(self.path), folder):
             if path.exists() and not os.access(path, os.W_OK):
                 raise self._unsafe(f"{path} is read-only for this user")
-        if check_file_system and (reason := objection(self.path)):
-            raise self._unsafe(f'{reason}. To skip this check, pass durability="asserted" to SqliteReceiver')
 
     def make_tables(self, connection: sqlite3.Connection, deadline: float) -> None:
         """Make them where they are missing, in one step; raises `UnsafeStore` where they are of a newer format."""
-        version = self.retry(lambda: self._format(connection), self.path, deadline)
-        if version is None:
+        if not self.retry(lambda: self.has_tables(connection), self.path, deadline):
             self.begin(connection, self.path, deadline)
             _tables.make(connection)
             connection.execute("COMMIT")
-            version = self._format(connection)
-        if version != _tables.FORMAT:
-            raise self._unsafe(
-                f"its zkfence tables have format {version}, but this version supports only {_tables.FORMAT}; use the "
-                "version of zkfence that created them, or a newer one"
-            )
+            self.has_tables(connection)
 
     def connect(self, deadline: float, *, private: bool = False, prepare: Prepare | None = None) -> Connection:
         """A connection in WAL mode that writes everything through; ``prepare`` gets it before that is checked.
@@ -144,7 +142,7 @@ class Database:
         folder = _state_of(self._folder)
         if folder == connection.folder:
             return
-        any_change_will_show = time.time_ns() - folder[2] > (_TICK if folder[2] % 10**9 else _SECONDS)
+        any_change_will_show = is_settled(folder)
         if tuple(map(_identity_of, self._paths)) != connection.files:
             raise StoreFailed(
                 resource,
@@ -201,14 +199,26 @@ class Database:
                 raise self._unsafe(f"its setting {name} cannot be changed from {found} to {value}")
         connection.execute("PRAGMA main.schema_version").fetchone()  # from now on it has the files beside it open
 
-    def _format(self, connection: sqlite3.Connection) -> int | None:
+    def has_tables(self, connection: sqlite3.Connection) -> bool:
+        """Raises `UnsafeStore` if they have another format."""
         try:
-            return _tables.format_of(connection)
+            version = _tables.format_of(connection)
         except ValueError as error:
             raise MarkCorrupt(self.path, str(error)) from error
+        if version not in (None, _tables.FORMAT):
+            raise self._unsafe(
+                f"its zkfence tables have format {version}, but this version supports only {_tables.FORMAT}; use the "
+                "version of zkfence that created them, or a newer one"
+            )
+        return version is not None
 
     def _unsafe(self, reason: str) -> UnsafeStore:
         return UnsafeStore(self.path, f"the database {self.path} cannot be used safely: {reason}")
+
+
+def is_settled(state: FolderState) -> bool:
+    """Whether any change from now on gets another timestamp."""
+    return time.time_ns() - state[2] > (_TICK if state[2] % 10**9 else _SECONDS)
 
 
 def _identity_of(path: str) -> Identity:

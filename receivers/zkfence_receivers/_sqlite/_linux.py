@@ -1,4 +1,4 @@
-"""What Linux tells of a database file: which file system it is on, and which process has the write lock."""
+"""What Linux tells of a database file: which process has the write lock."""
 
 from __future__ import annotations
 
@@ -6,64 +6,8 @@ import os
 from pathlib import Path
 from typing import Final
 
-MOUNTS: Final = Path("/proc/self/mountinfo")
 LOCKS: Final = Path("/proc/locks")
-
-# WAL needs memory that all users of the file share, and locks that all of them see: one machine.
-_SHARED_BY_MACHINES: Final = frozenset(
-    {
-        "9p",
-        "afs",
-        "beegfs",
-        "ceph",
-        "cifs",
-        "coda",
-        "fuse.ceph",
-        "fuse.glusterfs",
-        "fuse.juicefs",
-        "fuse.s3fs",
-        "fuse.sshfs",
-        "gfs2",
-        "gpfs",
-        "lustre",
-        "ncpfs",
-        "nfs",
-        "nfs4",
-        "ocfs2",
-        "smb3",
-        "smbfs",
-        "vboxsf",
-        "virtiofs",
-    }
-)
 _WRITE_LOCK: Final = 120  # its byte in the -shm file, part of SQLite's file format
-
-
-def objection(path: str, mounts: str | None = None) -> str | None:
-    """Why ``path`` (real and absolute) is no place for a database; ``None`` where nothing speaks against it, or where
-    nothing can be found out.
-
-    ``mounts``: in the form of Linux's ``/proc/self/mountinfo``, which is read without it.
-    """
-    if mounts is None:
-        try:
-            mounts = MOUNTS.read_text(errors="surrogateescape")
-        except OSError:  # not Linux
-            return None
-    kind, options = _mount_of(path, mounts)
-    if kind in _SHARED_BY_MACHINES:
-        return f"it is on a file system of type {kind}, which other machines may access concurrently"
-    if kind == "overlay" and "volatile" in options:
-        return "it is on an overlay file system mounted with the volatile option, which never syncs to disk"
-    return None
-
-
-def kind_of(path: str) -> str | None:
-    """The kind of file system that ``path`` (real and absolute) is on; ``None`` where that cannot be found out."""
-    try:
-        return _mount_of(path, MOUNTS.read_text(errors="surrogateescape"))[0] or None
-    except OSError:  # not Linux
-        return None
 
 
 def holder_of(path: str) -> int | None:
@@ -86,26 +30,3 @@ def holder_of(path: str) -> int | None:
             if first <= _WRITE_LOCK <= last:
                 return pid if pid > 0 else None
     return None
-
-
-def _mount_of(path: str, mounts: str) -> tuple[str, list[str]]:
-    """Kind and options of the mount that ``path`` is on: the longest one that it is in, of two at one place the later
-    one, which hides the other."""
-    best, kind, options = "", "", list[str]()
-    for line in mounts.splitlines():
-        before, _, after = line.partition(" - ")
-        if not after:
-            continue
-        place = _unescaped(before.split()[4])
-        if len(place) >= len(best) and (path == place or path.startswith(place.rstrip("/") + "/")):
-            best, (kind, _, super_options) = place, after.split(" ", 2)
-            options = super_options.split(",")
-    return kind, options
-
-
-def _unescaped(text: str) -> str:
-    """A blank is ``\\040`` there."""
-    raw = os.fsencode(text)
-    for code in (b"040", b"011", b"012", b"134"):
-        raw = raw.replace(b"\\" + code, bytes([int(code, 8)]))
-    return os.fsdecode(raw)

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final, Literal, TypeVar
 
 from .._durations import Duration, seconds
+from .._mounts import check_file_system, is_read_only
 from .._open_blocks import OpenBlock
 from .._orm import warning_of_orm_writes
 from .._receiver import ABSENT, EXISTED, Handle, Receiver, Reply, Request, Reset
@@ -28,6 +29,7 @@ from ..words import (
     Stamp,
     Stamps,
     TransactionEnded,
+    UnsafeStore,
     Verdict,
     check_name,
     with_reply,
@@ -37,6 +39,7 @@ from ._authorizer import Authorizer
 from ._connections import BorrowedConnection, Connections, WriteTransaction
 from ._database import Database, Prepare
 from ._errors import has_not_committed, translated
+from ._read_only import ReadOnlyDatabase
 
 T = TypeVar("T")
 
@@ -62,8 +65,12 @@ class SqliteReceiver(Receiver):
     higher, so acknowledged writes survive kill -9 and power loss on a local file system that honours fsync. Set
     ``PRAGMA synchronous = FULL`` on your other connections to make their writes durable too.
 
-    The constructor raises `UnsafeStore` if the database is in memory, read-only, on a recognised network file system,
-    or unable to use WAL mode. ``durability="asserted"`` skips the file system check.
+    The constructor raises `UnsafeStore` if the database is in memory, not writable, mounted as a single file, on a
+    recognised network file system, or unable to use WAL mode. ``durability="asserted"`` skips the check of the file
+    system's type.
+
+    With ``read_only=True``, which a read-only mount implies, the receiver allows only `snapshot`, `size` and `mark`. It
+    creates neither the database nor its tables.
 
     SQLite allows one writer at a time across all resources. A request waits up to ``lock_timeout`` (seconds, a string
     such as ``"30s"``, or a ``timedelta``) and then raises `StoreBusy`, which names the blocking process if possible. A
@@ -90,20 +97,25 @@ class SqliteReceiver(Receiver):
         lock_timeout: Duration = 10.0,
         on_connect: Prepare | None = None,
         durability: Literal["verify", "asserted"] = "verify",
+        read_only: bool = False,
     ) -> None:
         lock_timeout = seconds(lock_timeout, "lock_timeout")
         if lock_timeout > threading.TIMEOUT_MAX:
             raise ValueError(f"lock_timeout must be at most {threading.TIMEOUT_MAX:g} seconds, got {lock_timeout!r}")
-        if durability not in ("verify", "asserted"):
-            raise ValueError(f"durability must be 'verify' or 'asserted', got {durability!r}")
         self._on_connect = on_connect
         self._database = Database(path, lock_timeout)
-        self._database.check_place(check_file_system=durability == "verify")
+        place = self._database.path
+        read_only = is_read_only(os.path.dirname(place), read_only)  # noqa: PTH120
+        check_file_system(place, durability, sqlite=True, read_only=read_only)
+        self._database.check_place(read_only=read_only)
+        if read_only:
+            self._database = ReadOnlyDatabase(place, lock_timeout)
         self._connections = Connections(self._database)
         self._close = weakref.finalize(self, self._connections.close)
-        place, deadline = self._database.path, self._deadline()
-        with translated(place), BorrowedConnection(self._connections, place, deadline) as connection:
-            self._database.make_tables(connection, deadline)
+        if not read_only:
+            deadline = self._deadline()
+            with translated(place), BorrowedConnection(self._connections, place, deadline) as connection:
+                self._database.make_tables(connection, deadline)
 
     @staticmethod
     def migration() -> str:
@@ -208,11 +220,19 @@ class SqliteReceiver(Receiver):
 
     def _read(self, resource: str, question: Callable[[sqlite3.Connection, str], T]) -> T:
         deadline = self._deadline()
+        if isinstance(self._database, ReadOnlyDatabase):
+            return self._database.read(self._connections, resource, question, deadline)
         with translated(resource), BorrowedConnection(self._connections, resource, deadline) as connection:
             self._database.check_files(resource, connection)
             return self._database.retry(lambda: question(connection, resource), resource, deadline)
 
     def _writing(self, resource: str, *, users: bool = False) -> WriteTransaction:
+        if isinstance(self._database, ReadOnlyDatabase):
+            raise UnsafeStore(
+                resource,
+                f"{self._database.path} is mounted or opened read-only, which allows only snapshot(), size() and "
+                "mark()",
+            )
         self._not_in_a_block(resource)
         prepare = (self._on_connect or _leave_alone) if users else None
         return WriteTransaction(self._connections, self._database, resource, self._deadline(), prepare)

@@ -33,7 +33,6 @@ from zkfence_receivers import (
 from zkfence_receivers._sqlite import _database
 from zkfence_receivers._sqlite._connections import BorrowedConnection, Connections, WriteTransaction
 from zkfence_receivers._sqlite._errors import translated
-from zkfence_receivers._sqlite._linux import objection
 
 
 @pytest.fixture
@@ -153,41 +152,6 @@ def test_a_connection_that_does_not_write_through_is_refused(path: Path) -> None
         patch.setattr(_database, "Connection", Deaf)
         with pytest.raises(UnsafeStore, match=r"synchronous .* from 1"):
             SqliteReceiver(path)
-
-
-@pytest.mark.parametrize(
-    ("line", "refused"),
-    [
-        ("36 1 0:40 / /srv rw shared:1 - nfs4 server:/export rw,vers=4.2", True),
-        ("36 1 0:40 / /srv/data rw - cifs //server/share rw", True),
-        ("36 1 0:40 / / rw - overlay overlay rw,lowerdir=/l,upperdir=/u,workdir=/w", False),
-        ("36 1 0:40 / / rw - overlay overlay rw,lowerdir=/l,upperdir=/u,workdir=/w,volatile", True),
-        ("36 1 8:1 / /srv rw - ext4 /dev/sda1 rw", False),
-        ("36 1 0:40 / /srv/database rw - nfs server:/export rw", False),  # beside it
-        ("36 1 0:40 / /srv/data/more rw - nfs server:/export rw", False),  # below it
-    ],
-)
-def test_a_file_system_that_cannot_hold_a_log_in_shared_memory_is_refused(line: str, refused: bool) -> None:
-    mounts = f"22 1 8:1 / / rw - ext4 /dev/root rw\n{line}\n"
-    assert (objection("/srv/data/store.db", mounts) is not None) is refused
-
-
-def test_the_later_one_of_two_mounts_at_one_place_counts_and_names_with_blanks_are_read() -> None:
-    mounts = (
-        "36 1 0:40 / /srv\\040one rw - nfs server:/export rw\n"
-        "37 1 0:41 / /srv\\040two rw - nfs server:/export rw\n"
-        "38 1 0:42 / /srv\\040two rw - xfs /dev/sdb rw\n"
-    )
-    assert objection("/srv one/store.db", mounts) is not None
-    assert objection("/srv two/store.db", mounts) is None
-
-
-def test_who_knows_better_may_use_a_file_system_that_looks_wrong(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("zkfence_receivers._sqlite._database.objection", lambda path: "it is on the moon")
-    with pytest.raises(UnsafeStore, match="on the moon"):
-        SqliteReceiver(path)
-    assert not path.exists()
-    SqliteReceiver(path, durability="asserted").close()
 
 
 def test_a_file_that_is_no_database_is_refused(path: Path) -> None:

@@ -10,6 +10,7 @@ from typing import Annotated, Final
 import typer
 
 from zkfence_receivers import FileReceiver, MemoryReceiver
+from zkfence_receivers._mounts import mounted_in
 from zkfence_receivers.words import encode_component
 
 from ._store import AddressError, Findings, Opened, Store, absent, on_disk, trial_in
@@ -58,20 +59,20 @@ class FileStore(Store):
     def _trial(self) -> Iterator[Opened]:
         with trial_in(self._folder) if self._is_new else nullcontext(self._folder) as folder:
             store = FileStore(str(folder))
-            store.url.options = self.url.options
+            store.url.options = self.url.options | {"durability": "asserted"}  # `inspect` reports the file system
             with store.open() as opened:
                 yield opened
 
     def inspect(self) -> Findings:
         """Check that a directory supports durable claims. A directory that is not a store yet is left unchanged."""
+        found = on_disk(self._folder, sqlite=False, asserted=self._asserted)
+        if mounted := sorted(mounted_in(found.facts["folder"])):
+            found.warnings.append(f"these entries are mount points and cannot be resources: {', '.join(mounted)}")
         with self._trial() as (receiver, _):
             assert isinstance(receiver, FileReceiver)
             xattr = receiver.keeping == "xattr"
-        facts, hints = on_disk(self._folder)
-        records = "in extended attributes" if xattr else "in sidecar files (more fsync calls)"
-        return Findings(
-            str(self._folder), {"folder": str(self._folder.resolve()), **facts, "records": records}, hints=hints
-        )
+        found.facts["records"] = "in extended attributes" if xattr else "in sidecar files (more fsync calls)"
+        return found
 
     def instead(self, resource: str) -> str | None:
         path = self._folder / encode_component(resource)

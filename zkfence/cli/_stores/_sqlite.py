@@ -51,7 +51,7 @@ class SqliteStore(Store):
         from zkfence_receivers._sqlite._database import Database
 
         if self._is_new():
-            Database(self._file, 0).check_place(check_file_system=not self._asserted)
+            Database(self._file, 0).check_place()
             with (
                 trial_in(self._file.parent) as folder,
                 SqliteReceiver(folder / "trial.db", **self.url.options) as trial,
@@ -65,12 +65,13 @@ class SqliteStore(Store):
         """Check that a database supports durable claims. A database without zkfence's tables is left unchanged."""
         import sqlite3
 
-        facts, hints = on_disk(self._file)
+        found = on_disk(self._file, sqlite=True, asserted=self._asserted)
+        found.facts["SQLite"] = sqlite3.sqlite_version
+        if self._file.is_file() and self._file.stat().st_nlink > 1:
+            found.warnings.append("it has several hard links. Writers that use different names lose each other's data")
         if not _is_sound(sqlite3.sqlite_version_info):
-            hints.append(_UNSOUND.format(sqlite3.sqlite_version))
-        return Findings(
-            str(self._file), {"file": str(self._file.resolve()), **facts, "SQLite": sqlite3.sqlite_version}, hints=hints
-        )
+            found.hints.append(_UNSOUND.format(sqlite3.sqlite_version))
+        return found
 
     def _is_new(self) -> bool:
         """A database without a receiver's tables. What is none, or not there, is for `open` to tell."""

@@ -12,6 +12,7 @@ from typing import ClassVar, NamedTuple
 
 from zkfence_receivers import Receiver, ReceiverError
 from zkfence_receivers._health import check_health
+from zkfence_receivers._mounts import OVERLAYS, hazard_at, mount_of
 from zkfence_receivers._urls._open import open_url
 from zkfence_receivers._urls._parse import StoreUrl
 from zkfence_receivers._urls._parse import masked as masked
@@ -84,6 +85,10 @@ class Store(ABC):
                 receiver.check()
             yield Opened(receiver, self.url.where)
 
+    def open_to_read(self) -> AbstractContextManager[Opened]:
+        for_reading(self.url)
+        return self.open(as_it_is=True)
+
     def make(self) -> None:  # noqa: B027  # most have nothing to make
         """Make a store of what is none yet, where a receiver does that by itself when it is first opened."""
 
@@ -117,6 +122,13 @@ class Store(ABC):
         return None
 
 
+def for_reading(url: StoreUrl) -> StoreUrl:
+    """Make ``url`` read-only if opening it would otherwise create something."""
+    if url.kind in ("file", "sqlite"):
+        url.options["read_only"] = True
+    return url
+
+
 def absent(path: Path) -> AddressError:
     """The error for a store that does not exist."""
     parent = path.absolute().parent
@@ -136,12 +148,14 @@ def trial_in(folder: Path) -> Iterator[Path]:
         yield Path(path)
 
 
-def on_disk(path: Path) -> tuple[dict[str, str], list[str]]:
-    """Facts and hints about the file system that ``path`` is on."""
-    from zkfence_receivers._sqlite._linux import kind_of
-
-    kind = kind_of(str(path.resolve()))
-    if kind is None:
-        return {}, []
-    hints = [f"{kind} is an in-memory file system: a reboot erases the store"] if kind in ("tmpfs", "ramfs") else []
-    return {"file system": kind}, hints
+def on_disk(path: Path, *, sqlite: bool, asserted: bool) -> Findings:
+    """Findings about the file system that ``path`` is on."""
+    real = str(path.resolve())
+    found = Findings(str(path), {"file" if sqlite else "folder": real})
+    if kind := mount_of(real).kind:
+        found.facts["file system"] = kind
+    if not asserted and (hazard := hazard_at(real, sqlite=sqlite)):
+        found.problems.append(str(hazard))
+    elif kind in OVERLAYS:
+        found.warnings.append("it is on a container's own file system, which others do not share. Use a volume")
+    return found

@@ -1,0 +1,64 @@
+"""Reading a file store without changing it. A reader cannot recover an interrupted change, so it reports the state
+that recovery will produce."""
+
+from __future__ import annotations
+
+import os
+import weakref
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import IO, TypeVar
+
+from .._receiver import read_beside_holder
+from .._snapshot import Snapshot
+from ..words import ReceiverError, Token, Unfenced
+from ._directory import Descriptor, Source
+from ._errors import translated
+from ._names import Names
+from ._recovery import state_of
+from ._resource import ResourceState
+from ._root import Root
+from ._versions import open_version, pin_name
+
+T = TypeVar("T")
+
+
+def ask(path: Path, timeout: float, resource: str, question: Callable[[ResourceState], T]) -> T | None:
+    """Return ``None`` if no writer has created the store yet. It is opened for each request, so that may change."""
+    names = Names.of(resource)
+    has_data = os.path.lexists(path / names.data)  # first: a writer creates the store before any data
+    root = Root.open_to_read(path, timeout)
+    if root is None:
+        if has_data:
+            raise Unfenced(resource, read_beside_holder(resource, None).stamp, None)
+        return None
+    with translated(resource), closing(root):
+        root.check_place(resource)
+        if not root.ours.has(names.lock):
+            # A writer creates the lock file before it changes anything, so the result is valid if there is still none.
+            with suppress(OSError, ReceiverError):
+                result = question(state_of(root, resource))
+                if not root.ours.has(names.lock):
+                    return result
+        with root.locks.share(names.lock, resource) as durable_revision:
+            files = state_of(root, resource)
+            if durable_revision != files.revision:  # a commit may be visible without being on the disk yet
+                for directory in (root.ours, root.data):
+                    with suppress(OSError):  # some read-only file systems have no fsync
+                        directory.sync()
+            return question(files)
+
+
+def hold_open(resource: str, source: Source, token: Token | None) -> Snapshot:
+    """Retain the current version with a descriptor, since a reader cannot create a link."""
+    file = Descriptor()
+
+    def read(_: str) -> IO[bytes]:
+        held = Path(f"/proc/self/fd/{file.fd}")  # unlike dup(), opening it gives each reader its own offset
+        return open_version(resource, held if held.exists() else path, lambda found: pin_name(resource, found) == name)
+
+    weakref.finalize(read, file.close)
+    status = source.directory.open_into(file, source.name, os.O_RDONLY)
+    path, name = Path(source.directory.path, source.name), pin_name(resource, status)
+    return Snapshot(str(path), [str(path)], token, status.st_size, read)

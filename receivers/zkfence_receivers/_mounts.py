@@ -1,0 +1,120 @@
+"""What Linux's mount table reveals about the safety of a file store or an SQLite database. Paths must be real and
+absolute. Other systems have no such table, and nothing is detected there."""
+
+from __future__ import annotations
+
+import os
+import re
+import warnings
+from pathlib import Path
+from typing import Final, Literal, NamedTuple
+
+from ._settings_text import boolean
+from .words import UnsafeStore, UnverifiedStore
+
+MOUNTS: Final = Path("/proc/self/mountinfo")
+
+# Each machine caches marks and data, and may have its own locks.
+_NETWORK: Final = re.compile(
+    r"afs|beegfs|ceph|cifs|coda|gfs2|gpfs|lustre|ncpfs|nfs4?|ocfs2|smb3|smbfs"
+    r"|fuse\.(blobfuse2?|ceph|ceph-fuse|gcsfuse|glusterfs|juicefs|rclone|s3fs|sshfs)"
+)
+_VM_SHARES: Final = ("9p", "fakeowner", "fuse.grpcfuse", "vboxsf", "virtiofs")
+OVERLAYS: Final = ("overlay", "fuse.fuse-overlayfs")
+
+
+class Mount(NamedTuple):
+    id: str
+    parent: str
+    place: str
+    kind: str
+    options: list[str]
+
+
+class Hazard(NamedTuple):
+    """``on_open`` is what a writer's constructor does about it. The health check always fails."""
+
+    reason: str
+    on_open: Literal["reject", "warn", "accept"]
+
+    def __str__(self) -> str:
+        return f'{self.reason}. Use a local disk, or set durability="asserted" to accept the risk'
+
+
+def hazard_at(path: str, *, sqlite: bool) -> Hazard | None:
+    """SQLite needs more than files do, because its write-ahead log relies on shared memory."""
+    *_, kind, options = mount_of(path)
+    where = f"it is on a file system of type {kind}"
+    if _NETWORK.fullmatch(kind):
+        return Hazard(f"{where}, which other machines may access concurrently", "reject")
+    if kind in _VM_SHARES:
+        return Hazard(f"{where}, whose locks the virtual machine's host may not see", "reject" if sqlite else "warn")
+    # Tests keep stores on the next two kinds on purpose, and often turn warnings into errors.
+    if kind in ("tmpfs", "ramfs"):
+        return Hazard(f"{where}, which is in memory: a reboot erases the data and the marks", "accept")
+    if kind in OVERLAYS and not {"volatile", "fsync=volatile"}.isdisjoint(options):
+        return Hazard(f"{where} with the volatile option, which never syncs to disk", "reject" if sqlite else "accept")
+    if kind.startswith("fuse") and kind not in OVERLAYS:
+        return Hazard(f"{where}, whose driver may not honour locks or fsync", "warn")
+    return None
+
+
+def check_file_system(path: str, durability: str, *, sqlite: bool, read_only: bool) -> None:
+    """Raise `UnsafeStore` or warn, on behalf of a receiver's constructor."""
+    if durability not in ("verify", "asserted"):
+        raise ValueError(f"durability must be 'verify' or 'asserted', got {durability!r}")
+    hazard = hazard_at(path, sqlite=sqlite) if durability == "verify" else None
+    if hazard is None or hazard.on_open == "accept":
+        return
+    if hazard.on_open == "reject" and (sqlite or not read_only):  # a reader of files cannot damage them
+        raise UnsafeStore(path, f"{path} cannot be used safely: {hazard}")
+    warnings.warn(f"{path} may be unsafe: {hazard}", UnverifiedStore, stacklevel=3)
+
+
+def is_read_only(path: str, requested: bool) -> bool:
+    """Whether a receiver may only read: on request, or because of the mount."""
+    if boolean(requested, "read_only"):
+        return True
+    try:
+        return bool(os.statvfs(path).f_flag & os.ST_RDONLY)
+    except OSError:
+        return False
+
+
+def mount_of(path: str) -> Mount:
+    """The mount that contains ``path``. Its fields are empty if it is unknown."""
+    above = [mount for mount in _table() if f"{path}/".startswith(f"{mount.place.rstrip('/')}/")]
+    found, hidden = Mount("", "", "", "", []), set[str]()
+    for mount in sorted(above, key=lambda each: len(each.place)):
+        # The table still lists a mount after another one has covered a directory that leads to it.
+        covered = any(other.parent == mount.parent and 1 < len(other.place) < len(mount.place) for other in above)
+        if covered or mount.parent in hidden:
+            hidden.add(mount.id)
+        else:
+            found = mount
+    return found
+
+
+def mounted_in(directory: str) -> frozenset[str]:
+    """The names of the directory's entries that are mount points."""
+    own = mount_of(directory).id
+    places = (os.path.split(mount.place) for mount in _table() if mount.parent == own)
+    return frozenset(name for parent, name in places if parent == directory and name)
+
+
+def _table() -> list[Mount]:
+    try:
+        lines = MOUNTS.read_bytes().split(b"\n")
+    except OSError:
+        return []
+    table = []
+    for line in filter(None, lines):
+        before, _, after = line.partition(b" - ")
+        own, parent, _, _, place, *_ = map(_unescaped, before.split(b" "))
+        kind, *_, options = map(_unescaped, after.split(b" "))
+        table.append(Mount(own, parent, place, kind, options.split(",")))
+    return table
+
+
+def _unescaped(field: bytes) -> str:
+    return os.fsdecode(re.sub(rb"\\([0-3][0-7]{2})", lambda code: bytes([int(code[1], 8)]), field))
