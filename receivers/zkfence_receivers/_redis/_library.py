@@ -18,12 +18,12 @@ from ._errors import may_not_ask
 from ._wire import Ask, Steps, pack
 
 PROTOCOL: Final = 1
-REVISION: Final = 7  # raise it with every change of the Lua code: a server's older revision gives way to a newer one
+REVISION: Final = 8  # raise it with every change of the Lua code: a server's older revision gives way to a newer one
 NAME: Final = f"zkfence_{PROTOCOL}"  # of the library, and the beginning of its functions' names
 OUTDATED: Final = (
-    f"the function library {NAME} is outdated: pipelines may fail on large keys, and revisions before 6 may admit "
-    "stale writes from clients that do not percent-encode resource names. Run `zkfence receiver redis deploy URL` as a "
-    "user who may load functions"
+    f"the function library {NAME} is outdated: pipelines may fail or be rolled back incompletely, and revisions "
+    "before 6 may admit stale writes from clients that do not percent-encode resource names. Run `zkfence receiver "
+    "redis deploy URL` as a user who may load functions"
 )
 
 # The files that define each group of calls. All of them also need core.lua.

@@ -8,7 +8,12 @@
 --   uses          [[[key, ...], [written key, ...]], ...] of each command up to the risky one; since revision 7
 
 local EXACT = 9007199254740992
-local READ_BACK = {INCR = 'GET', INCRBY = 'GET', DECR = 'GET', DECRBY = 'GET', HINCRBY = 'HGET'}
+local COUNTERS = {INCR = true, INCRBY = true, DECR = true, DECRBY = true}
+
+-- The command that reads the integer which `command` returns, if there is one.
+local function read_back_of(command)
+  return COUNTERS[command[1]] and {'GET', command[2]} or command[1] == 'HINCRBY' and {'HGET', command[2], command[3]}
+end
 
 -- What is wrong with the payload; nil where nothing is.
 local function flaw_of(change, payload, mark)
@@ -53,16 +58,18 @@ local function obstacle(change, keys)
       return number, 'WRONGTYPE ' .. keys[key] .. ' holds a ' .. kind .. ', not a ' .. wanted
     end
   end
-  if redis.acl_check_cmd then
+  if redis.acl_check_cmd then -- it raises for an unknown command and, since Redis 8.6.2, for a wrong number of arguments
     for number, command in ipairs(change.commands) do
-      local known, permitted = pcall(redis.acl_check_cmd, unpack(command))
-      local read_back = READ_BACK[command[1]]
-      if not known then
+      local valid, permitted = pcall(redis.acl_check_cmd, unpack(command))
+      local read_back = read_back_of(command)
+      if not valid and message_of(permitted):find('Wrong number of args') then
+        return number, 'ERR wrong number of arguments for this command'
+      elseif not valid then
         return number, 'ERR the server does not support this command'
       elseif not permitted then
         return number, 'NOPERM the user has no permission for this command or its keys'
-      elseif read_back and not redis.acl_check_cmd(read_back, command[2], command[3] or '') then
-        return number, 'NOPERM returning large integers exactly needs permission to run ' .. read_back
+      elseif read_back and not redis.acl_check_cmd(unpack(read_back)) then
+        return number, 'NOPERM returning large integers exactly needs permission to run ' .. read_back[1]
       end
     end
   end
@@ -103,11 +110,9 @@ local function exact(command, reply)
     end
     return reply.ok or reply
   elseif type(reply) == 'number' and (reply >= EXACT or reply <= -EXACT) then
-    local read_back = command and READ_BACK[command[1]]
-    if read_back == 'HGET' then
-      return redis.call('HGET', command[2], command[3])
-    elseif read_back then
-      return redis.call('GET', command[2])
+    local read_back = command and read_back_of(command)
+    if read_back then
+      return redis.call(unpack(read_back))
     end
     error('ERR its reply is an integer above 2^53, which Lua would round', 0)
   end

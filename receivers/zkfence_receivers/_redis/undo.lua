@@ -172,7 +172,8 @@ local SEVERAL_KEYS = {SMOVE = true, LMOVE = true, RPOPLPUSH = true, LMPOP = true
 -- Copying a small key is cheaper than reading its members. Servers before Redis 7 always copy, because they cannot
 -- check whether the user may run the inverse commands. Also returns the key's estimated size.
 local function is_large(log, key)
-  local memory = query('MEMORY', 'USAGE', key) or 0
+  -- MEMORY USAGE also counts a key that has expired but is not yet reclaimed, and the inverses need the key to exist.
+  local memory = query('EXISTS', key) == 1 and query('MEMORY', 'USAGE', key) or 0
   return redis.acl_check_cmd and memory > math.min(SMALL, log.limit - log.size), memory
 end
 

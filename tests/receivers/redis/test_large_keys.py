@@ -9,8 +9,11 @@ from typing import Any
 import pytest
 import redis
 
+from tests.tools.waiting import eventually
 from zkfence_receivers import RedisHandle, RedisReceiver, StoreFailed
+from zkfence_receivers._redis._library import LIBRARY
 from zkfence_receivers.conformance import stamp
+from zkfence_receivers.testing import LocalRedis
 
 from .tools.documented import WORKER, make_worker
 from .tools.places import Place
@@ -79,6 +82,16 @@ end
 table.sort(found)
 return found
 """
+# acl_check_cmd as Redis 8.6.2 and later have it, for a server of any version.
+STRICT_CHECK = b"""
+local function strict_check(...)
+  local count, info = select('#', ...), redis.call('COMMAND', 'INFO', (...))[1]
+  if info and (count < -info[2] or info[2] > 0 and count ~= info[2]) then
+    error('ERR Wrong number of args for redis.acl_check_cmd()', 0)
+  end
+  return redis.acl_check_cmd(...)
+end
+"""
 
 
 @pytest.fixture
@@ -107,6 +120,35 @@ def test_no_large_key_is_copied_and_every_change_is_rolled_back(client: redis.Re
         with pytest.raises(StoreFailed, match="command 2 of 2, INCR, ERR"):
             run(handle, command, FAILS, undo_limit=0)
         assert client.eval(CONTENT, 0) == before, command
+
+
+def test_pipelines_work_if_permission_checks_count_the_arguments(server: LocalRedis) -> None:
+    head, start, body = LIBRARY.replace(b"redis.acl_check_cmd", b"strict_check").partition(b"local ")
+    with server.client() as client:
+        client.function_load(head + STRICT_CHECK + start + body, replace=True)
+        handle = RedisReceiver(client).claim("r", stamp(7))
+        client.eval(FILL, 0, 4, FUTURE)
+        assert run(handle, "INCR n", "INCRBY n 5", "DECR n", "DECRBY n 2", "HINCRBY h n 1") == [1, 6, 5, 3, 1]
+        for command in "; ".join(CHANGES.values()).split("; "):
+            with pytest.raises(StoreFailed, match="command 2 of 2, INCR, ERR value is not an integer"):
+                run(handle, command, FAILS, undo_limit=0)
+        with pytest.raises(StoreFailed, match="wrong number of arguments"):
+            run(handle, "GET a b")
+
+
+def test_a_key_that_has_expired_but_is_not_yet_reclaimed_is_rolled_back_as_absent() -> None:
+    commands = [("l", "LMOVE l2 l LEFT RIGHT"), ("l", "RPOPLPUSH l2 l"), ("s", "SMOVE s2 s 2"), ("b", "SET b new")]
+    with LocalRedis(config={"enable-debug-command": "yes"}) as server, server.client() as client:
+        client.execute_command("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+        handle = RedisReceiver(client).claim("r", stamp(7))
+        for expired, command in commands:
+            client.eval(FILL, 0, 4, FUTURE)
+            client.pexpire(expired, 1)
+            client.set("clock", "", px=1)  # reading the key itself would reclaim it
+            eventually(lambda: not client.exists("clock"), "the key expires")
+            with pytest.raises(StoreFailed, match="command 2 of 2, INCR, ERR"):
+                run(handle, command, FAILS, undo_limit=0)
+            assert (client.exists(expired), client.llen("l2"), client.scard("s2")) == (0, 4, 4), command
 
 
 def test_large_keys_are_not_copied_even_if_the_limit_allows_it(client: redis.Redis, handle: RedisHandle) -> None:
@@ -153,7 +195,7 @@ def test_random_pipelines_match_a_transaction_or_change_nothing(
 
 
 def test_the_expiry_of_a_hash_field_is_rolled_back(client: redis.Redis, handle: RedisHandle) -> None:
-    if "valkey_version" not in client.info("server"):
+    if not client.eval("return redis.call('COMMAND', 'INFO', 'HPEXPIREAT')[1]", 0):
         pytest.skip("needs a server with hash field expiry")
     client.hset("h", mapping={"a": 1, "b": 2})
     client.set("text", "text")
