@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import copy
-import os
 import re
 import socket
+from functools import cache, partial
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 import pymysql
 
+from .._secrets import Renewable
+from .._settings_text import boolean, variable
 from ._connections import Connect, Connection
 
 _SCHEMES: Final = re.compile(r"(mysql|mariadb)(\+pymysql)?://")
@@ -26,10 +28,12 @@ def connecting_to(url: str) -> Connect:
     """What opens connections to it. Raises ValueError, without a word of a password."""
     options = _options(url)
     # PyMySQL reads the system's certificates for each new one, which takes longer than all else.
-    template: Connection = pymysql.Connection(**options, defer_connect=True)
+    load: Connect = partial(pymysql.Connection, **options, defer_connect=True)
+    template = Renewable(load) if options.keys() & {"ssl_ca", "ssl_cert", "ssl_key"} else cache(load)
+    template()  # reports invalid options now
 
     def connect() -> Connection:
-        connection = copy.copy(template)
+        connection: Connection = copy.copy(template())
         connection.connect(None if "unix_socket" in options else _socket(options["host"], options["port"]))
         return connection
 
@@ -56,11 +60,11 @@ def _options(url: str) -> dict[str, Any]:
         )
     return {
         **further,
-        **{name: further[name].lower() in ("1", "true", "yes", "on") for name in _SWITCHES if name in further},
+        **{name: boolean(further[name], name) for name in _SWITCHES if name in further},
         "host": parts.hostname or "localhost",
         "port": port or _PORT,
         "user": unquote(parts.username or "") or None,
-        "password": (unquote(parts.password or "") or os.environ.get("MYSQL_PWD", "")).encode(),
+        "password": (unquote(parts.password or "") or variable("MYSQL_PWD") or "").encode(),
         "database": database,
     }
 

@@ -18,6 +18,7 @@ from psycopg_pool import ConnectionPool
 
 from .._delivery import Lost, Unreachable
 from .._fork import tell_of_forks
+from .._secrets import Renewable
 from ..words import StoreBusy, StoreFailed
 from ._steps import (
     COMMIT,
@@ -112,7 +113,7 @@ class PooledConnections(Connections):
 class OwnConnections(Connections):
     """Opens as many as are used at the same time, and keeps a few."""
 
-    def __init__(self, conninfo: str) -> None:
+    def __init__(self, conninfo: Callable[[], str]) -> None:
         self._conninfo = conninfo
         self._idle: list[Connection] = []
         self._lock = threading.Lock()
@@ -129,7 +130,7 @@ class OwnConnections(Connections):
                 raise psycopg.OperationalError("the receiver is closed")
             if self._idle:
                 return self._idle.pop()
-        connection = psycopg.connect(**own_options(self._conninfo))
+        connection = psycopg.connect(**own_options(self._conninfo()))
         try:
             if has_own_session(connection):
                 connection.prepare_threshold = PREPARE_AFTER
@@ -201,15 +202,17 @@ _single: Final[WeakValueDictionary[int, SingleConnection]] = WeakValueDictionary
 _making: Final = threading.Lock()
 
 
-def connections_of(given: Given) -> Connections:
+def connections_of(given: Given | Renewable[str]) -> Connections:
     """Raises TypeError and ValueError."""
     if isinstance(given, ConnectionPool):
         return PooledConnections(given)
     if isinstance(given, psycopg.Connection):
         with _making:
             return _single.setdefault(id(given), SingleConnection(given))
-    if isinstance(given, str):
-        return OwnConnections(check_conninfo(given))
+    if isinstance(given, str | Renewable):  # Renewable: a store URL with password_file
+        conninfo = given if isinstance(given, Renewable) else lambda: given
+        check_conninfo(conninfo())
+        return OwnConnections(conninfo)
     kind = f"{type(given).__module__}.{type(given).__qualname__}"
     raise TypeError(f"expected a psycopg_pool.ConnectionPool, a psycopg.Connection or a conninfo string, got {kind}")
 

@@ -16,6 +16,7 @@ from psycopg_pool import AsyncConnectionPool
 
 from .._delivery import Lost, Unreachable
 from .._fork import tell_of_forks
+from .._secrets import Renewable
 from ..words import StoreBusy
 from ._connections import (
     IDLE_KEPT,
@@ -103,7 +104,7 @@ class PooledConnections(Connections):
 class OwnConnections(Connections):
     """Opens as many as are used at the same time, and keeps a few."""
 
-    def __init__(self, conninfo: str) -> None:
+    def __init__(self, conninfo: Callable[[], str]) -> None:
         self._conninfo = conninfo
         self._idle: list[AsyncConnection] = []
         self._closed = False
@@ -118,7 +119,7 @@ class OwnConnections(Connections):
             raise psycopg.OperationalError("the receiver is closed")
         if self._idle:
             return self._idle.pop()
-        connection = await psycopg.AsyncConnection.connect(**own_options(self._conninfo))
+        connection = await psycopg.AsyncConnection.connect(**own_options(self._conninfo()))
         try:
             if await has_own_session(connection):
                 connection.prepare_threshold = PREPARE_AFTER
@@ -187,14 +188,16 @@ class SingleConnection(Connections):
 _single: Final[WeakValueDictionary[int, SingleConnection]] = WeakValueDictionary()  # by id, while the connection lives
 
 
-def connections_of(given: Given) -> Connections:
+def connections_of(given: Given | Renewable[str]) -> Connections:
     """Raises TypeError and ValueError."""
     if isinstance(given, AsyncConnectionPool):
         return PooledConnections(given)
     if isinstance(given, psycopg.AsyncConnection):
         return _single.setdefault(id(given), SingleConnection(given))
-    if isinstance(given, str):
-        return OwnConnections(check_conninfo(given))
+    if isinstance(given, str | Renewable):  # Renewable: a store URL with password_file
+        conninfo = given if isinstance(given, Renewable) else lambda: given
+        check_conninfo(conninfo())
+        return OwnConnections(conninfo)
     kind = f"{type(given).__module__}.{type(given).__qualname__}"
     raise TypeError(
         f"expected a psycopg_pool.AsyncConnectionPool, a psycopg.AsyncConnection or a conninfo string, got {kind}"
