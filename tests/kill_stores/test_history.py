@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from pathlib import Path
 
 import pytest
@@ -66,3 +67,24 @@ def test_logs_are_read_as_they_grow_and_half_lines_are_left_for_later(tmp_path: 
     assert history.read()["one"].token == 7
     assert history.by_writer["a"] == 3
     log.close()
+
+
+def test_a_line_that_is_completed_during_a_read_is_read_whole_by_the_next(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path, history = tmp_path / "a.log", History(tmp_path)
+    remainder = [b"im one\n= 9 1 claim one\n"]
+
+    class Growing(io.FileIO):
+        def readinto(self, buffer):
+            size = super().readinto(buffer)
+            if size == 0 and remainder:
+                writer.write(remainder.pop())
+            return size
+
+    with path.open("ab", buffering=0) as writer:
+        writer.write(b"= 7 1 claim one\n= 8 1 cla")
+        monkeypatch.setattr(Path, "open", lambda self, mode: io.BufferedReader(Growing(self)))
+        assert history.read()["one"].token == 7
+        assert history.read()["one"].token == 9
+    assert history.by_writer["a"] == 3

@@ -47,7 +47,7 @@ def payload_of(token: int, op: int) -> bytes:
 
 
 class Log:
-    """One writer's log. A line is one write: a writer that is killed leaves no half of one."""
+    """One writer's log. A line is one write, but a concurrent reader can see part of it."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self._fd = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
@@ -86,9 +86,10 @@ class History:
             with path.open("rb") as log:
                 log.seek(self._read[path])
                 for line in log:
-                    if line.endswith(b"\n"):
-                        self._read[path] += len(line)
-                        self._learn(path.stem, line.decode())
+                    if not line.endswith(b"\n"):  # still being written: its remainder would look like another line
+                        break
+                    self._read[path] += len(line)
+                    self._learn(path.stem, line.decode())
         return self._known
 
     def _learn(self, writer: str, line: str) -> None:
