@@ -130,7 +130,7 @@ def test_room_is_counted_in_bytes_and_not_in_characters(
 
 @pytest.fixture
 def ensemble() -> Iterator[LocalEnsemble]:
-    with LocalEnsemble(nodes=3) as ensemble:
+    with LocalEnsemble(nodes=3, heap="512m") as ensemble:  # 100,000 locks do not fit in the default heap
         yield ensemble
 
 
@@ -205,7 +205,7 @@ def test_a_hundred_thousand_locks_are_held_over_several_sessions(ensemble: Local
         ]
         grants = [grant for part in parts for grant in part.result()]
     gc.collect()
-    assert len({grant.token for grant in grants}) == number
+    assert len({grant.path for grant in grants}) == number
     assert (resident_bytes() - before) / number < 2500  # what the allocator has kept of each acquisition is in it
     for grant in grants:
         grant.check()
