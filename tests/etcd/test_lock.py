@@ -104,6 +104,7 @@ def test_those_who_wait_are_served_in_line(lock: EtcdLock) -> None:
             threads.append(in_thread(work))
             eventually(lambda count=waiting + 1: len(lock.contenders()) == count, "it waits")
         line = [contender.token for contender in lock.contenders()]
+        assert not served
     for thread in threads:
         thread.join()
     assert served == list(enumerate(line[1:]))

@@ -7,7 +7,6 @@ import subprocess
 import sys
 import threading
 import time
-from collections import defaultdict
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
@@ -18,6 +17,7 @@ from kazoo.client import KazooClient
 from kazoo.security import make_acl, make_digest_acl
 
 import zkfence
+from tests.tools.holders import Holders
 from zkfence import FencedLock, FencedReadLock, FencedSemaphore, RepairRefused, Token, _admin
 from zkfence._admin import IdleLocks, break_lock, find_idle, line_of, overview, tidy
 from zkfence.testing import LocalEnsemble, Zombie
@@ -226,9 +226,7 @@ def test_what_is_not_in_order_stays(zk: zkfence.Client, zkfence_namespace: str) 
 @pytest.mark.parametrize("number", [40, pytest.param(1000, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
 def test_workers_who_come_and_go_never_notice(connect: Connect, zkfence_namespace: str, number: int) -> None:
     """Nobody holds twice, tokens rise, and no worker gets an error, while all names are removed again and again."""
-    tokens: defaultdict[str, list[Token]] = defaultdict(list)
-    inside: defaultdict[str, list[int]] = defaultdict(list)
-    most: list[int] = []
+    holders = Holders()
     enough = threading.Event()
 
     def work(client: zkfence.Client, seed: int) -> None:
@@ -236,10 +234,7 @@ def test_workers_who_come_and_go_never_notice(connect: Connect, zkfence_namespac
         while not enough.is_set():
             name = f"job {chance.randrange(number)}"
             with FencedLock(client, name, namespace=zkfence_namespace).acquire(timeout=60) as grant:
-                inside[name].append(seed)
-                most.append(len(inside[name]))
-                tokens[name].append(grant.token)
-                inside[name].pop()
+                holders.work(grant)
 
     clients = [connect() for _ in range(4)]
     admin = connect()
@@ -250,5 +245,4 @@ def test_workers_who_come_and_go_never_notice(connect: Connect, zkfence_namespac
     enough.set()
     for worker in workers:
         worker.result()
-    assert set(most) == {1}
-    assert all(each == sorted(set(each)) for each in tokens.values())
+    holders.check()

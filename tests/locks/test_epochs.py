@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import zkfence
+from tests.tools.holders import Holders
 from tests.tools.waiting import eventually
 from zkfence import EpochExhausted, FencedLock, ForeignNode, NamespaceDamaged
 
@@ -68,28 +69,22 @@ def test_the_sequence_ends_and_tokens_go_on_rising(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, nodes: Nodes
 ) -> None:
     monkeypatch.setattr(FencedLock, "_ceiling", 4)
-    tokens: list[int] = []
-    inside: list[int] = []
-    most: list[int] = []
+    holders = Holders()
 
     def contend(client: zkfence.Client) -> None:
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
         for _ in range(12):
             with lock.acquire(timeout=60) as grant:
-                inside.append(1)
-                most.append(len(inside))
-                tokens.append(grant.token)
-                inside.pop()
+                holders.work(grant)
 
     threads = [threading.Thread(target=contend, args=(client,)) for client in (connect(), connect()) for _ in range(3)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    assert len(tokens) == 6 * 12
-    assert tokens == sorted(set(tokens))
-    assert max(most) == 1
-    assert all(zkfence.Token(token).sequence < 4 for token in tokens)
+    holders.check()
+    assert len(holders.tokens) == 6 * 12
+    assert all(token.sequence < 4 for token in holders.tokens)
     assert len(nodes.epochs("a")) >= 6 * 12 / 4
     assert nodes.contenders("a") == []
 

@@ -36,7 +36,7 @@ def contend(client):
             inside.append(grant)
             assert len(inside) == 1
             tokens.append(grant.token)
-            eventlet.sleep(0)
+            eventlet.sleep(0.002)  # long enough for another greenlet's response to arrive
             inside.remove(grant)
 
 def give_up(lock):

@@ -12,6 +12,7 @@ import pytest
 from kazoo.security import make_acl, make_digest_acl
 
 import zkfence
+from tests.tools.holders import Holders
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, FencedReadLock, FencedSemaphore, InvalidName, LockTimeout, NotConnected, aio
 from zkfence._core._operations import Batch, Check, Multi, WaitChanged
@@ -35,27 +36,21 @@ def test_making_a_lock_does_no_io() -> None:
 
 
 def test_tokens_rise_and_no_two_hold_at_once(connect: Callable[..., zkfence.Client], zkfence_namespace: str) -> None:
-    tokens: list[int] = []
-    holders: list[int] = []
-    most: list[int] = []
+    holders = Holders()
 
     def contend(client: zkfence.Client) -> None:
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
         for _ in range(15):
             with lock as grant:
-                holders.append(1)
-                most.append(len(holders))
-                tokens.append(grant.token)
-                holders.pop()
+                holders.work(grant)
 
     threads = [threading.Thread(target=contend, args=(client,)) for client in (connect(), connect()) for _ in range(4)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    assert max(most) == 1
-    assert len(tokens) == 8 * 15
-    assert tokens == sorted(set(tokens))
+    holders.check()
+    assert len(holders.tokens) == 8 * 15
 
 
 def test_contenders_are_served_in_line(lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: Start) -> None:

@@ -12,6 +12,7 @@ import pytest
 from kazoo.client import KazooClient
 
 import zkfence
+from tests.tools.holders import Holders
 from tests.tools.proxy import Proxy
 from tests.tools.waiting import PATIENCE, eventually
 from zkfence import FencedLock, FencedLocks, LockLost, LockTimeout, WouldDeadlock, _grant
@@ -49,7 +50,7 @@ def test_there_is_a_grant_for_each_name_in_the_order_given(
 def test_whoever_names_them_in_whatever_order_there_is_no_deadlock_and_one_holder(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, in_background: Start, seconds: int
 ) -> None:
-    holders: dict[str, int] = {}
+    holders = Holders()
     end = time.monotonic() + seconds
 
     def work(worker: int) -> int:
@@ -57,16 +58,15 @@ def test_whoever_names_them_in_whatever_order_there_is_no_deadlock_and_one_holde
         while time.monotonic() < end or turns < 5:
             names = chance.sample("abcd", chance.choice([2, 3]))
             locks = FencedLocks((zk, other_zk)[worker % 2], names, namespace=zkfence_namespace)
-            with locks.acquire(timeout=PATIENCE):
-                assert [holders.setdefault(name, worker) for name in names] == [worker] * len(names)
-                for name in names:
-                    del holders[name]
+            with locks.acquire(timeout=PATIENCE) as grants:
+                holders.work(*grants.values())
             turns += 1
         return turns
 
     working = [in_background(lambda worker=worker: work(worker)) for worker in range(8)]
     time.sleep(seconds)  # the patience below is for their last turns
     print("turns:", [each.result() for each in working])
+    holders.check()
 
 
 def test_one_that_is_missing_at_the_deadline_is_named_with_its_holder_and_the_others_are_free(

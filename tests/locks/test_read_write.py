@@ -12,6 +12,7 @@ import pytest
 from kazoo.client import KazooClient
 
 import zkfence
+from tests.tools.holders import Holders
 from tests.tools.waiting import eventually
 from zkfence import (
     FencedLock,
@@ -21,7 +22,6 @@ from zkfence import (
     GrantReleased,
     LockLost,
     LockTimeout,
-    Token,
     _grant,
 )
 from zkfence._lock import _Lock
@@ -123,25 +123,16 @@ def test_whoever_comes_and_goes_exactly_those_hold_whose_turn_it_is(
     assert nodes.contenders("a") == []
 
 
-class Interval:
-    def __init__(self, token: Token, is_writer: bool, begun: int) -> None:
-        self.token, self.is_writer, self.begun, self.ended = token, is_writer, begun, 0
-
-
 @pytest.mark.parametrize("streaming", ["readers", "writers"])
 def test_a_stream_of_one_kind_does_not_starve_the_other(
     locks: Locks, streaming: str, in_background: Callable[..., object], nodes: Nodes
 ) -> None:
-    log: list[Interval] = []
-    clock = iter(range(10**9))
+    holders = Holders()
     stop: list[bool] = []
 
-    def hold(lock: _Lock) -> Interval:
+    def hold(lock: _Lock) -> None:
         with lock.acquire(timeout=60) as grant:
-            interval = Interval(grant.token, isinstance(lock, FencedLock), next(clock))
-            log.append(interval)
-            interval.ended = next(clock)
-        return interval
+            holders.work(grant, shared=isinstance(lock, FencedReadLock))
 
     def stream(session: int) -> int:
         rounds = 0
@@ -151,16 +142,14 @@ def test_a_stream_of_one_kind_does_not_starve_the_other(
         return rounds
 
     streams = [in_background(lambda session=session: stream(session % 2)) for session in range(4)]
-    lone = [hold(locks.writer() if streaming == "readers" else locks.reader()) for _ in range(5)]
+    eventually(lambda: len(holders.tokens) > 4, "the stream has begun")
+    for _ in range(5):
+        hold(locks.writer() if streaming == "readers" else locks.reader())
     stop.append(True)
     rounds = sum(each.result() for each in streams)  # type: ignore[attr-defined]
     assert rounds < 4 * 3000, "the stream ended first"
-    tokens = [interval.token for interval in log]
-    assert len(set(tokens)) == len(tokens) == rounds + len(lone)
-    for one in log:
-        for two in log:
-            if one.token < two.token and (one.is_writer or two.is_writer):
-                assert one.ended < two.begun, "a writer holds alone, and in its turn"
+    holders.check()
+    assert len(set(holders.tokens)) == len(holders.tokens) == rounds + 5
     assert nodes.contenders("a") == []
 
 

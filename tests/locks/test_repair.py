@@ -11,6 +11,7 @@ from kazoo.client import KazooClient
 from kazoo.security import READ_ACL_UNSAFE, make_digest_acl
 
 import zkfence
+from tests.tools.holders import Holders
 from tests.tools.waiting import eventually
 from zkfence import (  # fmt: skip
     FencedLock,
@@ -143,19 +144,15 @@ def test_contenders_at_work_never_notice(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, nodes: Nodes
 ) -> None:
     """Nobody holds twice, tokens rise, and everybody who remembers the old counter path leaves it."""
-    tokens: list[zkfence.Token] = []
-    inside: list[int] = []
-    most: list[int] = []
+    holders = Holders()
+    tokens = holders.tokens
     enough = threading.Event()
 
     def contend(client: zkfence.Client) -> None:
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
         while not enough.is_set():
             with lock.acquire(timeout=60) as grant:
-                inside.append(1)
-                most.append(len(inside))
-                tokens.append(grant.token)
-                inside.pop()
+                holders.work(grant)
 
     clients = [connect(), connect()]
     threads = [threading.Thread(target=contend, args=(client,)) for client in clients for _ in range(4)]
@@ -174,8 +171,7 @@ def test_contenders_at_work_never_notice(
         for thread in threads:
             thread.join(60)
     assert not any(thread.is_alive() for thread in threads)
-    assert max(most) == 1
-    assert tokens == sorted(set(tokens))
+    holders.check()
     assert {token.epoch for token in tokens} == {1, 11, 21, 31}
     assert nodes.contenders("a") == []
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import random
 import threading
-from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -14,6 +13,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import NoNodeError
 
 import zkfence
+from tests.tools.holders import Holders
 from tests.tools.waiting import eventually
 from zkfence import (
     FencedLock,
@@ -131,21 +131,15 @@ def test_many_threads_in_two_sessions_are_never_more_than_the_permits(
     connect: Connect, zkfence_namespace: str, left: Left
 ) -> None:
     permits, rounds, threads_of_each = 3, 6, 10
-    holding: set[int] = set()
-    most: list[int] = []
-    tokens: dict[int, list[int]] = defaultdict(list)
+    holders = Holders()
     failures: list[BaseException] = []
 
     def work(lock: FencedSemaphore) -> None:
         try:
             for _ in range(rounds):
                 with lock.acquire(timeout=60) as grant:
-                    assert grant.slot is not None
-                    assert grant.slot not in holding, "two in one slot"
-                    holding.add(grant.slot)
-                    most.append(len(holding))
-                    tokens[grant.slot].append(grant.token)
-                    holding.discard(grant.slot)
+                    assert grant.slot in range(permits)
+                    holders.work(grant)
         except BaseException as error:
             failures.append(error)
 
@@ -158,10 +152,8 @@ def test_many_threads_in_two_sessions_are_never_more_than_the_permits(
     for thread in threads:
         thread.join()
     assert not failures
-    assert sum(map(len, tokens.values())) == 2 * threads_of_each * rounds
-    assert 1 <= max(most) <= permits
-    for each in tokens.values():
-        assert each == sorted(set(each)), "the tokens of one slot rise"
+    holders.check()
+    assert len(holders.tokens) == 2 * threads_of_each * rounds
     assert left.all(permits) == []
 
 
@@ -521,20 +513,15 @@ def test_permits_and_slots_come_through_rolls(
     connect: Connect, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, left: Left
 ) -> None:
     monkeypatch.setattr(LockBase, "_ceiling", 5)
-    holding: set[int] = set()
-    tokens: dict[int, list[int]] = defaultdict(list)
+    holders = Holders()
     failures: list[BaseException] = []
 
     def work(lock: FencedSemaphore) -> None:
         try:
             for _ in range(6):
                 with lock.acquire(timeout=60) as grant:
-                    assert grant.slot is not None
-                    assert grant.slot not in holding
-                    holding.add(grant.slot)
-                    assert len(holding) <= 2
-                    tokens[grant.slot].append(grant.token)
-                    holding.discard(grant.slot)
+                    assert grant.slot in range(2)
+                    holders.work(grant)
         except BaseException as error:
             failures.append(error)
 
@@ -546,9 +533,8 @@ def test_permits_and_slots_come_through_rolls(
     for thread in threads:
         thread.join()
     assert not failures
-    assert sum(map(len, tokens.values())) == 36
-    for each in tokens.values():
-        assert each == sorted(set(each))
+    holders.check()
+    assert len(holders.tokens) == 36
     assert len(left.nodes.epochs("s")) > 6
     assert left.all() == []
 

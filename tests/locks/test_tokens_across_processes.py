@@ -48,7 +48,9 @@ def run(started: list[subprocess.Popen[str]], times: int) -> list[Held]:
         assert worker.stdout is not None
         held += [tuple(each) for each in json.loads(worker.stdout.readline())]
     assert len(held) == PROCESSES * THREADS * times
-    return sorted(held, key=lambda each: each[1])
+    held.sort(key=lambda each: each[1])
+    assert all(until <= later for (_, _, until), (_, later, _) in pairwise(held)), "two held at once"
+    return held
 
 
 @pytest.mark.parametrize("times", [5, pytest.param(200, marks=[pytest.mark.long, pytest.mark.timeout(400)])])
@@ -63,7 +65,6 @@ def test_tokens_rise_over_processes_and_over_the_deletion_of_the_lock(
     tokens = [token for token, _, _ in held]
     assert len(set(tokens)) == len(tokens), "a token was issued twice"
     assert tokens == sorted(tokens), "a later grant has a lower token"
-    assert all(until <= later for (_, _, until), (_, later, _) in pairwise(held)), "two held at once"
     assert tokens[len(before)] >> 31 == (tokens[0] >> 31) + 1, "the deleted lock came back in the next epoch"
 
 

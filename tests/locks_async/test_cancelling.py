@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import zkfence
+from tests.tools.holders import Holders
 from zkfence import LockTimeout
 from zkfence._core._operations import Children, Operation, Sync
 from zkfence._session._kazoo import Answers, Kazoo
@@ -122,25 +123,18 @@ async def test_500_random_cancellations_leave_no_node_and_the_lock_works(
     chance = random.Random(20240229)
     locks = [FencedLock(client, "a", namespace=zkfence_namespace) for client in (zk, other_zk)]
     await (await locks[0].acquire()).release()
-    inside: list[int] = []
-    cancelled = granted = 0
+    holders = Holders()
+    cancelled = 0
 
-    async def use(lock: FencedLock, number: int) -> None:
-        nonlocal granted
+    async def use(lock: FencedLock) -> None:
         while True:
-            async with lock:
-                granted += 1
-                inside.append(number)
-                try:
-                    assert len(inside) == 1
-                    await asyncio.sleep(0)
-                finally:
-                    inside.remove(number)
+            async with lock as grant:
+                await holders.work_async(grant)
 
-    async def contend(lock: FencedLock, number: int) -> None:
+    async def contend(lock: FencedLock) -> None:
         nonlocal cancelled
         while cancelled < 500:
-            task = asyncio.create_task(use(lock, number))
+            task = asyncio.create_task(use(lock))
             await asyncio.sleep(chance.uniform(0, 0.3))
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
@@ -149,9 +143,9 @@ async def test_500_random_cancellations_leave_no_node_and_the_lock_works(
 
     async with asyncio.TaskGroup() as group:
         for number in range(20):
-            group.create_task(contend(locks[number % 2], number))
+            group.create_task(contend(locks[number % 2]))
     assert cancelled >= 500
-    assert granted
+    holders.check()
     await nodes.become(0)
     for lock in locks:
         await (await lock.acquire(timeout=60)).release()

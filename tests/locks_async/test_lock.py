@@ -14,11 +14,12 @@ import pytest
 from kazoo.client import KazooClient
 
 import zkfence
+from tests.tools.holders import Holders
 from zkfence import GrantReleased, LockTimeout, NoAnswer, NotConnected, WouldDeadlock
 from zkfence._core._operations import Effect
 from zkfence._session import _inquiry
 from zkfence._session._driver_async import Driver
-from zkfence.aio import FencedLock, FencedReadLock, FencedSemaphore, FencedWriteLock, Grant
+from zkfence.aio import FencedLock, FencedReadLock, FencedSemaphore, FencedWriteLock
 from zkfence.testing import LocalEnsemble
 from zkfence_receivers import MemoryReceiver, StaleToken
 
@@ -332,16 +333,12 @@ async def test_a_grant_is_not_pickled(lock: FencedLock) -> None:
 
 
 def test_two_loops_in_two_threads_share_a_client_and_a_lock(lock: FencedLock, zk: zkfence.Client) -> None:
-    tokens: list[int] = []
-    holders: list[Grant] = []
+    holders = Holders()
 
     async def contend() -> None:
         async def once() -> None:
             async with lock as grant:
-                holders.append(grant)
-                assert len(holders) == 1
-                tokens.append(grant.token)
-                holders.pop()
+                await holders.work_async(grant)
 
         async with asyncio.TaskGroup() as group:
             for _ in range(50):
@@ -351,8 +348,8 @@ def test_two_loops_in_two_threads_share_a_client_and_a_lock(lock: FencedLock, zk
         await asyncio.gather(contend(), asyncio.to_thread(asyncio.run, contend()))
 
     asyncio.run(main())
-    assert tokens == sorted(set(tokens))
-    assert len(tokens) == 100
+    holders.check()
+    assert len(holders.tokens) == 100
 
 
 async def test_the_face_is_found_where_it_was_not_imported(zk: Any) -> None:

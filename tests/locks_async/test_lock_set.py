@@ -8,6 +8,7 @@ import random
 import pytest
 
 import zkfence
+from tests.tools.holders import Holders
 from tests.tools.waiting import PATIENCE
 from zkfence import LockTimeout
 from zkfence.aio import FencedLock, FencedLocks
@@ -23,7 +24,7 @@ def locks(zk: zkfence.Client, zkfence_namespace: str) -> FencedLocks:
 async def test_tasks_that_name_them_in_any_order_do_not_deadlock(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
-    inside: set[str] = set()
+    holders = Holders()
 
     async def work(worker: int) -> None:
         chance = random.Random(worker)
@@ -32,14 +33,12 @@ async def test_tasks_that_name_them_in_any_order_do_not_deadlock(
             locks = FencedLocks((zk, other_zk)[worker % 2], names, namespace=zkfence_namespace)
             async with locks.acquire(timeout=PATIENCE) as grants:
                 assert list(grants) == names
-                assert not inside.intersection(names)
-                inside.update(names)
-                await asyncio.sleep(0)
-                inside.difference_update(names)
+                await holders.work_async(*grants.values())
 
     async with asyncio.TaskGroup() as group:
         for worker in range(8):
             group.create_task(work(worker))
+    holders.check()
 
 
 async def test_a_missing_one_keeps_no_other(

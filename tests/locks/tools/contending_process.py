@@ -19,6 +19,7 @@ def contend(client: zkfence.Client, namespace: str, times: int, held: list[tuple
     for _ in range(times):
         with lock.acquire() as grant:
             held_from = time.monotonic()
+            time.sleep(0.001)  # without it, the intervals are too short to overlap even without a lock
             held.append((grant.token, held_from, time.monotonic()))
 
 

@@ -63,7 +63,7 @@ class Steps:
                     inside.append(grant)
                     assert len(inside) == 1
                     held.append(grant.token)
-                    gevent.sleep(0)
+                    gevent.sleep(0.002)  # long enough for another greenlet's response to arrive
                     inside.remove(grant)
 
         gevent.joinall([gevent.spawn(contend, each) for each in (self._zk, self._other) * 4], raise_error=True)
