@@ -13,8 +13,8 @@ SAFE = "@@innodb_flush_log_at_trx_commit, @@innodb_doublewrite, @@sync_binlog"
 def test_it_is_durable_keeps_others_out_and_comes_back_from_a_kill(zkfence_mariadb: LocalMariaDB) -> None:
     with zkfence_mariadb.connect(autocommit=True) as connection, connection.cursor() as cursor:
         cursor.execute(f"SELECT {SAFE}, @@bind_address")
-        assert cursor.fetchone() == (1, 1, 1, "127.0.0.1")
-        cursor.execute("CREATE OR REPLACE TABLE kept SELECT 7 AS n")
+        assert cursor.fetchone() in [(1, 1, 1, "127.0.0.1"), (1, "ON", 1, "127.0.0.1")]  # MariaDB, MySQL
+        cursor.execute("CREATE TABLE kept SELECT 7 AS n")
     zkfence_mariadb.kill()
     zkfence_mariadb.restart()
     with zkfence_mariadb.connect() as connection, connection.cursor() as cursor:

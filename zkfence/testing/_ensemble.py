@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
+from zkfence_receivers._settings_text import boolean
 from zkfence_receivers.testing import ServerFailed
 from zkfence_receivers.testing._process import ServerProcess, Workspace
 from zkfence_receivers.testing._server import LOOPBACK, free_ports, with_free_ports
@@ -89,7 +90,7 @@ class LocalEnsemble:
             "minSessionTimeout": _milliseconds(min_session_timeout),
             "maxSessionTimeout": _milliseconds(max_session_timeout),
             "maxClientCnxns": 0,  # every client of a test comes from one address
-            "forceSync": "yes" if durable else "no",
+            "forceSync": "yes" if boolean(durable, "durable") else "no",
             "admin.enableServer": "false",
             "4lw.commands.whitelist": "*",
             **(config or {}),

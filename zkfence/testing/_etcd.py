@@ -7,6 +7,7 @@ import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
+from zkfence_receivers._settings_text import variable
 from zkfence_receivers.testing._server import LocalServer, find_binary
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ class LocalEtcd(LocalServer):
         return EtcdClient(self.endpoint, **options)
 
     def _find(self) -> str:
-        asked = self._executable or os.environ.get(EXECUTABLE_VARIABLE)
+        asked = self._executable or variable(EXECUTABLE_VARIABLE)
         advice = f"Install it (Debian, Ubuntu: `apt install etcd-server`), or set {EXECUTABLE_VARIABLE} to its path"
         return find_binary("etcd", asked, [], advice)
 

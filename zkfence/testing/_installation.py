@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from zkfence_receivers._settings_text import variable
 from zkfence_receivers.testing import ServerNotFound
 
 CLASSPATH_VARIABLE: Final = "ZKFENCE_ZOOKEEPER_CLASSPATH"
@@ -47,7 +48,7 @@ def find_installation(classpath: str | None = None) -> Installation:
 
 
 def _find_java() -> str | None:
-    home = os.environ.get("JAVA_HOME")
+    home = variable("JAVA_HOME")
     return (home and shutil.which(Path(home, "bin", "java"))) or shutil.which("java")
 
 
@@ -55,9 +56,9 @@ def _find_classpath(given: str | None) -> tuple[str | None, str]:
     """The classpath, or ``None`` and what was looked for."""
     if given:
         return _checked(given), f"no file matches classpath={given!r}"
-    if named := os.environ.get(CLASSPATH_VARIABLE):
+    if named := variable(CLASSPATH_VARIABLE):
         return _checked(named), f"no file matches {CLASSPATH_VARIABLE}={named!r}"
-    if home := os.environ.get(HOME_VARIABLE):
+    if home := variable(HOME_VARIABLE):
         return _of_release(Path(home)), f"{HOME_VARIABLE}={home!r} has no lib/zookeeper-*.jar"
     return (
         _of_debian(),

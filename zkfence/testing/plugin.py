@@ -26,7 +26,6 @@ Every pytest run loads this module, so expensive imports are deferred until a fi
 from __future__ import annotations
 
 import contextlib
-import os
 import uuid
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -134,6 +133,8 @@ Server = TypeVar(
 
 def _served(server: Server) -> Iterator[Server]:
     """Start ``server`` for a fixture; tell a missing one in its own words."""
+    from zkfence_receivers._settings_text import variable
+
     from . import ServerNotFound
 
     missing = None
@@ -142,7 +143,7 @@ def _served(server: Server) -> Iterator[Server]:
     except ServerNotFound as error:
         missing = str(error)
     if missing is not None:
-        if os.environ.get(SKIP_VARIABLE) == "1":
+        if variable(SKIP_VARIABLE) == "1":
             pytest.skip(missing)
         pytest.fail(missing, pytrace=False)
     with contextlib.closing(server):

@@ -1,4 +1,4 @@
-"""A real MariaDB server of one's own."""
+"""A local MariaDB or MySQL server."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from .._settings_text import variable
 from ._server import LOOPBACK, UnprivilegedServer, find_binary
 
 if TYPE_CHECKING:
@@ -34,12 +35,14 @@ _CONFIG: Final[Mapping[str, str | int]] = {
     "bind_address": LOOPBACK,
     "skip_name_resolve": 1,
     "innodb_buffer_pool_size": "32M",
-    "innodb_log_file_size": "32M",
 }
+_MARIADB_CONFIG: Final = {"innodb_log_file_size": "32M"}
+# MySQL's defaults would open a second, fixed port and write a binary log.
+_MYSQL_CONFIG: Final = {"innodb_redo_log_capacity": "32M", "mysqlx": "OFF", "skip_log_bin": 1}
 
 
 class LocalMariaDB(UnprivilegedServer):
-    """A MariaDB server on a free loopback port, with a temporary data directory.
+    """A MariaDB or MySQL server on a free loopback port, with a temporary data directory.
 
     ::
 
@@ -53,12 +56,14 @@ class LocalMariaDB(UnprivilegedServer):
 
     :param config: Settings to add to or override in ``my.cnf``.
     :param executable: The server binary. Defaults to ``ZKFENCE_MARIADB_BIN``, then the ``PATH`` and the usual system
-        locations. ``mariadb-install-db`` must be in the same directory or on the ``PATH``.
+        locations. ``mariadb-install-db`` must be in the same directory or on the ``PATH``. For Oracle's MySQL, pass
+        its ``mysqld``; PyMySQL then needs the ``cryptography`` package to log in without TLS.
 
     Starting raises `ServerNotFound` if the server is not installed, and `ServerFailed` if it fails to start.
     """
 
     _kind = "MariaDB"
+    _patience = 60.0  # MySQL starts slowly on a busy machine
 
     def __init__(
         self,
@@ -99,26 +104,31 @@ class LocalMariaDB(UnprivilegedServer):
         return pymysql.connect(**{**given, "ssl_disabled": True, **options})
 
     def _find(self) -> str:
-        return find_binary("mariadbd", self._executable or os.environ.get(EXECUTABLE_VARIABLE), [*_FOLDERS], _ADVICE)
+        return find_binary("mariadbd", self._executable or variable(EXECUTABLE_VARIABLE), [*_FOLDERS], _ADVICE)
 
     def _prepare(self, binary: str) -> list[str]:
+        mariadb = "MariaDB" in self._run([binary, "--no-defaults", "--version"])
         places = {"datadir": self._data, "tmpdir": self.folder, "socket": self.folder / "socket"}
-        lines = {**places, "port": self.port, **self._config}
-        file = self._private("my.cnf", "[mariadbd]\n" + "".join(f"{name} = {value}\n" for name, value in lines.items()))
-        self._make_database(binary, file)
+        lines = {**places, "port": self.port, **(_MARIADB_CONFIG if mariadb else _MYSQL_CONFIG), **self._config}
+        file = self._private("my.cnf", "[mysqld]\n" + "".join(f"{name} = {value}\n" for name, value in lines.items()))
+        self._make_database(binary, file, mariadb=mariadb)
         return [binary, f"--defaults-file={file}"]
 
-    def _make_database(self, binary: str, config: Path) -> None:
+    def _make_database(self, binary: str, config: Path, *, mariadb: bool) -> None:
         who = f"{USER}@'{LOOPBACK}'"
         users = self._private(
             "users.sql",
-            f"FLUSH PRIVILEGES;\nCREATE OR REPLACE USER {who} IDENTIFIED BY '{self._password}';\n"
+            f"FLUSH PRIVILEGES;\nDROP USER IF EXISTS {who};\nCREATE USER {who} IDENTIFIED BY '{self._password}';\n"
             f"GRANT ALL ON *.* TO {who} WITH GRANT OPTION;\nCREATE DATABASE {DATABASE};\n",
         )
-        tool = find_binary("mariadb-install-db", None, [Path(binary).parent, *_FOLDERS], _ADVICE)
-        options = ["--auth-root-authentication-method=socket", "--skip-test-db", f"--extra-file={users}"]
+        if mariadb:
+            tool = find_binary("mariadb-install-db", None, [Path(binary).parent, *_FOLDERS], _ADVICE)
+            options = ["--auth-root-authentication-method=socket", "--skip-test-db", f"--extra-file={users}"]
+        else:
+            tool, options = binary, ["--initialize", f"--init-file={users}"]
         self._run([tool, f"--defaults-file={config}", *options])
         users.unlink()
+        self._data.chmod(0o700)
 
     @property
     def _data(self) -> Path:

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from .._settings_text import variable
 from ._process import ServerProcess, Workspace
 from ._server import LOOPBACK, UnprivilegedServer, find_binary
 
@@ -185,7 +186,7 @@ class LocalPgBouncer(UnprivilegedServer):
         return self._server.dsn_at(self.port)
 
     def _find(self) -> str:
-        asked = self._executable or os.environ.get(PGBOUNCER_VARIABLE)
+        asked = self._executable or variable(PGBOUNCER_VARIABLE)
         return find_binary("pgbouncer", asked, [Path("/usr/sbin"), Path("/usr/local/sbin")], _PGBOUNCER_ADVICE)
 
     def _make_process(self, workspace: Workspace) -> ServerProcess:
@@ -214,7 +215,7 @@ class LocalPgBouncer(UnprivilegedServer):
 
 def find_postgres(folder_of_binaries: str | os.PathLike[str] | None = None) -> str:
     """The path of the server's binary, of the newest version. Raises `ServerNotFound`, which says what to install."""
-    folder = folder_of_binaries or os.environ.get(EXECUTABLE_VARIABLE)
+    folder = folder_of_binaries or variable(EXECUTABLE_VARIABLE)
     asked = Path(folder) / "postgres" if folder else None
     found = [path for pattern in _FOLDERS for path in Path("/").glob(pattern.removeprefix("/"))]
     return find_binary("postgres", asked, sorted(found, key=_version, reverse=True), _ADVICE)

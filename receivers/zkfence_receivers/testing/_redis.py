@@ -9,6 +9,7 @@ import socket
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
+from .._settings_text import variable
 from ._process import ServerFailed, ServerNotFound, ServerProcess, Workspace
 from ._server import LOOPBACK, LocalServer, free_ports, with_free_ports
 from ._wait import wait_until
@@ -285,7 +286,7 @@ class LocalRedisSentinel:
 
 def find_redis_server(executable: str | os.PathLike[str] | None = None) -> str:
     """The path of the server's binary. Raises `ServerNotFound`, which says what to install."""
-    asked = executable or os.environ.get(EXECUTABLE_VARIABLE)
+    asked = executable or variable(EXECUTABLE_VARIABLE)
     for name in [asked] if asked else ["redis-server", "valkey-server"]:
         if path := shutil.which(name):
             return path

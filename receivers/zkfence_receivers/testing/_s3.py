@@ -10,6 +10,7 @@ import sys
 import sysconfig
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
+from .._settings_text import variable
 from ._process import ServerNotFound
 from ._server import LOOPBACK, LocalServer
 
@@ -180,7 +181,7 @@ class LocalMoto(LocalObjectStore):
 
 def find_weed(executable: str | os.PathLike[str] | None = None) -> str:
     """The path of the server's binary. Raises `ServerNotFound`, which says what to install."""
-    asked = executable or os.environ.get(EXECUTABLE_VARIABLE)
+    asked = executable or variable(EXECUTABLE_VARIABLE)
     if path := shutil.which(asked or "weed"):
         return path
     if not asked and (path := shutil.which("weed", path=sysconfig.get_path("scripts"))):

@@ -175,12 +175,13 @@ class UnprivilegedServer(LocalServer):
             os.chown(file, self._user.uid, self._user.gid)
         return file
 
-    def _run(self, command: Sequence[str | Path]) -> None:
-        """Run a tool as the server's user, in its folder. Raises `ServerFailed`."""
+    def _run(self, command: Sequence[str | Path]) -> str:
+        """Run a tool as the server's user, in its folder, and return its output. Raises `ServerFailed`."""
         options = {} if self._user is None else self._user.popen_options()
         done = subprocess.run(command, cwd=self.folder, capture_output=True, check=False, text=True, **options)
         if done.returncode:
             raise ServerFailed(f"{Path(command[0]).name} has failed", done.stdout + done.stderr)
+        return done.stdout
 
 
 def find_binary(name: str, asked: str | os.PathLike[str] | None, folders: list[Path], advice: str) -> str:

@@ -50,11 +50,11 @@ class Node(LocalMariaDB):
         self._config["wsrep_sst_auth"] = f"root:{self.password}"
         return super()._prepare(binary)
 
-    def _make_database(self, binary, config):
+    def _make_database(self, binary, config, **options):
         if self._seed:
             subprocess.run(["cp", "-a", self._seed._data, self._data], check=True)
         else:
-            super()._make_database(binary, config)
+            super()._make_database(binary, config, **options)
 
     def is_ready(self):
         try:

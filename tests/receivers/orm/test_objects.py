@@ -142,7 +142,7 @@ def test_a_change_in_place_is_committed_unless_its_value_was_outdated(db, open_o
     dict.update(thing.data, n=1)  # SQLAlchemy does not notice, as with a plain JSON column
     with orm.block(handle):
         flag_modified(thing, "data")
-    assert db.sql("""SELECT id FROM things WHERE data = '{"n": 1}'""")
+    assert db.sql("""SELECT id FROM things WHERE CAST(data AS char(20)) = '{"n": 1}'""")
     db.take_over("""UPDATE things SET data = '{"n": 5}'""")
     thing.data["n"] += 1
     with conflict(), orm.block(orm.claim(9)):
