@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import select
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -16,7 +17,7 @@ from pymysql.cursors import Cursor
 from .._delivery import Lost, Unreachable
 from .._fork import tell_of_forks
 from ..words import ReceiverError, StoreFailed, UnsafeStore
-from ._errors import driver_error, is_lost, is_of_driver, may_be_done_again
+from ._errors import LOCK_WAIT_TIMEOUT, driver_error, is_lost, is_of_driver, may_be_done_again
 from ._settings import VARIABLES, Settings, set_session, text_of
 from ._tables import TABLE
 
@@ -40,6 +41,7 @@ class Session:
         self._settings = settings
         self._for_users = for_users
         self._connection: Connection | None = None
+        self._named_lock: str | None = None
 
     @property
     def connection(self) -> Connection:
@@ -88,6 +90,21 @@ class Session:
             self.first(f"SET TRANSACTION ISOLATION LEVEL {isolation}")
             self.run(begin)
 
+    def wait_for_named_lock(self, resource: str, *, hold: bool) -> None:
+        """Wait until no block on ``resource`` is open. With ``hold``, others wait until `release_named_lock`."""
+        self.release_named_lock()  # of an earlier attempt: the server counts acquisitions
+        name = hashlib.sha256(f"zkfence {self._settings.database} {resource}".encode()).hexdigest()
+        self._named_lock = name if hold else None
+        statement = f"SELECT GET_LOCK('{name}', %s)" + ("" if hold else f" AND RELEASE_LOCK('{name}')")
+        [(acquired,)] = self.run(statement, self._settings.lock_timeout).fetchall()
+        if text_of(acquired) != "1":
+            raise pymysql.OperationalError(LOCK_WAIT_TIMEOUT, "a block that ended its transaction is still open")
+
+    def release_named_lock(self) -> None:
+        name, self._named_lock = self._named_lock, None
+        if name is not None:
+            self.run("DO RELEASE_LOCK(%s)", name)
+
     @property
     def under_way(self) -> bool:
         """Whether there was a transaction by the last answer of the server; mysqlclient does not tell."""
@@ -107,13 +124,14 @@ class Session:
         """Tells whether the session is of use afterwards."""
         if self._connection is not None:
             with contextlib.suppress(Lost, pymysql.Error):
+                self.release_named_lock()
                 self.run("ROLLBACK")
                 return True
         return False
 
     def close(self) -> None:
         """What is not committed is rolled back by the server."""
-        connection, self._connection = self._connection, None
+        connection, self._connection, self._named_lock = self._connection, None, None
         if connection is not None and connection.open:
             connection.close()
 

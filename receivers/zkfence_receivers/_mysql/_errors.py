@@ -12,11 +12,12 @@ from ..words import ReceiverError, StoreBusy, StoreFailed, UnsafeStore
 READ_ONLY_TRANSACTION: Final = 1792
 NO_SAVEPOINT: Final = 1305
 IN_A_TRANSACTION: Final = 1568
+LOCK_WAIT_TIMEOUT: Final = 1205
 
 # Somebody else was first: of two that wait for each other, or that have changed the same on two nodes of a Galera
 # cluster; or he has changed the row after the transaction had begun. The whole transaction may be done again.
 _AGAIN: Final = (1213, 1020)
-_WAITED: Final = (1205, 1969, 3024)  # for a lock; too long for the server's own limit
+_WAITED: Final = (LOCK_WAIT_TIMEOUT, 1969, 3024)  # for a lock; too long for the server's own limit
 # Sessions that were killed; the connection ends after it has said so. The last ones are the client's own, after which
 # mysqlclient's connection still calls itself open.
 _ENDED: Final = (1053, 1927, 3169, 4031, 2006, 2013, 2055)

@@ -53,6 +53,7 @@ class JoinedSession(Session):
     def close(self) -> None:
         before, self._before = self._before, {}
         try:
+            self.release_named_lock()
             if not self._committed:
                 self.run("ROLLBACK")
             if before:

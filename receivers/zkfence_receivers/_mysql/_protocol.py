@@ -25,7 +25,9 @@ class Locked:
     """A resource whose row is locked in the session's transaction: nobody else judges a request on it until that
     ends."""
 
-    def __init__(self, session: Session, settings: Settings, resource: str, isolation: str = ISOLATION) -> None:
+    def __init__(
+        self, session: Session, settings: Settings, resource: str, isolation: str = ISOLATION, *, block: bool = False
+    ) -> None:
         """Begin a transaction and take the row, which is made where there is none."""
         self._session = session
         self._key = resource.encode()
@@ -39,6 +41,8 @@ class Locked:
         [(mark, *found)] = rows
         self.most_bytes = settings.judge(resource, found)
         self.mark = mark_of(resource, mark)
+        if settings.needs_named_lock:
+            session.wait_for_named_lock(resource, hold=block)
 
     def has_data(self) -> bool:
         [(present,)] = self._session.run(_tables.PRESENT, self._key).fetchall()

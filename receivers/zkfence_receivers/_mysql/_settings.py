@@ -56,6 +56,7 @@ class Settings:
             "net_read_timeout": self.idle_timeout,
             "net_write_timeout": self.idle_timeout,
             read_only: int(for_users),
+            "completion_type": 0,  # with CHAIN, a COMMIT would start a writable transaction that is never committed
         }
         if self.is_galera:
             chosen["wsrep_sync_wait"] = 1  # this node of a Galera cluster may lag behind the last one
@@ -65,6 +66,12 @@ class Settings:
     def is_galera(self) -> bool:
         """Row locks are per node there: a write aborts the transactions that hold its row on other nodes."""
         return self.variables.get("wsrep_on") == "ON"
+
+    @property
+    def needs_named_lock(self) -> bool:
+        """Whether blocks also hold a named lock, which outlasts their transaction. On MySQL, BEGIN in a block unlocks
+        the mark's row but stays writable; MariaDB makes it read-only. Galera has no named locks."""
+        return "idle_transaction_timeout" not in self.variables and not self.is_galera
 
     @property
     def names(self) -> tuple[str, ...]:

@@ -62,7 +62,7 @@ class Transactions:
         """The request's number is there when the transaction is committed, and only then, whoever commits it. A
         savepoint is gone once its transaction has ended, in whatever way."""
         with translated(request.resource):
-            locked = Locked(session, self._settings, request.resource, isolation)
+            locked = Locked(session, self._settings, request.resource, isolation, block=True)
             decision = request.judge(locked.mark, data_present=locked.mark is not None or locked.has_data())
             if decision.verdict is Verdict.DUPLICATE:
                 raise AlreadyApplied(request.resource, request.stamp)
@@ -85,6 +85,7 @@ class Transactions:
         try:
             if _has_ended(session):
                 self._decide(session, block, None)
+            session.release_named_lock()
         except Lost as error:
             self._decide(session, block, error)
 

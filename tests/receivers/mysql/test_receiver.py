@@ -61,10 +61,19 @@ def test_tables_without_transactions_are_refused(bench: Bench) -> None:
 
 
 def test_more_than_the_server_takes_is_refused_before_it_is_sent(bench: Bench) -> None:
-    handle = bench.open().claim("r", Grant(7))
+    with bench.setting("max_allowed_packet", 16 << 20):
+        handle = bench.open().claim("r", Grant(7))
     with pytest.raises(StoreFailed, match="9,000,000"):
         handle.write(bytes(9_000_000))  # of 16 MiB, twice
     handle.write(bytes(8_000_000))
+
+
+def test_writes_are_committed_on_a_server_that_chains_transactions(bench: Bench) -> None:
+    with bench.setting("completion_type", "CHAIN"):
+        handle = bench.open().claim("r", Grant(7))
+        for data in (b"first", b"second"):
+            handle.write(data)
+            assert bench.sql("SELECT data FROM zkfence_resources") == ((data,),)
 
 
 def test_a_user_needs_the_rights_that_the_page_names(bench: Bench) -> None:

@@ -16,7 +16,15 @@ from pymysql.constants import COMMAND
 
 from tests.tools.lossy_proxy import Proxy
 from tests.tools.waiting import eventually
-from zkfence_receivers import Outbox, OutcomeUnknown, StaleToken, StoreBusy, StoreFailed, TransactionEnded
+from zkfence_receivers import (
+    Outbox,
+    OutcomeUnknown,
+    ReceiverError,
+    StaleToken,
+    StoreBusy,
+    StoreFailed,
+    TransactionEnded,
+)
 from zkfence_receivers.conformance import Grant
 
 from .tools.bench import Bench, add
@@ -76,10 +84,36 @@ def test_sql_that_ends_the_transaction_is_told_and_the_server_refuses_what_follo
             add(connection, 2)
             connection.commit()
     assert caught.value.committed is committed
-    assert bench.numbers == ([1] if committed else [])
+    stays_writable = goes_on and statement == "BEGIN" and not bench.is_mariadb  # see the next test
+    assert bench.numbers == ([1, 2] if stays_writable else [1] if committed else [])
     with handle.transaction() as connection:
         add(connection, 3)
     store.claim("r", Grant(8))
+
+
+@pytest.mark.parametrize("statement", ["BEGIN", "CALL begin_again()"])
+def test_a_block_that_begins_another_transaction_cannot_write_after_a_newer_claim(bench: Bench, statement: str) -> None:
+    bench.sql("CREATE PROCEDURE begin_again() START TRANSACTION")
+    handle = bench.open(idle_timeout=1).claim("r", Grant(7))
+    with pytest.raises((ReceiverError, pymysql.Error)), handle.transaction() as connection:
+        connection.cursor().execute(statement)
+        bench.open().claim("r", Grant(8))
+        add(connection, 1)
+        connection.commit()
+    assert bench.numbers == []
+
+
+def test_a_block_leaves_nothing_locked_however_it_ends(bench: Bench) -> None:
+    store, other = bench.open(lock_timeout=601, idle_timeout=600), bench.open(lock_timeout=2, idle_timeout=1)
+    handle = store.claim("r", Grant(7))
+    with handle.transaction():
+        pass
+    with pytest.raises(StoreFailed, match="theirs"), handle.transaction():
+        raise StoreFailed("s", "theirs")
+    other.claim("r", Grant(8))
+    with pytest.raises(StaleToken), handle.transaction():
+        pass
+    other.claim("r", Grant(9))
 
 
 @pytest.mark.parametrize("end", ENDS)

@@ -52,6 +52,10 @@ class Bench:
     def numbers(self) -> list[int]:
         return [number for (number,) in self.sql("SELECT n FROM numbers ORDER BY n")]
 
+    @property
+    def is_mariadb(self) -> bool:
+        return "MariaDB" in self.connection.get_server_info()
+
     def waiting(self) -> bool:
         """Whether a session waits for a row's lock."""
         return self.sql("SHOW STATUS LIKE 'Innodb_row_lock_current_waits'") != (("Innodb_row_lock_current_waits", "0"),)
