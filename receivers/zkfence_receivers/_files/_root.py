@@ -219,10 +219,11 @@ def _check_folders(data: Directory, ours: Directory, mounted: frozenset[str], fi
 
 def _undo_fs_group(data: Directory, ours: Directory, file_mode: int) -> None:
     """Kubernetes gives a Pod's fsGroup write access to everything in a volume, whenever it mounts it."""
+    private_data = not file_mode & stat.S_IWGRP
     for name in os.listdir(ours.fd):  # noqa: PTH208  # by descriptor
-        _deny_group_write(ours.fd, name, files=not (file_mode & stat.S_IWGRP and name.endswith(".versions")))
+        _deny_group_write(ours.fd, name, files=private_data or name.endswith((".mark", ".lock", _RESETS)))
         if name.endswith(".mark"):
-            _deny_group_write(data.fd, name.removesuffix(".mark"), files=not file_mode & stat.S_IWGRP)
+            _deny_group_write(data.fd, name.removesuffix(".mark"), files=private_data)
     # Last, so that the next start repeats an interrupted attempt.
     os.fchmod(ours.fd, os.fstat(ours.fd).st_mode & ~0o070 | directory_mode(file_mode) & stat.S_IXGRP)
 
