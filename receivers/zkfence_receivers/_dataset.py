@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from ._receiver import Handle
+from ._settings_text import boolean
 from ._staged import StagedDataset
 from .words import Stamp, StoreFailed
 
@@ -28,21 +29,26 @@ class Dataset:
         self.resource = handle.resource
 
     @contextmanager
-    def stage(self, *, allow_empty: bool = False) -> Iterator[Stage]:
+    def stage(self, *, allow_empty: bool = False, keep_path: bool = False) -> Iterator[Stage]:
         """Yield a stage, whose ``path`` is an empty directory or a URL. On a clean exit, it replaces the dataset.
 
         Any number of processes may write under ``stage.path``; close their files and wait for them inside the block. An
         exception discards the stage. The commit copies no data and raises the same errors as `Handle.write`.
 
-        A stage without files raises `StoreFailed`, unless ``allow_empty`` is set.
+        :param allow_empty: Publish a stage that has no files, or only markers such as ``_SUCCESS``, instead of raising
+            `StoreFailed`.
+        :param keep_path: Publish the files at ``stage.path``, for formats that record absolute paths, such as Iceberg.
+            A task that is still running can then change them. Object stores always behave this way.
         """
+        allow_empty, keep_path = boolean(allow_empty, "allow_empty"), boolean(keep_path, "keep_path")
         with self._handle._committing(self._begin) as staged:
-            yield Stage(staged.path)
+            path = staged.create(keep_path=keep_path)
+            yield Stage(path)
             staged.seal()
-            if staged.is_empty and not allow_empty:
+            if not (staged.has_data or allow_empty):
                 raise StoreFailed(
                     self.resource,
-                    f"{self.resource!r}: no files were written under {staged.path}/. Nothing was changed. Check that "
-                    "the workers use this store and have finished, or pass allow_empty=True to publish an empty "
-                    "dataset",
+                    f"{self.resource!r}: no files were written under {path}/, not counting markers such as "
+                    "_SUCCESS. Nothing was changed. Check that the workers use this store and have finished, or pass "
+                    "allow_empty=True to publish an empty dataset",
                 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import warnings
 from collections.abc import Callable
 from typing import IO, Final, NamedTuple
@@ -11,6 +12,10 @@ from ._snapshot import Snapshot
 from .words import StoreFailed, Token
 
 _FORMAT: Final = 1
+# What jobs write even without any rows. Not every hidden name: `_delta_log/` and `.zarray` make up a valid table.
+_MARKER: Final = re.compile(
+    r"(^|/)(_temporary/.*|_SUCCESS(\.\w+)?|\.[^/]*\.crc|_(started|committed)_\w+|_(common_)?metadata|[^/]*_\$folder\$)$"
+)
 
 
 class Entry(NamedTuple):
@@ -34,6 +39,10 @@ def decode_manifest(raw: bytes, resource: str) -> Manifest:
         return {name: Entry(*entry) for name, entry in fields["files"].items()}
     except (ValueError, TypeError, KeyError, AttributeError) as error:
         raise StoreFailed(resource, f"{resource!r}: cannot read the dataset's manifest: {error}") from error
+
+
+def has_data(manifest: Manifest) -> bool:
+    return not all(_MARKER.search(name) for name in manifest)
 
 
 def total_size(manifest: Manifest) -> int:

@@ -247,12 +247,15 @@ class Handle:
     def open(
         self, mode: str = "r", *, encoding: str | None = None, errors: str | None = None, newline: str | None = None
     ) -> IO[Any]:
-        """Open the resource as a file, in mode ``"r"``, ``"rb"``, ``"w"`` or ``"wb"``. Text defaults to UTF-8.
+        """Open the resource as a file, in mode ``"rb"``, ``"wb"`` or ``"w+b"``, or without ``b`` as text (UTF-8).
 
         Reading is seekable and sees one version. It raises FileNotFoundError if the resource has no data.
 
-        Writing is sequential and requires a ``with`` block. A clean exit commits the data like one `write`; an
-        exception or a crash changes nothing. Closing the file inside the block neither commits nor discards it.
+        Writing requires a ``with`` block. A clean exit commits the data like one `write`; an exception or a crash
+        changes nothing. Closing the file inside the block neither commits nor discards it.
+
+        ``"wb"`` is sequential: a seek to another position raises `io.UnsupportedOperation` and prevents the commit.
+        ``"w+b"`` starts empty too, but can seek, read and truncate. Except in file stores, it uses a temporary file.
 
         Files and object stores stream. Other stores buffer in memory and raise `StoreFailed` at their size limit.
         """

@@ -3,9 +3,16 @@
 from __future__ import annotations
 
 import io
+import os
+import tempfile
 from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Final
 
 from .words import StoreFailed
+
+_CHUNK: Final = 2**20
 
 
 class Staged(ABC):
@@ -40,17 +47,49 @@ def staged_in(payload: bytes) -> Staged | None:
 
 
 class StagedStream(Staged):
+    _resource: str
+    _final_size: int | None = None  # if it is known before the first write
+
     @abstractmethod
     def write(self, data: memoryview) -> None:
         """Append all of ``data``, which the caller reuses afterwards."""
 
+    def check_size(self, size: int) -> None:
+        """Raise `StoreFailed` if the store cannot take this many bytes."""
+
+    @contextmanager
+    def spool(self, check_grant: Callable[[], None]) -> Iterator[io.FileIO]:
+        """Instead of `write`: yield a seekable file whose content becomes the data on a clean exit."""
+        with self.file_errors():
+            file = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115  # the caller's errors are not file errors
+        with file:
+            yield file
+            with self.file_errors():
+                self._final_size = file.seek(0, os.SEEK_END)
+                file.seek(0)
+                while chunk := file.read(_CHUNK):
+                    check_grant()
+                    self.write(memoryview(chunk))
+
+    @contextmanager
+    def file_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise StoreFailed(
+                self._resource,
+                f"{self._resource!r}: the temporary file of a seekable stream failed ({error}). Nothing was changed. "
+                "Set TMPDIR to a writable directory with room for the whole stream",
+            ) from error
+
 
 class StagedDataset(Staged):
-    path: str
-    """The directory or URL that workers write to."""
-
-    is_empty: bool
+    has_data: bool
     """Set by `seal`."""
+
+    @abstractmethod
+    def create(self, *, keep_path: bool) -> str:
+        """Return the directory or URL that workers write to. With ``keep_path``, it outlasts the commit."""
 
 
 class BufferedStream(StagedStream):
@@ -62,8 +101,11 @@ class BufferedStream(StagedStream):
         self._buffer = io.BytesIO()
 
     def write(self, data: memoryview) -> None:
-        check_size(self._resource, self._buffer.tell() + len(data), self._limit)
+        self.check_size(self._buffer.tell() + len(data))
         self._buffer.write(data)
+
+    def check_size(self, size: int) -> None:
+        check_size(self._resource, size, self._limit)
 
     def seal(self) -> None:
         pass

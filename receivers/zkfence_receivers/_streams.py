@@ -6,7 +6,7 @@ import codecs
 import io
 import os
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from typing import IO, Any, Final, NoReturn
 
@@ -25,10 +25,10 @@ class OpenOptions:
     newline: str | None
 
     def __post_init__(self) -> None:
-        if self.mode not in ("r", "rt", "rb", "w", "wt", "wb"):
+        if self.mode not in ("r", "rt", "rb", "w", "wt", "wb", "w+", "w+t", "wt+", "w+b", "wb+"):
             raise ValueError(
-                f"mode must be 'r', 'rb', 'w' or 'wb', got {self.mode!r}. To append or update, read the current "
-                "version and write a new one"
+                f"mode must be 'r', 'rb', 'w', 'wb', 'w+' or 'w+b', got {self.mode!r}. To append or update, read the "
+                "current version and write a new one"
             )
         if "b" in self.mode and (self.encoding, self.errors, self.newline) != (None, None, None):
             raise ValueError("binary mode does not take encoding, errors or newline")
@@ -39,9 +39,11 @@ class OpenOptions:
             return file
         # Not the locale's encoding: the reader is usually on another machine.
         encoding = self.encoding or "utf-8"
-        if file.seekable() or (codec := codecs.lookup(encoding).name) not in ("utf-16", "utf-32"):
+        if file.seekable():
             return io.TextIOWrapper(file, encoding, self.errors, self.newline)
-        text = io.TextIOWrapper(file, f"{codec}-le", self.errors, self.newline)
+        if (codec := codecs.lookup(encoding).name) not in ("utf-16", "utf-32"):
+            return _SequentialText(file, encoding, self.errors, self.newline)
+        text = _SequentialText(file, f"{codec}-le", self.errors, self.newline)
         text.write("\N{BYTE ORDER MARK}")  # TextIOWrapper omits it unless the file is seekable
         return text
 
@@ -74,18 +76,23 @@ class WriteBlock(io.IOBase):
 @contextmanager
 def writing(staged: StagedStream, options: OpenOptions, check_grant: Callable[[], None]) -> Iterator[IO[Any]]:
     """Yield a file. Exits cleanly only if everything written to it has reached ``staged``."""
-    sink = _Sink(staged, check_grant)
-    file = options.wrap(io.BufferedWriter(sink, _BUFFER))
-    try:
-        yield file
-        file.close()
-    except Exception:
-        if sink.failure is None:
-            raise
-    finally:
-        sink.close()  # after an error, this drops the buffered data
-    if sink.failure is not None:  # a library may have swallowed it, or converted it to another type
-        raise sink.failure
+    with staged.spool(check_grant) if "+" in options.mode else nullcontext() as spool:
+        sink = _Sink(staged, check_grant) if spool is None else _SeekableSink(staged, check_grant, spool)
+        file = options.wrap((_Sequential if spool is None else io.BufferedRandom)(sink, _BUFFER))
+        try:
+            yield file
+            file.close()
+        except Exception as error:
+            if isinstance(error, SystemError):  # what becomes of a rejected probe in h5py's callbacks
+                sink.failure = sink.failure or sink.rejection
+            if sink.failure is None:
+                raise
+        finally:
+            sink.close()  # after an error, this drops the buffered data
+            # Their tracebacks would keep h5py's objects alive through the file, which crashes the interpreter at exit.
+            failure, sink.failure, sink.rejection = sink.failure, None, None
+        if failure is not None:  # a library may have swallowed it, or converted it to another type
+            raise failure
 
 
 class _Sink(io.RawIOBase):
@@ -99,6 +106,7 @@ class _Sink(io.RawIOBase):
         self._position = 0
         self._pid = os.getpid()
         self.failure: BaseException | None = None
+        self.rejection: io.UnsupportedOperation | None = None
 
     def writable(self) -> bool:
         return True
@@ -107,16 +115,87 @@ class _Sink(io.RawIOBase):
         return self._position
 
     def write(self, data: Any) -> int:
+        with self._guarded():
+            view = memoryview(data).cast("B")
+            self._staged.write(view)
+            self._position += len(view)
+            return len(view)
+
+    @contextmanager
+    def _guarded(self) -> Iterator[None]:
+        """Any error in here prevents the commit."""
         if self.failure is not None:
             raise self.failure
         try:
             if self.closed or self._pid != os.getpid():
                 raise ValueError("a stream can only be written inside its with block, by the process that opened it")
             self._check_grant()
-            view = memoryview(data).cast("B")
-            self._staged.write(view)
-            self._position += len(view)
-            return len(view)
+            with self._staged.file_errors():
+                yield
         except BaseException as error:
             self.failure = error
             raise
+
+
+class _SeekableSink(_Sink):
+    mode = "wb+"
+
+    def __init__(self, staged: StagedStream, check_grant: Callable[[], None], spool: io.FileIO) -> None:
+        super().__init__(staged, check_grant)
+        self._spool = spool
+
+    readable = seekable = _Sink.writable
+
+    def tell(self) -> int:
+        return self._spool.tell()
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        with self._guarded():
+            if whence != os.SEEK_END or offset >= 0:
+                return self._spool.seek(offset, whence)
+        return self._spool.seek(offset, whence)  # zipfile expects this to fail if the file is too short for a trailer
+
+    def readinto(self, buffer: Any) -> int | None:
+        with self._guarded():
+            return self._spool.readinto(buffer)
+
+    def write(self, data: Any) -> int:
+        with self._guarded():
+            self._staged.check_size(self.tell() + memoryview(data).nbytes)
+            return self._spool.write(data)
+
+    def truncate(self, size: int | None = None) -> int:
+        with self._guarded():
+            self._staged.check_size(self.tell() if size is None else size)
+            return self._spool.truncate(size)
+
+
+class _Sequential(io.BufferedWriter):
+    """`io.BufferedWriter` would reject these calls without the sink noticing, and without naming the remedy."""
+
+    raw: _Sink
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> NoReturn:
+        self._reject(is_probe=offset == (self.tell() if whence == os.SEEK_SET else 0))
+
+    def truncate(self, size: int | None = None) -> NoReturn:
+        self._reject(is_probe=size in (None, self.tell()))
+
+    def read(self, size: int | None = -1) -> NoReturn:
+        self._reject(is_probe=True)  # nothing follows the position
+
+    def _reject(self, *, is_probe: bool) -> NoReturn:
+        """A call that would change nothing may be ignored: zipfile makes one to choose a format that needs no seeks."""
+        error = io.UnsupportedOperation("this stream cannot seek, read or truncate: use mode 'w+b', or 'w+' for text")
+        self.raw.rejection = error
+        if not is_probe:
+            self.raw.failure = self.raw.failure or error
+        raise error
+
+
+class _SequentialText(io.TextIOWrapper):
+    buffer: IO[bytes]
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        self.flush()
+        return self.buffer.seek(offset, whence)

@@ -14,6 +14,7 @@ from .._sweep import VERSION
 from ..words import Mark, Token
 from ._directory import sync_path
 from ._errors import Misplaced, after_commit
+from ._names import Names
 from ._resource import Record, ResourceState, encode_record
 from ._root import Root
 from ._staged import list_files
@@ -130,7 +131,8 @@ class DatasetRecord(Record):
 
 def read_dataset(resource: str, version: Path, token: Token | None) -> Snapshot:
     """Needs no lock, because a committed version does not change."""
-    manifest, data = _manifest(resource, version), version / DATA
+    manifest, links = _manifest(resource, version), version.parent.with_name(Names.of(resource).plain) / version.name
+    data = links if links.is_dir() else version / DATA
 
     def read(name: str) -> IO[bytes]:
         return open_version(resource, data / name, lambda status: status.st_size == manifest[name].size)

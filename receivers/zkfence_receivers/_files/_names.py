@@ -19,7 +19,8 @@ class Names:
     """The names of one resource's files. ``data`` lies in the root, all others in our own folder.
 
     No two resources share a name, on any file system that tells upper from lower case: the encoding is reversible,
-    each file has exactly one of five suffixes, and "+" is only found where a name was too long and ends in its hash.
+    each file has exactly one of six suffixes, and "+" is only found where a name was too long and ends in its hash.
+    No stem starts with a dot, except the hash that replaces it in ``plain``.
     """
 
     data: str
@@ -28,6 +29,11 @@ class Names:
     temp: str
     next: str
     versions: str
+    plain: str  # never contains "%" or "+", which tools that take a path for a URL would decode
+
+    @property
+    def is_encoded(self) -> bool:
+        return self.plain.startswith(".")
 
     @classmethod
     @lru_cache(maxsize=1024)
@@ -36,7 +42,10 @@ class Names:
 
     @classmethod
     def with_stem(cls, stem: str) -> Self:
-        return cls(stem, f"{stem}.lock", f"{stem}.mark", f"{stem}.temp", f"{stem}.next", f"{stem}.versions")
+        plain = f".{hashlib.sha256(stem.encode()).hexdigest()}" if "%" in stem or "+" in stem else stem
+        return cls(
+            stem, f"{stem}.lock", f"{stem}.mark", f"{stem}.temp", f"{stem}.next", f"{stem}.versions", f"{plain}.plain"
+        )
 
 
 def _stem(resource: str) -> str:

@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 import fcntl
+import gzip
+import io
 import os
+import shutil
 import signal
 import stat
 import sys
 import time
-from collections.abc import Iterator
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from .._manifest import Entry, Manifest, encode_manifest
+from .._manifest import Entry, Manifest, encode_manifest, has_data
 from .._staged import StagedDataset, StagedStream
 from .._sweep import new_version
 from ..words import Action, Stamp, StoreFailed
 from ..words._admit import begin_digest
 from ._directory import PRIVATE_FILE, PRIVATE_FOLDER, Source, directory_mode, sync_file, sync_path, write_all
 from ._errors import translated
+from ._names import Names
 from ._root import Keeping, Root
-from ._versions import DATA, MANIFEST, SEALED, STAGE, make_versions, remove_all
+from ._versions import DATA, MANIFEST, SEALED, STAGE, make_versions, plain_path, remove_all
 
 _WRITEBACK: Final = 8 * 2**20
 _WRITER_POLLS: Final = 50
@@ -29,6 +35,7 @@ _STILL_OPEN: Final = (
     "a process still has it open for writing. Close it inside the stage's block. Workers of a process pool inherit the "
     "files that are open when they fork, so shut the pool down inside the block or use the 'spawn' start method"
 )
+_ABSOLUTE: Final = "this Iceberg table refers to the stage's path, which the commit removes. Use stage(keep_path=True)"
 
 
 class FileStream(StagedStream):
@@ -41,7 +48,7 @@ class FileStream(StagedStream):
         self._size = self._flushed = 0
         with translated(resource):
             self._path = make_versions(root, resource) / f"{version}{STAGE}"
-            self._file = os.fdopen(os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_FILE), "wb", 0)
+            self._file = os.fdopen(os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_EXCL, PRIVATE_FILE), "r+b", 0)
 
     @property
     def source(self) -> Source:
@@ -57,6 +64,19 @@ class FileStream(StagedStream):
                 self._flushed = self._size
         if self._hash is not None:
             self._hash.update(data)
+
+    @contextmanager
+    def spool(self, check_grant: Callable[[], None]) -> Iterator[io.FileIO]:
+        del check_grant  # nothing is left to copy
+        yield self._file
+        if self._hash is not None:
+            with translated(self._resource):
+                self.source.feed(self._hash.update)
+
+    @contextmanager
+    def file_errors(self) -> Iterator[None]:
+        with translated(self._resource):
+            yield
 
     def seal(self) -> None:
         with translated(self._resource), self._file:
@@ -77,10 +97,18 @@ class FileDataset(StagedDataset):
         self.version = new_version(stamp)
         self.digest = self.version
         with translated(resource):
-            self._stage = make_versions(root, resource) / f"{self.version}{STAGE}"
+            self._sealed = make_versions(root, resource) / f"{self.version}{SEALED}"
+        self._stage = self._sealed.with_suffix(STAGE)
+        self._links = plain_path(root, resource) / self.version
+
+    def create(self, *, keep_path: bool) -> str:
+        self._has_links = keep_path or Names.of(self._resource).is_encoded
+        with translated(self._resource):
+            if self._has_links:
+                make_versions(self._root, self._resource, plain=True)
+                self._stage = self._links if keep_path else self._links.with_suffix(STAGE)
             self._stage.mkdir(PRIVATE_FOLDER)
-        self._sealed = self._stage.with_suffix(SEALED)
-        self.path = str(self._stage)
+        return str(self._stage)
 
     def seal(self) -> None:
         sealed, data = self._sealed, self._sealed / DATA
@@ -102,16 +130,40 @@ class FileDataset(StagedDataset):
                     raise self._rejected(path, _NOT_REGULAR)
                 elif status.st_nlink == 1:  # a hard link shares its mode with a file outside the stage
                     path.chmod(self._root.file_mode)
+            for name in manifest if self._stage != self._links else ():
+                if _is_iceberg_metadata(data / name, self._stage.name):
+                    raise self._rejected(data / name, _ABSOLUTE)
+            if self._has_links:
+                shutil.copytree(data, self._links, copy_function=_link)
+                tree += [(path, status) for path, status in _walk(self._links) if stat.S_ISDIR(status.st_mode)]
+                sync_path(self._links.parent)
             for path, _ in tree:
                 sync_path(path)
-        self.is_empty = not manifest
+        self.has_data = has_data(manifest)
 
     def discard(self) -> None:
-        remove_all(self._resource, [self._stage, self._sealed])
+        remove_all(self._resource, [self._stage, self._links, self._sealed])
 
     def _rejected(self, path: Path, why: str) -> StoreFailed:
         staged = self._stage / path.relative_to(self._sealed / DATA)
         return StoreFailed(self._resource, f"{self._resource!r}: cannot commit {staged}: {why}. Nothing was changed")
+
+
+def _link(source: str, target: str) -> None:
+    try:
+        os.link(source, target)
+    except OSError:  # not every file system has hard links
+        sync_path(Path(shutil.copy2(source, target)))
+
+
+def _is_iceberg_metadata(path: Path, stage: str) -> bool:
+    """Of a table in ``stage``. Other files may mention the stage harmlessly, as logs do."""
+    if not path.name.endswith((".metadata.json", ".metadata.json.gz")):
+        return False
+    content = path.read_bytes()
+    with suppress(gzip.BadGzipFile, EOFError, zlib.error):
+        content = gzip.decompress(content)
+    return b'"format-version"' in content and stage.encode() in content
 
 
 def _has_writer(path: Path) -> bool:

@@ -8,6 +8,10 @@
 =========================  =========================================================================
 
 The last two appear only under the resource's lock. Their ctime is the time of their replacement.
+
+A dataset whose name is encoded, or which keeps its path, is staged in ``.zkfence/NAME.plain`` instead. Readers get the
+path ``VERSION`` in there, a tree of hard links to the version's files. A symbolic link would not do in either
+direction: delta-rs resolves it, and 0.2.0 would remove it before the version's retention ends.
 """
 
 from __future__ import annotations
@@ -38,11 +42,15 @@ def versions_path(root: Root, resource: str) -> Path:
     return Path(root.ours.path, Names.of(resource).versions)
 
 
-def make_versions(root: Root, resource: str) -> Path:
+def plain_path(root: Root, resource: str) -> Path:
+    return Path(root.ours.path, Names.of(resource).plain)
+
+
+def make_versions(root: Root, resource: str, *, plain: bool = False) -> Path:
     """Create the directory, and let everyone who may read data files traverse it."""
     root.locks.check_open(resource)
     root.check_place(resource)
-    path = versions_path(root, resource)
+    path = (plain_path if plain else versions_path)(root, resource)
     root.ours.subfolder(path.name).close()
     traverse = directory_mode(root.file_mode) & 0o111
     for directory in (path.parent, path):
@@ -102,13 +110,17 @@ def remove_all(resource: str, paths: list[Path]) -> None:
 class FileVersions(Versions):
     def __init__(self, root: Root, resource: str, current: Callable[[], tuple[Mark | None, str]]) -> None:
         self._path = versions_path(root, resource)
+        self._directories = plain_path(root, resource), self._path  # in the order of removal
         self._resource = resource
         self._current = current
 
     def names(self) -> list[str]:
         with translated(self._resource):
-            exists = self._path.is_dir() and not self._path.is_symlink()
-            return [path.name for path in self._path.iterdir()] if exists else []
+            return list({path.name for directory in self._existing() for path in directory.iterdir()})
+
+    def _existing(self) -> list[Path]:
+        with translated(self._resource):
+            return [path for path in self._directories if path.is_dir() and not path.is_symlink()]
 
     def published(self) -> dict[str, float]:
         times = {}
@@ -122,5 +134,5 @@ class FileVersions(Versions):
         return self._current()
 
     def remove(self, names: list[str]) -> int:
-        remove_all(self._resource, [self._path / name for name in names])
+        remove_all(self._resource, [directory / name for directory in self._existing() for name in names])
         return len(names)

@@ -141,11 +141,11 @@ class BotoObjects(Objects):
     def url(self, key: str) -> str:
         return f"s3://{self._bucket}/{key}"
 
-    def upload(self, key: str) -> MultipartUpload:
+    def upload(self, key: str, part_size: int, *, may_grow: bool) -> MultipartUpload:
         def send(call: Callable[..., T], **arguments: Any) -> T:  # each part has its own retry deadline
             return BotoObjects(self._client, self._bucket, {}, Backoff(self.backoff.timeout))._ask(call, **arguments)
 
-        return MultipartUpload(self._client, send, key, self._for_bodies)
+        return MultipartUpload(self._client, send, key, self._for_bodies, part_size, may_grow)
 
     def uploads(self, prefix: str) -> list[tuple[str, str]]:
         def collect(**arguments: Any) -> list[tuple[str, str]]:

@@ -9,20 +9,34 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from typing import TYPE_CHECKING, Any, Final
 
-from ._objects import PART, Upload
+from ._objects import Upload
 from ._threads import in_thread
 
 if TYPE_CHECKING:
     from types_boto3_s3 import S3Client
 
 _IN_FLIGHT: Final = 48 * 2**20  # bytes
-_DOUBLE_AFTER: Final = 1000  # parts; S3 allows 10,000
+_EQUAL_PARTS: Final = 6400  # 100 GiB, because some services reject parts of different sizes
+_DOUBLE_AFTER: Final = 300  # further parts, which reaches 8 TiB
+_LARGEST_PART: Final = 5 * 2**30
 
 
 class MultipartUpload(Upload):
     """``send`` makes one request with a method of ``client``."""
 
-    def __init__(self, client: S3Client, send: Callable[..., Any], key: str, options: Mapping[str, Any]) -> None:
+    def __init__(
+        self,
+        client: S3Client,
+        send: Callable[..., Any],
+        key: str,
+        options: Mapping[str, Any],
+        part_size: int,
+        may_grow: bool,
+    ) -> None:
+        self.part_size = part_size
+        # Cloudflare R2 would reject unequal parts only after the whole upload. "auto" is the name of its region.
+        is_r2 = ".r2.cloudflarestorage.com" in client.meta.endpoint_url or client.meta.region_name == "auto"
+        self._may_grow = may_grow and not is_r2
         self._client = client
         self._send = send
         # If boto3 adds a checksum to each part, S3 requires it to be declared up front.
@@ -40,7 +54,8 @@ class MultipartUpload(Upload):
                 future.result()
         self._parts.append(in_thread(self._send_part, len(self._parts) + 1, part))
         self._running.add(self._parts[-1])
-        self.part_size = PART << len(self._parts) // _DOUBLE_AFTER
+        if self._may_grow and len(self._parts) in range(_EQUAL_PARTS, self.max_parts, _DOUBLE_AFTER):
+            self.part_size = min(2 * self.part_size, _LARGEST_PART)
 
     def complete(self) -> None:
         parts = {"Parts": [future.result() for future in self._parts]}

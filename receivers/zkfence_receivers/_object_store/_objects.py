@@ -14,7 +14,8 @@ from ._errors import Failed, Kind
 
 T = TypeVar("T")
 
-PART: Final = 8 * 2**20
+PART: Final = 16 * 2**20
+MAX_PARTS: Final = 10_000  # on S3, R2 and Google
 
 _log: Final = logging.getLogger("zkfence")
 
@@ -31,7 +32,10 @@ class Found:
 class Upload(ABC):
     """A multipart upload. Its methods raise `Failed`."""
 
-    part_size = PART
+    part_size: int
+    """Of the next part."""
+
+    max_parts = MAX_PARTS
 
     @abstractmethod
     def add(self, part: bytes) -> None:
@@ -107,8 +111,8 @@ class Objects(ABC):
         """The address that other tools use."""
 
     @abstractmethod
-    def upload(self, key: str) -> Upload:
-        """Start writing a large body."""
+    def upload(self, key: str, part_size: int, *, may_grow: bool) -> Upload:
+        """Start writing a large body. ``may_grow``: its size is unknown, so later parts may have to be larger."""
 
     @abstractmethod
     def _delete_batch(self, keys: list[str]) -> list[str]:

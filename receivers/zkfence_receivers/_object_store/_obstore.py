@@ -23,7 +23,7 @@ from obstore.store import AzureStore, GCSStore, MemoryStore
 from .._manifest import Entry
 from ._backoff import Backoff
 from ._errors import Failed, Kind, kind_of
-from ._objects import PART, Found, Objects, Upload
+from ._objects import Found, Objects, Upload
 
 T = TypeVar("T")
 AnyStore: TypeAlias = AzureStore | GCSStore | MemoryStore
@@ -127,8 +127,9 @@ class ObstoreObjects(Objects):
         )
         return "/".join(filter(None, (bucket, store.prefix, key)))
 
-    def upload(self, key: str) -> Upload:
-        return _Writer(self.hasty()._ask, self._store, key)  # retrying a write would append it twice
+    def upload(self, key: str, part_size: int, *, may_grow: bool) -> Upload:
+        del may_grow  # obstore's parts are always equal
+        return _Writer(self.hasty()._ask, self._store, key, part_size)  # retrying a write would append it twice
 
     def _delete_batch(self, keys: list[str]) -> list[str]:
         self._ask(obstore.delete, self._store, keys)
@@ -161,9 +162,12 @@ class ObstoreObjects(Objects):
 
 
 class _Writer(Upload):
-    def __init__(self, send: Callable[..., Any], store: AnyStore, key: str) -> None:
+    def __init__(self, send: Callable[..., Any], store: AnyStore, key: str, part_size: int) -> None:
+        self.part_size = part_size
+        if isinstance(store, AzureStore):
+            self.max_parts = 50_000
         self._send = send
-        self._file = send(obstore.open_writer, store, key, buffer_size=2 * PART, max_concurrency=4)
+        self._file = send(obstore.open_writer, store, key, buffer_size=part_size, max_concurrency=4)
         self._is_usable = True
 
     def add(self, part: bytes) -> None:

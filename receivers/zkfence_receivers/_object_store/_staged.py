@@ -6,12 +6,12 @@ import hashlib
 import io
 from collections.abc import Callable
 
-from .._manifest import Manifest, encode_manifest
+from .._manifest import Manifest, encode_manifest, has_data
 from .._staged import StagedDataset, StagedStream
 from .._sweep import new_version
 from ..words import Stamp, StoreFailed
 from ._errors import Failed, Kind, translated
-from ._objects import PART, Objects, Upload
+from ._objects import MAX_PARTS, PART, Objects, Upload
 from ._pointer import Body, Keys
 from ._versions import ObjectVersions
 
@@ -24,7 +24,7 @@ class ObjectStream(StagedStream):
         self._resource = resource
         self._key = keys.new_body(stamp)
         self._hash = hashlib.sha256()
-        self._size = 0
+        self._size = self._parts = 0
         self._part = io.BytesIO()
         self._upload: Upload | None = None
 
@@ -32,14 +32,31 @@ class ObjectStream(StagedStream):
         self._hash.update(data)
         self._size += len(data)
         while data:
-            if room := (self._upload.part_size if self._upload else PART) - self._part.tell():
+            if room := self._part_size - self._part.tell():
                 self._part.write(data[:room])
                 data = data[room:]
             else:
-                with translated(self._resource):
-                    self._upload = self._upload or self._connect().upload(self._key)
-                    self._upload.add(self._part.getvalue())
-                self._part = io.BytesIO()
+                self._send_part()
+
+    @property
+    def _part_size(self) -> int:
+        return self._upload.part_size if self._upload else max(PART, (self._final_size or 0) // MAX_PARTS + 1)
+
+    def _send_part(self) -> None:
+        """Send a full part that is not the last one."""
+        self._parts += 1
+        with translated(self._resource):
+            if self._upload is None:
+                self._upload = self._connect().upload(self._key, self._part_size, may_grow=self._final_size is None)
+            if self._parts == self._upload.max_parts:
+                raise StoreFailed(
+                    self._resource,
+                    f"{self._resource!r}: the stream exceeds this store's limit of {self._parts:,} parts of "
+                    f"{self._part_size:,} bytes. Nothing was changed. Open it in mode 'w+b', which writes a temporary "
+                    "file first and chooses the part size to fit",
+                )
+            self._upload.add(self._part.getvalue())
+        self._part = io.BytesIO()
 
     def seal(self) -> None:
         self.digest = self._hash.hexdigest()
@@ -79,7 +96,10 @@ class ObjectDataset(StagedDataset):
         self._version = new_version(stamp)
         self.digest = self._version
         self._directory = keys.datasets + self._version
-        self.path = connect().url(self._directory)
+
+    def create(self, *, keep_path: bool) -> str:
+        del keep_path  # a commit moves no objects
+        return self._connect().url(self._directory)
 
     def seal(self) -> None:
         with translated(self._resource):
@@ -94,7 +114,7 @@ class ObjectDataset(StagedDataset):
             raw = encode_manifest(manifest)
             self.body = Body(self._keys.bodies + self._version, len(raw), hashlib.sha256(raw).hexdigest())
             self._connect().put_body(self.body.key, raw)
-        self.is_empty = not manifest
+        self.has_data = has_data(manifest)
 
     def discard(self) -> None:
         versions = ObjectVersions(self._connect(), self._keys, self._resource, staged=True, bounded=False)

@@ -2,10 +2,14 @@
 
 # ruff: noqa: PT012  # the error comes from the end of a with block
 
+import gzip
+import json
 import os
+import re
 import subprocess
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -62,6 +66,19 @@ def test_an_empty_stage_is_published_only_on_request(store, dataset):
     assert store.snapshot("sales").files == []
 
 
+@pytest.mark.parametrize("place", ["xattr", "s3", "obstore"], indirect=True)
+def test_markers_do_not_count_as_data(place, store, dataset):
+    names = "_SUCCESS", "._SUCCESS.crc", "day=1/_SUCCESS", "_committed_71", "_common_metadata", "_temporary/0/part-0"
+    markers = dict.fromkeys(names, b"x")
+    with pytest.raises(StoreFailed, match="allow_empty"):
+        commit(place, dataset, markers)
+    assert contents(store.snapshot("sales")) == OLD
+    commit(place, dataset, markers, allow_empty=True)
+    assert contents(store.snapshot("sales")) == markers
+    for name in ("_delta_log/00000000000000000000.json", ".zarray", "NO_SUCCESS", "part-0"):
+        commit(place, dataset, {"_SUCCESS": b"", name: b""})
+
+
 def test_a_resource_keeps_its_form(store, dataset):
     store.claim("single", Grant(5))
     for claim, name in (store.claim, "sales"), (store.adopt, "sales"), (store.claim_dataset, "single"):
@@ -77,21 +94,65 @@ def test_a_dataset_survives_a_reset(place, store, dataset):
     assert store.snapshot("sales").token == 3
 
 
-@pytest.mark.parametrize("name", ["eu/sales 2026", "é" * 127])
-def test_any_resource_name_works(place, store, name):
-    stage = commit(place, store.claim_dataset(name, Grant(5)), OLD)
-    assert contents(store.snapshot(name)) == OLD
-    assert stage.path.startswith("/") or "%" not in stage.path
+@pytest.mark.parametrize("name", ["eu/sales [2026]*?#", "é" * 127, "a" * 255], ids=["special", "accents", "long"])
+def test_any_resource_name_gives_paths_that_no_tool_decodes(place, store, name):
+    dataset = store.claim_dataset(name, Grant(5))
+    stage, first = commit(place, dataset, OLD), store.snapshot(name)
+    for path in (stage.path, first.path, os.path.realpath(first.path)):
+        assert re.fullmatch(r"[\w./-]+", path.partition(".zkfence")[2], re.ASCII)
+    commit(place, dataset, {"a": b"new"})
+    assert contents(first) == OLD
+    place.open(retention=0).sweep(name)
+    assert (contents(store.snapshot(name)), place.versions()) == ({"a": b"new"}, 1)
+
+
+@pytest.mark.parametrize("name", ["sales", "eu/sales"])
+def test_a_kept_path_is_valid_until_its_version_is_removed(place, store, name):
+    dataset, sweeper = store.claim_dataset(name, Grant(5)), place.open(retention=0)
+    with dataset.stage(keep_path=True) as stage:
+        place.put(f"{stage.path}/a", b"old")
+        sweeper.sweep(name)
+    assert store.snapshot(name).path == stage.path
+    with pytest.raises(StaleToken), dataset.stage(keep_path=True) as stale:
+        place.put(f"{stale.path}/a", b"stale")
+        dataset = store.claim_dataset(name, Grant(6))
+    sweeper.sweep(name)
+    commit(place, dataset, {"a": b"new"}, keep_path=True)
+    assert (place.get(f"{stage.path}/a"), place.versions()) == (b"old", 2)
+    assert (sweeper.sweep(name), place.versions()) == (1, 1)
 
 
 @on_files
-def test_a_straggler_cannot_open_a_committed_file(place, store, dataset):
-    stage = commit(place, dataset, OLD)
-    place.put(f"{stage.path}/day=1/part-0", b"late")
-    assert contents(store.snapshot("sales")) == OLD
-    store.claim_dataset("sales", Grant(6))
-    place.open(retention=0).sweep("sales")
+def test_an_encoded_name_needs_no_hard_links(place, store):
+    with mock.patch("os.link", side_effect=PermissionError):
+        commit(place, store.claim_dataset("eu/sales", Grant(5)), OLD)
+    assert contents(store.snapshot("eu/sales")) == OLD
+
+
+@on_files
+@pytest.mark.parametrize("compress", [bytes, gzip.compress])
+def test_an_iceberg_table_is_rejected_unless_it_keeps_its_path(place, store, dataset, compress):
+    def publish(name, **options):
+        with dataset.stage(**options) as stage:
+            metadata = {"format-version": 2, "location": f"file://{stage.path}/shop"}
+            place.put(f"{stage.path}/shop/{name}", compress(json.dumps(metadata).encode()))
+
+    with pytest.raises(StoreFailed, match="keep_path"):
+        publish("metadata/v1.metadata.json")
     assert (contents(store.snapshot("sales")), place.versions()) == (OLD, 1)
+    publish("metadata/v1.metadata.json", keep_path=True)
+    publish("log.json")
+
+
+@on_files
+@pytest.mark.parametrize("name", ["sales", "eu/sales"])
+def test_a_straggler_cannot_open_a_committed_file(place, store, name):
+    stage = commit(place, store.claim_dataset(name, Grant(5)), OLD)
+    place.put(f"{stage.path}/day=1/part-0", b"late")
+    assert contents(store.snapshot(name)) == OLD
+    store.claim_dataset(name, Grant(6))
+    place.open(retention=0).sweep(name)
+    assert (contents(store.snapshot(name)), place.versions()) == (OLD, 1)
 
 
 @on_files
@@ -125,13 +186,15 @@ def test_an_object_in_place_of_the_directory_prevents_the_commit(place, store, d
     assert (contents(store.snapshot("sales")), place.versions()) == (OLD, 1)
 
 
-@pytest.mark.parametrize("place", ["s3", "obstore"], indirect=True)
-def test_a_straggler_in_a_bucket_is_detected(place, store, dataset):
-    stage = commit(place, dataset, OLD)
+@pytest.mark.parametrize("place", ["xattr", "s3", "obstore"], indirect=True)
+def test_a_straggler_at_a_kept_path_is_detected(place, store, dataset):
+    stage = commit(place, dataset, OLD, keep_path=True)
     place.put(f"{stage.path}/extra", b"late")
     with pytest.warns(RuntimeWarning, match="extra"):
         assert contents(store.snapshot("sales")) == OLD
     place.put(f"{stage.path}/day=1/part-0", b"ONE")
+    with suppress(FileNotFoundError):
+        os.utime(f"{stage.path}/day=1/part-0", (0, 0))  # file times are coarse
     with pytest.warns(RuntimeWarning, match="part-0"):
         store.snapshot("sales")
     place.put(f"{stage.path}/day=1/part-0", b"longer")
@@ -183,12 +246,14 @@ def test_file_mode_applies_to_the_whole_path(place, file_mode, directory_bits):
     try:
         store = place.open(file_mode=file_mode)
         commit(place, store.claim_dataset("sales", Grant(5)), OLD)
+        commit(place, store.claim_dataset("eu/sales", Grant(5)), OLD)
         store.claim_folder("folder", Grant(5)).write("a", b"")
         with store.claim("stream", Grant(5)).open("w"):
             pass
     finally:
         os.umask(umask)
-    for name in ("sales/day=1/part-0", "folder/a", "stream", store.snapshot("stream").path):
+    snapshots = store.snapshot("stream").path, *store.snapshot("eu/sales").files
+    for name in ("sales/day=1/part-0", "folder/a", "stream", *snapshots):
         path = (place.root / name).resolve()
         assert path.stat().st_mode & 0o777 == file_mode
         modes = {each.stat().st_mode & 0o033 for each in path.parents if each.is_relative_to(place.root)}

@@ -52,15 +52,28 @@ def test_a_reader_always_sees_one_version_while_writers_are_killed(place, store,
 
 
 def publish(place, store, form, token, data):
-    if form == "dataset":
-        commit(place, store.claim_dataset("r", Grant(token)), {"a": data})
+    if form.startswith("dataset"):
+        commit(place, store.claim_dataset("r", Grant(token)), {"a": data}, keep_path=form == "dataset-keep-path")
+    elif form == "seeking":
+        with store.claim("r", Grant(token)).open("w+b") as file:
+            file.write(bytes(len(data)))
+            file.flush()
+            file.seek(0)
+            file.write(data)
     else:
         with store.claim("r", Grant(token)).open("wb") as file:
             file.write(data)
 
 
-@pytest.mark.parametrize("place", ["xattr", "sidecar"], indirect=True)
-@pytest.mark.parametrize("form", ["stream", "dataset"])
+@pytest.mark.parametrize(
+    ("place", "form"),
+    [
+        *itertools.product(["xattr", "sidecar"], ["stream", "dataset"]),
+        ("sidecar", "seeking"),  # its recovery compares a hash of the content
+        ("xattr", "dataset-keep-path"),
+    ],
+    indirect=["place"],
+)
 def test_the_reported_outcome_is_true_wherever_the_file_system_starts_failing(place, form, monkeypatch):
     def failing(call):
         def wrapper(*arguments, **options):
@@ -77,7 +90,7 @@ def test_the_reported_outcome_is_true_wherever_the_file_system_starts_failing(pl
         assert place.versions() == 1
         calls, possible = itertools.count(), [b"new"]
         with monkeypatch.context() as patch:
-            for name in ("fsync", "rename", "symlink", "setxattr", "utime", "chmod"):
+            for name in ("fsync", "rename", "symlink", "link", "setxattr", "utime", "chmod"):
                 patch.setattr(os, name, failing(getattr(os, name)))
             try:
                 publish(place, store, form, 2 * step + 1, b"new")
@@ -85,7 +98,7 @@ def test_the_reported_outcome_is_true_wherever_the_file_system_starts_failing(pl
                 possible = [b"old", b"new"]
             except StoreFailed:
                 possible = [b"old"]
-        direct = place.root / "r" / ("a" if form == "dataset" else "")
+        direct = place.root / "r" / ("a" if form.startswith("dataset") else "")
         assert direct.read_bytes() in possible
         assert list(contents(store.snapshot("r")).values()) == [direct.read_bytes()]
         assert direct.read_bytes() in possible
@@ -95,18 +108,19 @@ def test_the_reported_outcome_is_true_wherever_the_file_system_starts_failing(pl
     assert step > 6
 
 
-def test_a_dataset_is_on_disk_before_its_record_names_it(tmp_path, monkeypatch):
+@pytest.mark.parametrize("keep_path", [False, True])
+def test_a_dataset_is_on_disk_before_its_record_names_it(tmp_path, monkeypatch, keep_path):
     place, synced = Files(tmp_path), []
     with place.open() as store:
         dataset = store.claim_dataset("r", Grant(5))
         monkeypatch.setattr(os, "fsync", lambda fd: synced.append(os.fstat(fd).st_ino))
-        commit(place, dataset, dict.fromkeys(NAMES, b"data"))
+        commit(place, dataset, dict.fromkeys(NAMES, b"data"), keep_path=keep_path)
     ours = tmp_path / ".zkfence"
-    needed = {path.stat().st_ino for path in (ours, ours / "r.versions", *ours.glob("r.versions/**/*"))}
+    needed = {path.stat().st_ino for path in (ours, *ours.glob("r.*/**"), *ours.glob("r.*/**/*"))}
     assert needed <= set(synced[: synced.index((ours / "r.mark").stat().st_ino)])
 
 
-@pytest.mark.parametrize("form", ["stream", "dataset"])
+@pytest.mark.parametrize("form", ["stream", "seeking", "dataset"])
 def test_a_full_disk_leaves_the_old_version(tmp_path, form):
     if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=2m", "none", tmp_path], capture_output=True).returncode:
         pytest.skip("mounting a file system needs root")
@@ -114,7 +128,7 @@ def test_a_full_disk_leaves_the_old_version(tmp_path, form):
         place = Files(tmp_path)
         with place.open() as store:
             publish(place, store, form, 1, b"old")
-            with pytest.raises(StoreFailed if form == "stream" else OSError, match="No space left"):
+            with pytest.raises(OSError if form == "dataset" else StoreFailed, match="No space left"):
                 publish(place, store, form, 2, bytes(3 * 2**20))
             assert place.versions() == 1
             with pytest.raises(OSError, match="No space left"):

@@ -31,7 +31,7 @@ from zkfence_receivers.conformance import Grant
 from ...compat.tools.wire import serving
 from ..s3.tools.wire import Wire, answer
 
-LARGE = os.urandom(2**20 + 1) * 17  # three parts
+LARGE = os.urandom(2**20 + 1) * 17  # two parts
 ROWS = {"day": [1, 2], "item": ["tea", "café"]}
 on_s3 = pytest.mark.parametrize("place", ["s3"], indirect=True)
 
@@ -78,7 +78,7 @@ def test_the_standard_library_round_trips(handle):
         assert archive.read("a") == b"text"
 
 
-@pytest.mark.parametrize("size", [0, 8 * 2**20, len(LARGE)])
+@pytest.mark.parametrize("size", [0, 16 * 2**20, len(LARGE)])
 def test_any_size_round_trips(handle, size):
     with handle.open("wb") as file:
         shutil.copyfileobj(io.BytesIO(LARGE[:size]), file)

@@ -26,7 +26,8 @@ class Files:
         """How many versions, or remains of versions, take up space."""
         ours = self.root / ".zkfence"
         paths = [*ours.glob("*.versions/*"), *ours.glob("*.temp"), *ours.glob("*.next"), *self.root.glob("[!.]*")]
-        return len({path.stat().st_ino for path in paths if not path.is_symlink()})
+        extra = {path.name for path in ours.glob("*.plain/*")} - {path.name for path in paths}
+        return len({path.stat().st_ino for path in paths if not path.is_symlink()}) + len(extra)
 
 
 class Bucket:
@@ -71,8 +72,8 @@ class Obstore(Bucket):
         return [each["path"] for each in obstore.list(self.store, self.prefix).collect()]
 
 
-def commit(place, dataset, files):
-    with dataset.stage() as stage:
+def commit(place, dataset, files, **options):
+    with dataset.stage(**options) as stage:
         for name, data in files.items():
             place.put(f"{stage.path}/{name}", data)
     return stage

@@ -1,0 +1,34 @@
+"""Release 0.2.0 does not know the hard links that give a dataset its plain path, and shares the store all the same."""
+
+import subprocess
+import sys
+
+import pytest
+
+from zkfence_receivers import Stamp
+
+from ...compat.tools.baselines import environment_for, sources_of
+from .tools.places import Files, commit, contents
+
+OLD = """
+import os, pathlib, sys, zkfence_receivers as old
+assert old.__file__.startswith(os.getcwd())
+store = old.FileReceiver(sys.argv[1], retention=0)
+store.sweep("eu/sales")
+assert store.snapshot("eu/sales").open(file="a").read() == "first"
+with store.claim_dataset("eu/sales", old.Stamp(6)).stage() as stage:
+    pathlib.Path(stage.path, "a").write_text("second")
+"""
+
+
+@pytest.mark.parametrize("keep_path", [False, True])
+def test_both_releases_read_replace_and_sweep_each_others_versions(tmp_path_factory, keep_path):
+    sources, place = sources_of("0.2.0", tmp_path_factory.mktemp("old")), Files(tmp_path_factory.mktemp("store"))
+    with place.open(retention=0) as store:
+        commit(place, store.claim_dataset("eu/sales", Stamp(5)), {"a": b"first"}, keep_path=keep_path)
+        with store.claim_dataset("eu/sales", Stamp(6)).stage(keep_path=keep_path) as stage:
+            place.put(f"{stage.path}/a", b"third")
+            command = [sys.executable, "-W", "error", "-c", OLD, place.root]
+            subprocess.run(command, cwd=sources, env=environment_for(sources), check=True)
+            assert contents(store.snapshot("eu/sales")) == {"a": b"second"}
+        assert (contents(store.snapshot("eu/sales")), place.versions()) == ({"a": b"third"}, 1)

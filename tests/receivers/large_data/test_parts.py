@@ -1,0 +1,98 @@
+"""The part sizes of very large streams, on a scale of one byte per MiB."""
+
+# ruff: noqa: PT012  # the error comes from the end of a with block
+
+from concurrent.futures import Future
+from contextlib import closing
+from types import SimpleNamespace
+
+import obstore
+import pytest
+from obstore.store import MemoryStore
+
+from zkfence_receivers import StoreFailed
+from zkfence_receivers._object_store import _multipart, _staged
+from zkfence_receivers.conformance import Grant
+
+from .tools.places import S3, Obstore
+
+GIB = 2**10
+
+
+@pytest.fixture(autouse=True)
+def _scale(monkeypatch):
+    def immediately(call, *arguments):
+        future = Future()
+        future.set_result(call(*arguments))
+        return future
+
+    monkeypatch.setattr(_staged, "PART", _staged.PART // 2**20)
+    monkeypatch.setattr(_multipart, "_LARGEST_PART", 5 * GIB)
+    monkeypatch.setattr(_multipart, "in_thread", immediately)
+
+
+@pytest.fixture
+def parts():
+    return []
+
+
+@pytest.fixture
+def place(request, parts, monkeypatch):
+    """A store that records the size of each part, and accepts small ones."""
+    if request.param == "obstore":
+
+        def open_writer(store, key, *, buffer_size, **_):
+            def write(data):
+                assert len(data) <= buffer_size  # the size of obstore's parts
+                parts.append(len(data))
+
+            return SimpleNamespace(write=write, close=lambda: obstore.put(store, key, bytes(sum(parts))))
+
+        monkeypatch.setattr(obstore, "open_writer", open_writer)
+        yield Obstore(MemoryStore())
+        return
+    server = request.getfixturevalue("zkfence_s3")
+    with closing(server.client()) as client:
+        if request.param == "r2":
+            monkeypatch.setattr(client.meta.config, "region_name", "auto")
+        client.create_multipart_upload = client.abort_multipart_upload = lambda **_: {"UploadId": "1"}
+        client.upload_part = lambda **request: parts.append(len(request["Body"])) or {}
+        client.complete_multipart_upload = lambda **request: client.put_object(
+            Bucket=server.bucket, Key=request["Key"], Body=bytes(sum(parts))
+        )
+        yield S3(client, server.bucket)
+
+
+@pytest.mark.parametrize(
+    ("place", "mode", "size"),
+    [
+        ("s3", "wb", 100 * GIB),
+        ("r2", "wb", 160_000),
+        ("obstore", "wb", 160_000),
+        ("s3", "w+b", 1000 * GIB),
+        ("obstore", "w+b", 1000 * GIB),
+    ],
+    indirect=["place"],
+)
+def test_parts_are_equal(store, parts, mode, size):
+    with store.claim("r", Grant(5)).open(mode) as file:
+        file.write(bytes(size))
+    assert (store.size("r"), set(parts[:-1])) == (size, {max(parts)})
+    assert len(parts) <= 10_000
+
+
+@pytest.mark.parametrize("place", ["s3"], indirect=True)
+def test_parts_grow_for_larger_streams_where_that_is_allowed(store, parts):
+    with store.claim("r", Grant(5)).open("wb") as file:
+        file.write(bytes(8000 * GIB))
+    assert (store.size("r"), max(parts)) == (8000 * GIB, 5 * GIB)
+    assert len(parts) <= 10_000
+
+
+@pytest.mark.parametrize("place", ["r2", "obstore"], indirect=True)
+def test_a_stream_fails_as_soon_as_it_exceeds_the_part_limit(place, store):
+    with pytest.raises(StoreFailed, match=r"10,000 parts.*w\+b"), store.claim("r", Grant(5)).open("wb") as file:
+        file.write(bytes(160_001))
+        file.flush()
+        pytest.fail("the stream grew beyond the limit")
+    assert (store.snapshot("r"), place.versions()) == (None, 0)
