@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from .tools.baselines import inherited, since
 from .tools.interface import errors, interface
 
 HERE = Path(__file__).parent
@@ -56,6 +57,15 @@ def test_every_class_is_caught_and_told_as_what_it_was(recorded: dict[str, Any])
         if not issubclass(find(name), find(ancestor))
     ]
     assert not estranged, "\n".join(estranged)
+
+
+@pytest.mark.parametrize("release", since("0.2.0"))
+def test_lock_constructors_take_the_same_arguments(release: str, today: dict[str, Any]) -> None:
+    for name, before in json.loads(inherited(HERE / release / "interface.json").read_text())["locks"].items():
+        now = today["locks"][name]
+        assert set(before) - set(now) == set(), name
+        positional = [each for each in before if "positional" in each]
+        assert now[: len(positional)] == positional, name
 
 
 def test_errors_that_another_process_has_pickled_are_loaded(release: str) -> None:

@@ -1,9 +1,9 @@
 """Today's workers alongside the workers and commands of earlier releases, on one real server."""
 
-import os
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from subprocess import PIPE
 
 import pytest
 
@@ -13,8 +13,9 @@ from tests.tools.waiting import eventually
 from zkfence import FencedLock, Token
 from zkfence._core import _acquire
 
-from .test_signatures import RELEASES, sources_of
+from .tools.baselines import RELEASES, environment_for, since, sources_of
 
+ZKFENCE = [sys.executable, "-P", "-c", "import sys; from zkfence.cli import main; sys.exit(main())"]
 WORKER = """
 import os, sys, zkfence
 assert zkfence.__file__.startswith(os.getcwd())
@@ -32,10 +33,10 @@ with zkfence.connect(sys.argv[1], session_timeout=30) as zk:
 class Release:
     def __init__(self, name, sources, hosts):
         self.name, self._hosts = name, hosts
-        path = os.pathsep.join(map(str, (sources, sources / "receivers")))
-        self._options = {"cwd": sources, "env": {**os.environ, "PYTHONPATH": path}, "text": True}
+        environment = environment_for(sources)
+        self.zkfence = ["env", f"PYTHONPATH={environment['PYTHONPATH']}", *ZKFENCE]
         self.worker = subprocess.Popen(
-            [sys.executable, "-c", WORKER, hosts], stdin=subprocess.PIPE, stdout=subprocess.PIPE, **self._options
+            [sys.executable, "-c", WORKER, hosts], stdin=PIPE, stdout=PIPE, cwd=sources, env=environment, text=True
         )
 
     def do(self, *words):
@@ -47,9 +48,7 @@ class Release:
         return self.do("release")
 
     def command(self, namespace, *words):
-        main = "import sys; from zkfence.cli import main; sys.exit(main())"
-        command = [sys.executable, "-c", main, *words, "--zk", self._hosts, "--namespace", namespace]
-        subprocess.run(command, check=True, timeout=120, **self._options)
+        subprocess.run([*self.zkfence, *words, "--zk", self._hosts, "--namespace", namespace], check=True, timeout=120)
 
 
 @pytest.fixture(scope="module", params=RELEASES)
@@ -127,3 +126,18 @@ def test_an_old_downgrade_is_not_taken_for_a_release(old, zk, lock, zkfence_name
         assert not waiter.done()
         old.do("release")
         assert waiter.result() > held
+
+
+def test_todays_commands_work_under_an_old_run(old, zkfence_ensemble, zkfence_namespace, tmp_path, monkeypatch):
+    if old.name not in since("0.2.0"):
+        pytest.skip("this release does not export the store")
+    monkeypatch.setenv("ZKFENCE_ZK", zkfence_ensemble.hosts)
+    monkeypatch.setenv("ZKFENCE_NAMESPACE", zkfence_namespace)
+    monkeypatch.setenv("ZKFENCE_SESSION_TIMEOUT", "30s")
+    today = ["env", "-u", "PYTHONPATH", *ZKFENCE]
+    outer = [*old.zkfence, "run", "a", "--store", tmp_path, "--"]
+    subprocess.run([*outer, *today, "put", "--", "echo", "new"], check=True, timeout=120)
+    assert (tmp_path / "a").read_text() == "new\n"
+    # Only ZKFENCE_RUN_HOLDERS shows the innermost run that the outermost one holds its lock.
+    nested = [*outer, *old.zkfence, "run", "b", "--", *today, "run", "a", "--timeout", "1m", "--", "true"]
+    assert "WouldDeadlock" in subprocess.run(nested, capture_output=True, text=True, timeout=120, check=False).stderr

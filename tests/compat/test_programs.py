@@ -1,6 +1,6 @@
 """The interface promise, as its users see it: programs that were written for an earlier release run as they are.
 
-They stand in the release's folder, and nobody changes them: what they need is what has to stay.
+Each is stored once, in the first baseline that could run it, and is never changed.
 """
 
 from __future__ import annotations
@@ -16,24 +16,31 @@ import pytest
 
 from zkfence.testing import LocalEnsemble, LocalRedis
 
-RELEASES = sorted(Path(__file__).parent.glob("*/programs"))
 Run = Callable[..., str]
 
 
-@pytest.fixture(params=RELEASES, ids=lambda path: path.parent.name)
-def run(request: pytest.FixtureRequest, tmp_path: Path) -> Run:
-    """Runs one of the release's programs where nothing else is; returns what it has printed."""
-    folder = shutil.copytree(request.param, tmp_path / "programs")
+@pytest.fixture
+def run(tmp_path: Path) -> Run:
+    """Runs one of the programs in a scratch directory; returns what it has printed."""
+    for programs in Path(__file__).parent.glob("*/programs"):
+        shutil.copytree(programs, tmp_path, dirs_exist_ok=True)
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 
     def run(*command: str) -> str:
         ran = subprocess.run(
-            command, cwd=folder, env={**os.environ, "PATH": path}, capture_output=True, text=True, check=False
+            command, cwd=tmp_path, env={**os.environ, "PATH": path}, capture_output=True, text=True, check=False
         )
         assert ran.returncode == 0, ran.stdout + ran.stderr
         return ran.stdout
 
     return run
+
+
+@pytest.fixture
+def configured(monkeypatch: pytest.MonkeyPatch, zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
+    monkeypatch.setenv("ZKFENCE_ZK", zkfence_ensemble.hosts)
+    monkeypatch.setenv("ZKFENCE_NAMESPACE", zkfence_namespace)
+    monkeypatch.setenv("ZKFENCE_SESSION_TIMEOUT", "30s")
 
 
 def test_a_lock_and_files(run: Run, zkfence_ensemble: LocalEnsemble) -> None:
@@ -56,3 +63,20 @@ def test_a_receiver_of_ones_own(run: Run) -> None:
 
 def test_commands(run: Run, zkfence_ensemble: LocalEnsemble, zkfence_redis: LocalRedis) -> None:
     assert run("sh", "commands.sh", zkfence_ensemble.hosts, zkfence_redis.url).endswith("the report\n")
+
+
+@pytest.mark.usefixtures("configured")
+def test_streams_and_datasets(run: Run, tmp_path: Path) -> None:
+    printed = run(sys.executable, "-W", "error", "warehouse.py", f"{tmp_path.as_uri()}/store?retention=6h")
+    assert printed == "empty stage rejected\nlate stage rejected\nfirst second\narchived Bücher\n"
+
+
+@pytest.mark.usefixtures("configured")
+def test_leadership_lock_sets_and_the_outbox(run: Run) -> None:
+    printed = run(sys.executable, "scheduler.py", "shop.db")
+    assert printed == "[('a', b'receipt'), ('b', b'receipt')] []\nb'text'\n['a', 'b']\n"
+
+
+@pytest.mark.usefixtures("configured")
+def test_run_put_get_and_the_exported_variables(run: Run, zkfence_redis: LocalRedis) -> None:
+    assert run("sh", "backup.sh", zkfence_redis.url) == "1\n2\n3\na shard\nadmitted\n"

@@ -5,16 +5,13 @@ It cannot follow a public name that leads nowhere any more, and says nothing the
 
 from __future__ import annotations
 
-import io
-import subprocess
-import zipfile
 from pathlib import Path
 
 import griffe
 import pytest
 
-TOP = Path(__file__).parents[2]
-RELEASES = {"0.1.0": "b72b9cb", "071ce48": "071ce48"}
+from .tools.baselines import RELEASES, TOP, sources_of
+
 PACKAGES = ("zkfence_receivers", "zkfence")
 # Their default is now None, "as configured". tests/client/test_config.py checks the values for calls that pass hosts.
 CONFIGURED = {"auth", "check_hostname", "connect_timeout", "namespace", "session_timeout", "tls"}
@@ -27,17 +24,6 @@ def is_configured(each: griffe.Breakage) -> bool:
         and each.new_value.name in CONFIGURED
         and each.new_value.default == "None"
     )
-
-
-def sources_of(release: str, folder: Path) -> Path:
-    """The packages as they were."""
-    command = ["git", "archive", "--format=zip", RELEASES[release], "zkfence", "receivers"]
-    archive = subprocess.run(command, cwd=TOP, capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip(f"not a clone with commit {RELEASES[release]} in it: {archive.stderr.decode().strip()}")
-    with zipfile.ZipFile(io.BytesIO(archive.stdout)) as files:
-        files.extractall(folder)
-    return folder
 
 
 def load(top: Path) -> dict[str, griffe.Module]:

@@ -1,22 +1,24 @@
-"""Earlier releases on a store that has streams and datasets."""
+"""Workers of earlier releases alongside today's, on a store that has streams and datasets."""
 
-import os
 import subprocess
 import sys
 from contextlib import closing
 
 import pytest
 
-from zkfence_receivers import Stamp
+from zkfence_receivers import StaleToken, Stamp
 
 from ..receivers.large_data.tools.places import S3, Files, commit, contents
-from .test_signatures import RELEASES, sources_of
+from .tools.baselines import RELEASES, environment_for, since, sources_of
 
-OLD = """
+MULTIPART = 17 * 2**20  # more than one part in every release
+PROLOGUE = """
 import os, sys, boto3, zkfence_receivers as old
 assert old.__file__.startswith(os.getcwd())
 root, url, bucket, prefix = sys.argv[1:]
 s3 = boto3.Session("dummy", "dummy", region_name="us-east-1").client("s3", endpoint_url=url)
+"""
+WITHOUT_DATASETS = """
 stores = old.FileReceiver(root), old.S3Receiver(s3, bucket, prefix=prefix, durability="asserted")
 for store in stores:
     assert store.claim("stream", old.Stamp(old.Token(6))).read() == b"streamed"
@@ -28,9 +30,39 @@ for misuse in (stores[1].sweep, *(lambda name, s=s: s.adopt(name, old.Stamp(old.
         continue
     sys.exit("a dataset was taken for a single resource")
 """
+NAME = "eu/sales 100%"
+WITH_DATASETS = f"""
+import contextlib, pathlib
+stream, dataset = "stream {NAME}", "dataset {NAME}"
+objects = old.S3Receiver(s3, bucket, prefix=prefix, durability="asserted", retention=0)
+
+def stage(stack, store, token, data):
+    stack.enter_context(store.claim(stream, old.Stamp(token)).open("wb")).write(data)
+    path = stack.enter_context(store.claim_dataset(dataset, old.Stamp(token)).stage()).path + "/a"
+    if path.startswith("s3:"):
+        s3.put_object(Bucket=bucket, Key=path.split("/", 3)[3], Body=data)
+    else:
+        pathlib.Path(path).write_bytes(data)
+
+for store in (old.FileReceiver(root, retention=0), objects):
+    input()
+    for name, file in ((stream, ""), (dataset, "a")):
+        store.sweep(name)
+        with store.snapshot(name).open("rb", file=file) as current:
+            assert current.read() == b"first"
+    with contextlib.ExitStack() as stack:
+        stage(stack, store, 7, b"by the old worker")
+        input("staged\\n")
+    try:
+        with contextlib.ExitStack() as stack:
+            stage(stack, store, 8, b"late")
+            input("committed\\n")
+    except old.StaleToken:
+        print("rejected", flush=True)
+"""
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", [each for each in RELEASES if each not in since("0.2.0")])
 def test_an_earlier_release_reads_streams_and_sweeps_nothing_that_is_needed(release, tmp_path_factory, zkfence_s3):
     sources = sources_of(release, tmp_path_factory.mktemp("old"))
     with closing(zkfence_s3.client()) as client:
@@ -41,13 +73,63 @@ def test_an_earlier_release_reads_streams_and_sweeps_nothing_that_is_needed(rele
             commit(place, place.open().claim_dataset("dataset", Stamp(5)), {"a": b"current"})
         store = s3.open()
         with store.claim("stream", Stamp(6)).open("wb") as file, store.claim_dataset("dataset", Stamp(6)).stage() as to:
-            file.write(bytes(9 * 2**20))
+            file.write(bytes(MULTIPART))
             s3.put(f"{to.path}/a", b"next")
-            environment = os.environ | {"PYTHONPATH": str(sources / "receivers")}
-            command = [sys.executable, "-c", OLD, files.root, zkfence_s3.url, s3.bucket, s3.prefix]
-            subprocess.run(command, cwd=sources, env=environment, check=True)
+            command = [
+                sys.executable,
+                "-c",
+                PROLOGUE + WITHOUT_DATASETS,
+                files.root,
+                zkfence_s3.url,
+                s3.bucket,
+                s3.prefix,
+            ]
+            subprocess.run(command, cwd=sources, env=environment_for(sources), check=True)
             for place in (files, s3):
                 assert contents(place.open().snapshot("stream")) == {"": b"streamed"}
                 assert contents(place.open().snapshot("dataset")) == {"a": b"current"}
-        assert len(contents(store.snapshot("stream"))[""]) == 9 * 2**20
+        assert len(contents(store.snapshot("stream"))[""]) == MULTIPART
         assert contents(store.snapshot("dataset")) == {"a": b"next"}
+
+
+@pytest.mark.parametrize("release", since("0.2.0"))
+def test_two_releases_read_replace_sweep_and_fence_each_others_data(release, tmp_path_factory, zkfence_s3):
+    sources = sources_of(release, tmp_path_factory.mktemp("old"))
+    with closing(zkfence_s3.client()) as client:
+        files, s3 = Files(tmp_path_factory.mktemp("store")), S3(client, zkfence_s3.bucket)
+        command = [sys.executable, "-c", PROLOGUE + WITH_DATASETS, files.root, zkfence_s3.url, s3.bucket, s3.prefix]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        with subprocess.Popen(command, cwd=sources, env=environment_for(sources), **pipes) as old:
+            for place in (files, s3):
+                with place.open(retention=0) as store:
+                    take_turns(old, place, store)
+        assert old.returncode == 0
+
+
+def take_turns(old, place, store):
+    stream, dataset = f"stream {NAME}", f"dataset {NAME}"
+
+    def old_worker_has(done):
+        print(file=old.stdin, flush=True)
+        assert old.stdout.readline() == f"{done}\n"
+
+    def write(token, data):
+        with store.claim(stream, Stamp(token)).open("wb") as file:
+            file.write(data)
+        commit(place, store.claim_dataset(dataset, Stamp(token)), {"a": data})
+
+    def sweep_and_read():
+        for name in (stream, dataset):
+            store.sweep(name)
+        return {*contents(store.snapshot(stream)).values(), *contents(store.snapshot(dataset)).values()}
+
+    write(5, b"first")
+    with pytest.raises(StaleToken), store.claim_dataset(dataset, Stamp(6)).stage() as stage:  # noqa: PT012
+        place.put(f"{stage.path}/a", b"late")
+        old_worker_has("staged")
+    assert sweep_and_read() == {b"first"}
+    old_worker_has("committed")
+    assert sweep_and_read() == {b"by the old worker"}
+    write(9, b"last")
+    old_worker_has("rejected")
+    assert sweep_and_read() == {b"last"}

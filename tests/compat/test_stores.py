@@ -9,32 +9,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from obstore.store import MemoryStore
 
 from zkfence_receivers import FileReceiver, Mark, Mode, Outbox, Receiver, Reply, StaleToken, Stamp, Token
-from zkfence_receivers.testing import LocalRedis
 
-from ..receivers.object_store.tools.google import google
 from .tools import outbox, places
+from .tools.baselines import inherited, name_of
 
 HERE = Path(__file__).parent
 STORED = sorted(HERE.glob("*/*.stored"))
-
-
-@pytest.fixture(scope="module")
-def redis() -> Iterator[LocalRedis]:
-    with LocalRedis() as server:  # of its own: all its keys are replaced
-        yield server
-
-
-@pytest.fixture
-def google_store():
-    with google() as server:
-        yield server.store()
-
-
-def name_of(path):
-    return f"{path.stem} of {path.parent.name}"
 
 
 @pytest.fixture(params=STORED, ids=name_of)
@@ -43,26 +25,7 @@ def stored(request: pytest.FixtureRequest) -> Path:
 
 
 @pytest.fixture
-def store(stored: Path, request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Receiver]:
-    place: places.Place
-    match stored.stem:
-        case "redis":
-            place = places.Redis(request.getfixturevalue("redis"))
-        case "postgres":
-            place = places.Postgres(request.getfixturevalue("zkfence_postgres"))
-        case "mysql":
-            place = places.MySQL(request.getfixturevalue("zkfence_mariadb"))
-        case "s3":
-            place = places.S3(request.getfixturevalue("zkfence_s3"))
-        case "google":
-            place = places.Objects(request.getfixturevalue("google_store"))
-        case "etags":
-            place = places.Objects(MemoryStore())
-        case "sqlite":
-            place = places.Sqlite(tmp_path / "store.db")
-        case _:
-            place = places.Files(tmp_path / "store")
-    place.load(stored.read_bytes())
+def store(place: places.Place) -> Iterator[Receiver]:
     with place.open() as store:
         yield store
 
@@ -70,10 +33,8 @@ def store(stored: Path, request: pytest.FixtureRequest, tmp_path: Path) -> Itera
 @pytest.fixture
 def resources(stored: Path) -> dict[str, Any]:
     """What the release itself has found in the store: for each resource its mark and data, and the last request."""
-    own = stored.with_suffix(".json")
-    return json.loads((stored.parent / "resources.json").read_text()) | (
-        json.loads(own.read_text()) if own.exists() else {}
-    )
+    common, own = inherited(stored.with_name("resources.json")), inherited(stored.with_suffix(".json"))
+    return json.loads(common.read_text()) | (json.loads(own.read_text()) if own else {})
 
 
 def content_of(store: Receiver, resource: str, reader: Stamp) -> Any:

@@ -24,6 +24,7 @@ def interface() -> dict[str, Any]:
     return {
         "names": _names(),
         "ancestors": _ancestors(),
+        "locks": _lock_constructors(),
         "fixtures": sorted(name for name in vars(plugin) if name.startswith("zkfence_")),
         "environment": sorted(_variables()),
         "distribution": _distribution(),
@@ -73,6 +74,16 @@ def _ancestors() -> dict[str, list[str]]:
         name: sorted(other for other, parent in classes.items() if parent in each.__mro__[1:])
         for name, each in classes.items()
     }
+
+
+def _lock_constructors() -> dict[str, list[str]]:
+    """The arguments that each lock class really takes. They are inherited from private classes."""
+    found = {}
+    for name, each in _classes().items():
+        if hasattr(each, "acquire"):
+            _, *parameters = inspect.signature(each.__init__).parameters.values()
+            found[name] = [f"{one.replace(annotation=one.empty)} ({one.kind.description})" for one in parameters]
+    return found
 
 
 def _variables() -> set[str]:

@@ -30,6 +30,8 @@ from zkfence_receivers import (
 )
 from zkfence_receivers.testing import LocalMariaDB, LocalPostgres, LocalRedis, LocalS3
 
+FOREVER: Final = "5000w"  # a retention
+
 
 class Place(Protocol):
     """One store: empty, or with what a dump had."""
@@ -43,6 +45,36 @@ class Place(Protocol):
 
     def load(self, dump: bytes) -> None:
         """Put back what `dump` gave, and nothing else."""
+
+
+class Staging(Place, Protocol):
+    """A store whose files workers and readers access directly. A key is a path without the directory or bucket."""
+
+    def open(self, **options: Any) -> Any: ...
+
+    def key_of(self, path: str) -> str: ...
+
+    def put(self, key: str, data: bytes) -> None: ...
+
+    def get(self, key: str) -> bytes: ...
+
+
+def commit(place: Staging, dataset: Any, files: dict[str, bytes], **options: Any) -> None:
+    with dataset.stage(**options) as stage:
+        for name, data in files.items():
+            place.put(place.key_of(f"{stage.path}/{name}"), data)
+
+
+def current(store: Any, resource: str) -> dict[str, Any] | None:
+    """A snapshot as JSON. The file of a single resource has an empty name."""
+    snapshot = store.snapshot(resource)
+    if snapshot is None:
+        return None
+    files = {}
+    for path in snapshot.files:
+        with snapshot.open("rb", file=path) as file:
+            files[path[len(snapshot.path) + 1 :]] = text_of(file.read())
+    return {"token": int(snapshot.token), "size": snapshot.size, "files": files}
 
 
 def text_of(data: bytes) -> str:
@@ -59,16 +91,26 @@ def to_json(value: object) -> bytes:
 
 
 class Files:
-    """A folder, with the extended attributes that git does not keep."""
+    """A folder, with the extended attributes and modification times that git does not keep."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
 
-    def open(self) -> FileReceiver:
-        return FileReceiver(self.root)
+    def open(self, **options: Any) -> FileReceiver:
+        return FileReceiver(self.root, **options)
+
+    def key_of(self, path: str) -> str:
+        return os.path.relpath(path, self.root)
+
+    def put(self, key: str, data: bytes) -> None:
+        (self.root / key).parent.mkdir(parents=True, exist_ok=True)
+        (self.root / key).write_bytes(data)
+
+    def get(self, key: str) -> bytes:
+        return (self.root / key).read_bytes()
 
     def plant(self, resource: str, data: bytes) -> None:
-        (self.root / resource).write_bytes(data)
+        self.put(resource, data)
 
     def dump(self) -> bytes:
         return to_json({str(path.relative_to(self.root)): _file(path) for path in sorted(self.root.rglob("*"))})
@@ -78,6 +120,9 @@ class Files:
         self.root.mkdir(0o700)
         for name, file in json.loads(dump).items():
             path = self.root / name
+            if "link" in file:
+                path.symlink_to(file["link"])
+                continue
             if file["content"] is None:
                 path.mkdir()
             else:
@@ -85,12 +130,18 @@ class Files:
             for attribute, value in file["attributes"].items():
                 os.setxattr(path, attribute, bytes_of(value))
             path.chmod(file["mode"])
+            if "modified" in file:
+                os.utime(path, ns=(file["modified"], file["modified"]))
 
 
 def _file(path: Path) -> dict[str, Any]:
+    if path.is_symlink():
+        return {"link": str(path.readlink())}
     attributes = {name: text_of(os.getxattr(path, name)) for name in os.listxattr(path) if name.startswith("user.")}
     content = None if path.is_dir() else text_of(path.read_bytes())
-    return {"content": content, "attributes": attributes, "mode": path.stat().st_mode & 0o777}
+    status = path.stat()
+    modified = {"modified": status.st_mtime_ns} if content is not None else {}  # a dataset's manifest records it
+    return {"content": content, "attributes": attributes, "mode": status.st_mode & 0o777, **modified}
 
 
 class Sqlite:
@@ -232,7 +283,12 @@ class MySQL:
                 cursor.execute(statement)
 
 
-class S3:
+class _Bucket:
+    def key_of(self, path: str) -> str:
+        return path.split("/", 3)[3]
+
+
+class S3(_Bucket):
     """A bucket's objects under one prefix, each with its type and metadata."""
 
     _PREFIX: Final = "reports"
@@ -241,11 +297,18 @@ class S3:
         self._client = server.client()
         self._bucket = server.bucket
 
-    def open(self) -> S3Receiver:
-        return S3Receiver(self._client, self._bucket, prefix=self._PREFIX, durability="asserted")
+    def open(self, **options: Any) -> S3Receiver:
+        return S3Receiver(self._client, self._bucket, prefix=self._PREFIX, durability="asserted", **options)
+
+    def put(self, key: str, data: bytes) -> None:
+        self._client.put_object(Bucket=self._bucket, Key=key, Body=data)
+
+    def get(self, key: str) -> bytes:
+        with contextlib.closing(self._client.get_object(Bucket=self._bucket, Key=key)["Body"]) as body:
+            return body.read()
 
     def plant(self, resource: str, data: bytes) -> None:
-        self._client.put_object(Bucket=self._bucket, Key=f"{self._PREFIX}/{resource}", Body=data)
+        self.put(f"{self._PREFIX}/{resource}", data)
 
     def _keys(self) -> list[str]:
         pages = self._client.get_paginator("list_objects_v2").paginate(Bucket=self._bucket, Prefix=f"{self._PREFIX}/")
@@ -273,26 +336,32 @@ class S3:
             )
 
 
-class Objects:
+class Objects(_Bucket):
     """All objects of an obstore store. Azure and Google get the same objects; only the write conditions differ."""
 
     def __init__(self, store):
         self._store = store
 
-    def open(self):
-        return ObjectStoreReceiver(self._store, prefix="reports", durability="asserted")
+    def open(self, **options):
+        return ObjectStoreReceiver(self._store, prefix="reports", durability="asserted", **options)
+
+    def put(self, key, data):
+        obstore.put(self._store, key, data)
+
+    def get(self, key):
+        return bytes(obstore.get(self._store, key).bytes())
 
     def plant(self, resource, data):
-        obstore.put(self._store, f"reports/{resource}", data)
+        self.put(f"reports/{resource}", data)
 
     def _keys(self):
         return [found["path"] for page in obstore.list(self._store) for found in page]
 
     def dump(self):
-        return to_json({key: text_of(bytes(obstore.get(self._store, key).bytes())) for key in self._keys()})
+        return to_json({key: text_of(self.get(key)) for key in self._keys()})
 
     def load(self, dump):
         for key in self._keys():
             obstore.delete(self._store, key)
         for key, content in json.loads(dump).items():
-            obstore.put(self._store, key, bytes_of(content))
+            self.put(key, bytes_of(content))

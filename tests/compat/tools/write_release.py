@@ -1,17 +1,16 @@
-"""Writes what a release stores, small and of every kind, for the releases after it: each of them has to open it.
+"""Records a baseline: the interface of a release, and a little of everything that it stores.
 
-Run it on the commit that becomes a release, and keep what it writes::
+Add the release and its commit to `baselines.RELEASES`, then run this on the packages of that commit::
 
-    python -m tests.compat.tools.write_release 0.2.0
+    old=$(mktemp -d)
+    git archive COMMIT zkfence receivers pyproject.toml | tar -x -C "$old"
+    PYTHONSAFEPATH=1 PYTHONPATH="$old:$old/receivers:." python -m tests.compat.tools.write_release VERSION
 
-Then name its commit in `test_signatures`, and put programs beside it, in a folder ``programs``, as its pages show them.
-
-To record an earlier commit, set PYTHONSAFEPATH=1 and put its checkout and its ``receivers`` in PYTHONPATH.
+Add programs for the features that are new in the release to ``VERSION/programs``, and run them in `test_programs`.
 """
 
 from __future__ import annotations
 
-import subprocess
 import sys
 from pathlib import Path
 
@@ -20,25 +19,33 @@ from . import anonymous  # noqa: F401
 # isort: split
 import zkfence
 
+from .baselines import COMPAT, RELEASES, inherited
 from .etcd import write_etcd
 from .write_interface import write_interface
+from .write_staged import write_staged
 from .write_stores import write_stores
 from .write_wire import write_history, write_wire
 from .write_zookeeper import write_locks
 
 
 def main(version: str) -> None:
-    top = Path(zkfence.__file__).parents[1]
-    commit = subprocess.check_output(["git", "-C", top, "describe", "--always", "--dirty"], text=True).strip()
-    release = Path(__file__).parents[1] / version
+    if version not in RELEASES:
+        sys.exit(f"add {version} and its commit to RELEASES in tests/compat/tools/baselines.py")
+    release = COMPAT / version
     release.mkdir(exist_ok=True)
-    write_interface(release)
-    write_stores(release)
-    write_locks(release)
-    write_etcd(release)
-    write_wire(release)
-    write_history(release)
-    print(f"{release}: written by {commit}")
+    for write in (write_interface, write_stores, write_staged, write_locks, write_etcd, write_wire, write_history):
+        write(release)
+    _remove_unchanged(release)
+    print(f"{release}: written by the packages in {Path(zkfence.__file__).parents[1]}")
+
+
+def _remove_unchanged(release: Path) -> None:
+    for path in sorted(release.glob("*.json")):
+        content = path.read_bytes()
+        path.unlink()
+        earlier = inherited(path)
+        if earlier is None or earlier.read_bytes() != content:
+            path.write_bytes(content)
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
@@ -113,11 +113,11 @@ def interrupt(story: Story, open_store: Callable[[], FileReceiver]) -> None:
                     store.claim(name, stamp(0))
                     store.apply_stamped(name, b"old", stamp(0, 2))
             story.last[name] = stamp(0, 3), payload
-            if not _dies_at(step, lambda name=name, send=send: send(open_store(), name, stamp(0, 3))):
+            if not dies_at(step, lambda name=name, send=send: send(open_store(), name, stamp(0, 3))):
                 break
 
 
-def _dies_at(step: int, work: Callable[[], object]) -> bool:
+def dies_at(step: int, work: Callable[[], object]) -> bool:
     """Do it in a process that dies before the ``step``-th time that it moves or removes a file, if it comes so far."""
     child = os.fork()
     if child == 0:
@@ -162,20 +162,37 @@ def _text(data: bytes | None) -> str | None:
     return None if data is None else places.text_of(data)
 
 
-def all_places(stack: ExitStack, folder: Path) -> Iterator[tuple[str, places.Place]]:
-    yield "files", places.Files(folder / "files")
-    yield "files-sidecars", places.Files(folder / "sidecars")
-    yield "sqlite", places.Sqlite(folder / "store.db")
-    yield "redis", places.Redis(stack.enter_context(LocalRedis()))
-    postgres = places.Postgres(stack.enter_context(LocalPostgres()))
-    postgres.make()
-    yield "postgres", postgres
-    mysql = places.MySQL(stack.enter_context(LocalMariaDB()))
-    mysql.make()
-    yield "mysql", mysql
-    yield "s3", places.S3(stack.enter_context(LocalS3()))
-    yield "google", places.Objects(stack.enter_context(google()).store())
-    yield "etags", places.Objects(MemoryStore())  # conditions on ETags, as in Azure
+def all_places(kinds: Iterable[str]) -> Iterator[tuple[str, Any]]:
+    """An empty store of each kind, which exists until the next one is requested."""
+    for kind in kinds:
+        with ExitStack() as stack:
+            yield kind, _empty_place(kind, Path(stack.enter_context(tempfile.TemporaryDirectory())), stack)
+
+
+def _empty_place(kind: str, folder: Path, stack: ExitStack) -> places.Place:
+    match kind:
+        case "sqlite":
+            return places.Sqlite(folder / "store.db")
+        case "redis":
+            return places.Redis(stack.enter_context(LocalRedis()))
+        case "postgres":
+            postgres = places.Postgres(stack.enter_context(LocalPostgres()))
+            postgres.make()
+            return postgres
+        case "mysql":
+            mysql = places.MySQL(stack.enter_context(LocalMariaDB()))
+            mysql.make()
+            return mysql
+        case "s3":
+            return places.S3(stack.enter_context(LocalS3()))
+        case "google":
+            return places.Objects(stack.enter_context(google()).store())
+        case "etags":  # conditions on ETags, as in Azure
+            return places.Objects(MemoryStore())
+        case "files-sidecars":
+            stack.callback(setattr, os, "setxattr", os.setxattr)
+            del os.setxattr  # as on macOS
+    return places.Files(folder / "files")
 
 
 def write_store(kind: str, place: places.Place, release: Path) -> None:
@@ -206,10 +223,7 @@ def write_store(kind: str, place: places.Place, release: Path) -> None:
 
 
 def write_stores(release: Path) -> None:
-    set_attribute = os.setxattr
-    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
-        for kind, place in all_places(stack, Path(folder)):
-            if kind == "files-sidecars":
-                del os.setxattr  # as on macOS
-            write_store(kind, place, release)
-            os.setxattr = set_attribute
+    for kind, place in all_places(
+        ("files", "files-sidecars", "sqlite", "redis", "postgres", "mysql", "s3", "google", "etags")
+    ):
+        write_store(kind, place, release)

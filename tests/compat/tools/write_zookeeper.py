@@ -7,7 +7,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import asdict
 from pathlib import Path
 from typing import Final
@@ -61,8 +61,6 @@ def write_locks(release: Path) -> None:
         set_counters(ensemble, {earlier: LAST_NUMBER})
         with zkfence.connect(ensemble.hosts) as client:
             tokens = _take_all(client)
-            while len(tokens) < len(LOCKS) + 1:  # a reader and a writer have one lock, and three slots have three
-                tokens |= _take_all(client)
         with _holder_and_waiter(ensemble.hosts), zkfence.connect(ensemble.hosts) as client:
             held = [asdict(each) for each in FencedLock(client, HELD).contenders()]
         set_counters(ensemble, {later: LAST_NUMBER})
@@ -74,11 +72,13 @@ def write_locks(release: Path) -> None:
 
 
 def _take_all(client: zkfence.Client) -> dict[str, zkfence.Token]:
-    """Each lock once; what a receiver knows it by, and the token."""
+    """Each lock and each slot once; what a receiver knows it by, and the token."""
     tokens = {}
     for kind, namespace, name, options in LOCKS:
-        with lock_of(client, kind, namespace, name, options) as grant:
-            tokens[grant.stamp("any").lock] = grant.token
+        with ExitStack() as held:
+            for _ in range(options.get("permits", 1)):
+                grant = held.enter_context(lock_of(client, kind, namespace, name, options))
+                tokens[grant.stamp("any").lock] = grant.token
     return tokens
 
 

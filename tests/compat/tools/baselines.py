@@ -1,0 +1,49 @@
+"""The recorded baselines: their commits, sources and files."""
+
+from __future__ import annotations
+
+import io
+import os
+import subprocess
+import zipfile
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+COMPAT: Final = Path(__file__).parents[1]
+TOP: Final = COMPAT.parents[1]
+RELEASES: Final = {"0.1.0": "b72b9cb", "071ce48": "071ce48", "0.2.0": "2f97153"}  # oldest first
+
+
+def since(release: str) -> list[str]:
+    """This baseline and all later ones."""
+    names = list(RELEASES)
+    return names[names.index(release) :]
+
+
+def inherited(path: Path) -> Path | None:
+    """A baseline's file. A file that has not changed is stored only in the baseline that first had it."""
+    names = list(RELEASES)
+    candidates = (COMPAT / name / path.name for name in reversed(names[: names.index(path.parent.name) + 1]))
+    return next((each for each in candidates if each.exists()), None)
+
+
+def name_of(dump: Path) -> str:
+    return f"{dump.stem} of {dump.parent.name}"
+
+
+def sources_of(release: str, folder: Path) -> Path:
+    """The packages as they were."""
+    command = ["git", "archive", "--format=zip", RELEASES[release], "zkfence", "receivers"]
+    archive = subprocess.run(command, cwd=TOP, capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip(f"not a clone with commit {RELEASES[release]} in it: {archive.stderr.decode().strip()}")
+    with zipfile.ZipFile(io.BytesIO(archive.stdout)) as files:
+        files.extractall(folder)
+    return folder
+
+
+def environment_for(sources: Path) -> dict[str, str]:
+    """For a process that imports both packages from ``sources``."""
+    return os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (sources, sources / "receivers")))}
