@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from ssl import SSLEOFError
+from ssl import SSLContext, SSLEOFError
 from typing import Any, Final
 
 from kazoo.client import KazooClient
@@ -18,9 +18,11 @@ from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import ACL
 
 from zkfence_receivers._durations import Duration
+from zkfence_receivers._settings_text import boolean
 
 from ._arguments import arguments_of, check_arguments
 from ._client._client import Client
+from ._client._credentials import CredentialReloader
 from ._client._socket import Stopped
 from ._client._tls import File
 from ._config import Config, load
@@ -56,7 +58,7 @@ def connect(
     acl: Sequence[ACL] | str | None = None,
     auth: Sequence[tuple[str, str]] | None = None,
     sasl: Mapping[str, str] | None = None,
-    tls: bool | None = None,
+    tls: bool | SSLContext | None = None,
     ca: File | None = None,
     certfile: File | None = None,
     keyfile: File | None = None,
@@ -85,7 +87,8 @@ def connect(
     ``tls=True`` enables TLS 1.2 or later. The server's certificate must match its name in ``hosts`` (unless
     ``check_hostname=False``) and be signed by ``ca``, a PEM file or a directory; the default is the system's trust
     store. ``certfile`` and ``keyfile`` (PEM, optionally one file) are the client certificate for mutual TLS.
-    ``verify=False`` disables certificate verification.
+    ``verify=False`` disables certificate verification. These files and secret files are read again for each new
+    connection. Instead of these settings, ``tls`` can be an `ssl.SSLContext`, which is used as it is.
 
     ``read_only=True`` also accepts a server that has lost its quorum and only serves reads. Other ``options``, such as
     ``randomize_hosts``, ``connection_retry`` and ``logger``, are passed to KazooClient.
@@ -101,12 +104,15 @@ def connect(
         raise TypeError("connect() does not accept handler=: create a KazooClient to use a different handler")
     if acl is not None and "default_acl" in options:
         raise TypeError("pass either acl= or default_acl=, not both")
+    options["read_only"] = boolean(read_only, "read_only")
+    if "randomize_hosts" in options:
+        options["randomize_hosts"] = boolean(options["randomize_hosts"], "randomize_hosts")
     arguments = {
         "hosts": hosts, "namespace": namespace, "session_timeout": session_timeout, "connect_timeout": connect_timeout,
         "acl": acl, "auth": auth, "sasl": sasl, "tls": tls, "ca": ca, "certfile": certfile, "keyfile": keyfile,
         "keyfile_password": keyfile_password, "check_hostname": check_hostname, "verify": verify,
     }  # fmt: skip
-    return open_client(load(arguments, environment=hosts is None), read_only=read_only, **options)
+    return open_client(load(arguments, environment=hosts is None), **options)
 
 
 def open_client(config: Config, ip: str = "", /, **options: Any) -> Client:
@@ -122,12 +128,12 @@ def open_client(config: Config, ip: str = "", /, **options: Any) -> Client:
         check_arguments("connect()", options, _KNOWN | arguments_of(connect))
         raise
     client._zkfence_namespace = config.namespace
-    client._connection.pinned_ip = ip
+    client._configure(CredentialReloader(config, config.auth), ip)
     Session.of(client)  # which sees when the session begins
     try:
         client.start(timeout=config.connect_timeout)
     except (KazooTimeoutError, AuthFailedError, ConnectionLoss, SessionExpiredError) as error:
-        failures = client._connection.failures
+        failures = client._failures
         cause = next(reversed(failures.values()), error)
         if isinstance(error, AuthFailedError) or isinstance(cause, AuthFailedError | SessionClosedRequireSaslError):
             raise AccessDenied(

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
+import re
+import subprocess
+import sys
+import uuid
+from pathlib import Path
+
 import kazoo
 import pytest
 from kazoo.client import KazooClient
-from kazoo.protocol import connection
 from kazoo.protocol.connection import ConnectionHandler
 
+import zkfence
+from tests.tools.proxy import Proxy
+from tests.tools.waiting import eventually
 from zkfence import FencedLock
-from zkfence._client._compat import KNOWN_VERSIONS, incompatibilities
+from zkfence._client._compat import KNOWN_VERSIONS, check_kazoo, incompatibilities
 from zkfence.testing import LocalEnsemble
 
 
 def test_the_kazoo_that_is_installed_keeps_it() -> None:
-    assert incompatibilities(KazooClient()) == []
+    assert incompatibilities() == []
 
 
 def test_the_versions_that_were_read() -> None:
@@ -24,27 +32,81 @@ def test_the_versions_that_were_read() -> None:
 @pytest.mark.parametrize("version", ["2.12.0", "2.1", "2.10.0", "2.110.0", "3.0"])
 def test_another_version_is_unknown(monkeypatch: pytest.MonkeyPatch, version: str) -> None:
     monkeypatch.setattr(kazoo, "__version__", version)
-    assert incompatibilities(KazooClient()) == [f"version {version} is not 2.11"]
+    assert incompatibilities() == [f"version {version} is not 2.11"]
 
 
 @pytest.mark.parametrize("version", ["2.11", "2.11.3"])
 def test_a_known_version(monkeypatch: pytest.MonkeyPatch, version: str) -> None:
     monkeypatch.setattr(kazoo, "__version__", version)
-    assert incompatibilities(KazooClient()) == []
+    assert incompatibilities() == []
 
 
-def test_a_method_with_other_parameters_is_a_breach(monkeypatch: pytest.MonkeyPatch) -> None:
-    client = KazooClient()
+def test_a_changed_method_of_the_loop_selects_the_fallback(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ConnectionHandler, "_read_socket", lambda self, timeout: None)
     monkeypatch.delattr(ConnectionHandler, "_send_ping")
-    monkeypatch.delattr(connection, "AUTH_XID")
-    del client._queue
-    assert incompatibilities(client) == [
+    check_kazoo()
+    assert incompatibilities() == [
         "ConnectionHandler._read_socket(read_timeout)",
         "ConnectionHandler._send_ping(connect_timeout)",
-        "connection.AUTH_XID",
-        "KazooClient()._queue",
     ]
+
+
+@pytest.mark.parametrize("name", ["protocol.connection._CONNECTION_DROP", "client.KazooClient._call"])
+def test_a_missing_attribute_names_the_version_to_install(name):
+    program = f"import kazoo.client; del kazoo.{name}; from zkfence import FencedLock"
+    error = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60).stderr
+    assert name.rpartition(".")[2] in error.splitlines()[-1]
+    assert "pip install 'kazoo==2.11.*'" in error.splitlines()[-1]
+
+
+def test_a_kazoo_that_keeps_fired_watches_is_rejected(monkeypatch):
+    monkeypatch.setattr(ConnectionHandler, "_read_watch_event", lambda self, buffer, offset: None)
+    with pytest.raises(ImportError, match="fired watches"):
+        check_kazoo()
+
+
+def test_locks_work_with_an_unknown_version(monkeypatch, connect, zkfence_namespace):
+    monkeypatch.setattr(kazoo, "__version__", "2.12.0")
+    first, second = (FencedLock(connect(session_timeout=30), "a", namespace=zkfence_namespace) for _ in range(2))
+    assert not first._session.client._has_own_loop
+    tokens = []
+    for holder, rival in [(first, second), (second, first)] * 3:
+        with holder.acquire(timeout=20) as grant:
+            tokens.append(grant.token)
+            assert rival.try_acquire() is None
+    assert tokens == sorted(set(tokens))
+
+
+def test_a_reconnect_invalidates_the_cache_even_if_kazoo_keeps_its_watches(monkeypatch, connect, zkfence_ensemble):
+    monkeypatch.setattr(KazooClient, "_reset_watchers", lambda self: None)
+    namespace = f"/{uuid.uuid4().hex}"
+    with Proxy(zkfence_ensemble.hosts) as proxy:
+        zk, other = connect(proxy.address, session_timeout=30), connect()
+        lock = FencedLock(zk, "a", namespace=namespace)
+        lock.acquire().release()
+        proxy.refuse()
+        eventually(lambda: not zk.connected, "it is disconnected")
+        other.delete(namespace, recursive=True)
+        with FencedLock(other, "a", namespace=namespace) as grant:
+            recreated = grant.delegate().lock
+        proxy.heal()
+        with lock.acquire(timeout=60) as grant:
+            assert grant.delegate().lock == recreated
+        zk.stop()
+
+
+def test_private_kazoo_attributes_are_used_only_in_the_client_package():
+    client = KazooClient()
+    private = {name for owner in (client, client._connection) for name in dir(owner) if re.match("_[a-z]", name)}
+    package = Path(zkfence.__file__).parent
+    uses = [
+        f"{path.relative_to(package)}: {name}"
+        for path in package.rglob("*.py")
+        if path.parent.name not in ("_client", "_etcd")
+        for name in re.findall(r"(?:client|zk)\.(_\w+)", re.sub(r"(?m)^from .*", "", path.read_text()))
+        if name in private
+    ]
+    assert uses == []
 
 
 def test_kazoos_loop_asks_select_first_and_reads_then() -> None:

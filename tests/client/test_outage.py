@@ -17,6 +17,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionDropped
 from kazoo.protocol.connection import _CONNECTION_DROP
 from kazoo.protocol.states import KazooState
+from kazoo.security import make_digest_acl
 
 import zkfence
 from tests.tools.proxy import Proxy
@@ -88,6 +89,52 @@ def test_a_session_that_a_backup_brings_back_is_ended_with_its_nodes(
     proxy.heal()
     eventually(lambda: client.connected and client.client_id != session, "a new session")
     assert client.retry(client.exists, zkfence_namespace) is None
+
+
+@pytest.mark.parametrize("scheme", ["sasl", "digest"])
+def test_a_client_reconnects_to_a_restored_server_that_requires_authentication(monkeypatch, tmp_path, connect, scheme):
+    monkeypatch.setattr(_outage, "PATIENCE", 0.0)
+    jaas = tmp_path / "jaas.conf"
+    jaas.write_text('Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_w="pw"; };')
+    config = {
+        "authProvider.1": "org.apache.zookeeper.server.auth.SASLAuthenticationProvider",
+        "enforce.auth.enabled": "true",
+        "enforce.auth.schemes": scheme,
+        "fips-mode": "false",
+    }
+    logins = {
+        "sasl": {"sasl": {"mechanism": "DIGEST-MD5", "username": "w", "password": "pw"}},
+        "digest": {"auth": [("digest", "w:pw")]},
+    }
+    options = [f"-Djava.security.auth.login.config={jaas}"]
+    with LocalEnsemble(config=config, jvm_options=options) as ensemble, Proxy(ensemble.hosts) as proxy:
+        [server] = ensemble.nodes
+        client = connect(proxy.address, session_timeout=50.0, **logins[scheme])
+        session, lock = client.client_id, FencedLock(client, "a")
+        with lock:
+            backup = shutil.copytree(server.folder / "data", server.folder / "backup")
+        restore(server, proxy, backup)
+        proxy.heal()
+        eventually(lambda: client.connected and client.client_id != session, "a new session")
+        lock.acquire(timeout=60).release()
+        client.stop()
+
+
+def test_a_reconnect_uses_the_renewed_secret_file(zkfence_ensemble, zkfence_namespace, monkeypatch, tmp_path):
+    secret = tmp_path / "auth"
+    secret.write_text("digest:worker:old\n")
+    monkeypatch.setenv("ZKFENCE_ZK", zkfence_ensemble.hosts)
+    monkeypatch.setenv("ZKFENCE_ZK_AUTH_FILE", str(secret))
+    with zkfence.connect(session_timeout=30) as client:
+        client.add_auth("digest", "extra:pw")
+        for user, password in (("worker", "new"), ("extra", "pw")):
+            client.create(f"{zkfence_namespace}-{user}", b"x", [make_digest_acl(user, password, all=True)], True)
+        states = []
+        client.add_listener(states.append)
+        secret.write_text("digest:worker:new\n")
+        client._call(_CONNECTION_DROP, None)
+        eventually(lambda: len(states) == 2, "connected again")
+        assert [client.get(f"{zkfence_namespace}-{user}")[0] for user in ("worker", "extra")] == [b"x", b"x"]
 
 
 def test_a_server_that_refuses_while_it_starts_ends_no_session(

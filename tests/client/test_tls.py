@@ -20,6 +20,7 @@ from tests.tools.certificates import key_of
 from tests.tools.waiting import eventually, raised
 from zkfence import NotConnected
 from zkfence._client import _server_search
+from zkfence._client._internals import reconnect
 from zkfence._client._tls import tls_context
 from zkfence.cli._app import app
 from zkfence.testing import LocalEnsemble
@@ -95,6 +96,38 @@ def test_a_server_that_hangs_in_the_handshake_is_left_for_the_next(
     monkeypatch.setattr(_server_search, "_PATIENCE", 0.3)
     with secured.connect(f"{mute},{secured.localhost}", session_timeout=60.0, randomize_hosts=False) as client:
         assert client.connected
+
+
+def test_a_reconnect_uses_the_renewed_certificate_and_reports_why_it_fails(secured: Secured, tmp_path, caplog) -> None:
+    certfile, valid = tmp_path / "client.pem", (secured.folder / "client.pem").read_bytes()
+    cafile, authority = tmp_path / "ca.pem", (secured.folder / "ca.pem").read_bytes()
+    certfile.write_bytes(valid)
+    cafile.write_bytes(authority)
+    with secured.connect(certfile=certfile, ca=cafile, session_timeout=60) as client:
+        states = []
+        client.add_listener(states.append)
+
+        certfile.write_bytes(valid[:100])  # a renewal in progress
+        reconnect(client)
+        eventually(lambda: states == ["SUSPENDED", "CONNECTED"], "it reconnects with the previous certificate")
+        assert "cannot reload the ZooKeeper credentials" in caplog.text
+
+        certfile.write_bytes(valid)
+        cafile.write_bytes((secured.folder / "stranger.pem").read_bytes())
+        reconnect(client)
+        eventually(lambda: "certificate verify failed" in caplog.text, "the cause is logged")
+        assert not client.connected
+
+        cafile.write_bytes(authority)
+        eventually(lambda: client.connected, "it reconnects with the renewed files")
+
+
+def test_the_callers_context_decides_whom_to_trust(secured: Secured) -> None:
+    certfile = secured.folder / "client.pem"
+    trusting, other = (tls_context(ca=secured.folder / ca, certfile=certfile) for ca in ("ca.pem", "stranger.pem"))
+    with zkfence.connect(secured.localhost, tls=trusting) as client:
+        assert client.connected
+    raised(NotConnected, "certificate", lambda: zkfence.connect(secured.localhost, tls=other, connect_timeout=0.7))
 
 
 def test_many_threads(secured: Secured, zkfence_namespace: str) -> None:

@@ -59,7 +59,7 @@ def test_a_wakeup_ends_the_sleep(wakeup: WakeupSocketpair) -> None:
     waker.join()
 
 
-class Interleaved(deque[None]):
+class Interleaved(deque[int]):
     """The wakeups of a pair, where something happens in another thread at the worst moment."""
 
     def __init__(
@@ -69,9 +69,9 @@ class Interleaved(deque[None]):
         self._before_counting = before_counting
         self._after_looking = after_looking
 
-    def append(self, wakeup: None) -> None:
+    def extend(self, wakeups: bytes) -> None:
         self._before_counting()
-        super().append(wakeup)
+        super().extend(wakeups)
 
     def __len__(self) -> int:
         seen = super().__len__()

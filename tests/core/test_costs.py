@@ -24,9 +24,9 @@ def crowd(lock):
 
 def test_a_free_lock_takes_one_round_trip_to_acquire_and_one_to_release(lock):
     lock.acquire().release()
-    for expected in ("Create Get Get", "Create", "Create"):
+    for _ in range(3):
         holder = lock.acquire()
-        assert lock.round_trips == [expected]
+        assert lock.round_trips == ["Create Get"]
         holder.release()
         assert lock.round_trips == ["Delete"]
 
@@ -46,11 +46,11 @@ def test_a_single_reader_takes_one_round_trip(lock):
     assert len(lock.round_trips) == 1
 
 
-def test_an_unexpected_client_costs_one_more_round_trip(lock):
+def test_an_unexpected_client_costs_no_extra_round_trip(lock):
     for session in (0, 0, 1):
         lock.acquire(session=session).release()
     assert lock.acquire().holds
-    assert lock.round_trips == ["Create", "Children Get"]
+    assert lock.round_trips == ["Create Get"]
 
 
 def test_the_least_recently_used_name_is_evicted_and_costs_one_lookup(lock, monkeypatch):
@@ -58,7 +58,7 @@ def test_the_least_recently_used_name_is_evicted_and_costs_one_lookup(lock, monk
     for name in "abac":
         lock.acquire(name=name).release()
     lock.acquire(name="a")
-    assert lock.round_trips == ["Create"]
+    assert lock.round_trips == ["Create Get"]
     lock.acquire(name="b")
     assert lock.round_trips == ["Get Get", "Create Get"]
     lock.acquire(name="c")

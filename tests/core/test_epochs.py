@@ -14,7 +14,7 @@ from zkfence._core._epochs import find_epoch
 from zkfence._core._layout import Layout, dump
 from zkfence._core._operations import Batch, Create, Created, Delete, Get, Multi, Node, NoNode, Replies, Seal
 
-NAMESPACE = Namespace(Seal("/z"), "id", 0)
+NAMESPACE = Namespace(Seal("/z", 0), "id", 0)
 SESSION: Any = SimpleNamespace(epoch_versions={}, cache=SimpleNamespace(namespace=lambda path: NAMESPACE))
 
 

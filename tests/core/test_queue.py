@@ -15,7 +15,7 @@ from zkfence._core._queue import Queue, StartOver
 from .test_release import COUNTER, SessionView, Stat, landed, path
 
 HOLDER = PastHolder(path(0), 5, "id")
-SEAL = Seal("/zkfence")
+SEAL = Seal("/zkfence", 0)
 
 
 def waiting(owner=8) -> Any:
@@ -49,7 +49,7 @@ def test_who_follows_a_holder_needs_no_look(departure) -> None:
         {HOLDER._replace(czxid=4), path(0)},  # somebody else at the same path, before the lock was made anew
         {HOLDER._replace(namespace_id="other"), path(0)},
         {HOLDER, path(0), path(1)},  # the own node is gone, too
-        {Deleted(path(0), Seal("/zkfence")), path(0)},  # a late event from an earlier namespace
+        {Deleted(path(0), Seal("/zkfence", 0)), path(0)},  # a late event from an earlier namespace
         {Deleted(path(0), SEAL), path(0), path(1)},
         {""},  # the connection has changed
     ],

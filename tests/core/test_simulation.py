@@ -54,7 +54,7 @@ def test_a_mutant_is_gone_when_it_is_left(mutant: Mutant) -> None:
 
 @pytest.mark.parametrize("name", ["does not look at older epochs", "check and write are two steps"])
 def test_a_bug_is_found(name: str) -> None:
-    assert any(run([seed], name).failures for seed in range(200))
+    assert any(run([seed], name).failures for seed in range(2000))
 
 
 @pytest.mark.long

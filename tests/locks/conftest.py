@@ -18,7 +18,6 @@ import zkfence
 from tests.tools.sessions import end_session
 from tests.tools.waiting import PATIENCE, eventually
 from zkfence import FencedLock, _lock
-from zkfence._core._cache import _SOLO, Prediction
 from zkfence._core._operations import Batch, ConnectionLost, Create, Effect, PastHolder, Replies, WaitChanged
 from zkfence._lock import _Lock
 from zkfence._session._driver import Driver
@@ -93,10 +92,9 @@ def facts_of(lock):
     return lock._session.cache.lock(lock._lock_path)
 
 
-def forget_numbers(lock: FencedLock) -> None:
-    """Make the next acquisition mispredict, so that it reads the queue in a second round trip."""
-    facts = facts_of(lock)
-    facts.released, facts.prediction = -1, Prediction(streak=_SOLO)
+def force_slow_path(lock: FencedLock) -> None:
+    """Make the next acquisition read the queue in further round trips."""
+    facts_of(lock).older_epochs_empty = False
 
 
 def contender_in(effect: Effect) -> Create | None:

@@ -31,7 +31,7 @@ from zkfence._core._operations import (
 )
 from zkfence._session import _driver, _held_since
 
-from .conftest import Background, Faults, Line, Nodes, contender_in, facts_of, forget_numbers, watched_by
+from .conftest import Background, Faults, Line, Nodes, contender_in, facts_of, force_slow_path, watched_by
 
 Start = Callable[[Callable[[], Any]], Background]
 Connect = Callable[..., zkfence.Client]
@@ -64,22 +64,16 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[Operation]:
 # --- nobody is there --------------------------------------------------------------------------------------------
 
 
-def test_a_lock_that_is_reused_without_contention_stops_reading(lock, faults):
-    def reads():
+@pytest.mark.parametrize("is_new_object", [False, True])
+def test_a_lock_that_is_reused_without_contention_takes_one_round_trip(
+    zk, lock, zkfence_namespace, faults, is_new_object
+):
+    def round_trips():
         faults.effects.clear()
-        lock.acquire().release()
-        return [each for each in asked(faults.effects) if not isinstance(each, Create)]
+        (FencedLock(zk, "a", namespace=zkfence_namespace) if is_new_object else lock).acquire().release()
+        return sum(isinstance(effect, Batch) for effect in faults.effects)
 
-    eventually(lambda: not reads(), "the fast path is taken")
-
-
-def test_a_new_lock_object_uses_what_its_client_knows(zk, zkfence_namespace, faults):
-    def reads():
-        faults.effects.clear()
-        FencedLock(zk, "a", namespace=zkfence_namespace).acquire().release()
-        return [each for each in asked(faults.effects) if not isinstance(each, Create)]
-
-    eventually(lambda: not reads(), "the fast path is taken")
+    eventually(lambda: round_trips() == 1, "the fast path is taken")
 
 
 def test_the_next_client_is_granted_the_lock_without_a_read(faults, line, lock, other, monkeypatch):
@@ -105,7 +99,7 @@ def be_alone(lock: FencedLock) -> None:
     """So often that the lock's next acquisition expects nobody."""
     for _ in range(4):
         lock.acquire().release()
-    assert facts_of(lock).prediction.expects_free(facts_of(lock).released)
+    assert facts_of(lock).prediction.is_alone
 
 
 def test_one_that_expects_nobody_waits_for_whoever_is_there(lock: FencedLock, other: FencedLock) -> None:
@@ -122,7 +116,7 @@ def test_one_that_expects_nobody_is_not_granted_the_same_number_of_another_names
     lock: FencedLock, other: FencedLock, other_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     be_alone(lock)
-    released = facts_of(lock).released
+    released = facts_of(lock).prediction.last
     other_zk.delete(zkfence_namespace, recursive=True)
     while (grant := other.acquire(timeout=60)).token.sequence < released:
         grant.release()
@@ -259,7 +253,7 @@ def test_an_only_child_that_is_somebody_else_is_no_grant(
 ) -> None:
     """The own node is deleted between its creation and the look, and the one child that is left is the next one."""
     lock.acquire().release()
-    forget_numbers(lock)
+    force_slow_path(lock)
     grants: list[zkfence.Grant] = []
 
     def act() -> None:
@@ -284,7 +278,6 @@ def test_a_node_that_is_deleted_while_a_look_is_under_way_is_not_granted(
 ) -> None:
     """The own node is replaced between the create and the read behind it, which shows one child."""
     lock.acquire().release()
-    facts_of(lock).released = -1
     kazoo = lock._session.kazoo
     send = kazoo.send
     cut: list[bool] = []
@@ -385,7 +378,7 @@ def test_a_connection_that_is_lost_between_the_flights_leaves_the_node_watched(
     lock: FencedLock, zk: zkfence.Client, other_zk: KazooClient, nodes: Nodes, faults: Faults
 ) -> None:
     lock.acquire().release()
-    forget_numbers(lock)
+    force_slow_path(lock)
 
     def act() -> None:
         connection = lock._session.connection

@@ -105,7 +105,7 @@ def test_a_stock_client_that_has_just_started_needs_no_wait(zkfence_ensemble, zk
 def test_a_stock_client_of_unknown_age_waits_for_a_proof_without_timing_out(
     zkfence_ensemble, zkfence_namespace, monkeypatch
 ):
-    monkeypatch.setattr(_session, "started_at", lambda thread: -math.inf)
+    monkeypatch.setattr(_session, "thread_started_at", lambda client: -math.inf)
     monkeypatch.setattr(_session, "_PROOF_TIME", PATIENCE)
     with zkfence_ensemble.client(session_timeout=TIMEOUT) as client:
         began = now()

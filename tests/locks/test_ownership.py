@@ -16,7 +16,7 @@ from zkfence._core._cache import Prediction
 from zkfence._core._operations import Batch, Children, Create, Effect, Get, Sync
 from zkfence._session._holding import Holding
 
-from .conftest import Background, Faults, Nodes, contender_in, forget_numbers
+from .conftest import Background, Faults, Nodes, contender_in, force_slow_path
 
 Start = Callable[[Callable[[], Any]], Background]
 
@@ -119,7 +119,7 @@ def test_a_node_that_is_gone_before_the_decision_is_no_grant(
     lock: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults
 ) -> None:
     lock.acquire().release()
-    forget_numbers(lock)
+    force_slow_path(lock)
     deleted: list[str] = []
 
     def delete_own_node(effect: Effect) -> None:
@@ -138,7 +138,7 @@ def test_a_node_of_a_session_that_is_over_is_no_grant_even_while_a_server_shows_
     lock: FencedLock, zk: KazooClient, nodes: Nodes, faults: Faults, in_background: Start
 ) -> None:
     lock.acquire().release()
-    forget_numbers(lock)
+    force_slow_path(lock)
     session = lock._session
     real = session.session_id
     shown: list[str] = []
@@ -201,7 +201,7 @@ def test_a_waiter_does_not_take_a_node_at_its_old_path_for_its_own(
             made.append(None)  # type: ignore[arg-type]  # only once: the other one comes here too
             made[0] = remake(other, zk, zkfence_namespace)
 
-    monkeypatch.setattr(Prediction, "next_number", lambda *_: None)  # the own node is read in a second round trip
+    monkeypatch.setattr(Prediction, "expects_first", False)  # the own node is read in a second round trip
     faults.before = remake_behind_its_back
     waiting = in_background(lambda: lock.acquire(timeout=60))
     eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line anew")

@@ -18,7 +18,7 @@ from zkfence._core import _queue
 from zkfence._session import _driver
 from zkfence.testing import LocalEnsemble
 
-from .conftest import Background, Nodes, break_connection, forget_numbers
+from .conftest import Background, Nodes, break_connection, force_slow_path
 
 Start = Callable[[Callable[[], Any]], Background]
 
@@ -69,7 +69,7 @@ def test_a_holder_gives_the_lock_back_where_there_is_no_room_for_its_watermark(m
     with LocalEnsemble(config={"enforceQuota": "true"}) as ensemble, zkfence.connect(ensemble.hosts) as client:
         lock = FencedLock(client, "a")
         lock.acquire().release()
-        forget_numbers(lock)
+        force_slow_path(lock)
         grant = lock.acquire()
         assert grant._holding.granted.attempt.watermark is not None
         quota = "/zookeeper/quota/zkfence"

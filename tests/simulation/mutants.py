@@ -106,8 +106,8 @@ MUTANTS: Final = (
         {_acquire.Acquisition._is_first: {"and look.stat.numChildren == 1": ""}},
     ),
     Mutant(
-        "expects nobody, and does not mind a number between",
-        {_acquire.Acquisition._is_first: {"self._released == number - 1": "self._released >= 0"}},
+        "takes the second number for the first",
+        {_acquire.Acquisition._is_first: {"number == 0": "number <= 1"}},
     ),
     Mutant(
         "goes on with the numbers of an earlier namespace",
@@ -202,10 +202,6 @@ MUTANTS: Final = (
         },
     ),
     Mutant(
-        "cache: a reader's release frees the lock",
-        {_release._has_left: {" and attempt.kind.last": ""}},
-    ),
-    Mutant(
         "cache: a lock is assumed to have one counter path",
         {_epochs.facts_of: {"node.stat.numChildren == 1": "True"}},
     ),
@@ -235,7 +231,7 @@ MUTANTS: Final = (
         "handoff: from a closing session to itself",
         {
             _queue.Queue._watch: {" and owner != self._attempt.session_id": ""},
-            _queue.Queue.__init__: {" and not facts.prediction.streak": ""},
+            _queue.Queue.__init__: {" and not facts.prediction.is_alone": ""},
         },
     ),
     Mutant(
@@ -274,7 +270,10 @@ MUTANTS: Final = (
     ),
     Mutant(
         "shared epoch: it is not issued",
-        {_shared_epoch.share_epoch: {"str(epoch).encode()": "node.data"}},
+        {
+            _shared_epoch.share_epoch: {"str(epoch).encode()": "node.data"},
+            _epochs.find_epoch: {" and shared.epoch <= issued": ""},
+        },
     ),
     Mutant(
         "shared epoch: a repair is ignored",

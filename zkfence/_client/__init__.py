@@ -7,8 +7,13 @@
 - ``_handler``: waking the loop and running callbacks.
 - ``_result``: waiting for one response.
 - ``_socket``: connecting with a timeout, and buffering.
-- ``_tls``: loading certificates.
+- ``_tls``: loading certificates. ``_credentials``: reloading them, and secret files, for each connection.
 - ``_outage``: logging while disconnected, and abandoning a session.
 - ``_session_timeout``: the timeout that the servers granted.
-- ``_compat``: the kazoo internals that this package relies on.
+- ``_internals``: the private kazoo attributes that sessions need, also from a plain client.
+- ``_compat``: checks that the installed kazoo has all those that this package relies on.
 """
+
+from ._compat import check_kazoo
+
+check_kazoo()  # before any module imports a private name

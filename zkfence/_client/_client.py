@@ -26,15 +26,16 @@ from kazoo.exceptions import (
     ThrottledOpError,
 )
 from kazoo.handlers.threading import KazooTimeoutError
-from kazoo.protocol.connection import _CONNECTION_DROP
 from kazoo.protocol.serialization import SASL, Auth, CloseInstance, Connect, Create, Create2, Sync
 from kazoo.protocol.states import KazooState, KeeperState
 
 from .._logging import flush_log, get_logger, in_background
 from ._compat import incompatibilities
 from ._connection import Connection, StoppableConnection
+from ._credentials import CredentialReloader
 from ._handler import Handler
 from ._hosts import read_hosts
+from ._internals import reconnect
 from ._result import Result
 from ._session_timeout import Negotiation, follow
 
@@ -84,7 +85,7 @@ class Client(KazooClient):
         )
         self._sasl_options = self._connection.sasl_options
         self._negotiation = Negotiation(warn=True)
-        self._has_own_loop = not _warned_of(incompatibilities(self))
+        self._has_own_loop = not _warned_of(incompatibilities())
         self._make_connection()
 
     def _make_connection(self) -> None:
@@ -92,6 +93,14 @@ class Client(KazooClient):
         kind = Connection if self._has_own_loop else StoppableConnection
         self._connection: StoppableConnection = kind(self, retry, self.logger, self._sasl_options)
         follow(self, self._negotiation)
+
+    @property
+    def _failures(self) -> dict[str, Exception]:
+        """The last error of each server since the last connection."""
+        return self._connection.failures
+
+    def _configure(self, credentials: CredentialReloader, pinned_ip: str) -> None:
+        self._connection.credentials, self._connection.pinned_ip = credentials, pinned_ip
 
     def set_hosts(self, hosts: str | list[str], randomize_hosts: bool | None = None) -> None:
         """Use these servers for future connections. The chroot must not change."""
@@ -165,7 +174,7 @@ class Client(KazooClient):
             try:
                 self._queue.extend(calls)
             finally:
-                if not self._send_now() and not self._wake_connection():
+                if not self._send_now() and not self._wake_connection(len(calls)):
                     _refuse(calls, _REFUSALS[KeeperState.CLOSED])
             refusal = _REFUSALS.get(self._state)
             if refusal is None:
@@ -180,12 +189,13 @@ class Client(KazooClient):
         connection = self._connection
         return isinstance(connection, Connection) and connection.send_now()
 
-    def _wake_connection(self) -> bool:
+    def _wake_connection(self, requests: int = 1) -> bool:
+        """kazoo's own loop, the fallback, sends one request per byte."""
         wakeup = self._connection._write_sock
         if wakeup is None:
             return False
         try:
-            wakeup.send(b"\0")
+            wakeup.send(b"\0" * requests)
         except OSError:
             return False
         return True
@@ -202,7 +212,7 @@ class Client(KazooClient):
     def leave_server(self) -> None:
         """Drop the connection to an unresponsive server and fail over, if ``hosts`` has another server."""
         if self._connection.has_choice:
-            self._call(_CONNECTION_DROP, None)
+            reconnect(self)
 
     # --- ending ---------------------------------------------------------------------------------------------------
 
@@ -257,12 +267,14 @@ class Client(KazooClient):
         self._reset_session()
         self.last_zxid = 0
         self._negotiation = Negotiation(warn=True)
+        inherited = self._connection
         self._make_connection()
+        self._connection.credentials, self._connection.sasl_options = inherited.credentials, inherited.sasl_options
 
 
 def _refuse(calls: Sequence[tuple[Any, Any]], refusal: Callable[[], Exception]) -> None:
     for _, result in calls:
-        if result is not None and not result.ready():  # nobody waits for the server to be left
+        if result is not None and not result.ready():
             result.set_exception(refusal())
 
 

@@ -11,6 +11,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from ssl import SSLEOFError, SSLError
 from typing import Any, Final
 
 from kazoo.exceptions import AuthFailedError, ConnectionDropped, SessionClosedRequireSaslError, SessionExpiredError
@@ -25,6 +26,7 @@ from kazoo.protocol.connection import (
 from kazoo.protocol.serialization import Auth, Create2, Delete, GetChildren2, GetData, ReplyHeader
 
 from .. import _clock
+from ._credentials import CredentialReloader
 from ._handler import WakeupSocketpair
 from ._outage import Outage, end_session
 from ._server_search import SearchingConnection
@@ -41,6 +43,7 @@ class StoppableConnection(SearchingConnection):
     """Kazoo's connection, which ends in bounded time; so does a session that no server takes up any more."""
 
     _orphan = False
+    credentials: CredentialReloader | None = None
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -90,8 +93,10 @@ class StoppableConnection(SearchingConnection):
 
     def _connect(self, host: str, hostip: str, port: int) -> tuple[float, float]:
         self._outage.begins()
+        if self.credentials is not None and self._last is not None:  # the first attempt has fresh ones
+            self.credentials.reload(self)
         try:
-            timeouts = super()._connect(host, hostip, port)
+            timeouts = self._connect_or_end_session(host, hostip, port)
         except SessionClosedRequireSaslError as error:  # kazoo's thread would die of it
             raise AuthFailedError("the server rejected the SASL credentials") from error
         except AuthFailedError as error:
@@ -101,17 +106,22 @@ class StoppableConnection(SearchingConnection):
                 self._failed(host, port, error.__cause__)
                 raise error.__cause__ from None
             raise
-        except ConnectionDropped:
-            was_refused = self._socket is not None and not self.client.connected
-            if was_refused and self._outage.outlasts_session:
-                end_session(self, (hostip, port))
-            raise
         self._outage.ends(f"{host}:{port}")
         return timeouts
 
+    def _connect_or_end_session(self, host: str, hostip: str, port: int) -> tuple[float, float]:
+        try:
+            return super()._connect(host, hostip, port)
+        except ConnectionDropped:
+            was_refused = self._socket is not None and not self.client.connected
+            if was_refused and self._outage.outlasts_session:
+                end_session(self, host, (hostip, port))
+            raise
+
     def _failed(self, host: str, port: int, error: Exception) -> None:
         super()._failed(host, port, error)
-        self._outage.goes_on(f"{host}:{port}: {error}")
+        is_tls_error = isinstance(error.__context__, SSLError) and not isinstance(error.__context__, SSLEOFError)
+        self._outage.goes_on(f"{host}:{port}: {error}", is_tls_error=is_tls_error)
 
 
 class Connection(StoppableConnection):

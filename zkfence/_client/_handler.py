@@ -37,7 +37,7 @@ class Handler(SequentialThreadingHandler):
     def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         super().__init__()
         self.shutdown: Final = ShutdownDeadline()
-        self._tls = tls
+        self.tls = tls
         self._expected: dict[tuple[str, int], tuple[str, float]] = {}
 
     def async_result(self) -> Result:
@@ -58,7 +58,7 @@ class Handler(SequentialThreadingHandler):
         address = (address[0], address[1])
         timeout = _CONNECT_TIMEOUT if timeout is None else timeout
         name, within = self._expected.get(address, (address[0], timeout))
-        sock = connect_socket(address, name, min(timeout, within), self._tls, self.shutdown)
+        sock = connect_socket(address, name, min(timeout, within), self.tls, self.shutdown)
         sock.settimeout(timeout)
         return BufferedSocket(sock)
 
@@ -127,7 +127,7 @@ class Handler(SequentialThreadingHandler):
 
     def forget(self) -> None:
         """In a forked child: the threads are the parent's, and a lock may be held by one of them for ever."""
-        self.__init__(self._tls)  # type: ignore[misc]  # a fresh one, which the client already has
+        self.__init__(self.tls)  # type: ignore[misc]  # a fresh one, which the client already has
 
 
 def never_blocks(callback: F) -> F:
@@ -158,7 +158,7 @@ class WakeupSocketpair:
         self._inside, self._outside = socket.socketpair()
         self._inside.setblocking(False)
         self._outside.setblocking(False)
-        self._wakeups: deque[None] = deque()
+        self._wakeups: deque[int] = deque()
         self._asleep = False
 
     @property
@@ -172,7 +172,7 @@ class WakeupSocketpair:
         A signal handler may raise at any of these lines: either the wakeup is whole then, or there is none.
         """
         try:
-            self._wakeups.append(None)
+            self._wakeups.extend(data)
         finally:
             if self._asleep:
                 try:  # noqa: SIM105  # with each request; suppress() costs more than the rest

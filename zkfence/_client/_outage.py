@@ -9,8 +9,8 @@ from typing import Final
 
 from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionDropped, SessionExpiredError
-from kazoo.protocol.connection import PING_XID, ConnectionHandler
-from kazoo.protocol.serialization import CloseInstance, Connect, PingInstance
+from kazoo.protocol.connection import AUTH_XID, PING_XID, ConnectionHandler
+from kazoo.protocol.serialization import Auth, CloseInstance, Connect, PingInstance
 
 from .._logging import get_logger
 from ._session_timeout import session_timeout_of
@@ -29,7 +29,7 @@ class Outage:
         self._client = client
         self._since: float | None = None
         self._next_line = -math.inf
-        self._is_told = False
+        self._is_told = self._has_tls_error = False
 
     @property
     def seconds(self) -> float:
@@ -43,10 +43,12 @@ class Outage:
             if not self._client._session_id:  # whoever starts the client waits, and will be told
                 self._next_line = self._since + _REMINDER
 
-    def goes_on(self, why: str) -> None:
-        """The connection was lost, or a try has failed."""
+    def goes_on(self, why: str, *, is_tls_error: bool = False) -> None:
+        """The connection was lost, or an attempt has failed. A TLS error rarely passes, so the first is not delayed."""
         self.begins()
-        if time.monotonic() >= self._next_line and not self._client._stopped.is_set():
+        is_news = is_tls_error and not self._has_tls_error and bool(self._client._session_id)
+        self._has_tls_error |= is_tls_error
+        if (is_news or time.monotonic() >= self._next_line) and not self._client._stopped.is_set():
             self._next_line = time.monotonic() + _REMINDER
             self._is_told = True
             lasting = f" for {self.seconds:.0f} s" if self.seconds >= 1 else ""
@@ -56,7 +58,7 @@ class Outage:
         self._next_line = time.monotonic() + _UNREST if self._is_told else -math.inf
         if self._is_told:
             self._client.logger.warning("reconnected to ZooKeeper after %.0f s: %s", self.seconds, server)
-        self._since, self._is_told = None, False
+        self._since, self._is_told, self._has_tls_error = None, False, False
 
     @property
     def outlasts_session(self) -> bool:
@@ -65,7 +67,7 @@ class Outage:
         return bool(client._session_id) and self.seconds > session_timeout_of(client, None).seconds * PATIENCE
 
 
-def end_session(connection: ConnectionHandler, address: tuple[str, int]) -> None:
+def end_session(connection: ConnectionHandler, host: str, address: tuple[str, int]) -> None:
     """End the session of a client that this server has just refused. Raises SessionExpiredError once it is over, or
     what keeps the server from telling; ConnectionDropped, too, where it was only not serving yet.
 
@@ -82,7 +84,13 @@ def end_session(connection: ConnectionHandler, address: tuple[str, int]) -> None
     request = Connect(0, 0, client._session_timeout, client._session_id or 0, client._session_passwd, False)
     answer, _ = connection._invoke(timeout, request)
     if answer.time_out > 0:
-        if (connection._invoke(timeout, PingInstance, xid=PING_XID) or 0) >= client.last_zxid:
+        seen = client.last_zxid
+        if connection.sasl_options is not None:  # a server that requires authentication rejects even a ping without it
+            connection._authenticate_with_sasl(host, timeout)
+        for scheme, credential in list(client.auth_data):
+            connection._invoke(timeout, Auth(0, scheme, credential), xid=AUTH_XID)
+        client.last_zxid = seen
+        if (connection._invoke(timeout, PingInstance, xid=PING_XID) or 0) >= seen:
             raise ConnectionDropped("the server has just started serving")  # and takes the session up next time
         with suppress(Exception):  # whatever keeps it from being ended: left alone, it ends by itself
             connection._invoke(timeout, CloseInstance, xid=1)

@@ -14,6 +14,7 @@ from kazoo.protocol.serialization import Connect
 
 from .._clock import now
 from .._logging import get_logger
+from ._compat import incompatibilities
 
 _log: Final = get_logger()
 _READ_SHARE: Final = 2.0 / 3.0  # kazoo's read timeout, as a share of the negotiated one
@@ -97,7 +98,9 @@ def _from_loop(connection: ConnectionHandler) -> float | None:
     read_timeout = frame.f_locals.get("read_timeout")
     if not isinstance(read_timeout, float):
         return None
-    return round(read_timeout / _READ_SHARE, 3)
+    timeout = round(read_timeout / _READ_SHARE, 3)
+    # An unknown version may use another share, and a lease must not be overestimated.
+    return min(timeout, connection.client._session_timeout / 1000) if incompatibilities() else timeout
 
 
 class SessionTimeout(NamedTuple):

@@ -70,7 +70,6 @@ class Acquisition:
         self._wait = wait
         self._reads_own = reads_own
         self._ceiling = ceiling
-        self._released = -1  # `LockFacts.released` before the create: a later release may follow the node's deletion
 
     @property
     def attempts(self) -> Sequence[Attempt]:
@@ -124,29 +123,28 @@ class Acquisition:
     def _is_first(self, facts: LockFacts, number: int, look: Node | None) -> bool:
         """Whether the lock was free. An only child is the own node if its creation was the last change."""
         is_alone = look is not None and look.stat.numChildren == 1 and look.stat.pzxid == self._attempt.czxid
-        return facts.older_epochs_empty and (is_alone or self._released == number - 1)
+        return facts.older_epochs_empty and (is_alone or number == 0)
 
     # --- entering -----------------------------------------------------------------------------------------------
 
     def _enter(self, facts: LockFacts) -> Steps[Node | None]:
-        """Create the own node. Unless the lock is expected to be free, read the counter path in the same batch, and
-        watch the own node if its name is predictable.
+        """Create the own node and read the counter path, in one batch. Also watch the node if its name is predictable.
 
         Returns the read of the counter path, if any. No own node afterwards means that the counter path does not exist.
         """
         attempt, epoch = self._attempt, facts.epoch
         counter = counter_path(attempt.lock_path, epoch)
         create = Create(f"{counter}/{attempt.kind.prefix}", attempt.data, contender=True)
-        reads = [] if facts.prediction.expects_free(facts.released) else [Get(counter)]
-        if reads and (guess := facts.prediction.next_number(facts.released)) is not None:
-            reads.append(Get(f"{counter}/{contender_name(attempt.kind.prefix, guess)}", watch=True))
+        reads = [Get(counter)]
+        if facts.prediction.expects_first:
+            reads.append(Get(f"{counter}/{contender_name(attempt.kind.prefix, 0)}", watch=True))
         tries = 0
         while True:
             yield WaitConnected()  # what is not sent need not be looked for afterwards
             attempt.creating(epoch)
-            self._released, connection = facts.released, self._session.connection
+            connection = self._session.connection
             replies = yield from send(create, *reads)
-            outcome, look = replies.results[0], replies.results[1] if reads else None
+            outcome, look = replies.results[:2]
             if isinstance(outcome, NoNode):
                 attempt.gone()
                 return None
@@ -176,7 +174,7 @@ class Acquisition:
         """Open a reserved lock in a shared epoch, as its first contender. Raises `StartOver` if that fails."""
         attempt = self._attempt
         attempt.creating(facts.epoch)
-        self._released, connection = facts.released, self._session.connection
+        connection = self._session.connection
         path = f"{attempt.counter}/{contender_name(attempt.kind.prefix, 0)}"
         opened, own = (yield from send(opening(attempt, facts, path), Get(path, watch=True))).results
         if isinstance(opened, BadVersion | NoNode | NodeExists | ConnectionLost):

@@ -10,7 +10,6 @@ from typing import Final, NamedTuple
 from ._seal import Seal, SealChecker
 
 CAPACITY: Final = 4096  # lock names; a miss costs one round trip
-_SOLO: Final = 3  # consecutive sequence numbers after which no other client is expected
 
 
 class SharedEpoch(NamedTuple):
@@ -36,21 +35,20 @@ class Prediction:
     """Selects which reads are sent. A wrong value costs a round trip and never grants a lock."""
 
     last: int = -1  # the session's latest sequence number
-    streak: int = 0
+    is_alone: bool = False  # no other client took a number just before that one
 
     @classmethod
     def for_new_lock(cls) -> Prediction:
-        return cls(streak=1)
+        return cls(is_alone=True)
 
     def record(self, number: int) -> None:
-        self.streak = min(self.streak + 1, _SOLO) if number == self.last + 1 else 0
+        self.is_alone = number == self.last + 1
         self.last = number
 
-    def next_number(self, released: int) -> int | None:
-        return self.last + 1 if self.streak and self.last == released else None
-
-    def expects_free(self, released: int) -> bool:
-        return self.streak == _SOLO and self.last == released
+    @property
+    def expects_first(self) -> bool:
+        """The session has just opened the lock, so its contender will probably get number 0."""
+        return self.is_alone and self.last == -1
 
 
 @dataclass(slots=True)
@@ -60,7 +58,6 @@ class LockFacts:
     namespace: Namespace
     epoch: int
     older_epochs_empty: bool = False  # no older counter path has a contender below CEILING, and none can get one
-    released: int = -1  # no contender up to this number exists any more
     prediction: Prediction = field(default_factory=Prediction)
 
     def is_sealed(self, session: SealChecker) -> bool:

@@ -56,7 +56,7 @@ def find_namespace(layout: Layout, session: SessionView, fresh_id: Callable[[], 
     ``fresh_id`` returns another id each time: a namespace that was deleted meanwhile may have issued tokens.
     """
     while (known := session.cache.namespace(layout.namespace)) is None:
-        seal = Seal(layout.namespace)
+        seal = Seal(layout.namespace, session.connection)
         epoch, node = yield from read(Get(layout.epoch), Get(layout.namespace, seal=seal))
         if isinstance(node, NoNode) or isinstance(epoch, NoNode):
             yield from make_namespace(layout, dump(id=fresh_id()))
@@ -134,7 +134,7 @@ def find_epoch(
                 return facts
             if attempt.path:
                 changes.append(Delete(attempt.path))
-        elif (shared := namespace.shared) is not None and may_share(attempt):
+        elif (shared := namespace.shared) is not None and shared.epoch <= issued and may_share(attempt):
             if (yield from reserve_name(attempt, session, namespace, shared)):
                 return LockFacts(namespace, shared.epoch, older_epochs_empty=True)
             continue

@@ -129,7 +129,7 @@ class Queue:
         self._second = ""  # otherwise the one ahead of it, if any: its departure is the time to look again
         self._is_heir = False
         # A predecessor in this session reports its release directly.
-        self._expects_handoff = attempt.kind.places == 1 and not facts.prediction.streak
+        self._expects_handoff = attempt.kind.places == 1 and not facts.prediction.is_alone
 
     def run(self, first_look: Node | None) -> Steps[Granted]:
         """Wait until no contender blocks, and prove that the session is alive. ``first_look``: the read that followed

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from .._errors import LockError
 from ._attempt import Attempt, State
-from ._layout import contenders_in, dump_watermark, fields_of, sequence_of
+from ._layout import contenders_in, dump_watermark, fields_of
 from ._operations import (
     BATCH,
     Children,
@@ -171,11 +171,8 @@ def leave_all(attempts: Sequence[Attempt], session: SessionView) -> Steps[None]:
 
 
 def _has_left(attempt: Attempt) -> None:
-    facts, path = attempt.facts, attempt.path
     attempt.gone()
     attempt.lost_creates = False
-    if facts is not None and path and attempt.kind.last:
-        facts.released = sequence_of(path)
 
 
 def _deletion(path: str, along: SetData | None) -> Delete | Multi:

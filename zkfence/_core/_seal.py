@@ -11,10 +11,11 @@ class Seal:
     One `Get` puts it on its node, and no second one does.
     """
 
-    __slots__ = ("path",)
+    __slots__ = ("connection", "path")
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, connection: int) -> None:
         self.path = path
+        self.connection = connection
 
     def __call__(self, event: object) -> None:
         """kazoo calls what it takes off the node."""

@@ -10,6 +10,7 @@ from typing import Final, Protocol
 
 from zkfence_receivers.words import Mode, Stamp, Stamps, Token, check_name
 
+from .._client._internals import was_stopped
 from .._core._attempt import Attempt
 from .._core._queue import Granted
 from .._errors import ForkedError, GrantReleased, LockLost
@@ -157,7 +158,7 @@ class Holding:
     def session_over(self) -> bool:
         for attempt in self.attempts:
             attempt.session_lost()
-        return self._lose(_STOPPED if self.session.client._stopped.is_set() else self._stall_or(_EXPIRED))
+        return self._lose(_STOPPED if was_stopped(self.session.client) else self._stall_or(_EXPIRED))
 
     def lease_over(self) -> bool:
         """ZooKeeper may have ended the session by now. If it has not, the nodes are still there until the release, or

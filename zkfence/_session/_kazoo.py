@@ -1,17 +1,13 @@
 """The adapter: the protocol's operations as kazoo's requests, and kazoo's answers as the protocol's.
 
-Requests go into kazoo's queue by ``_call``, the one door behind all its public methods, with a reply of our own: so a
-batch wakes its waiter once and not once per request, and no answer takes the way through kazoo's completion thread.
+Requests go directly into kazoo's queue, with a custom result object. A batch therefore wakes its waiter once, and no
+response passes through kazoo's completion thread.
 """
 
 from __future__ import annotations
 
-import fcntl
-import termios
 import threading
-from array import array
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 from weakref import WeakValueDictionary
@@ -26,6 +22,7 @@ from kazoo.security import ACL, OPEN_ACL_UNSAFE
 
 from .._client._client import Client
 from .._client._handler import never_blocks
+from .._client._internals import nudge, submit, unread_wakeups, watchers_of
 from .._core import _operations as core
 from .._core._operations import ConnectionLost, Failure, SessionLost
 from .._errors import AccessDenied, LockError, NotConnected, ZooKeeperFailed
@@ -195,9 +192,9 @@ class Kazoo:
         """What was under way may never be answered."""
         self._under_way = WeakValueDictionary()
 
-    def is_unbroken(self, seal: core.Seal) -> bool:
-        """kazoo takes a watch off when it reads of a change, and before it reads any later answer."""
-        return seal in self._client._data_watchers.get(self._rooted(seal.path), ())
+    def is_watching(self, seal: core.Seal) -> bool:
+        """kazoo removes a watch when it reads the event, before it reads any later response."""
+        return seal in watchers_of(self._client, self._rooted(seal.path))
 
     def send(self, operations: Sequence[core.Operation], acl: AclSource, done: Callable[[Answers], object]) -> Answers:
         """Put the operations into the client's queue; does not wait. Only while connected: the queue of a client that
@@ -218,7 +215,7 @@ class Kazoo:
                 client.call_all(calls)
             else:
                 for request, reply in calls:
-                    client._call(request, reply)
+                    submit(client, request, reply)
         except BaseException:
             nudge(client)
             raise
@@ -347,28 +344,9 @@ def is_ready(client: KazooClient) -> bool:
     return client.client_state == "CONNECTED"
 
 
-def nudge(client: KazooClient) -> None:
-    """Make the client look at its queue.
-
-    kazoo wakes its connection with one byte per request. A Ctrl-C between the request and the byte would leave the
-    client one request behind for good: each would be sent only with the next one. A byte too many is harmless.
-    """
-    socket = client._connection._write_sock
-    if socket is not None:
-        socket.send(b"\0")
-
-
 def backlog(client: KazooClient) -> int:
-    """How many of those bytes the client's connection has not read yet. At some 270 the next request would block, but
-    for a client of ours."""
-    if isinstance(client, Client):
-        return 0
-    socket = getattr(client._connection, "_read_sock", None)
-    unread = array("i", [0])
-    if socket is not None:
-        with suppress(OSError, ValueError):  # it is being closed
-            fcntl.ioctl(socket, termios.FIONREAD, unread)
-    return unread[0]
+    """How many queued requests count towards the limit at which a plain client blocks."""
+    return 0 if isinstance(client, Client) else unread_wakeups(client)
 
 
 def is_from_leader(result: object) -> bool:

@@ -12,6 +12,7 @@ from weakref import WeakSet
 from kazoo.exceptions import KazooException, UnimplementedError
 from kazoo.protocol.serialization import int_struct, read_string, write_string
 
+from .._client._internals import submit
 from .._core._layout import parse_node_name
 from .._core._operations import Get, NoNode, SessionLost, Sync, read, read_many, unwrap
 from .._core._release import delete_surely, guid_of
@@ -47,7 +48,7 @@ def remove_revived(session: Session) -> None:
 
 def _ephemerals_of(session: Session) -> list[str]:
     client, answer = session.client, session.client.handler.async_result()
-    client._call(_GetEphemerals(f"{client.chroot}/"), answer)
+    submit(client, _GetEphemerals(f"{client.chroot}/"), answer)
     try:
         paths: list[str] = answer.get(timeout=session.session_timeout)
     except UnimplementedError:  # ZooKeeper 3.5, which also hangs up: it would do so for ever

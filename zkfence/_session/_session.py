@@ -15,9 +15,9 @@ from kazoo.protocol.states import EventType, KazooState, WatchedEvent
 
 from .._client._client import Client
 from .._client._handler import never_blocks
+from .._client._internals import thread_started_at, xid_listener
 from .._client._outage import PATIENCE
 from .._client._session_timeout import handshake_sent_at, session_timeout_of
-from .._clock import started_at
 from .._core._attempt import Attempt
 from .._core._cache import Cache
 from .._core._layout import Layout
@@ -29,6 +29,7 @@ from ._inherited_acl import InheritedAcl
 from ._kazoo import Answers, AutoResetEvent, Kazoo, is_closed, is_from_leader, is_ready
 from ._lease import BEAT_SHARE, Lease, warm_up
 from ._node_quota import ContenderKey, NodeQuota
+from ._watch_check import WatchCheck
 
 _log: Final = get_logger()
 _OLDEST_SHARE: Final = 0.65  # of the session timeout: an older touch leaves too little for a grant
@@ -96,7 +97,6 @@ class Session:
     def __init__(self, client: KazooClient) -> None:
         self.client = client
         self.kazoo = Kazoo(client, self._watch)
-        self.is_unbroken = self.kazoo.is_unbroken
         self.unsettled: dict[int, ContenderKey] = {}  # whose nodes may be there, and are not held yet
         self.quota = NodeQuota(self.unsettled)
         self.leaving: deque[Attempt] = deque()  # to be left in the background
@@ -115,7 +115,6 @@ class Session:
         self.session_id: int | None = None
         self.connection = 0
         self._advised = 0
-        self._last_number = 0
         self._lease = Lease()
         self.answered_at = float("-inf")  # the last time that ZooKeeper has acknowledged a write
         self._told_timeout: float | None = None
@@ -127,8 +126,9 @@ class Session:
         self.needs_reads = False
         self.earliest_timeout = float("-inf")  # no acquisition times out before this moment
         # An earlier handshake was not observed, but it cannot be older than the thread that made it.
-        self._started_at = now if self.closed else started_at(client._connection._connection_routine)
+        self._started_at = now if self.closed else thread_started_at(client)
         self._lease.connected(self._started_at, now)
+        self._continue_xids = xid_listener(client)
         client.add_listener(self._state_changed)
         if client.state == KazooState.CONNECTED:
             self._learn_id()
@@ -168,6 +168,10 @@ class Session:
 
     def remaining(self) -> float:
         return self.deadline - self.now()
+
+    def is_unbroken(self, seal: Seal) -> bool:
+        """A reconnect breaks a seal even if kazoo keeps or restores its watches."""
+        return self.kazoo.is_watching(seal) and seal.connection == self.connection
 
     def reserve(self, attempt: Attempt, path_length: int) -> None:
         """Room for one more ephemeral node; raises `TooManyLocks`."""
@@ -334,20 +338,8 @@ class Session:
         if client_id is not None:
             self.session_id = client_id[0]
 
-    def _number_on(self, state: str) -> None:
-        """Let the numbers of a session's requests go on over its connections, where kazoo begins anew with each.
-
-        A server takes the commit of a write for that of its own pending one if session and number are the same. One
-        that was sent over the last connection may be committed only now: then a create is told another node's path.
-        """
-        connection = self.client._connection
-        if state == KazooState.CONNECTED:  # nothing was sent yet
-            connection._xid = self._last_number
-        else:
-            self._last_number = connection._xid or 0
-
     def _state_changed(self, state: str) -> None:
-        self._number_on(state)
+        self._continue_xids(state)
         with self.lock:
             if state == KazooState.CONNECTED:
                 before = self.session_id
@@ -450,6 +442,7 @@ class Heartbeat:
         self._is_resting = False
         self._is_watching = False  # it looks often for those who have just been granted a lock
         self._glances_at = 0.0
+        self._checks_watches_at = session.now() + session.session_timeout / _CHECKS
         self._beats_from = 0.0  # whoever wakes it is about to write something
         self._under_way: tuple[int, float, Answers] | None = None  # over which connection, and since when
         self._runs_by = float("inf")  # unless the process stalls
@@ -517,6 +510,9 @@ class Heartbeat:
                     if self._rest() and self._may_end(now - used_at):
                         self._is_running, self._runs_by = False, float("inf")
                         return
+            if now >= self._checks_watches_at and not self._is_resting and session.ready:
+                self._checks_watches_at = now + session.session_timeout / _CHECKS
+                WatchCheck(session.client)
             if now >= self._due_at():
                 if not self._rest():
                     self._send(_BEAT, session.proved, now)

@@ -1,0 +1,157 @@
+"""ZooKeeper 3.9's online restore rolls the data back and discards all watches, but keeps connections open."""
+
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+from kazoo.client import KazooClient
+from kazoo.security import OPEN_ACL_UNSAFE, make_digest_acl
+
+import zkfence
+from tests.tools.shared_epoch import lose_race_for_epoch
+from tests.tools.waiting import PATIENCE, eventually
+from zkfence import FencedLock
+from zkfence._session import _session
+from zkfence._session._watch_check import _CheckWatches
+from zkfence.testing import LocalEnsemble
+from zkfence.testing._installation import find_installation
+from zkfence_receivers.testing._server import free_ports
+
+REMOVE_WATCHES = 18
+
+
+@pytest.fixture
+def no_watch_check(monkeypatch):
+    """The time before a client's next check, made indefinitely long."""
+    monkeypatch.setattr(_session, "WatchCheck", lambda client: None)
+
+
+@pytest.fixture
+def clients():
+    with ExitStack() as stack:
+
+        def connect(hosts, *, plain=False, timeout=6):
+            if not plain:
+                return stack.enter_context(zkfence.connect(hosts, session_timeout=timeout))
+            client = KazooClient(hosts, timeout=timeout)
+            stack.callback(client.close)
+            stack.callback(client.stop)
+            client.start()
+            return client
+
+        yield connect
+
+
+# --- emulated, on any server ------------------------------------------------------------------------------------
+
+
+def discard_watches(client):
+    for path in list(client._data_watchers):
+        result = client.handler.async_result()
+        client._call(_CheckWatches(path, REMOVE_WATCHES), result)
+        result.get(timeout=PATIENCE)
+
+
+def test_a_reissued_sequence_number_does_not_imply_a_free_lock(
+    zkfence_ensemble, zkfence_namespace, clients, no_watch_check
+):
+    zk, other_zk = (clients(zkfence_ensemble.hosts, timeout=30) for _ in range(2))
+    lock, other = (FencedLock(each, "a", namespace=zkfence_namespace) for each in (zk, other_zk))
+    for _ in range(5):
+        with lock as last:
+            pass
+    discard_watches(zk)
+    other_zk.delete(zkfence_namespace, recursive=True)
+    while (holder := other.acquire(timeout=PATIENCE)).token < last.token:
+        holder.release()
+    with holder:
+        assert lock.try_acquire() is None
+
+
+@pytest.mark.parametrize("plain", [False, True], ids=["connect", "KazooClient"])
+def test_a_holder_learns_that_its_node_vanished_without_an_event(zkfence_ensemble, zkfence_namespace, clients, plain):
+    zk = clients(zkfence_ensemble.hosts, plain=plain)
+    with FencedLock(zk, "a", namespace=zkfence_namespace) as grant:
+        eventually(lambda: grant.path in zk._data_watchers, "its node is watched")
+        discard_watches(zk)
+        zk.retry(zk.delete, grant.path)
+        assert grant.lost.wait(PATIENCE)
+
+
+def test_intact_watches_cause_no_reconnect(zkfence_ensemble, zkfence_namespace, clients, monkeypatch):
+    monkeypatch.setattr(_session, "_CHECKS", 3000)
+    zk, states, checks = clients(zkfence_ensemble.hosts, timeout=30), [], []
+    monkeypatch.setattr(_session.WatchCheck, "set", lambda self, value: checks.append(value))
+    zk.add_listener(states.append)
+    with FencedLock(zk, "a", namespace=zkfence_namespace):
+        eventually(lambda: len(checks) > 3, "the watches were checked")
+    assert states == []
+
+
+# --- the real command -------------------------------------------------------------------------------------------
+
+
+class Restorable:
+    def __init__(self, hosts, port):
+        self.hosts, self._port = hosts, port
+
+    def back_up(self):
+        return self._command("snapshot?streaming=true")
+
+    def restore(self, backup):
+        self._command("restore", backup)
+
+    def _command(self, name, body=None):
+        headers = {"Authorization": "digest admin:pw", "Content-Type": "application/octet-stream"}
+        request = urllib.request.Request(f"http://127.0.0.1:{self._port}/commands/{name}", body, headers)
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=PATIENCE) as response:
+            return response.read()
+
+
+@pytest.fixture
+def server():
+    if "jetty" not in find_installation().classpath:
+        pytest.skip("needs ZooKeeper 3.9 with Jetty: make test-current")
+    (port,) = free_ports(1)
+    enabled = ("admin.enableServer", "admin.snapshot.enabled", "admin.restore.enabled")
+    config = dict.fromkeys(enabled, "true") | {"admin.serverAddress": "127.0.0.1", "admin.serverPort": port}
+    with LocalEnsemble(heap="128m", durable=False, config=config) as ensemble:
+        with zkfence.connect(ensemble.hosts) as zk:
+            zk.set_acls("/", [*OPEN_ACL_UNSAFE, make_digest_acl("admin", "pw", all=True)])
+        yield Restorable(ensemble.hosts, port)
+
+
+def test_after_a_restore_the_holder_is_notified_and_the_waiter_takes_over(server, clients):
+    zk, other_zk = clients(server.hosts), clients(server.hosts)
+    lock, other = FencedLock(zk, "a"), FencedLock(other_zk, "a")
+    lock.acquire().release()
+    backup = server.back_up()
+    with lock as grant, ThreadPoolExecutor() as pool:
+        waiter = pool.submit(other.acquire, timeout=PATIENCE)
+        eventually(lambda: grant.path in other_zk._data_watchers, "the second one waits")
+        server.restore(backup)
+        assert grant.lost.wait(PATIENCE)
+        waiter.result().release()
+    zk.stop(), other_zk.stop()
+
+
+def test_a_node_that_a_restore_brings_back_does_not_block_its_owner(server, clients):
+    zk = clients(server.hosts)
+    lock = FencedLock(zk, "a")
+    with lock:
+        backup = server.back_up()
+    server.restore(backup)
+    lock.acquire(timeout=PATIENCE).release()
+    zk.stop()
+
+
+def test_a_shared_epoch_from_after_the_backup_is_not_used(server, clients, no_watch_check):
+    zk, other_zk = (clients(server.hosts, timeout=30) for _ in range(2))
+    FencedLock(zk, "a").acquire().release()
+    backup = server.back_up()
+    lose_race_for_epoch(zk, "/zkfence")
+    server.restore(backup)
+    for client in (zk, other_zk):
+        FencedLock(client, "b").acquire(timeout=PATIENCE).release()
+    zk.stop(), other_zk.stop()

@@ -1,0 +1,84 @@
+"""What sessions need from any KazooClient beyond its public API. `_compat` checks that these attributes exist."""
+
+from __future__ import annotations
+
+import fcntl
+import termios
+from array import array
+from collections.abc import Callable, Collection
+from contextlib import suppress
+
+from kazoo.client import KazooClient
+from kazoo.protocol.connection import _CONNECTION_DROP
+from kazoo.protocol.states import KazooState
+
+from .._clock import started_at
+
+
+def submit(client: KazooClient, request: object, result: object) -> None:
+    """Queue a request. ``result`` receives the response on the connection's thread."""
+    client._call(request, result)
+
+
+def reconnect(client: KazooClient) -> None:
+    """Drop the connection and resume the session on a new one."""
+    submit(client, _CONNECTION_DROP, client.handler.async_result())
+
+
+def was_stopped(client: KazooClient) -> bool:
+    return client._stopped.is_set()
+
+
+def thread_started_at(client: KazooClient) -> float:
+    """A time before the client's connection thread started; ``-inf`` if it is unknown."""
+    return started_at(client._connection._connection_routine)
+
+
+def watchers_of(client: KazooClient, path: str) -> Collection[object]:
+    """The data watches on a server path whose event has not been read yet."""
+    return client._data_watchers.get(path, ())
+
+
+def any_watched_path(client: KazooClient) -> str | None:
+    with suppress(RuntimeError):  # the connection's thread has changed the table
+        return next(iter(client._data_watchers), None)
+    return None
+
+
+def xid_listener(client: KazooClient) -> Callable[[str], None]:
+    """A state listener that continues request numbers across connections, although kazoo restarts them for each one.
+
+    A server matches a commit to a pending write by session and number. A write from the previous connection may be
+    committed late, and a create would then return another node's path.
+    """
+    last = 0
+
+    def on_state_change(state: str) -> None:
+        nonlocal last
+        if state == KazooState.CONNECTED:  # nothing has been sent yet
+            client._connection._xid = last
+        else:
+            last = client._connection._xid or 0
+
+    return on_state_change
+
+
+def nudge(client: KazooClient) -> None:
+    """Make the client check its queue.
+
+    kazoo wakes its connection with one byte per request. A Ctrl-C between the request and the byte would leave the
+    client permanently one request behind. An extra byte is harmless.
+    """
+    socket = client._connection._write_sock
+    if socket is not None:
+        socket.send(b"\0")
+
+
+def unread_wakeups(client: KazooClient) -> int:
+    """How many of those bytes a plain client has not read yet. At about 270, the next request would block."""
+    socket = client._connection._read_sock
+    unread = array("i", [0])
+    if socket is not None:
+        with suppress(OSError, ValueError):  # it is being closed
+            fcntl.ioctl(socket, termios.FIONREAD, unread)
+    return unread[0]
