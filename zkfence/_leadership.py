@@ -45,8 +45,9 @@ class Term(TermBase[Grant]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
+        is_loss = self._is_loss(error)
         self.grant.release()
-        return self._is_loss(error)
+        return is_loss
 
 
 class Leadership(LeadershipBase):

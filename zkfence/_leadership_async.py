@@ -73,10 +73,9 @@ class Term(TermBase[Grant]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
         try:
-            was_cancelled = await self._block.__aexit__(kind, error, trace)
+            return bool(await self._block.__aexit__(kind, error, trace)) or self._is_loss(error)
         finally:
             await self.grant.release()
-        return bool(was_cancelled) or self._is_loss(error)
 
 
 class Leadership(LeadershipBase):

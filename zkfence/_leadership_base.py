@@ -57,14 +57,15 @@ class TermBase(Generic[G]):
         return self._is_over
 
     def _is_loss(self, error: BaseException | None) -> bool:
-        """Whether an error says no more than that another one leads."""
+        """Whether an error only reports the loss of this term's grant. Call it before the release."""
         match error:
             case BaseExceptionGroup():  # of a TaskGroup
                 return all(map(self._is_loss, error.exceptions))
             case LockLost():
-                lost = error.lock_name == self.grant.lock_name
-            case StaleToken(stamp=Stamp(token=token)):  # an error that Celery has rebuilt has no stamp
-                lost = token == self.grant.token
+                # Names repeat across namespaces, so the grant must be lost too.
+                lost = error.lock_name == self.grant.lock_name and not self.grant.remaining()
+            case StaleToken(stamp=Stamp(holder=holder)):  # an error that Celery has rebuilt has no stamp
+                lost = holder == self.grant.holder  # not the token, which another lock may have issued too
             case _:
                 return False
         if lost:

@@ -16,7 +16,7 @@ import zkfence
 from tests.tools.waiting import PATIENCE, eventually
 from zkfence import FencedLock, Leadership, LockLost, NotConnected, Token
 from zkfence.testing import LocalEnsemble
-from zkfence_receivers import MemoryReceiver
+from zkfence_receivers import MemoryReceiver, StaleToken
 
 from .conftest import Background, Nodes
 
@@ -101,6 +101,30 @@ def test_errors_of_the_work_leave_the_loop_and_the_lock(lock: FencedLock, other:
     for _ in Leadership(lock):  # without a block of its own
         break
     assert other.holder() is None
+
+
+@pytest.mark.parametrize("expected", [StaleToken, LockLost])
+def test_errors_of_another_lock_with_the_same_name_and_token_propagate(zk, lock, zkfence_namespace, expected):
+    namesake, store = FencedLock(zk, "a", namespace=f"{zkfence_namespace}-other"), MemoryReceiver()
+
+    def lead():
+        leadership = Leadership(lock)
+        for term in leadership:
+            leadership.stop()
+            with term as leader, namesake as grant:
+                assert grant.token == leader.token
+                if expected is LockLost:
+                    zk.delete(grant.path)
+                    assert grant.lost.wait(PATIENCE)
+                    grant.check()
+                late = store.claim("r", grant.delegate())
+                grant.release()
+                with namesake as successor:
+                    store.claim("r", successor)
+                late.write(b"late")
+
+    with pytest.raises(expected):
+        lead()
 
 
 def test_an_error_that_will_not_go_away_ends_the_loop(lock: FencedLock, zk: zkfence.Client) -> None:
