@@ -9,9 +9,10 @@ import random
 import socket
 import threading
 import time
-from collections.abc import Sequence
-from functools import lru_cache, partial
-from typing import Any, ClassVar, Final, Self
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial, wraps
+from inspect import unwrap
+from typing import Any, ClassVar, Final, TypeVar, cast
 from urllib.parse import parse_qs
 
 from kazoo.client import KazooClient
@@ -20,6 +21,7 @@ from kazoo.security import ACL
 
 from zkfence_receivers import _listeners
 from zkfence_receivers._durations import Duration, seconds
+from zkfence_receivers._settings_text import boolean
 from zkfence_receivers.words import Mode, check_name
 
 from ._arguments import OF_OTHER_LOCKS, arguments_of, check_arguments
@@ -50,6 +52,8 @@ _HANDOFF: Final = b'"%s":1,' % HANDOFF.encode()
 _RECENT_ACLS: Final = 16
 _layout_of: Final = lru_cache(maxsize=64)(Layout)
 
+F = TypeVar("F", bound=Callable[..., None])
+
 NO_ANSWER: Final = "ZooKeeper did not respond within the session timeout; check that the ensemble is running"
 
 
@@ -65,6 +69,18 @@ def fresh_id() -> str:
     return os.urandom(16).hex()
 
 
+def _explains_unknown_arguments(init: F) -> F:
+    """Python's own message would name a private base class, and give no advice."""
+
+    @wraps(init)
+    def checked(self: object, *arguments: object, **options: object) -> None:
+        if options:
+            check_arguments(f"{type(self).__name__}()", options, arguments_of(init), OF_OTHER_LOCKS)
+        init(self, *arguments, **options)
+
+    return cast(F, checked)
+
+
 class LockBase:
     """One lock: its name, namespace and options. What is known about it is in the session's cache."""
 
@@ -74,12 +90,6 @@ class LockBase:
     )  # fmt: skip
 
     _ceiling: int = CEILING  # lower in tests of the roll
-
-    def __new__(cls, *_: object, **options: object) -> Self:
-        """Python's own message for a wrong name would speak of a class that nobody knows."""
-        if options and cls.__init__.__module__ == __name__:  # and not that of a subclass with others
-            check_arguments(f"{cls.__name__}()", options, arguments_of(cls.__init__), OF_OTHER_LOCKS)
-        return super().__new__(cls)
 
     def __init__(
         self,
@@ -100,8 +110,8 @@ class LockBase:
         self._layout = _layout_of(namespace_of(client, namespace))
         self._kind = kind
         self._acl: AclSource = acl or self._session.inherited_acl(self._layout)
-        self._raises_if_lost = raise_if_lost
-        self._reentrant = reentrant
+        self._raises_if_lost = boolean(raise_if_lost, "raise_if_lost")
+        self._reentrant = boolean(reentrant, "reentrant")
         self._entered: dict[object, list[object]] | None = None  # a `with` releases what its owner was granted
         self.name: Final[str] = check_name(name, "lock")
         self._lock_path = self._layout.lock(name)
@@ -246,6 +256,7 @@ class PlainBase(LockBase):
 
     _of_kind: ClassVar[Kind]
 
+    @_explains_unknown_arguments
     def __init__(
         self,
         client: KazooClient,
@@ -284,12 +295,13 @@ class PlainBase(LockBase):
             session_timeout=session_timeout,
         )
 
-    __init__.__qualname__ = "FencedLock"  # in Python's message about a missing argument, or one too many
+    unwrap(__init__).__qualname__ = "FencedLock"  # in Python's message about a missing argument, or one too many
 
 
 class SemaphoreBase(LockBase):
     """A lock with several slots."""
 
+    @_explains_unknown_arguments
     def __init__(
         self,
         client: KazooClient,
@@ -319,7 +331,7 @@ class SemaphoreBase(LockBase):
         self.permits = permits
         self._last_slot: int | None = None
 
-    __init__.__qualname__ = "FencedSemaphore"
+    unwrap(__init__).__qualname__ = "FencedSemaphore"
 
     def _begin(self, *, wait: bool) -> SlotAcquisition:
         guid = fresh_id()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 from importlib import import_module
 from pathlib import Path
@@ -17,3 +18,11 @@ def test_the_reference_has_every_public_name(page: Path) -> None:
     module = import_module(re.findall(r"automodule:: (\S+)", text)[0])
 
     assert [name for name in module.__all__ if not re.search(rf"\b{name}\b", text)] == []
+
+
+@pytest.mark.parametrize("module", ["zkfence", "zkfence.aio"])
+@pytest.mark.parametrize("name", ["FencedLock", "FencedWriteLock", "FencedReadLock", "FencedSemaphore"])
+def test_locks_show_their_real_signature(module: str, name: str) -> None:
+    lock = getattr(import_module(module), name)
+    assert lock.__new__ is object.__new__, "Sphinx and editors would show its signature instead"
+    assert list(inspect.signature(lock).parameters)[:2] == ["client", "name"]
