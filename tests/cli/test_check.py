@@ -245,6 +245,15 @@ def test_a_session_that_cannot_outlast_a_hung_leader_is_a_warning():
     assert short.findings["failover"]["status"] == "warning"
     assert "at least 30 s" in short.says("failover")
     assert long.findings["failover"]["status"] == "ok"
+    assert "tick" not in short.findings
+
+
+def test_a_tick_that_breaks_the_lease_is_a_warning():
+    with LocalEnsemble(durable=False, tick_time=7, config={"minSessionTimeout": 1000}) as ensemble:
+        for session_timeout, limit in ((10, 5000), (30, 6000)):
+            found = check("--zk", ensemble.hosts, f"--session-timeout={session_timeout}")
+            assert found.findings["tick"]["status"] == "warning"
+            assert f"tickTime to {limit} or less" in found.says("tick")
 
 
 @pytest.mark.parametrize("source", ["configured", "inherited"])

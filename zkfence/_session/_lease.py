@@ -13,8 +13,9 @@ from typing import Final, NamedTuple
 
 from .._clock import now
 
-__all__ = ["BEAT_SHARE", "Lease", "now", "warm_up"]
+__all__ = ["BEAT_SHARE", "Lease", "longest_tick", "now", "warm_up"]
 
+_LONGEST_TICK: Final = 6.0
 _ROUND: Final = 3.3  # seconds: half of the longest tickTime, and a leader that asks a bit late
 _ROUND_SHARE: Final = 0.275  # of the session timeout, which is two ticks at least: the same
 BEAT_SHARE: Final = 1 / 6
@@ -96,6 +97,11 @@ class Lease:
 def warm_up(timeout: float) -> float:
     """How long a session with an unknown history needs until a write can prove it: a first touch, then a round."""
     return timeout * BEAT_SHARE / 2 + _round(timeout)
+
+
+def longest_tick(timeout: float) -> float:
+    """The longest ``tickTime`` for which the lease is valid, in seconds."""
+    return min(_LONGEST_TICK, timeout / 2)
 
 
 def _round(timeout: float) -> float:

@@ -23,6 +23,7 @@ from ..._core._repair import survey
 from ..._errors import AccessDenied, LockError, MissingChroot
 from ..._session._driver import DeadlinePassed, Driver
 from ..._session._inherited_acl import with_acl
+from ..._session._lease import longest_tick
 from ..._session._session import Session
 from ._access import judge_access
 from ._finding import FORBIDDEN, Finding, Status
@@ -48,6 +49,7 @@ def look_as_worker(
     try:
         with open_client(replace(config, hosts=serving, connect_timeout=left())) as client:
             yield _judge_timeout(client, config.session_timeout, servers)
+            yield from _judge_tick(Session.of(client).session_timeout, servers)
             yield from _judge_failover(Session.of(client).session_timeout, servers)
             yield _judge_connections(servers)
             session = Session.of(client)
@@ -90,6 +92,20 @@ def _judge_timeout(client: Client, wish: float, servers: Sequence[Server]) -> Fi
         f"timeout {granted:g} s instead of the requested {wish:g} s{allowed}",
         "Request a timeout that the servers allow, or change their minSessionTimeout and maxSessionTimeout (zoo.cfg)",
     )
+
+
+def _judge_tick(session_timeout: float, servers: Sequence[Server]) -> Iterator[Finding]:
+    """Nothing if the tick meets the lease's assumptions."""
+    ticks = [int(server.settings["tickTime"]) / 1000 for server in servers if "tickTime" in server.settings]
+    limit = longest_tick(session_timeout)
+    if ticks and max(ticks) > limit:
+        yield Finding(
+            "tick",
+            Status.WARNING,
+            f"a tick of {max(ticks):g} s is too long for sessions of {session_timeout:g} s: a holder may learn of a "
+            "lost lock only after its successor has started",
+            f"Set tickTime to {limit * 1000:.0f} or less in zoo.cfg: at most 6 s, and half the session timeout",
+        )
 
 
 def _judge_failover(session_timeout: float, servers: Sequence[Server]) -> Iterator[Finding]:
