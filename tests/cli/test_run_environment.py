@@ -62,14 +62,21 @@ def test_a_standby_feeds_the_watchdog_and_every_restart_gets_the_socket(zkfence_
                 process.terminate()
 
 
+_HUNG = """
+import os, select
+def pinged(seconds):
+    return select.select([0], [], [], seconds)[0] and os.read(0, 64)
+while pinged(0):
+    pass
+assert not (pinged(0.3) and pinged(0.3))  # one may have been in flight when the command started
+"""
+
+
 def test_a_hung_command_is_not_hidden_from_the_watchdog(zkfence_memory, tmp_path) -> None:
-    # The command discards the earlier pings, and fails if one arrives in the next fifty intervals.
-    hung = "import select, sys, os, time\ntime.sleep(0.1)\nwhile select.select([0], [], [], 0)[0]: os.read(0, 64)\n"
-    hung += "sys.exit(bool(select.select([0], [], [], 0.5)[0]))"
     variables = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "40000"}
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(variables["NOTIFY_SOCKET"])
-        run = [ZKFENCE, "run", "job", "--zk", zkfence_memory.hosts, "--", sys.executable, "-c", hung]
+        run = [ZKFENCE, "run", "job", "--zk", zkfence_memory.hosts, "--", sys.executable, "-c", _HUNG]
         subprocess.run(run, stdin=manager, env=os.environ | variables, timeout=PATIENCE, check=True)
 
 
