@@ -26,6 +26,11 @@ def is_configured(each: griffe.Breakage) -> bool:
     )
 
 
+def is_argument_check(each: griffe.Breakage) -> bool:
+    """The locks' ``__new__`` only checked argument names. `test_interface` compares their real arguments."""
+    return each.kind is griffe.BreakageKind.OBJECT_REMOVED and each.obj.name == "__new__"
+
+
 def load(top: Path) -> dict[str, griffe.Module]:
     loader = griffe.GriffeLoader(search_paths=[top, top / "receivers"], allow_inspection=False)
     # Without the last word it takes a folder of that name where pytest was started, which is today's.
@@ -42,5 +47,5 @@ def told(each: griffe.Breakage) -> str:
 def test_every_signature_takes_what_it_took(release: str, tmp_path: Path) -> None:
     before, now = load(sources_of(release, tmp_path)), load(TOP)
     breaks = [each for package in PACKAGES for each in griffe.find_breaking_changes(before[package], now[package])]
-    changed = sorted({told(each) for each in breaks if not is_configured(each)})
+    changed = sorted({told(each) for each in breaks if not is_configured(each) and not is_argument_check(each)})
     assert not changed, "\n".join(changed)
