@@ -13,12 +13,14 @@ import zkfence
 from tests.tools.proxy import CREATE2, Proxy, of
 from tests.tools.waiting import PATIENCE, Stopwatch, eventually
 from zkfence import FencedLock
+from zkfence._client._compat import incompatibilities
 from zkfence._clock import now, started_at
 from zkfence._core._operations import Backoff
 from zkfence._session import _session
 from zkfence._session._session import Session
 
 TIMEOUT = 4.0
+own_loop_only = pytest.mark.skipif(bool(incompatibilities()), reason="the fallback loop reports no responses")
 
 
 def waited_for_proof(faults):
@@ -46,6 +48,7 @@ def test_a_free_lock_is_granted_immediately_after_a_time_without_writes(
             assert not waited_for_proof(faults) or watch.held_up > TIMEOUT / 10, lock.name
 
 
+@own_loop_only
 def test_a_response_is_dated_by_its_own_request(zkfence_ensemble, zkfence_namespace):
     with Proxy(zkfence_ensemble.hosts) as proxy, zkfence.connect(proxy.address, session_timeout=30.0) as client:
         client.exists(zkfence_namespace, watch=lambda event: None)
@@ -63,6 +66,7 @@ def test_a_response_is_dated_by_its_own_request(zkfence_ensemble, zkfence_namesp
         assert began <= reported[0] <= between <= reported[1]
 
 
+@own_loop_only
 def test_a_watch_event_is_not_a_response():
     client, reported = zkfence.Client("127.0.0.1:1"), []
     client._observe(reported.append, lambda: False)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import signal
 import subprocess
 import sys
@@ -47,10 +48,10 @@ class Worker:
         self._process.send_signal(signum)
 
     def ends(self, status: int) -> str:
-        """Its stderr."""
+        """Its stderr, without the warning of `make test-fallback`."""
         _, errors = self._process.communicate(timeout=SOON)
         assert self._process.returncode == status, errors
-        return errors
+        return re.sub(r"untested kazoo version.*\n", "", errors)
 
     def kill(self) -> None:
         self._process.kill()

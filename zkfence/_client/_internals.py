@@ -66,12 +66,12 @@ def xid_listener(client: KazooClient) -> Callable[[str], None]:
 def nudge(client: KazooClient) -> None:
     """Make the client check its queue.
 
-    kazoo wakes its connection with one byte per request. A Ctrl-C between the request and the byte would leave the
-    client permanently one request behind. An extra byte is harmless.
+    kazoo wakes its connection with one byte per request. A Ctrl-C between the requests and their bytes would leave
+    the client permanently behind. Extra bytes are harmless.
     """
     socket = client._connection._write_sock
     if socket is not None:
-        socket.send(b"\0")
+        socket.send(b"\0" * max(len(client._queue), 1))
 
 
 def unread_wakeups(client: KazooClient) -> int:
