@@ -22,7 +22,6 @@ from zkfence import FencedLock, FencedReadLock, FencedSemaphore, LockCancelled, 
 from zkfence._core._layout import load_watermark
 from zkfence._core._operations import (
     Batch,
-    Create,
     Effect,
     Multi,
     Operation,

@@ -97,10 +97,11 @@ def test_an_interrupt_after_the_request_was_queued_does_not_hold_up_the_later_on
 ) -> None:
     lock.acquire().release()
 
-    def queue_without_waking(calls: Sequence[tuple[object, object]]) -> None:
+    def queue_without_waking(calls: Sequence[tuple[object, object]]) -> bool:
+        if threading.current_thread() is not threading.main_thread():  # others hear of no signal
+            return zkfence.Client.call_all(zk, calls)
         zk._queue.extend(calls)
-        if threading.current_thread() is threading.main_thread():  # others hear of no signal
-            raise KeyboardInterrupt
+        raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
         patch.setattr(zk, "call_all", queue_without_waking)
