@@ -39,7 +39,8 @@ def test_an_older_client_hears_from_the_gateway_what_it_heard(said: dict[str, An
     with wire.serving(gateway(MemoryReceiver(), key=wire.KEY)) as url:
         for exchange in said["exchanges"] + said["by_hand"]:
             response = wire.ask(url, exchange["request"])
-            response["headers"].pop("fencing-max-bytes", None)  # added in 0.2.0; older clients ignore it
+            if "fencing-max-bytes" not in exchange["answer"]["headers"]:  # added in 0.2.0; older clients ignore it
+                response["headers"].pop("fencing-max-bytes", None)
             assert without_advice(response) == without_advice(exchange["answer"])
 
 

@@ -252,7 +252,8 @@ class MySQL:
 
     def make(self) -> None:
         with contextlib.closing(self._server.connect(autocommit=True)) as connection, connection.cursor() as cursor:
-            cursor.execute(f"CREATE OR REPLACE DATABASE {self._NAME}")
+            cursor.execute(f"DROP DATABASE IF EXISTS {self._NAME}")
+            cursor.execute(f"CREATE DATABASE {self._NAME}")
 
     @contextlib.contextmanager
     def _cursor(self) -> Iterator[Any]:
