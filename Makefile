@@ -2,7 +2,7 @@
 
 .DEFAULT_GOAL := help
 .SUFFIXES:
-.PHONY: help setup test-setup demo test test-lowest lint long simulate exhaust mutants campaign soak bounds kill-stores power-loss bench-locks bench-receivers bench-large-data bench-scale docs wheel wheel-check constraints clean distclean
+.PHONY: help setup test-setup demo test test-current test-fallback test-lowest lint long simulate exhaust mutants campaign soak bounds kill-stores power-loss bench-locks bench-receivers bench-large-data bench-scale docs wheel wheel-check constraints clean distclean
 
 BIN := .venv/bin
 # Most tests wait for servers most of the time. A file stays in one process, which has servers of its own.
@@ -11,6 +11,13 @@ PARALLEL := --numprocesses 4 --dist loadfile --no-loadscope-reorder
 SEEDS ?= 20000
 MINUTES ?= 10
 TESTS ?= tests/receivers
+# The tests that use ZooKeeper, Redis, Valkey, PostgreSQL or MySQL. Galera needs MariaDB.
+CURRENT_TESTS := tests/current/check_versions.py tests/client tests/locks tests/locks_async tests/session \
+	$(addprefix tests/cli/test_,check.py locks.py redis.py repair.py store_health.py stores.py) \
+	$(addprefix tests/compat/test_,mixed_workers.py stores.py wire.py zookeeper.py) \
+	$(addprefix tests/receivers/,mysql orm outbox postgres redis test_renewed_secrets.py test_sql_timeouts.py test_urls.py) \
+	$(addprefix tests/testing/test_,ensemble.py mariadb.py postgres.py redis.py) tests/deployment \
+	--ignore tests/receivers/mysql/test_galera.py -k 'not sqlite'
 # Taken from the command line only: other tools set PYTHON in the environment.
 export PYTHON :=
 # Compiled modules are kept, whatever the environment says: the tests start hundreds of processes that import them.
@@ -35,6 +42,16 @@ test: test-setup ## Run the linters and all tests except those marked long
 	@$(MAKE) --no-print-directory --jobs 2 lint build/zookeeper.jsa build/collected
 	JDK_JAVA_OPTIONS='-XX:SharedArchiveFile="$(CURDIR)/build/zookeeper.jsa"' $(BIN)/python -m pytest $(PARALLEL) $(ARGS)
 
+test-current: test-setup ## Run the lock, receiver and ORM tests on the newest servers (needs micromamba and Debian)
+	@mkdir -p build
+	@scripts/current-servers.sh >build/current-servers.env
+	@. build/current-servers.env && $(MAKE) --no-print-directory build/current-zookeeper.jsa
+	. build/current-servers.env && JDK_JAVA_OPTIONS='-XX:SharedArchiveFile="$(CURDIR)/build/current-zookeeper.jsa"' \
+		$(BIN)/python -m pytest $(PARALLEL) $(CURRENT_TESTS) $(ARGS)
+
+test-fallback: test-setup ## Run the lock tests as if kazoo had an unknown version
+	PYTHONPATH=tests/tools/next_kazoo $(BIN)/python -m pytest $(PARALLEL) tests/locks tests/locks_async tests/session $(ARGS)
+
 # Old releases use deprecated parts of their own dependencies.
 test-lowest: test-setup build/uv/bin/uv ## Run TESTS=tests/receivers with the lowest allowed dependency versions (needs the network)
 	scripts/lowest.sh
@@ -51,10 +68,11 @@ build/collected: | test-setup
 	@$(BIN)/python -m pytest --collect-only --quiet >$@ 2>&1 || true
 
 # ZooKeeper's classes as Java has them in memory: the tests start a hundred servers, each of them a third faster.
-build/zookeeper.jsa: | test-setup
+build/zookeeper.jsa build/current-zookeeper.jsa: | test-setup
 	@$(BIN)/python -c 'from zkfence.testing import LocalEnsemble as Servers; \
 		servers = Servers(3, jvm_options=["-XX:ArchiveClassesAtExit=$(CURDIR)/$@"]); \
 		servers.start(); servers.stop(); servers.close()'
+build/current-zookeeper.jsa: scripts/current-servers.sh
 
 lint: setup ## Run ruff, mypy and the import contracts
 	$(BIN)/ruff check .

@@ -166,7 +166,8 @@ def test_a_mysql_user_without_a_privilege_or_a_read_only_server(zkfence_mariadb:
     url = f"mysql://probe:pw@127.0.0.1:{zkfence_mariadb.port}/probed"
     with zkfence_mariadb.connect() as connection, connection.cursor() as admin:
         admin.execute("CREATE DATABASE probed")
-        admin.execute("GRANT ALL ON probed.* TO probe IDENTIFIED BY 'pw'")
+        admin.execute("CREATE USER probe IDENTIFIED BY 'pw'")
+        admin.execute("GRANT ALL ON probed.* TO probe")
         assert "migrat" in failure("check", url)
         with MySQLReceiver(url) as store:
             store.migrate()

@@ -1,0 +1,119 @@
+#!/bin/sh
+# Installs the servers of `make test-current` in a directory of their own, and prints the variables that select them:
+#
+#     eval "$(scripts/current-servers.sh)"
+#
+# The system's packages are not changed, and root is not needed. A second run needs no network.
+set -eu
+
+# tests/current checks that these versions are the ones under test, and that docs/deploy.md lists them.
+redis=8.8.0
+valkey=9.1.0
+postgres=18.6
+mysql=9.6.0
+zookeeper=3.9.3
+zookeeper_suite=trixie # Debian 13
+
+# Not in the clone: PostgreSQL and MySQL do not run as root, and their user may not be able to enter root's home.
+servers=${ZKFENCE_CURRENT_SERVERS:-/var/tmp/zkfence-servers-$(id -u)}
+keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+
+say() {
+    printf 'set-up: %s\n' "$*" >&2
+}
+
+die() {
+    say "$*"
+    exit 1
+}
+
+# require PROGRAM ADVICE
+require() {
+    command -v "$1" >/dev/null || die "make test-current needs $1, which is not on the PATH. $2"
+}
+
+# install NAME COMMAND...: runs COMMAND, which fills $target, unless an earlier run has finished that.
+install() {
+    target=$servers/$1
+    [ ! -e "$target/installed" ] || return 0
+    say "installing $target"
+    shift
+    for _ in 1 2 3; do # downloads fail now and then
+        rm -rf "$target"
+        if ("$@") >"$servers/log" 2>&1 </dev/null; then
+            : >"$target/installed"
+            return
+        fi
+    done
+    tail -n 20 "$servers/log" >&2
+    die "this step failed; the full output is in $servers/log"
+}
+
+# Each has an environment of its own, since Valkey also installs a program named redis-server.
+from_conda_forge() {
+    require micromamba 'Install it as described in the Mamba documentation, then run this command again'
+    micromamba create --quiet --yes --prefix "$target" --override-channels --channel conda-forge "$1"
+}
+
+# Unpacks ZooKeeper's jars and those it depends on, including Jetty for its admin server. apt uses the system's mirror
+# and settings, and verifies the signatures, but keeps its state in $target.
+from_debian() {
+    require apt-get 'It takes ZooKeeper from Debian, so run it on Debian 12 or later'
+    # shellcheck disable=SC2016  # apt expands this
+    mirror=$(apt-get indextargets --no-release-info --format '$(RELEASE) $(REPO_URI)' |
+        awk '$1 ~ /^(bookworm|trixie|forky|sid|stable|testing)$/ { print $2; exit }')
+    [ -n "$mirror" ] || die "apt's sources have no Debian mirror; run this on Debian 12 or later"
+    mkdir -p "$target/apt/lists/partial" && cd "$target/apt" || return
+    echo "deb [signed-by=$keyring] $mirror $zookeeper_suite main" >sources.list
+    cat >apt.conf <<END
+Dir::Etc::SourceList "$PWD/sources.list";
+Dir::Etc::SourceParts "-";
+Dir::State::Lists "$PWD/lists";
+Dir::State::status "/dev/null";
+Dir::Cache "$PWD";
+Acquire::Languages "none";
+#clear APT::Update;
+END
+    apt-get -c apt.conf update --error-on=any || return
+    # Debian's revision is not pinned, because a mirror has only the latest one.
+    packages=$(apt-get -c apt.conf install --simulate --no-install-recommends "libzookeeper-java=$zookeeper-*" |
+        awk '$1 == "Inst" && $2 ~ /^lib.*-java$/ { print $2 }')
+    [ -n "$packages" ] || die "Debian $zookeeper_suite no longer has ZooKeeper $zookeeper; update the version in $0"
+    # shellcheck disable=SC2086  # a list of words
+    apt-get -c apt.conf download $packages || return
+    for package in *.deb; do
+        dpkg-deb --extract "$package" "$target" || return
+    done
+    rm -rf "$target/apt"
+}
+
+umask 022
+mkdir -p "$servers"
+[ -O "$servers" ] && [ ! -L "$servers" ] || die "$servers is not your directory; set ZKFENCE_CURRENT_SERVERS to another one"
+if command -v flock >/dev/null; then # clones share the directory
+    exec 9>"$servers/lock"
+    flock 9
+fi
+
+install "redis-$redis" from_conda_forge "redis-server==$redis"
+install "valkey-$valkey" from_conda_forge "valkey-server==$valkey"
+install "postgres-$postgres" from_conda_forge "postgresql==$postgres"
+install "mysql-$mysql" from_conda_forge "mysql-server==$mysql"
+install "zookeeper-$zookeeper" from_debian
+
+# The manifest of zookeeper.jar names the system's jars, which may belong to another ZooKeeper, so it comes last.
+jars=$servers/zookeeper-$zookeeper/usr/share/java
+classpath=
+for name in zookeeper-jute slf4j-api slf4j-simple commons-cli commons-io metrics-core snappy-java servlet-api \
+    jackson-annotations jackson-core jackson-databind jetty9-http jetty9-io jetty9-security jetty9-server jetty9-servlet \
+    jetty9-util netty-buffer netty-codec netty-common netty-handler netty-resolver netty-transport \
+    netty-transport-native-epoll netty-transport-native-unix-common zookeeper; do
+    classpath=${classpath:+$classpath:}$jars/$name.jar
+done
+cat <<END
+export ZKFENCE_REDIS_SERVER='$servers/redis-$redis/bin/redis-server'
+export ZKFENCE_VALKEY_SERVER='$servers/valkey-$valkey/bin/valkey-server'
+export ZKFENCE_POSTGRES_BIN='$servers/postgres-$postgres/bin'
+export ZKFENCE_MARIADB_BIN='$servers/mysql-$mysql/bin/mysqld'
+export ZKFENCE_ZOOKEEPER_CLASSPATH='$classpath'
+END

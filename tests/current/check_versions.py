@@ -1,0 +1,43 @@
+"""The servers of `make test-current` are the ones that docs/deploy.md lists. Only that target collects this file."""
+
+import re
+import socket
+
+from tests.receivers.redis.tools.wire import valkey
+from tests.tools.pages import ROOT
+from zkfence.testing import LocalRedis
+from zkfence.testing._installation import find_installation
+
+
+def documented(server):
+    page = (ROOT / "docs" / "deploy.md").read_text()
+    [version] = re.findall(rf"^\| {server} \|.*\| ([\d.]+) \|$", page, re.MULTILINE)
+    return version
+
+
+def test_zookeeper(zkfence_ensemble):
+    host, port = zkfence_ensemble.hosts.split(":")
+    with socket.create_connection((host, int(port))) as connection, connection.makefile() as response:
+        connection.sendall(b"srvr")
+        assert response.readline().startswith(f"Zookeeper version: {documented('ZooKeeper')}-")
+    assert "jetty" in find_installation().classpath, "the tests of online restore would be skipped"
+
+
+def test_redis(zkfence_redis):
+    with zkfence_redis.client() as client:
+        assert client.info("server")["redis_version"] == documented("Redis")
+
+
+def test_valkey():
+    with LocalRedis(executable=valkey()) as server, server.client() as client:
+        assert client.info("server")["valkey_version"] == documented("Valkey")
+
+
+def test_postgres(zkfence_postgres):
+    with zkfence_postgres.connect() as connection:
+        assert connection.info.parameter_status("server_version") == documented("PostgreSQL")
+
+
+def test_mysql(zkfence_mariadb):
+    with zkfence_mariadb.connect() as connection:
+        assert connection.get_server_info() == documented("MySQL")
