@@ -210,7 +210,7 @@ def connections_of(given: Given | Renewable[str]) -> Connections:
         with _making:
             return _single.setdefault(id(given), SingleConnection(given))
     if isinstance(given, str | Renewable):  # Renewable: a store URL with password_file
-        conninfo = given if isinstance(given, Renewable) else lambda: given
+        conninfo: Callable[[], str] = given if isinstance(given, Renewable) else lambda: given
         check_conninfo(conninfo())
         return OwnConnections(conninfo)
     kind = f"{type(given).__module__}.{type(given).__qualname__}"

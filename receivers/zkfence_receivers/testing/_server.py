@@ -181,7 +181,7 @@ class UnprivilegedServer(LocalServer):
         done = subprocess.run(command, cwd=self.folder, capture_output=True, check=False, text=True, **options)
         if done.returncode:
             raise ServerFailed(f"{Path(command[0]).name} has failed", done.stdout + done.stderr)
-        return done.stdout
+        return str(done.stdout)
 
 
 def find_binary(name: str, asked: str | os.PathLike[str] | None, folders: list[Path], advice: str) -> str:
