@@ -13,6 +13,7 @@ import trustme
 from cryptography.hazmat.primitives.serialization import (
     BestAvailableEncryption,
 )
+from kazoo.protocol.connection import _CONNECTION_DROP
 from typer.testing import CliRunner
 
 import zkfence
@@ -20,7 +21,6 @@ from tests.tools.certificates import key_of
 from tests.tools.waiting import eventually, raised
 from zkfence import NotConnected
 from zkfence._client import _server_search
-from zkfence._client._internals import reconnect
 from zkfence._client._tls import tls_context
 from zkfence.cli._app import app
 from zkfence.testing import LocalEnsemble
@@ -108,13 +108,13 @@ def test_a_reconnect_uses_the_renewed_certificate_and_reports_why_it_fails(secur
         client.add_listener(states.append)
 
         certfile.write_bytes(valid[:100])  # a renewal in progress
-        reconnect(client)
+        client._call(_CONNECTION_DROP, None)
         eventually(lambda: states == ["SUSPENDED", "CONNECTED"], "it reconnects with the previous certificate")
         assert "cannot reload the ZooKeeper credentials" in caplog.text
 
         certfile.write_bytes(valid)
         cafile.write_bytes((secured.folder / "stranger.pem").read_bytes())
-        reconnect(client)
+        client._call(_CONNECTION_DROP, None)
         eventually(lambda: "certificate verify failed" in caplog.text, "the cause is logged")
         assert not client.connected
 

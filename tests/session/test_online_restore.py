@@ -3,59 +3,49 @@
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from typing import NamedTuple
 
 import pytest
-from kazoo.client import KazooClient
+from kazoo.protocol.serialization import int_struct, write_string
 from kazoo.security import OPEN_ACL_UNSAFE, make_digest_acl
 
 import zkfence
 from tests.tools.shared_epoch import lose_race_for_epoch
 from tests.tools.waiting import PATIENCE, eventually
 from zkfence import FencedLock
-from zkfence._session import _session
-from zkfence._session._watch_check import _CheckWatches
 from zkfence.testing import LocalEnsemble
 from zkfence.testing._installation import find_installation
 from zkfence_receivers.testing._server import free_ports
-
-REMOVE_WATCHES = 18
-
-
-@pytest.fixture
-def no_watch_check(monkeypatch):
-    """The time before a client's next check, made indefinitely long."""
-    monkeypatch.setattr(_session, "WatchCheck", lambda client: None)
 
 
 @pytest.fixture
 def clients():
     with ExitStack() as stack:
-
-        def connect(hosts, *, plain=False, timeout=6):
-            if not plain:
-                return stack.enter_context(zkfence.connect(hosts, session_timeout=timeout))
-            client = KazooClient(hosts, timeout=timeout)
-            stack.callback(client.close)
-            stack.callback(client.stop)
-            client.start()
-            return client
-
-        yield connect
+        yield lambda hosts, timeout=4: stack.enter_context(zkfence.connect(hosts, session_timeout=timeout))
 
 
 # --- emulated, on any server ------------------------------------------------------------------------------------
 
 
+class RemoveWatches(NamedTuple):
+    path: str
+    type: int = 18
+
+    def serialize(self):
+        return write_string(self.path) + int_struct.pack(2)  # data watches
+
+    def deserialize(self, data, offset):
+        return None
+
+
 def discard_watches(client):
     for path in list(client._data_watchers):
         result = client.handler.async_result()
-        client._call(_CheckWatches(path, REMOVE_WATCHES), result)
+        client._call(RemoveWatches(path), result)
         result.get(timeout=PATIENCE)
 
 
-def test_a_reissued_sequence_number_does_not_imply_a_free_lock(
-    zkfence_ensemble, zkfence_namespace, clients, no_watch_check
-):
+def test_a_reissued_sequence_number_does_not_imply_a_free_lock(zkfence_ensemble, zkfence_namespace, clients):
     zk, other_zk = (clients(zkfence_ensemble.hosts, timeout=30) for _ in range(2))
     lock, other = (FencedLock(each, "a", namespace=zkfence_namespace) for each in (zk, other_zk))
     for _ in range(5):
@@ -67,26 +57,6 @@ def test_a_reissued_sequence_number_does_not_imply_a_free_lock(
         holder.release()
     with holder:
         assert lock.try_acquire() is None
-
-
-@pytest.mark.parametrize("plain", [False, True], ids=["connect", "KazooClient"])
-def test_a_holder_learns_that_its_node_vanished_without_an_event(zkfence_ensemble, zkfence_namespace, clients, plain):
-    zk = clients(zkfence_ensemble.hosts, plain=plain)
-    with FencedLock(zk, "a", namespace=zkfence_namespace) as grant:
-        eventually(lambda: grant.path in zk._data_watchers, "its node is watched")
-        discard_watches(zk)
-        zk.retry(zk.delete, grant.path)
-        assert grant.lost.wait(PATIENCE)
-
-
-def test_intact_watches_cause_no_reconnect(zkfence_ensemble, zkfence_namespace, clients, monkeypatch):
-    monkeypatch.setattr(_session, "_CHECKS", 3000)
-    zk, states, checks = clients(zkfence_ensemble.hosts, timeout=30), [], []
-    monkeypatch.setattr(_session.WatchCheck, "set", lambda self, value: checks.append(value))
-    zk.add_listener(states.append)
-    with FencedLock(zk, "a", namespace=zkfence_namespace):
-        eventually(lambda: len(checks) > 3, "the watches were checked")
-    assert states == []
 
 
 # --- the real command -------------------------------------------------------------------------------------------
@@ -123,6 +93,7 @@ def server():
 
 
 def test_after_a_restore_the_holder_is_notified_and_the_waiter_takes_over(server, clients):
+    """This relies on the server, which expires all sessions from before the restore."""
     zk, other_zk = clients(server.hosts), clients(server.hosts)
     lock, other = FencedLock(zk, "a"), FencedLock(other_zk, "a")
     lock.acquire().release()
@@ -136,17 +107,20 @@ def test_after_a_restore_the_holder_is_notified_and_the_waiter_takes_over(server
     zk.stop(), other_zk.stop()
 
 
-def test_a_node_that_a_restore_brings_back_does_not_block_its_owner(server, clients):
-    zk = clients(server.hosts)
+def test_a_lock_that_was_taken_after_a_restore_is_not_free(server, clients):
+    zk, other_zk = (clients(server.hosts, timeout=30) for _ in range(2))
     lock = FencedLock(zk, "a")
-    with lock:
-        backup = server.back_up()
+    for _ in range(4):
+        lock.acquire().release()
+    backup = server.back_up()
+    lock.acquire().release()
     server.restore(backup)
-    lock.acquire(timeout=PATIENCE).release()
-    zk.stop()
+    with FencedLock(other_zk, "a"):
+        assert lock.try_acquire() is None
+    zk.stop(), other_zk.stop()
 
 
-def test_a_shared_epoch_from_after_the_backup_is_not_used(server, clients, no_watch_check):
+def test_a_shared_epoch_from_after_the_backup_is_not_used(server, clients):
     zk, other_zk = (clients(server.hosts, timeout=30) for _ in range(2))
     FencedLock(zk, "a").acquire().release()
     backup = server.back_up()

@@ -26,6 +26,7 @@ from kazoo.exceptions import (
     ThrottledOpError,
 )
 from kazoo.handlers.threading import KazooTimeoutError
+from kazoo.protocol.connection import _CONNECTION_DROP
 from kazoo.protocol.serialization import SASL, Auth, CloseInstance, Connect, Create, Create2, Sync
 from kazoo.protocol.states import KazooState, KeeperState
 
@@ -35,7 +36,6 @@ from ._connection import Connection, StoppableConnection
 from ._credentials import CredentialReloader
 from ._handler import Handler
 from ._hosts import read_hosts
-from ._internals import reconnect
 from ._result import Result
 from ._session_timeout import Negotiation, follow
 
@@ -212,7 +212,7 @@ class Client(KazooClient):
     def leave_server(self) -> None:
         """Drop the connection to an unresponsive server and fail over, if ``hosts`` has another server."""
         if self._connection.has_choice:
-            reconnect(self)
+            self._call(_CONNECTION_DROP, None)
 
     # --- ending ---------------------------------------------------------------------------------------------------
 
@@ -274,7 +274,7 @@ class Client(KazooClient):
 
 def _refuse(calls: Sequence[tuple[Any, Any]], refusal: Callable[[], Exception]) -> None:
     for _, result in calls:
-        if result is not None and not result.ready():
+        if result is not None and not result.ready():  # nobody waits for the server to be left
             result.set_exception(refusal())
 
 

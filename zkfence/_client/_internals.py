@@ -9,7 +9,6 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 
 from kazoo.client import KazooClient
-from kazoo.protocol.connection import _CONNECTION_DROP
 from kazoo.protocol.states import KazooState
 
 from .._clock import started_at
@@ -18,11 +17,6 @@ from .._clock import started_at
 def submit(client: KazooClient, request: object, result: object) -> None:
     """Queue a request. ``result`` receives the response on the connection's thread."""
     client._call(request, result)
-
-
-def reconnect(client: KazooClient) -> None:
-    """Drop the connection and resume the session on a new one."""
-    submit(client, _CONNECTION_DROP, client.handler.async_result())
 
 
 def was_stopped(client: KazooClient) -> bool:
@@ -37,12 +31,6 @@ def thread_started_at(client: KazooClient) -> float:
 def watchers_of(client: KazooClient, path: str) -> Collection[object]:
     """The data watches on a server path whose event has not been read yet."""
     return client._data_watchers.get(path, ())
-
-
-def any_watched_path(client: KazooClient) -> str | None:
-    with suppress(RuntimeError):  # the connection's thread has changed the table
-        return next(iter(client._data_watchers), None)
-    return None
 
 
 def xid_listener(client: KazooClient) -> Callable[[str], None]:

@@ -29,7 +29,6 @@ from ._inherited_acl import InheritedAcl
 from ._kazoo import Answers, AutoResetEvent, Kazoo, is_closed, is_from_leader, is_ready
 from ._lease import BEAT_SHARE, Lease, warm_up
 from ._node_quota import ContenderKey, NodeQuota
-from ._watch_check import WatchCheck
 
 _log: Final = get_logger()
 _OLDEST_SHARE: Final = 0.65  # of the session timeout: an older touch leaves too little for a grant
@@ -442,7 +441,6 @@ class Heartbeat:
         self._is_resting = False
         self._is_watching = False  # it looks often for those who have just been granted a lock
         self._glances_at = 0.0
-        self._checks_watches_at = session.now() + session.session_timeout / _CHECKS
         self._beats_from = 0.0  # whoever wakes it is about to write something
         self._under_way: tuple[int, float, Answers] | None = None  # over which connection, and since when
         self._runs_by = float("inf")  # unless the process stalls
@@ -510,9 +508,6 @@ class Heartbeat:
                     if self._rest() and self._may_end(now - used_at):
                         self._is_running, self._runs_by = False, float("inf")
                         return
-            if now >= self._checks_watches_at and not self._is_resting and session.ready:
-                self._checks_watches_at = now + session.session_timeout / _CHECKS
-                WatchCheck(session.client)
             if now >= self._due_at():
                 if not self._rest():
                     self._send(_BEAT, session.proved, now)

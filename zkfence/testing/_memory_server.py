@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from kazoo.exceptions import NoNodeError, NoWatcherError, UnimplementedError, ZookeeperError
+from kazoo.exceptions import NoNodeError, UnimplementedError, ZookeeperError
 
 from ._memory_requests import EXISTS, READS, Fields, buffer, text, texts, write
 from ._memory_tree import Event, Node, Transaction, Watch, first_nodes
@@ -21,7 +21,6 @@ _log: Final = logging.getLogger("zkfence.testing")
 _SYNC: Final = 9
 _PING: Final = 11
 _AUTH: Final = 100
-_CHECK_WATCHES: Final = 17
 _GET_EPHEMERALS: Final = 103
 _CLOSE: Final = -11
 _EVENT_XID: Final = -1
@@ -230,10 +229,6 @@ class Connection(asyncio.Protocol):
         if kind == _GET_EPHEMERALS:
             prefix = message.text()
             return texts([path for path in self._server.nodes_of(session) if path.startswith(prefix)])
-        if kind == _CHECK_WATCHES:
-            if (Watch.DATA, message.text()) not in self.watches:
-                raise NoWatcherError
-            return b""
         if kind == _CLOSE:
             self._server.end_session(session)
             return b""
