@@ -60,7 +60,7 @@ def open_url(url: StoreUrl, *, verify: bool = True) -> Receiver:
         if url.kind == "redis":
             from ._redis import connect
 
-            arguments = [connect(url, options, clients)]
+            arguments = [connect(url.address, url.password, options, clients)]
         elif url.kind == "s3":
             bucket, options["prefix"] = url.bucket_and_prefix()
             arguments = [clients.enter_context(closing(_s3_client(options))), bucket]

@@ -22,7 +22,6 @@ from redis.sentinel import Sentinel
 from .._redis._errors import explain
 from .._secrets import Renewable, Secret, secret, secret_file
 from ..words import StoreFailed
-from ._parse import StoreUrl
 
 DRIVER_OPTIONS: Final = {"max_connections"}.union(
     *(inspect.signature(kind).parameters for kind in SSLConnection.__mro__)
@@ -33,14 +32,12 @@ _CONNECT_TIMEOUT: Final = 5.0  # below the timeout of `zkfence check`, so that i
 _SENTINEL_TIMEOUT: Final = 2.0  # there are others to try
 
 
-def connect(url: StoreUrl, options: dict[str, Any], clients: ExitStack) -> Redis | RedisCluster:
+def connect(address: str, password: Secret | None, options: dict[str, Any], clients: ExitStack) -> Redis | RedisCluster:
     """Create the client, and remove its options from ``options``. Raises `ValueError` and `StoreFailed`."""
     service, cluster = options.pop("sentinel", None), options.pop("cluster", None)
-    first, hosts = _hosts(url.address, 26379 if service else 6379)
+    first, hosts = _hosts(address, 26379 if service else 6379)
     given = parse_url(first)
-    password = url.password or (
-        (lambda: given["password"]) if "password" in given else secret("ZKFENCE_REDIS_PASSWORD")
-    )
+    password = password or ((lambda: given["password"]) if "password" in given else secret("ZKFENCE_REDIS_PASSWORD"))
     if password:  # redis-py rejects credentials in the URL in addition to a provider
         first = _CREDENTIALS.sub("", first)
     timeouts: dict[str, float] = {
