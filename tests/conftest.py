@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import logging
+import os
 import shutil
 import signal
 import socket
@@ -17,6 +18,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from zkfence._logging import flush_log
+from zkfence_receivers._mounts import mount_of
 
 # A busy machine is no fault. And a change is not to fail for an example that was never tried before: other ones are
 # looked for with `--hypothesis-profile search`.
@@ -31,6 +33,12 @@ _AS_ON_A_TERMINAL = {
     signal.SIGQUIT: signal.SIG_DFL,
     signal.SIGHUP: signal.SIG_DFL,
 }
+
+
+def pytest_configure():
+    """The health check rejects stores on tmpfs, and Debian 13 mounts one on /tmp."""
+    if mount_of(os.path.realpath(tempfile.gettempdir())).kind == "tmpfs":
+        os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/var/tmp")
 
 
 def pytest_collection_finish():
