@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 
-from tests.compat.test_signatures import sources_of
+from tests.compat.tools.baselines import sources_of
 from tests.tools.pages import ROOT
 from zkfence_receivers import RedisReceiver, StaleToken, Stamp, StoreFailed, Token
 from zkfence_receivers._redis._library import LIBRARY
