@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence, Set
 from contextlib import suppress
 
-from .._errors import LockError
+from .._errors import AccessDenied, LockError
 from ._attempt import Attempt, State
 from ._layout import contenders_in, dump_watermark, fields_of
 from ._operations import (
@@ -87,13 +87,12 @@ def delete_surely(
 
     A namespace that was deleted and made anew has other nodes at the same paths. ``is_own``: it can be no other one
     (`Attempt.is_surely_own`); otherwise it is looked at first. (In the one round trip between look and
-    deletion it could still be exchanged: ZooKeeper cannot delete by creation id.) The look needs no permission, unlike
-    reading: who was given a wrong ``acl`` leaves all the same.
+    deletion it could still be exchanged: ZooKeeper cannot delete by creation id.)
     """
     while True:
         if not is_own:
             (stat,) = yield from read(Exists(path))
-            if isinstance(stat, NoNode) or unwrap(stat).czxid != czxid:
+            if _is_gone(stat, czxid):
                 return
         try:
             yield from ask(_deletion(path, along), leaving if is_own else None)
@@ -109,6 +108,12 @@ def delete_surely(
             along = None
         else:
             return
+
+
+def _is_gone(stat: object, czxid: int) -> bool:
+    """``stat`` is the result of `Exists`, for which recent servers require READ permission. A node that cannot be read
+    is deleted anyway, or a mistyped ``acl`` would block the lock for the rest of the session."""
+    return not isinstance(stat, AccessDenied) and (isinstance(stat, NoNode) or unwrap(stat).czxid != czxid)
 
 
 def remove_marker(attempt: Attempt) -> Steps[None]:
@@ -139,11 +144,7 @@ def leave_all(attempts: Sequence[Attempt], session: SessionView) -> Steps[None]:
     here = [each for each in attempts if each.state is State.QUEUED and each.session_id == session.session_id]
     doubted = [each for each in here if not each.is_surely_own(session)]
     stats = yield from read_many([Exists(each.path) for each in doubted])
-    gone = {
-        id(each)
-        for each, stat in zip(doubted, stats, strict=True)
-        if isinstance(stat, NoNode) or unwrap(stat).czxid != each.czxid
-    }
+    gone = {id(each) for each, stat in zip(doubted, stats, strict=True) if _is_gone(stat, each.czxid)}
     doomed = [(each, each.path) for each in here if id(each) not in gone]
     doubtful: defaultdict[tuple[str, Set[str]], dict[str, Attempt]] = defaultdict(dict)
     for each in attempts:
