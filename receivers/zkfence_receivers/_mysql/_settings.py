@@ -58,6 +58,8 @@ class Settings:
             read_only: int(for_users),
             "completion_type": 0,  # with CHAIN, a COMMIT would start a writable transaction that is never committed
         }
+        if for_users and self.needs_named_lock:
+            chosen["wait_timeout"] = self.idle_timeout  # a stalled block may hold that lock outside a transaction
         if self.is_galera:
             chosen["wsrep_sync_wait"] = 1  # this node of a Galera cluster may lag behind the last one
         return chosen
@@ -69,9 +71,9 @@ class Settings:
 
     @property
     def needs_named_lock(self) -> bool:
-        """Whether blocks also hold a named lock, which outlasts their transaction. On MySQL, BEGIN in a block unlocks
-        the mark's row but stays writable; MariaDB makes it read-only. Galera has no named locks."""
-        return "idle_transaction_timeout" not in self.variables and not self.is_galera
+        """Whether blocks also hold a named lock, which outlasts their transaction. BEGIN, AND CHAIN or a deadlock can
+        unlock the mark's row and leave the connection writable. Galera has no named locks."""
+        return not self.is_galera
 
     @property
     def names(self) -> tuple[str, ...]:

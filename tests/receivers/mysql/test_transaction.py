@@ -148,6 +148,17 @@ def test_a_deadlock_that_the_block_hides_is_told_and_nothing_is_kept(bench: Benc
     assert bench.numbers == [*range(1, 101)]
 
 
+@pytest.mark.parametrize("statement", ["COMMIT AND CHAIN", "START TRANSACTION READ WRITE"])
+def test_no_newer_claim_passes_a_block_that_can_still_write(bench: Bench, statement: str) -> None:
+    handle = bench.open(idle_timeout=60, lock_timeout=70).claim("r", Grant(7))
+    successor = bench.open(idle_timeout=1, lock_timeout=2)
+    with pytest.raises(TransactionEnded), handle.transaction() as connection:
+        connection.cursor().execute(statement)
+        with pytest.raises(StoreBusy):
+            successor.claim("r", Grant(8))
+    successor.claim("r", Grant(8))
+
+
 @pytest.mark.parametrize("level", LEVELS)
 def test_a_block_that_has_waited_sees_what_the_one_before_has_changed(bench: Bench, level: Any) -> None:
     grant = Grant(7)
