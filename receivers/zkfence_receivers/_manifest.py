@@ -14,7 +14,8 @@ from .words import StoreFailed, Token
 _FORMAT: Final = 1
 # What jobs write even without any rows. Not every hidden name: `_delta_log/` and `.zarray` make up a valid table.
 _MARKER: Final = re.compile(
-    r"(^|/)(_temporary/.*|_SUCCESS(\.\w+)?|\.[^/]*\.crc|_(started|committed)_\w+|_(common_)?metadata|[^/]*_\$folder\$)$"
+    r"(^|/)((_temporary|\.spark-staging-[^/]*)/.*|_SUCCESS(\.\w+)?|\.[^/]*\.crc|_(started|committed)_\w+"
+    r"|_(common_)?metadata|[^/]*_\$folder\$)$"
 )
 
 

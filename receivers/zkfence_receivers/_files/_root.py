@@ -151,7 +151,7 @@ def _keeping_of(ours: Directory, xattrs: bool) -> Keeping | None:
         raise _unsafe(
             ours.path,
             f"it stores marks in the extended attribute {ATTRIBUTE}, which is missing from its metadata file. Use a "
-            "file system with extended attributes, and preserve them when copying the store (cp -a, rsync -aX)",
+            "file system with extended attributes, and preserve them when copying the store (cp -a, rsync -aHX)",
         )
     return keeping
 

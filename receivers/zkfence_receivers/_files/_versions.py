@@ -16,6 +16,7 @@ direction: delta-rs resolves it, and 0.2.0 would remove it before the version's 
 
 from __future__ import annotations
 
+import io
 import os
 import shutil
 from collections.abc import Callable
@@ -84,7 +85,9 @@ def pin(root: Root, resource: str, token: Token | None) -> Snapshot:
 
 def open_version(resource: str, path: Path, is_intact: Callable[[os.stat_result], bool] = lambda _: True) -> IO[bytes]:
     with translated(resource), suppress(FileNotFoundError):
-        file = os.fdopen(os.open(path, os.O_RDONLY), "rb")  # without a name, which libraries would open again
+        raw = io.FileIO(path)
+        del raw.name  # libraries would open a path again, and some fail on a descriptor's number
+        file = io.BufferedReader(raw)
         if is_intact(os.fstat(file.fileno())):
             return file
         file.close()

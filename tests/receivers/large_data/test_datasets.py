@@ -69,6 +69,7 @@ def test_an_empty_stage_is_published_only_on_request(store, dataset):
 @pytest.mark.parametrize("place", ["xattr", "s3", "obstore"], indirect=True)
 def test_markers_do_not_count_as_data(place, store, dataset):
     names = "_SUCCESS", "._SUCCESS.crc", "day=1/_SUCCESS", "_committed_71", "_common_metadata", "_temporary/0/part-0"
+    names += (".spark-staging-1/part-0",)
     markers = dict.fromkeys(names, b"x")
     with pytest.raises(StoreFailed, match="allow_empty"):
         commit(place, dataset, markers)

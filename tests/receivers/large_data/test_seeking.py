@@ -12,7 +12,7 @@ from contextlib import suppress
 
 import pytest
 
-from zkfence_receivers import MemoryReceiver, StaleToken, StoreFailed
+from zkfence_receivers import FileReceiver, MemoryReceiver, StaleToken, StoreFailed
 from zkfence_receivers.conformance import Grant
 
 
@@ -139,3 +139,14 @@ def test_a_seekable_stream_is_not_held_in_memory(store):
         assert tracemalloc.get_traced_memory()[1] < 2**23
     finally:
         tracemalloc.stop()
+
+
+def test_a_readers_name_is_not_a_descriptor(tmp_path):
+    """tifffile, for one, takes any name for a path."""
+    with FileReceiver(tmp_path) as store:
+        handle = store.claim("image", Grant(5))
+        handle.write(b"pixels")
+        for source in (handle, store.snapshot("image")):
+            with source.open("rb") as file:
+                assert not hasattr(file, "name")
+                assert file.read() == b"pixels"
