@@ -69,8 +69,8 @@ class SqliteReceiver(Receiver):
     recognised network file system, or unable to use WAL mode. ``durability="asserted"`` skips the check of the file
     system's type.
 
-    With ``read_only=True``, which a read-only mount implies, the receiver allows only `snapshot`, `size` and `mark`. It
-    creates neither the database nor its tables.
+    With ``read_only=True``, which a read-only mount implies, the receiver allows only `Receiver.snapshot`, `size` and
+    `mark`. It creates neither the database nor its tables.
 
     SQLite allows one writer at a time across all resources. A request waits up to ``lock_timeout`` (seconds, a string
     such as ``"30s"``, or a ``timedelta``) and then raises `StoreBusy`, which names the blocking process if possible. A
