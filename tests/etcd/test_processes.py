@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import signal
 import subprocess
 import sys
 import time
@@ -67,7 +68,7 @@ class Crew:
         for worker in self._workers.values():
             worker.terminate()
         for worker in self._workers.values():
-            assert worker.wait(60) == 0
+            assert worker.wait(60) in (0, -signal.SIGTERM)  # the newest one may have no handler yet
 
 
 @contextmanager
