@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionDropped
-from kazoo.protocol.connection import _CONNECTION_DROP
+from kazoo.protocol.connection import _CONNECTION_DROP, _SESSION_EXPIRED
 from kazoo.protocol.states import KazooState
 from kazoo.security import make_digest_acl
 
@@ -135,6 +135,22 @@ def test_a_reconnect_uses_the_renewed_secret_file(zkfence_ensemble, zkfence_name
         client._call(_CONNECTION_DROP, None)
         eventually(lambda: len(states) == 2, "connected again")
         assert [client.get(f"{zkfence_namespace}-{user}")[0] for user in ("worker", "extra")] == [b"x", b"x"]
+
+
+def test_connect_continues_if_its_first_session_expires(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+    exists, sessions = zkfence.Client.exists_async, []
+
+    def expire_first(client, path):
+        sessions.append(client.client_id)
+        if len(sessions) > 1:
+            return exists(client, path)
+        result = client.handler.async_result()
+        client._call(_SESSION_EXPIRED, result)
+        return result
+
+    monkeypatch.setattr(zkfence.Client, "exists_async", expire_first)
+    client = connect(session_timeout=30.0, connect_timeout=60.0)
+    assert client.client_id not in (None, sessions[0])
 
 
 def test_a_server_that_refuses_while_it_starts_ends_no_session(

@@ -150,8 +150,12 @@ class Client(KazooClient):
         """What is at the root. Only with an answer it is certain that the servers take this client: kazoo says that it
         is connected, and authenticates then, and servers that want SASL refuse the first request without it."""
         while True:
-            with suppress(ConnectionLoss, ThrottledOpError):  # another server will do, or another moment
-                return self.exists_async("/").get(timeout=max(deadline - time.monotonic(), 0))
+            try:
+                with suppress(ConnectionLoss, ThrottledOpError):  # another server will do, or another moment
+                    return self.exists_async("/").get(timeout=max(deadline - time.monotonic(), 0))
+            except SessionExpiredError as error:  # after a pause or an outage; a new session will do
+                if isinstance(error, ConnectionClosedError) or not self._live.wait(max(deadline - time.monotonic(), 0)):
+                    raise
 
     def start_async(self) -> Any:
         live = super().start_async()
