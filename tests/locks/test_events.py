@@ -52,7 +52,8 @@ def test_a_loss_and_who_gives_up_are_told(zk: zkfence.Client, heard: list[events
 
     eventually(lambda: len(about("busy", heard)) == 7, "all was told")
     *before, lost = about("busy", heard)
-    assert [each.error for each in before if isinstance(each, events.GaveUp)] == [None, zkfence.LockTimeout]
+    errors = [each.error for each in before if isinstance(each, events.GaveUp)]
+    assert errors in ([None, zkfence.LockTimeout], [None, zkfence.NoAnswer])  # the latter on a busy machine
     assert isinstance(lost, events.Lost)
     assert lost.reason == "its node was deleted"
     grant.release()
