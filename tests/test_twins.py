@@ -23,7 +23,7 @@ TWINS: Final = sorted(
 )
 
 WORDS: Final = {  # of asyncio, and what they are without it
-    r"\basync_orm_block\b": "orm_block",
+    r"\basync_(orm_block|run|slot)\b": r"\1",
     r"\b[Aa]sync(?=[A-Z_c])": "",
     r"\b__a(enter|exit)__": r"__\1__",
     r"\baclose\b": "close",

@@ -13,8 +13,9 @@ Source layout, for maintainers:
 - Large data: ``_streams`` provides file objects, ``_staged`` uncommitted data, ``_dataset`` directory trees,
   ``_manifest`` their file lists, and ``_snapshot`` reads without a lock. ``_versioned`` implements retention, and
   ``_sweep`` decides which versions can be removed.
-- SQL: ``_outbox`` is the transactional outbox, ``_orm`` integrates SQLAlchemy and Django, ``_delivery`` handles lost
-  responses, and ``_open_blocks`` tracks open transactions.
+- SQL: ``_job`` holds the resources and grants of a transaction, ``_protection`` describes protected tables, ``_outbox``
+  is the transactional outbox, ``_orm`` integrates SQLAlchemy and Django, ``_delivery`` handles lost responses,
+  ``_open_blocks`` tracks open transactions, and ``_connection_limit`` queues requests for connections.
 - Configuration: ``_urls``, ``_paths`` and ``_durations`` parse arguments, ``_settings_text`` checks text and
   booleans, and ``_secrets`` reads secrets.
 - Monitoring: ``events`` defines events, ``_telling`` emits them for requests, ``_listeners`` delivers them, and

@@ -6,23 +6,22 @@ says which.
 
 from __future__ import annotations
 
-import os
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Final, Self
+from typing import Final
 
 from ._receiver import Request
 from .words import (
     CLAIMS,
-    Action,
+    AlreadyApplied,
     Mark,
     OutcomeUnknown,
     ReceiverError,
     Refused,
-    Stamps,
     StoreFailed,
     TransactionEnded,
+    Verdict,
     ZkfenceError,
 )
 
@@ -81,48 +80,65 @@ class BlockRequest(Request):
 
     check: Callable[[], None] = lambda: None
 
-    @classmethod
-    def of(cls, resource: str, stamps: Stamps) -> Self:
-        """What the user's SQL does cannot be compared, so no other block is a copy of this one."""
-        return cls(resource, Action.CHANGE, stamps.take(), os.urandom(16), claimed=True, check=stamps.check)
+    def admit(self, mark: Mark | None, *, data_present: bool) -> Mark:
+        """Return the mark to store, or raise the rejection. A duplicate raises `AlreadyApplied`."""
+        decision = self.judge(mark, data_present=data_present)
+        if decision.verdict is Verdict.DUPLICATE:
+            raise AlreadyApplied(self.resource, self.stamp)
+        assert decision.mark is not None
+        return decision.mark
+
+    def shows_in(self, found: Mark | None) -> bool:
+        """Whether this mark proves that the block was committed. A request without a number leaves no such trace."""
+        stamp = self.stamp
+        if found is None or stamp.op is None:
+            return False
+        return (found.token, found.holder, found.op, found.digest) == (stamp.token, stamp.holder, stamp.op, self.digest)
+
+    def is_absent_from(self, found: Mark | None) -> bool:
+        """Whether this mark proves that the block was not committed. Its lock, ``written`` and ``op`` never go back."""
+        stamp = self.stamp
+        if found is None or found.lock != stamp.lock or (found.written or 0) < stamp.token:
+            return True
+        return found.token == stamp.token and stamp.op is not None and found.op <= stamp.op and not self.shows_in(found)
 
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """A transaction that holds the mark's row, and has the request's number in it: ``mark`` in the place of
-    ``before``."""
+    """A transaction that has locked the marks of ``requests`` and recorded the requests in them."""
 
-    request: BlockRequest
-    before: Mark | None
-    mark: Mark
+    requests: Sequence[BlockRequest]
 
-    def shows_in(self, found: Mark | None) -> bool:
-        """Whether this mark proves that the block was committed. A request without a number leaves no such trace."""
-        mine = self.mark
-        return (
-            found is not None
-            and self.request.stamp.op is not None
-            and (found.token, found.holder, found.op, found.digest) == (mine.token, mine.holder, mine.op, mine.digest)
-        )
+    @property
+    def resource(self) -> str:
+        """The first resource, for errors that concern the whole block."""
+        return self.requests[0].resource
 
-    def decide(self, found: Mark | None, lost: Lost | None, *, by_hand: bool, aborted: bool = False) -> None:
+    def shows_in(self, found: Sequence[Mark | None]) -> bool:
+        """Whether the marks prove that the block was committed. One is enough, because they commit together."""
+        return any(map(BlockRequest.shows_in, self.requests, found))
+
+    def unknown(self, reason: str) -> OutcomeUnknown:
+        return OutcomeUnknown(self.resource, self.requests[0].stamp, reason, block=True)
+
+    def decide(self, found: Sequence[Mark | None], lost: Lost | None, *, by_hand: bool, aborted: bool = False) -> None:
         """Return where the transaction was committed, and raise what has become of it otherwise.
 
-        ``found``: the mark, now that the transaction has ended. ``by_hand``: the block itself may have ended it.
+        ``found``: the marks, now that the transaction has ended. ``by_hand``: the block itself may have ended it.
         ``aborted``: it is known that nothing of it has stayed.
         """
-        request, resource = self.request, self.request.resource
+        resource = self.resource
         committed = self.shows_in(found)
-        if not (committed or aborted) and (found != self.before or request.stamp.op is None):
-            reason = "the transaction has ended, and the mark does not show whether it was committed"
-            raise OutcomeUnknown(resource, request.stamp, reason, block=True)
+        if not (committed or aborted or any(map(BlockRequest.is_absent_from, self.requests, found))):
+            raise self.unknown("the transaction has ended, and the mark does not show whether it was committed")
         if by_hand and (committed or lost is None):
             raise TransactionEnded(resource, committed=committed)
         if not committed:
             assert lost is not None
             try:
-                request.judge(found, data_present=False)
-                request.check()
+                for request, mark in zip(self.requests, found, strict=True):
+                    request.judge(mark, data_present=False)
+                    request.check()
             except ZkfenceError as replaced:
                 raise replaced from lost.error
             advice = (

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+from collections.abc import Sequence
 from typing import Any, Final, Self
 
 from .words import ReceiverError
@@ -13,10 +14,10 @@ _open: Final[dict[int, OpenBlock]] = {}  # by the id of the connection
 
 
 class OpenBlock:
-    """Registers ``connection`` as holding the mark of ``resource`` for the duration of a ``with`` block."""
+    """Registers ``connection`` as holding the marks of ``resources`` for the duration of a ``with`` block."""
 
-    def __init__(self, resource: str, connection: Any) -> None:
-        self.resource = resource
+    def __init__(self, resources: Sequence[str], connection: Any) -> None:
+        self.resources = resources
         self.connection = connection
         self.inherited = False  # this process is a child that was forked inside the block
 
@@ -31,17 +32,18 @@ class OpenBlock:
     def check_owner(self) -> None:
         """Raise in a forked child, which must neither commit the block nor report it as committed."""
         if self.inherited:
+            resource = self.resources[0]
             raise ReceiverError(
-                self.resource,
-                f"{self.resource!r}: this process was forked inside a transaction() block, which only the parent can "
+                resource,
+                f"{resource!r}: this process was forked inside a transaction() block, which only the parent can "
                 "commit. Exit the child before the block ends, or fork outside the block",
             )
 
 
-def resource_fenced_by(connection: object) -> str | None:
-    """The resource whose block is open on this driver connection, if any."""
+def resources_fenced_by(connection: object) -> Sequence[str]:
+    """The resources of the block that is open on this driver connection, if any."""
     block = _open.get(id(connection))
-    return None if block is None else block.resource
+    return () if block is None else block.resources
 
 
 def _disconnect_child() -> None:

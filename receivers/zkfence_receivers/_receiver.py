@@ -9,7 +9,7 @@ import logging
 import os
 import socket
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -206,14 +206,21 @@ class Receiver(ABC):
         return stamps
 
     def _announce(self, action: Action, resource: str, grant: Claimant | Stamp, stamps: Stamps) -> None:
-        try:
-            with stamps.turn:
-                self.perform(Request(resource, action, stamps.claiming()))
-        except StaleToken as error:
-            diagnosed = grant.diagnose(error) if isinstance(grant, Diagnosing) else error
-            if diagnosed is error:
-                raise
-            raise diagnosed from error
+        with diagnosing({resource: grant}), stamps.turn:
+            self.perform(Request(resource, action, stamps.claiming()))
+
+
+@contextmanager
+def diagnosing(grants: Mapping[str, Claimant | Stamp]) -> Iterator[None]:
+    """Let the grant of a resource explain why its claim was rejected."""
+    try:
+        yield
+    except StaleToken as error:
+        grant: object = grants.get(error.resource)
+        diagnosed = grant.diagnose(error) if isinstance(grant, Diagnosing) else error
+        if diagnosed is error:
+            raise
+        raise diagnosed from error
 
 
 class Handle:

@@ -6,7 +6,7 @@ import asyncio
 import contextvars
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from types import TracebackType
 from typing import Final, ParamSpec, Self, TypeVar
@@ -128,14 +128,21 @@ class Receiver(ABC):
         return stamps
 
     async def _announce(self, action: Action, resource: str, grant: Claimant | Stamp, stamps: Stamps) -> None:
-        try:
-            async with turn_of(stamps):
-                await self.perform(Request(resource, action, stamps.claiming()))
-        except StaleToken as error:
-            diagnosed = await asyncio.to_thread(grant.diagnose, error) if isinstance(grant, Diagnosing) else error
-            if diagnosed is error:
-                raise
-            raise diagnosed from error
+        async with diagnosing({resource: grant}), turn_of(stamps):
+            await self.perform(Request(resource, action, stamps.claiming()))
+
+
+@asynccontextmanager
+async def diagnosing(grants: Mapping[str, Claimant | Stamp]) -> AsyncIterator[None]:
+    """Let the grant of a resource explain why its claim was rejected."""
+    try:
+        yield
+    except StaleToken as error:
+        grant: object = grants.get(error.resource)
+        diagnosed = await asyncio.to_thread(grant.diagnose, error) if isinstance(grant, Diagnosing) else error
+        if diagnosed is error:
+            raise
+        raise diagnosed from error
 
 
 class Handle:

@@ -11,7 +11,7 @@ from pymysql.constants import ER
 from pymysql.cursors import Cursor
 
 from .._delivery import Lost, Unreachable
-from .._open_blocks import resource_fenced_by
+from .._open_blocks import resources_fenced_by
 from ._connections import Session
 from ._errors import READ_ONLY_TRANSACTION, code_of, is_of_driver, translate
 from ._receiver import MySQLReceiver
@@ -64,7 +64,7 @@ class Database:
             raise error.error from error
 
     def add(self, connection: Any, resource: str, key: str, body: bytes) -> bool:
-        if resource_fenced_by(connection) != resource:
+        if resource not in resources_fenced_by(connection):
             return False
         try:
             self.execute(connection, _ADD, key, resource.encode(), body)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NamedTuple, TypeVar
 
 import pymysql
 
@@ -14,45 +14,71 @@ from .._mark_cache import MarkCache
 from .._receiver import ABSENT, EXISTED, Reply, Request, Reset
 from ..words import Action, Mark, ReceiverError, StoreFailed, Verdict, with_reply
 from . import _tables
-from ._connections import ISOLATION, Session, Sessions
-from ._errors import has_waited, may_be_done_again, translate
-from ._settings import Settings
+from ._connections import ISOLATION, Session, Sessions, Statement
+from ._errors import LOCK_WAIT_TIMEOUT, has_waited, may_be_done_again, translate
+from ._settings import Settings, text_of
 
 T = TypeVar("T")
 
 
-class Locked:
-    """A resource whose row is locked in the session's transaction: nobody else judges a request on it until that
-    ends."""
+class Locked(NamedTuple):
+    """A resource's row as it was when it was locked. ``most_bytes`` is how much data the server accepts."""
 
-    def __init__(
-        self, session: Session, settings: Settings, resource: str, isolation: str = ISOLATION, *, block: bool = False
-    ) -> None:
-        """Begin a transaction and take the row, which is made where there is none."""
-        self._session = session
-        self._key = resource.encode()
-        session.begin(isolation)
-        rows = session.run(_tables.LOCK, self._key).fetchall()
-        if not rows:
-            session.run("ROLLBACK")
-            session.begin(isolation)
-            session.run(_tables.MAKE, self._key)
-            rows = session.run(_tables.LOCK, self._key).fetchall()
-        [(mark, *found)] = rows
-        self.most_bytes = settings.judge(resource, found)
-        self.mark = mark_of(resource, mark)
-        if settings.needs_named_lock:
-            session.wait_for_named_lock(resource, hold=block)
+    mark: Mark | None
+    has_data: bool
+    most_bytes: int
 
-    def has_data(self) -> bool:
-        [(present,)] = self._session.run(_tables.PRESENT, self._key).fetchall()
-        return bool(int(present))
 
-    def put(self, mark: Mark) -> None:
-        self._session.run(_tables.PUT_MARK, mark.to_json().encode(), self._key)
+def lock_marks(
+    session: Session,
+    settings: Settings,
+    resources: Sequence[str],
+    isolation: str = ISOLATION,
+    block: Sequence[Statement] | None = None,
+) -> list[Locked]:
+    """Begin a transaction and lock the rows of ``resources`` in order, creating those that are missing.
 
-    def put_both(self, mark: Mark, data: bytes | None) -> None:
-        self._session.run(_tables.PUT_BOTH, mark.to_json().encode(), data, self._key)
+    Waits for blocks that have left their transaction but still hold a named lock. The statements of ``block`` run next,
+    and the session then keeps the named locks. Earlier releases also take a row before its named lock; the server would
+    not detect a deadlock between the two.
+    """
+
+    def begin() -> list[tuple[Any, ...]]:
+        statements: list[Statement] = []
+        if isolation != ISOLATION:
+            statements.append((f"SET TRANSACTION ISOLATION LEVEL {isolation}",))
+        statements.append(("START TRANSACTION READ WRITE",))
+        held = []
+        for resource in resources:
+            key, name = resource.encode(), settings.named_lock(resource)
+            statements.append((_tables.MAKE, key))
+            if not settings.needs_named_lock:
+                statements.append((_tables.LOCK, key))
+            elif block is None:
+                statements.append((_tables.LOCK_AND_WAIT, name, settings.lock_timeout, name, key))
+            else:
+                statements.append((_tables.LOCK_AND_HOLD, name, settings.lock_timeout, key))
+                held.append(name)
+        session.named_locks = None if block is None else held
+        return session.run_all([*statements, *(block or ())])
+
+    rows = []
+    for resource, (mark, facts) in zip(resources, session.start(begin), strict=True):
+        acquired, has_data, *server = text_of(facts).split(",")
+        most_bytes = settings.judge(resource, server)
+        if acquired != "1":
+            error = pymysql.OperationalError(LOCK_WAIT_TIMEOUT, "a block that ended its transaction is still open")
+            raise translate(resource, error)
+        rows.append(Locked(mark_of(resource, mark), has_data == "1", most_bytes))
+    return rows
+
+
+def _put_mark(resource: str, mark: Mark) -> Statement:
+    return _tables.PUT_MARK, mark.to_json().encode(), resource.encode()
+
+
+def _put_both(resource: str, mark: Mark, data: bytes | None) -> Statement:
+    return _tables.PUT_BOTH, mark.to_json().encode(), data, resource.encode()
 
 
 class Requests:
@@ -115,18 +141,21 @@ class Requests:
                 resource, f"{resource!r}: whether the mark was reset is unknown ({error}); inspect it again"
             ) from error.error
 
-    def settled(self, block: Block) -> Mark | None:
-        """The mark once the block's transaction has ended. If it shows the block as committed, that is durable."""
-        resource = block.request.resource
-        with self._sessions.borrow() as session:
-            with translated(resource):
-                locked = Locked(session, self._settings, resource)
-                if locked.mark is None or not block.shows_in(locked.mark):
+    def settled(self, block: Block) -> list[Mark | None]:
+        """The marks once the block's transaction has ended. If they show the block as committed, that is durable."""
+        resources = [request.resource for request in block.requests]
+        with self._sessions.borrow(resources) as session:
+            with translated(block.resource):
+                marks = [locked.mark for locked in lock_marks(session, self._settings, resources)]
+                for request, mark in zip(block.requests, marks, strict=True):
+                    if mark is not None and request.shows_in(mark):
+                        session.run(*_put_mark(request.resource, mark))
+                        break
+                else:
                     session.run("ROLLBACK")  # on Galera, a write would abort the holder's block on another node
-                    return locked.mark
-                locked.put(locked.mark)
+                    return marks
             session.commit()
-            return locked.mark
+            return marks
 
     def repeat(self, resource: str, attempt: Callable[[], T]) -> T:
         """Do it again where the server has undone it for the sake of somebody else's transaction."""
@@ -151,7 +180,7 @@ class Requests:
         if expected is None or len(request.payload) > self.most_bytes:
             return False
         known, mark = (each.to_json().encode() for each in expected)
-        with self._sessions.borrow() as session:
+        with self._sessions.borrow([resource]) as session:
             if not session.is_alive():
                 return False
             try:
@@ -167,26 +196,26 @@ class Requests:
     def _judged(self, request: Request) -> Reply:
         """Raises `Lost` only where the commitment was not answered."""
         resource = request.resource
-        with self._sessions.borrow() as session:
+        with self._sessions.borrow([resource]) as session:
             with translated(resource):
-                locked = Locked(session, self._settings, resource)
+                [locked] = lock_marks(session, self._settings, [resource])
                 self.most_bytes = locked.most_bytes
                 request.check_fits(locked.most_bytes)
-                decision = request.judge(locked.mark, data_present=locked.mark is not None or locked.has_data())
+                decision = request.judge(locked.mark, data_present=locked.mark is not None or locked.has_data)
                 mark = decision.mark
                 assert mark is not None
                 reply = Reply()
                 if decision.verdict is Verdict.DUPLICATE:
                     reply = Reply(existed=mark.reply == EXISTED, duplicate=True)
-                    locked.put(mark)
+                    session.run(*_put_mark(resource, mark))
                 elif request.action is Action.WRITE:
-                    locked.put_both(mark, request.payload)
+                    session.run(*_put_both(resource, mark, request.payload))
                 elif request.action is Action.DELETE:
-                    reply = Reply(existed=locked.has_data())
+                    reply = Reply(existed=locked.has_data)
                     mark = with_reply(mark, request.stamp, EXISTED if reply.existed else ABSENT)
-                    locked.put_both(mark, None)
+                    session.run(*_put_both(resource, mark, None))
                 elif not (self._settings.is_galera and request.stamp.token < mark.token):  # an older reader's claim
-                    locked.put(mark)
+                    session.run(*_put_mark(resource, mark))
             session.commit()
         if request.stamp.op is not None:
             self.cache.put(resource, mark)
@@ -194,12 +223,12 @@ class Requests:
 
     def _reset(self, reset: Reset) -> None:
         resource = reset.resource
-        with self._sessions.borrow() as session:
+        with self._sessions.borrow([resource]) as session:
             with translated(resource):
-                locked = Locked(session, self._settings, resource)
+                [locked] = lock_marks(session, self._settings, [resource])
                 if locked.mark != reset.before:
                     raise ReceiverError(resource, f"{resource!r}: the mark was changed concurrently; inspect it again")
-                locked.put(reset.after)
+                session.run(*_put_mark(resource, reset.after))
                 session.run(_tables.PUT_RESET, resource.encode(), reset.to_json().encode())
             session.commit()
 

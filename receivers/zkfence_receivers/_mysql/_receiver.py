@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
 from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
-from .._delivery import BlockRequest
+from .._connection_limit import DEFAULT_LIMIT, ConnectionLimit
 from .._durations import Duration
-from .._health import RESOURCE, trial_claim
-from .._orm import OWN_LEVEL, Claim, DjangoConnection, Joined, Session, orm_block, watch_orms
+from .._job import Grants, Job
+from .._orm import OWN_LEVEL, DjangoConnection, Joined, Session, orm_block, watch_orms
 from .._receiver import Handle, Receiver, Reply, Request, Reset
-from .._telling import telling
 from ..words import Action, Claimant, Mark, Stamp, Stamps, check_name
 from . import _tables
 from ._connections import ISOLATION, Connect, Connection, Sessions
@@ -25,23 +23,22 @@ S = TypeVar("S", bound=Session | DjangoConnection)
 
 
 class MySQLReceiver(Receiver):
-    """Stores marks and data in MariaDB or MySQL, and fences your own SQL with `MySQLHandle.transaction`.
+    """Stores marks and data in MariaDB or MySQL, and fences your own SQL with `transaction`.
 
     ::
 
         store = MySQLReceiver("mysql://user:password@host/shop")
         store.migrate()                             # once; or run migration() with your migration tool
         with lock as grant:
-            report = store.claim("report-7", grant)
-            report.write(b"…")
-            with report.transaction() as connection:  # your own tables, under the same mark
-                with connection.cursor() as cursor:
-                    cursor.execute("UPDATE …")
+            with store.transaction("report-7", grant) as connection, connection.cursor() as cursor:
+                cursor.execute("UPDATE …")          # your own tables
 
     ``database`` is a URL, or a function that opens a PyMySQL or mysqlclient connection, such as ``lambda:
     pymysql.connect(…)``. It must select the database that contains your tables, where the receiver also stores its own.
-    The password can come from the ``MYSQL_PWD`` environment variable. The receiver manages a small connection pool, and
-    a forked child opens its own connections.
+    The password can come from the ``MYSQL_PWD`` environment variable.
+
+    The receiver opens at most ``max_connections`` and reuses them; a request waits up to ``lock_timeout`` for one. A
+    request inside a ``transaction()`` block may exceed the limit. A forked child opens its own connections.
 
     Each request is a transaction that locks the resource's row in ``zkfence_resources``. The server terminates a
     transaction that stalls for ``idle_timeout``. A request waits up to ``lock_timeout``, which must be longer, for a
@@ -68,6 +65,7 @@ class MySQLReceiver(Receiver):
         lock_timeout: Duration = 15,
         idle_timeout: Duration = 10,
         durability: Literal["verify", "asserted"] = "verify",
+        max_connections: int = DEFAULT_LIMIT,
     ) -> None:
         if not isinstance(database, str) and not callable(database):
             kind = f"{type(database).__module__}.{type(database).__qualname__}"
@@ -77,15 +75,13 @@ class MySQLReceiver(Receiver):
             )
         settings = Settings.of(lock_timeout, idle_timeout, durability)
         self._connect = connecting_to(database) if isinstance(database, str) else database
-        self._sessions = Sessions(self._connect, settings)
-        self._users_sessions = Sessions(self._connect, settings, for_users=True)
+        self._sessions = Sessions(self._connect, settings, ConnectionLimit(max_connections, settings.lock_timeout))
         self._requests = Requests(self._sessions, settings)
-        self._transactions = Transactions(self._users_sessions, settings, self._requests)
+        self._transactions = Transactions(self._sessions, settings, self._requests)
         watch_orms()
 
     def close(self) -> None:
         self._sessions.close()
-        self._users_sessions.close()
 
     @staticmethod
     def migration() -> str:
@@ -109,6 +105,46 @@ class MySQLReceiver(Receiver):
     def adopt(self, resource: str, grant: Claimant | Stamp) -> MySQLHandle:
         return MySQLHandle(self, resource, self._take(Action.ADOPT, resource, grant))
 
+    @overload
+    def transaction(
+        self,
+        resource: str | Grants,
+        grant: Claimant | Stamp | None = None,
+        /,
+        *,
+        isolation_level: IsolationLevel = "REPEATABLE READ",
+    ) -> contextlib.AbstractContextManager[Connection]: ...
+    @overload
+    def transaction(
+        self, resource: str | Grants, grant: Claimant | Stamp | None = None, /, *, session: S
+    ) -> contextlib.AbstractContextManager[S]: ...
+    @overload
+    def transaction(
+        self, resource: str, grant: Claimant | Stamp, /, session: S
+    ) -> contextlib.AbstractContextManager[S]: ...
+
+    def transaction(
+        self,
+        resource: str | Grants,
+        grant: Claimant | Stamp | None = None,
+        /,
+        session: Session | DjangoConnection | None = None,
+        *,
+        isolation_level: IsolationLevel = "REPEATABLE READ",
+    ) -> contextlib.AbstractContextManager[Any]:
+        """Claim one or several resources and run your own SQL, in one transaction. ::
+
+            with store.transaction("order-7", grant) as connection: ...
+            with store.transaction(grants, session=session): ...    # resource names to grants, as from FencedLocks
+
+        The marks are checked and locked in the order of their names, and commit with your changes. A rollback leaves
+        no claim. Read inside the block, because an earlier holder can write until it starts; for slow work between
+        reading and writing, use `claim`.
+
+        Raises the errors of `claim`, and otherwise works like `MySQLHandle.transaction`.
+        """
+        return self._transaction(Job.of(self, resource, grant), session, isolation_level)
+
     def mark(self, resource: str) -> Mark | None:
         return self._requests.mark(check_name(resource, "resource"))
 
@@ -128,9 +164,18 @@ class MySQLReceiver(Receiver):
     def put_reset(self, reset: Reset) -> None:
         self._requests.put_reset(reset)
 
-    def _check_health(self) -> None:
-        trial_claim(self)  # inserts a row only the first time, so that privilege is checked separately
-        self._requests._look(f"EXPLAIN {_tables.MAKE}", RESOURCE)
+    def _transaction(
+        self, job: Job, session: object, isolation: IsolationLevel
+    ) -> contextlib.AbstractContextManager[Any]:
+        if isolation not in ISOLATION_LEVELS:
+            raise ValueError(f"isolation_level must be one of {', '.join(ISOLATION_LEVELS)}, got {isolation!r}")
+        if session is not None and isolation != ISOLATION:
+            raise ValueError(OWN_LEVEL)
+
+        def fence(joined: Joined | None = None) -> contextlib.AbstractContextManager[Connection]:
+            return job.run(partial(self._transactions.run, isolation=isolation, joined=joined))
+
+        return fence() if session is None else orm_block(session, job, fence, self._transactions.database)
 
 
 class MySQLHandle(Handle):
@@ -141,7 +186,7 @@ class MySQLHandle(Handle):
     def __init__(self, receiver: Receiver, resource: str, stamps: Stamps) -> None:
         super().__init__(receiver, resource, stamps)
         watch_orms()
-        self._claim = Claim(resource, stamps)
+        self._job = Job(receiver, {resource: stamps})
 
     @overload
     def transaction(
@@ -182,19 +227,4 @@ class MySQLHandle(Handle):
             with handle.transaction(django.db.connection):      # replaces the outermost atomic()
                 Report.objects.filter(pk=7).update(body=body)
         """
-        if isolation_level not in ISOLATION_LEVELS:
-            raise ValueError(f"isolation_level must be one of {', '.join(ISOLATION_LEVELS)}, got {isolation_level!r}")
-        if session is not None and isolation_level != ISOLATION:
-            raise ValueError(OWN_LEVEL)
-        if session is None:
-            return self._transaction(isolation_level)
-        return orm_block(session, self._claim, partial(self._transaction, isolation_level))
-
-    @contextlib.contextmanager
-    def _transaction(self, isolation: IsolationLevel, joined: Joined | None = None) -> Iterator[Connection]:
-        self._stamps.check()
-        with self._stamps.turn:
-            request = BlockRequest.of(self.resource, self._stamps)
-            told = telling(self._receiver, self.resource, request.action, request.stamp)
-            with told, self._receiver._transactions.run(request, isolation, joined) as connection:
-                yield connection
+        return self._receiver._transaction(self._job, session, isolation_level)

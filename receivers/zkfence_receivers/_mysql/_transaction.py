@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+import hashlib
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, Literal
 
 import pymysql
@@ -11,11 +12,12 @@ import pymysql
 from .._delivery import Block, BlockRequest, Lost, noting
 from .._open_blocks import OpenBlock
 from .._orm import Joined, warning_of_orm_writes
-from ..words import AlreadyApplied, OutcomeUnknown, ReceiverError, StoreFailed, Verdict
-from ._connections import Connection, Session, Sessions
+from ..words import Mark, OutcomeUnknown, ReceiverError, StoreFailed, admit
+from . import _tables
+from ._connections import Connection, Session, Sessions, Statement
 from ._errors import NO_SAVEPOINT, READ_ONLY_TRANSACTION, code_of, driver_error, is_lost, may_be_done_again
 from ._joined import JoinedSession
-from ._protocol import Locked, Requests, translated
+from ._protocol import Requests, lock_marks, translated
 from ._settings import Settings
 
 IsolationLevel = Literal["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
@@ -23,7 +25,7 @@ ISOLATION_LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 
 
 class Transactions:
-    """Those of one receiver. Shared by threads. ``sessions``: those for users."""
+    """Those of one receiver. Shared by threads."""
 
     def __init__(self, sessions: Sessions, settings: Settings, requests: Requests) -> None:
         self._sessions = sessions
@@ -32,13 +34,15 @@ class Transactions:
 
     @contextlib.contextmanager
     def run(
-        self, request: BlockRequest, isolation: IsolationLevel, joined: Joined | None = None
+        self, requests: Sequence[BlockRequest], isolation: IsolationLevel, joined: Joined | None = None
     ) -> Iterator[Connection]:
-        with self._session(joined) as session:
-            block = self._requests.repeat(request.resource, lambda: self._open(session, request, isolation))
-            opened = OpenBlock(request.resource, session.connection)
+        block, resources = Block(requests), [request.resource for request in requests]
+        borrowed = self._join(joined) if joined else self._sessions.borrow(resources, for_users=True)
+        with borrowed as session:
+            marks = self._requests.repeat(block.resource, lambda: self._open(session, block, isolation))
+            opened = OpenBlock(resources, session.connection)
             try:
-                with opened, warning_of_orm_writes(request.resource):
+                with opened, warning_of_orm_writes(block.resource):
                     yield session.connection
             except Exception as error:
                 if not opened.inherited:
@@ -50,42 +54,68 @@ class Transactions:
             except pymysql.Error as error:
                 self._explain(session, block, error)
                 raise
+        for resource, mark in marks.items():
+            self._requests.cache.put(resource, mark)
 
-    def _session(self, joined: Joined | None) -> contextlib.AbstractContextManager[Session]:
-        if joined is None:
-            return self._sessions.borrow()
+    def database(self) -> str:
+        """The name of the database that contains the receiver's tables."""
         if not self._settings.database:
-            self._requests.check()  # and find out
-        return contextlib.closing(JoinedSession(joined, self._settings))
+            self._requests.check()
+        return self._settings.database[1:-1].replace("``", "`").replace("%%", "%")
 
-    def _open(self, session: Session, request: BlockRequest, isolation: IsolationLevel) -> Block:
-        """The request's number is there when the transaction is committed, and only then, whoever commits it. A
-        savepoint is gone once its transaction has ended, in whatever way."""
-        with translated(request.resource):
-            locked = Locked(session, self._settings, request.resource, isolation, block=True)
-            decision = request.judge(locked.mark, data_present=locked.mark is not None or locked.has_data())
-            if decision.verdict is Verdict.DUPLICATE:
-                raise AlreadyApplied(request.resource, request.stamp)
-            assert decision.mark is not None
-            locked.put(decision.mark)
-            session.run("SAVEPOINT zkfence")
-        return Block(request, locked.mark, decision.mark)
+    @contextlib.contextmanager
+    def _join(self, joined: Joined) -> Iterator[Session]:
+        self.database()  # not inside the slot, where it would bypass the limit
+        with self._sessions.limit.slot(counted=False), contextlib.closing(JoinedSession(joined, self._settings)) as one:
+            yield one
+
+    def _open(self, session: Session, block: Block, isolation: IsolationLevel) -> dict[str, Mark]:
+        """Lock the marks, record the requests in them, and return them.
+
+        To save a round trip, the marks are written before the rule is applied to those that they replace. No other
+        transaction sees that write, and **every failure here must be followed by a rollback**. An admitted request's
+        mark depends on the previous one only if the request has no number.
+
+        The request's number is there when the transaction is committed, and only then, whoever commits it. A savepoint
+        is gone once its transaction has ended, in whatever way.
+        """
+        requests = block.requests
+        expected = {
+            each.resource: mark for each in requests if (mark := admit(None, each.stamp, each.action, each.digest).mark)
+        }
+        resources = [request.resource for request in requests]
+        try:
+            with translated(block.resource):
+                rows = lock_marks(session, self._settings, resources, isolation, _recording(expected))
+                marks = {
+                    each.resource: each.admit(row.mark, data_present=row.mark is not None or row.has_data)
+                    for each, row in zip(requests, rows, strict=True)
+                }
+                if marks != expected:
+                    session.run_all(_recording(marks))
+        except pymysql.Error:  # will be retried on this session, whose START TRANSACTION would commit
+            with translated(block.resource):
+                session.release(("ROLLBACK",))
+            raise
+        return marks
 
     def _close(self, session: Session, block: Block) -> None:
-        """Raises PyMySQL's error where the server has undone the transaction for the sake of another one."""
+        """Raises PyMySQL's error where the server has undone the transaction for the sake of another one.
+
+        COMMIT has its own round trip. Otherwise a lost response could not be told from a lost request of a block that
+        had committed a part by itself, and that block would be reported as complete.
+        """
         self._release(session, block)
         try:
             session.commit()
         except Lost as error:
             self._decide(session, block, error, committing=True)
-        self._requests.cache.put(block.request.resource, block.mark)
 
     def _release(self, session: Session, block: Block) -> None:
         """Raise what has become of the transaction where it has ended."""
         try:
             if _has_ended(session):
                 self._decide(session, block, None)
-            session.release_named_lock()
         except Lost as error:
             self._decide(session, block, error)
 
@@ -118,22 +148,35 @@ class Transactions:
         ``committing``: the COMMIT was sent. Before that, the block alone can have ended the transaction, and the last
         answer of the server tells whether it had.
         """
-        resource, stamp = block.request.resource, block.request.stamp
         under_way = session.under_way
         session.close()  # it may have a transaction of the block's own by now
         try:
-            found = self._requests.repeat(resource, lambda: self._requests.settled(block))
+            found = self._requests.repeat(block.resource, lambda: self._requests.settled(block))
         except (Lost, ReceiverError) as error:
-            reason = f"the connection was lost, and checking the outcome failed: {error}"
-            raise OutcomeUnknown(resource, stamp, reason, block=True) from error
+            raise block.unknown(f"the connection was lost, and checking the outcome failed: {error}") from error
         aborted = lost is not None and under_way and not committing
+        if session.is_elsewhere and not (aborted or block.shows_in(found)):
+            raise block.unknown("the transaction has ended, and the session and the receiver use different servers")
         block.decide(found, lost, by_hand=not committing, aborted=aborted)
 
 
+def _recording(marks: Mapping[str, Mark]) -> list[Statement]:
+    """Store the marks, and name them in the variable that the triggers of protected tables check."""
+    puts, fenced = [], ""
+    for resource, mark in marks.items():
+        key, stored = resource.encode(), mark.to_json().encode()
+        puts.append((_tables.PUT_MARK, stored, key))
+        fenced += f",{key.hex().upper()}:{hashlib.sha256(stored).hexdigest()}"
+    return [*puts, (_tables.SET_FENCED, fenced), ("SAVEPOINT zkfence",)]
+
+
 def _has_ended(session: Session) -> bool:
-    """Whether the block has ended its transaction: the savepoint is gone with it. Raises `Lost`."""
+    """Whether the block has ended its transaction: the savepoint is gone with it. Raises `Lost`.
+
+    If not, the row locks suffice from here on, and the named locks are released.
+    """
     try:
-        session.run("RELEASE SAVEPOINT zkfence")
+        session.release(("RELEASE SAVEPOINT zkfence",))
     except pymysql.Error as error:
         if code_of(error) != NO_SAVEPOINT:
             raise

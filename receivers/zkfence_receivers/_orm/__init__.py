@@ -14,7 +14,7 @@ commits on exit. This package contains everything that is specific to an ORM.
 
 from __future__ import annotations
 
-from ._block import AUTOCOMMIT, OWN_LEVEL, WRONG_DRIVER, Claim, Joined
+from ._block import AUTOCOMMIT, OWN_LEVEL, WRONG_DRIVER, Joined
 from ._entry import (
     AsyncSession,
     DjangoConnection,
@@ -31,7 +31,6 @@ __all__ = [
     "OWN_LEVEL",
     "WRONG_DRIVER",
     "AsyncSession",
-    "Claim",
     "DjangoConnection",
     "Joined",
     "Session",

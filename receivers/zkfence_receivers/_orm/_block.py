@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import pickle
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
-from ..words import ReceiverError, Stamps, TransactionEnded
+from .._job import Job
+from ..words import ReceiverError, TransactionEnded
 from ._guard import Guard
 
 WRONG_DRIVER: Final = "expected a session or connection that uses {}, got one that uses {}"
@@ -19,15 +19,6 @@ OWN_LEVEL: Final = (
     "a session has its own isolation level: omit isolation_level here, and set it on the engine or connection with "
     "execution_options(isolation_level=…)"
 )
-
-
-@dataclass(frozen=True, slots=True)
-class Claim:
-    """A completed claim. No earlier holder can change what is loaded after ``time`` (monotonic seconds)."""
-
-    resource: str
-    stamps: Stamps
-    time: float = field(default_factory=time.monotonic)
 
 
 @dataclass(slots=True)
@@ -53,9 +44,9 @@ class OrmBlock(ABC):
     the connection can return to a pool or an after-commit hook runs.
     """
 
-    def __init__(self, claim: Claim) -> None:
-        self.claim = claim
-        self._guard = Guard(claim.resource, strict=True)
+    def __init__(self, job: Job) -> None:
+        self.job = job
+        self._guard = Guard(job.resource, strict=True)
         self._joined = Joined(None)
         self._fence: contextlib.AbstractContextManager[object] | None = None
         self._leaving = False
@@ -66,7 +57,7 @@ class OrmBlock(ABC):
         self._check_usable()
         try:
             with self._guard, contextlib.ExitStack() as listeners:
-                self.claim.stamps.check()
+                self.job.check()
                 self._joined = self._begin()
                 opened = fence(self._joined)
                 opened.__enter__()
@@ -123,14 +114,14 @@ class OrmBlock(ABC):
         if self._leaving:
             self._guard.stop()
         else:
-            self._guard.ended = TransactionEnded(self.claim.resource, committed=True)
+            self._guard.ended = TransactionEnded(self.job.resource, committed=True)
 
     def _abort_fence(self, error: BaseException | None) -> None:
         """Never raises, because the ORM may be in the middle of its own rollback."""
         fence, self._fence = self._fence, None
         if fence is None:
             return
-        self._guard.ended = TransactionEnded(self.claim.resource, committed=False)
+        self._guard.ended = TransactionEnded(self.job.resource, committed=False)
         error = error or self._guard.ended
         try:
             fence.__exit__(type(error), error, error.__traceback__)

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import contextlib
+import warnings
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 import django
 from django.conf import settings
 from django.db import Error, connections, transaction
 from django.db.backends.signals import connection_created
 
+from .._job import Job
 from ..words import TransactionEnded
-from ._block import Claim, Joined, OrmBlock
+from ._block import Joined, OrmBlock
 from ._django_objects import Remember, SavedObjects, blocks
-from ._guard import current_guard
+from ._guard import NESTED, current_guard
+
+_TEST_PREFIX: Final = "test_"  # Django's test runner does not record that it has switched databases
 
 
 def _check_statement(execute: Callable[..., Any], statement: Any, parameters: Any, many: bool, context: Any) -> Any:
@@ -45,14 +49,17 @@ def watch_connections() -> None:
 
 
 class DjangoBlock(OrmBlock):
-    def __init__(self, claim: Claim, alias: str) -> None:
-        super().__init__(claim)
+    def __init__(self, job: Job, alias: str, database: Callable[[], str] | None) -> None:
+        super().__init__(job)
+        self._database = database
         self._connection: Any = connections[alias]
         self._atomic: Any = None
 
     def _check_usable(self) -> None:
         if self._connection.in_atomic_block:
-            self.claim.stamps.check_turn()
+            self.job.check_turn()
+            if self._connection in blocks:
+                raise TypeError(NESTED)
             raise TypeError(
                 "this Django connection is already inside an atomic block, so transaction() could not commit. Call "
                 f"it outside atomic(): use @transaction.non_atomic_requests(using={self._connection.alias!r}) for a "
@@ -63,6 +70,7 @@ class DjangoBlock(OrmBlock):
     def _begin(self) -> Joined:
         if not self._connection.get_autocommit():
             raise TypeError("this Django connection has autocommit off, so its atomic blocks do not commit")
+        self._check_test_database()
         atomic = transaction.atomic(using=self._connection.alias)
         try:
             atomic.__enter__()
@@ -72,12 +80,26 @@ class DjangoBlock(OrmBlock):
         self._atomic = atomic
         return Joined(self._connection.connection)
 
+    def _check_test_database(self) -> None:
+        """Only a warning: on MySQL, the marks may be in another database on purpose."""
+        name, chosen = self._connection.settings_dict["NAME"], self._connection.settings_dict["TEST"].get("NAME")
+        if self._database is None or not name or not name.startswith((_TEST_PREFIX, chosen or _TEST_PREFIX)):
+            return
+        if (database := self._database()) != name and not database.startswith(_TEST_PREFIX):
+            warnings.warn(
+                f"{self.job.resource!r}: Django uses the test database {name!r}, but the receiver uses {database!r}. "
+                "Marks that a test leaves there make real workers fail with WrongNamespace. Create the receiver "
+                'inside the test, for the database connection.settings_dict["NAME"]',
+                RuntimeWarning,
+                stacklevel=2,
+            )
+
     def _watch(self, listeners: contextlib.ExitStack) -> None:
-        blocks[self._connection] = SavedObjects(self._connection, self.claim)
+        blocks[self._connection] = SavedObjects(self._connection, self.job)
         listeners.callback(blocks[self._connection].close)
 
     def _commit(self) -> None:
-        connection, resource = self._connection, self.claim.resource
+        connection, resource = self._connection, self.job.resource
         if connection.needs_rollback or connection.connection is not self._joined.connection:
             raise TransactionEnded(
                 resource,

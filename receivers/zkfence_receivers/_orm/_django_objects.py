@@ -20,7 +20,8 @@ from django.db import connections, models
 from django.db.models.fields.related_descriptors import ForwardOneToOneDescriptor
 from django.db.models.signals import post_init, post_save, pre_save
 
-from ._block import Claim, same_value, stale_object
+from .._job import Job
+from ._block import same_value, stale_object
 
 blocks: Final[dict[Any, SavedObjects]] = {}  # by the Django connection that is in a block
 _MUTABLE: Final = frozenset({dict, list})
@@ -103,9 +104,9 @@ class Remember(functools.partial[None]):
 class SavedObjects:
     """The instances that one block saves."""
 
-    def __init__(self, connection: Any, claim: Claim) -> None:
+    def __init__(self, connection: Any, job: Job) -> None:
         self._connection = connection
-        self._claim = claim
+        self._job = job
         self._saved: dict[Any, set[Any]] = {}  # fields by instance state
         self._outside: Any = None
 
@@ -132,22 +133,22 @@ class SavedObjects:
             # The block itself may have changed those rows, with update(). A second connection does not see that.
             self._outside = self._outside or self._connection.copy()
             for instance, fields in self._conflicts(conflicts, self._outside).items():
-                raise stale_object(self._claim.resource, instance, instance.pk, (field.name for field in fields))
+                raise stale_object(self._job.resource, instance, instance.pk, (field.name for field in fields))
 
     def _predates_claim(self, instance: Any) -> bool:
         if instance._state.adding or instance.pk is None:
             return False
         if (loaded := _loaded(instance)) is None:
             warnings.warn(
-                f"{self._claim.resource!r}: this {type(instance).__name__} was unpickled, or loaded before the "
-                "receiver was created, so saving it may overwrite newer values. Call refresh_from_db() before you "
-                "change it",
+                f"{self._job.resource!r}: this {type(instance).__name__} was unpickled, or loaded before the "
+                "receiver was created, so saving it may overwrite newer values. Call refresh_from_db() inside the "
+                "block, before you change it",
                 RuntimeWarning,
                 stacklevel=2,
             )
             return False
         same_row = loaded.values.get(instance._meta.pk.attname, instance.pk) == instance.pk
-        return bool(same_row and loaded.time < self._claim.time)
+        return bool(same_row and loaded.time < self._job.claimed_at)
 
     def _conflicts(self, written: dict[Any, set[Any]], connection: Any) -> dict[Any, set[Any]]:
         """By instance, those of the ``written`` fields that have changed as ``connection`` sees them."""

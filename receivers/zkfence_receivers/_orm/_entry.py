@@ -8,7 +8,8 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from inspect import iscoroutinefunction
 from typing import Any, Protocol
 
-from ._block import Claim, Fence, Joined, OrmBlock
+from .._job import Job
+from ._block import Fence, Joined, OrmBlock
 from ._guard import Guard
 
 
@@ -24,11 +25,12 @@ class Session(Protocol):
 
 
 class AsyncSession(Protocol):
-    """What identifies a SQLAlchemy ``AsyncSession``."""
+    """What identifies a SQLAlchemy ``AsyncSession`` or ``AsyncConnection``."""
 
     async def commit(self) -> None: ...
     async def rollback(self) -> None: ...
-    async def connection(self) -> Any: ...
+    @property
+    def run_sync(self) -> Any: ...
     def get_transaction(self) -> Any: ...
 
 
@@ -58,18 +60,21 @@ def warning_of_orm_writes(resource: str) -> Guard:
 
 
 @contextlib.contextmanager
-def orm_block(given: Any, claim: Claim, fence: Fence) -> Iterator[Any]:
-    """Run a block in the transaction of ``given``. Raises TypeError if that is not a session or connection."""
+def orm_block(given: Any, job: Job, fence: Fence, database: Callable[[], str] | None = None) -> Iterator[Any]:
+    """Run a block in the transaction of ``given``. Raises TypeError if that is not a session or connection.
+
+    ``database`` returns the name of the receiver's database.
+    """
     watch_orms()
     block: OrmBlock
     if hasattr(given, "in_atomic_block"):  # django.db.connection is a proxy, which isinstance cannot see through
         from ._django import DjangoBlock
 
-        block = DjangoBlock(claim, given.alias)
+        block = DjangoBlock(job, given.alias, database)
     elif hasattr(given, "get_transaction") and not iscoroutinefunction(given.commit):
         from ._sqlalchemy import ConnectionBlock, SessionBlock
 
-        block = (SessionBlock if hasattr(given, "identity_map") else ConnectionBlock)(claim, given)
+        block = (SessionBlock if hasattr(given, "identity_map") else ConnectionBlock)(job, given)
     else:
         raise _not_a_session("Session or Connection, or a Django database connection", given)
     with block.run(fence):
@@ -78,12 +83,12 @@ def orm_block(given: Any, claim: Claim, fence: Fence) -> Iterator[Any]:
 
 @contextlib.asynccontextmanager
 async def async_orm_block(
-    given: Any, claim: Claim, fence: Callable[[Joined], contextlib.AbstractAsyncContextManager[object]]
+    given: Any, job: Job, fence: Callable[[Joined], contextlib.AbstractAsyncContextManager[object]]
 ) -> AsyncIterator[Any]:
-    """`orm_block` for an ``AsyncSession``: the same code, run through SQLAlchemy's greenlet bridge."""
-    if not hasattr(given, "sync_session"):
-        raise _not_a_session("AsyncSession", given)
-    block = orm_block(given.sync_session, claim, lambda joined: _Awaited(fence(joined)))
+    """`orm_block` for an ``AsyncSession`` or ``AsyncConnection``, run through SQLAlchemy's greenlet bridge."""
+    if not hasattr(given, "run_sync"):
+        raise _not_a_session("AsyncSession or AsyncConnection", given)
+    block = await given.run_sync(orm_block, job, lambda joined: _Awaited(fence(joined)))
     async with contextlib.AsyncExitStack() as stack:
         await given.run_sync(lambda _: block.__enter__())
         stack.push_async_exit(lambda *error: given.run_sync(lambda _: block.__exit__(*error)))
@@ -108,6 +113,8 @@ class _Awaited:
 
 def _not_a_session(wanted: str, given: object) -> TypeError:
     hint = "; call it and pass the result" if callable(given) else ""  # a scoped_session, a sessionmaker
+    if hasattr(given, "run_sync"):
+        hint = ", which requires zkfence_receivers.aio.PostgresReceiver"
     return TypeError(f"expected a SQLAlchemy {wanted}, got {type(given).__name__}{hint}")
 
 

@@ -8,7 +8,7 @@ import warnings
 from contextvars import ContextVar
 from typing import Final, Self
 
-from .._open_blocks import resource_fenced_by
+from .._open_blocks import resources_fenced_by
 
 _COMMENTS_AND_QUOTES: Final = re.compile(r"""--[^\n]*|/\*(?!!).*?\*/|'[^']*'|"[^"]*"|`[^`]*`""", re.DOTALL)
 _HARMLESS: Final = re.compile(
@@ -17,6 +17,12 @@ _HARMLESS: Final = re.compile(
 )
 _ROW_LOCK: Final = re.compile(r"\bFOR\s+(?:NO\s+KEY\s+)?UPDATE\b")
 _EMBEDDED_WRITE: Final = re.compile(r"\bINTO\s+[^@\s]|\bDELETE\b.*\bFROM\b|\bUPDATE\b.*\bSET\b", re.DOTALL)
+
+NESTED: Final = (
+    "this session or connection is already inside a transaction() block, and blocks cannot be nested on it. To change "
+    "several resources, open one block for all of them: store.transaction(grants, session=session), where grants maps "
+    "each resource to its grant"
+)
 
 _guards: Final[ContextVar[tuple[Guard, ...]]] = ContextVar("zkfence_guards", default=())
 
@@ -48,7 +54,7 @@ class Guard:
 
     def check(self, connection: object, statement: object, name: str, opt_out: str) -> None:
         """Call before ``statement`` is sent on a driver connection. ``name`` and ``opt_out`` are for the message."""
-        if resource_fenced_by(connection) is not None or not may_write(statement):
+        if resources_fenced_by(connection) or not may_write(statement):
             return
         if self.ended is not None:
             raise self.ended

@@ -13,9 +13,10 @@ from sqlalchemy import event
 from sqlalchemy.engine import Engine, NestedTransaction
 from sqlalchemy.exc import DBAPIError
 
+from .._job import Job
 from ..words import UnverifiedStore
-from ._block import Claim, Joined, OrmBlock
-from ._guard import Guard, current_guard
+from ._block import Joined, OrmBlock
+from ._guard import NESTED, Guard, current_guard
 from ._sqlalchemy_objects import LoadedObjects
 
 # By session and by connection, because a web framework may enter a block in one thread and run its body in another.
@@ -48,18 +49,15 @@ def _listen(listeners: contextlib.ExitStack, target: object, name: str, listener
 
 
 class ConnectionBlock(OrmBlock):
-    def __init__(self, claim: Claim, given: Any) -> None:
-        super().__init__(claim)
+    def __init__(self, job: Job, given: Any) -> None:
+        super().__init__(job)
         self._given = given
         self._connection: Any = None
 
     def _check_usable(self) -> None:
         if _guard_of(self._given):
-            self.claim.stamps.check_turn()
-            raise TypeError(
-                "this session is already inside a transaction() block, and blocks cannot be nested on one session. "
-                "Open the second block after the first, or give it a separate session"
-            )
+            self.job.check_turn()
+            raise TypeError(NESTED)
 
     def _begin(self) -> Joined:
         self._connection = self._given
@@ -103,8 +101,8 @@ class ConnectionBlock(OrmBlock):
 
 
 class SessionBlock(ConnectionBlock):
-    def __init__(self, claim: Claim, given: Any) -> None:
-        super().__init__(claim, given)
+    def __init__(self, job: Job, given: Any) -> None:
+        super().__init__(job, given)
         self._transaction: Any = None
 
     def _begin(self) -> Joined:
@@ -123,7 +121,7 @@ class SessionBlock(ConnectionBlock):
             _listen(listeners, self._connection, "prepare_twophase", lambda *_: self._commit_fence())
         elif not self._joined.commits:
             warnings.warn(
-                f"{self.claim.resource!r}: this session is joined to an outer transaction. The block is durable only "
+                f"{self.job.resource!r}: this session is joined to an outer transaction. The block is durable only "
                 "once the outer transaction commits, and the mark stays locked until then",
                 UnverifiedStore,
                 stacklevel=2,
@@ -140,7 +138,7 @@ class SessionBlock(ConnectionBlock):
         _listen(listeners, session, "after_begin", lambda session, transaction, connection: enlist(connection))
         _listen(listeners, session, "before_commit", self._check_not_ended)
         _listen(listeners, session, "after_transaction_end", self._after_end)
-        self._objects = LoadedObjects(session, self._connection, self.claim)
+        self._objects = LoadedObjects(session, self._connection, self.job)
         self._objects.reconcile()
         for name, method in self._objects.checked_methods().items():
             setattr(session, name, method)

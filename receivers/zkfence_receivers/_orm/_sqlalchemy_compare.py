@@ -13,7 +13,8 @@ from sqlalchemy import cast, inspect, literal, select, tuple_, types
 from sqlalchemy.orm import aliased
 from sqlalchemy.sql import ClauseElement
 
-from ._block import Claim, same_value, stale_object
+from .._job import Job
+from ._block import same_value, stale_object
 from ._sqlalchemy_history import history_of, original
 
 _BATCH: Final = 1000
@@ -23,10 +24,10 @@ _ROUNDED: Final = (types.Numeric, types.Float, types.Integer, types.Date, types.
 class Comparison:
     """Reads through ``connection``, which has the mark locked."""
 
-    def __init__(self, session: Any, connection: Any, claim: Claim) -> None:
+    def __init__(self, session: Any, connection: Any, job: Job) -> None:
         self._session = session
         self._connection = connection
-        self._claim = claim
+        self._job = job
 
     def outdated(self, instances: Iterable[Any], *, overwritten: bool = False) -> dict[Any, set[str] | None]:
         """By instance state, the attributes to refresh; ``None`` for a deleted row.
@@ -63,9 +64,9 @@ class Comparison:
         history = history_of(state)
         if isinstance(value, dict | list) and history.loaded == -math.inf and key not in history.originals:
             raise TypeError(
-                f"{self._claim.resource!r}: {state.class_.__name__}.{key} differs from the database, and may be either "
+                f"{self._job.resource!r}: {state.class_.__name__}.{key} differs from the database, and may be either "
                 "outdated or changed in place, because the object was unpickled or loaded before the receiver was "
-                "created. Load it again after claim()"
+                "created. Load it again inside the block"
             )
         if not loaded:
             return False  # a write that does not depend on the stored value
@@ -88,10 +89,10 @@ class Comparison:
         if {inspect(each).identity for each in changes.non_added() if each is not None} == stored[state.identity]:
             return False
         if filtered is not None:  # a refresh would drop the filter, and the block would act on the wrong rows
-            if filtered < self._claim.time:
+            if filtered < self._job.claimed_at:
                 warnings.warn(
-                    f"{self._claim.resource!r}: {state.class_.__name__}.{key} differs from the database, and is not "
-                    "refreshed because it may have been loaded with a filter. Load it after claim()",
+                    f"{self._job.resource!r}: {state.class_.__name__}.{key} differs from the database, and is not "
+                    "refreshed because it may have been loaded with a filter. Load it inside the block",
                     RuntimeWarning,
                     stacklevel=2,
                 )
@@ -102,7 +103,7 @@ class Comparison:
         return not replaced
 
     def _conflict(self, state: Any, what: str) -> Exception:
-        return stale_object(self._claim.resource, state.object, state.identity, [what])
+        return stale_object(self._job.resource, state.object, state.identity, [what])
 
     def _batches(self, instances: Iterable[Any]) -> Iterator[tuple[Any, list[Any]]]:
         by_mapper = defaultdict(list)

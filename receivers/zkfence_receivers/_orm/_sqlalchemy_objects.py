@@ -11,9 +11,9 @@ from typing import Any
 
 from sqlalchemy import inspect
 
+from .._job import Job
 from ..words import ReceiverError
 from ..words._errors import last_rejection
-from ._block import Claim
 from ._sqlalchemy_compare import Comparison, changed_attributes
 from ._sqlalchemy_history import began, history_of
 
@@ -21,10 +21,10 @@ from ._sqlalchemy_history import began, history_of
 class LoadedObjects:
     """The objects of one session during one block."""
 
-    def __init__(self, session: Any, connection: Any, claim: Claim) -> None:
+    def __init__(self, session: Any, connection: Any, job: Job) -> None:
         self._session = session
-        self._claim = claim
-        self._outdated = Comparison(session, connection, claim).outdated
+        self._job = job
+        self._outdated = Comparison(session, connection, job).outdated
         self._checked: set[Any] = set()
         self._pending: list[tuple[Any, str]] = []  # attributes that were changed before the block, until the flush
         self._attached: list[Any] = []  # detached objects that were added inside the block
@@ -34,8 +34,8 @@ class LoadedObjects:
         session = self._session
         if began(session) < last_rejection.get() and (session.new or session.dirty or session.deleted):
             raise ReceiverError(
-                self._claim.resource,
-                f"{self._claim.resource!r}: this session was not rolled back after an earlier LockLost or StaleToken, "
+                self._job.resource,
+                f"{self._job.resource!r}: this session was not rolled back after an earlier LockLost or StaleToken, "
                 "so its pending changes may belong to the rejected job. They were discarded. Call session.rollback() "
                 "when you handle those errors",
             )
@@ -65,7 +65,7 @@ class LoadedObjects:
         for state, key in self._pending:
             if key not in state.committed_state:
                 raise TypeError(
-                    f"{self._claim.resource!r}: the change to {state.class_.__name__}.{key} from before the block was "
+                    f"{self._job.resource!r}: the change to {state.class_.__name__}.{key} from before the block was "
                     "dropped by expire_all(), expire() or refresh(). Remove that call, since transaction() refreshes "
                     "outdated objects itself, or call flush() first"
                 )
@@ -103,6 +103,6 @@ class LoadedObjects:
 
     def _check_detached(self, instances: list[Any], *, overwritten: bool) -> None:
         states = {inspect(each) for each in instances} - self._checked
-        old = [state.object for state in states if state.detached and history_of(state).loaded < self._claim.time]
+        old = [state.object for state in states if state.detached and history_of(state).loaded < self._job.claimed_at]
         self._outdated(old, overwritten=overwritten)
         self._checked |= states  # from here on, their rows may contain the block's own writes

@@ -16,6 +16,7 @@ from psycopg.pq import PipelineStatus, TransactionStatus
 from psycopg.rows import tuple_row
 from psycopg_pool import ConnectionPool
 
+from .._connection_limit import DEFAULT_LIMIT, ConnectionLimit
 from .._delivery import Lost, Unreachable
 from .._fork import tell_of_forks
 from .._secrets import Renewable
@@ -31,6 +32,7 @@ from ._steps import (
     Send,
     Step,
     Steps,
+    beginning,
     check_alive,
     is_lost,
 )
@@ -38,7 +40,6 @@ from ._steps import (
 T = TypeVar("T")
 Given: TypeAlias = "ConnectionPool[Any] | Connection | str"
 
-IDLE_KEPT: Final = 4
 PREPARE_AFTER: Final = 5  # as psycopg's own default
 # Nothing is prepared before it is known that there is no pooler.
 _OWN_OPTIONS: Final[dict[str, Any]] = {"autocommit": True, "prepare_threshold": None}
@@ -111,10 +112,11 @@ class PooledConnections(Connections):
 
 
 class OwnConnections(Connections):
-    """Opens as many as are used at the same time, and keeps a few."""
+    """Opens connections on demand, and keeps up to ``limit`` for reuse. The receiver limits how many are in use."""
 
-    def __init__(self, conninfo: Callable[[], str]) -> None:
+    def __init__(self, conninfo: Callable[[], str], limit: int) -> None:
         self._conninfo = conninfo
+        self._limit = limit
         self._idle: list[Connection] = []
         self._lock = threading.Lock()
         self._closed = False
@@ -145,7 +147,7 @@ class OwnConnections(Connections):
 
     def give(self, connection: Connection) -> None:
         with self._lock:
-            if not connection.closed and not self._closed and len(self._idle) < IDLE_KEPT:
+            if not connection.closed and not self._closed and len(self._idle) < self._limit:
                 self._idle.append(connection)
                 return
         connection.close()
@@ -202,7 +204,7 @@ _single: Final[WeakValueDictionary[int, SingleConnection]] = WeakValueDictionary
 _making: Final = threading.Lock()
 
 
-def connections_of(given: Given | Renewable[str]) -> Connections:
+def connections_of(given: Given | Renewable[str], limit: int) -> Connections:
     """Raises TypeError and ValueError."""
     if isinstance(given, ConnectionPool):
         return PooledConnections(given)
@@ -212,9 +214,18 @@ def connections_of(given: Given | Renewable[str]) -> Connections:
     if isinstance(given, str | Renewable):  # Renewable: a store URL with password_file
         conninfo: Callable[[], str] = given if isinstance(given, Renewable) else lambda: given
         check_conninfo(conninfo())
-        return OwnConnections(conninfo)
+        return OwnConnections(conninfo, limit)
     kind = f"{type(given).__module__}.{type(given).__qualname__}"
     raise TypeError(f"expected a psycopg_pool.ConnectionPool, a psycopg.Connection or a conninfo string, got {kind}")
+
+
+def limit_of(given: object, max_connections: int | None, timeout: float) -> ConnectionLimit:
+    """Only connections that the receiver opens are limited. Raises ValueError."""
+    if isinstance(given, str | Renewable):
+        return ConnectionLimit(DEFAULT_LIMIT if max_connections is None else max_connections, timeout)
+    if max_connections is not None:
+        raise ValueError("max_connections requires a connection string; limit your own pool with its max_size")
+    return ConnectionLimit(DEFAULT_LIMIT, timeout, enforced=False)
 
 
 def check_conninfo(conninfo: str) -> str:
@@ -293,13 +304,17 @@ class BorrowedConnection:
                     connection.rollback()
                     return []
                 case Commit():
-                    return send(connection, Send((), commit=True))
+                    return send(connection, step.send())
                 case Send():
                     if step.alone:
                         check_alive(connection)
                     if connection.autocommit != step.alone:
                         connection.autocommit = step.alone
-                    return send(connection, step, self._connections.prepare(connection))
+                    prepare = self._connections.prepare(connection)
+                    if step.isolation is None:
+                        return send(connection, step, prepare)
+                    with beginning(connection, f"ISOLATION LEVEL {step.isolation}, READ WRITE"):
+                        return send(connection, step, prepare)
 
     def finish(self) -> None:
         """Roll back what is not committed, and give the connection back."""

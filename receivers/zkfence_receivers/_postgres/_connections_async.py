@@ -19,7 +19,6 @@ from .._fork import tell_of_forks
 from .._secrets import Renewable
 from ..words import StoreBusy
 from ._connections import (
-    IDLE_KEPT,
     IN_A_BLOCK,
     LEFT_TO_PARENT,
     PREPARE_AFTER,
@@ -42,6 +41,7 @@ from ._steps import (
     Statement,
     Step,
     Steps,
+    beginning,
     check_alive,
 )
 
@@ -102,10 +102,11 @@ class PooledConnections(Connections):
 
 
 class OwnConnections(Connections):
-    """Opens as many as are used at the same time, and keeps a few."""
+    """Opens connections on demand, and keeps up to ``limit`` for reuse. The receiver limits how many are in use."""
 
-    def __init__(self, conninfo: Callable[[], str]) -> None:
+    def __init__(self, conninfo: Callable[[], str], limit: int) -> None:
         self._conninfo = conninfo
+        self._limit = limit
         self._idle: list[AsyncConnection] = []
         self._closed = False
         tell_of_forks(self)
@@ -133,7 +134,7 @@ class OwnConnections(Connections):
         return await self.take()
 
     async def give(self, connection: AsyncConnection) -> None:
-        if not connection.closed and not self._closed and len(self._idle) < IDLE_KEPT:
+        if not connection.closed and not self._closed and len(self._idle) < self._limit:
             self._idle.append(connection)
             return
         await connection.close()
@@ -188,7 +189,7 @@ class SingleConnection(Connections):
 _single: Final[WeakValueDictionary[int, SingleConnection]] = WeakValueDictionary()  # by id, while the connection lives
 
 
-def connections_of(given: Given | Renewable[str]) -> Connections:
+def connections_of(given: Given | Renewable[str], limit: int) -> Connections:
     """Raises TypeError and ValueError."""
     if isinstance(given, AsyncConnectionPool):
         return PooledConnections(given)
@@ -197,7 +198,7 @@ def connections_of(given: Given | Renewable[str]) -> Connections:
     if isinstance(given, str | Renewable):  # Renewable: a store URL with password_file
         conninfo: Callable[[], str] = given if isinstance(given, Renewable) else lambda: given
         check_conninfo(conninfo())
-        return OwnConnections(conninfo)
+        return OwnConnections(conninfo, limit)
     kind = f"{type(given).__module__}.{type(given).__qualname__}"
     raise TypeError(
         f"expected a psycopg_pool.AsyncConnectionPool, a psycopg.AsyncConnection or a conninfo string, got {kind}"
@@ -239,13 +240,17 @@ class BorrowedConnection:
                     await connection.rollback()
                     return []
                 case Commit():
-                    return await send(connection, Send((), commit=True))
+                    return await send(connection, step.send())
                 case Send():
                     if step.alone:
                         check_alive(connection)
                     if connection.autocommit != step.alone:
                         await connection.set_autocommit(step.alone)
-                    return await send(connection, step, self._connections.prepare(connection))
+                    prepare = self._connections.prepare(connection)
+                    if step.isolation is None:
+                        return await send(connection, step, prepare)
+                    with beginning(connection, f"ISOLATION LEVEL {step.isolation}, READ WRITE"):
+                        return await send(connection, step, prepare)
 
     async def finish(self) -> None:
         """Roll back what is not committed, and give the connection back, whoever cancels."""

@@ -8,7 +8,7 @@ import psycopg
 
 from .._orm import Joined
 from ._connections import BorrowedConnection, Connections, raising_lost, send
-from ._steps import Commit, Connection, Result, Send, Step, check_driver, is_lost
+from ._steps import Commit, Connection, Reconnect, Restart, Result, Send, Step, check_driver, is_lost
 
 
 class JoinedConnection:
@@ -26,15 +26,20 @@ class JoinedConnection:
         return self._connection
 
     def carry_out(self, step: Step) -> list[Result]:
-        if self._ended:
+        self._ended = self._ended or isinstance(step, Reconnect)
+        if self._ended or (isinstance(step, Send) and step.alone):
             return self._own.carry_out(step)
         with raising_lost(self._connection):
             match step:
                 case Send():
                     return send(self._connection, step)
                 case Commit():
+                    results = send(self._connection, step.send(commit=self._joined.commits))
                     self._ended = True
-                    return send(self._connection, Send((), commit=True)) if self._joined.commits else []
+                    return results
+                case Restart():
+                    self._connection.rollback()
+                    return []
                 case _:
                     self._roll_back()
                     return []

@@ -9,7 +9,7 @@ import psycopg
 from .._orm import Joined
 from ._connections import raising_lost
 from ._connections_async import BorrowedConnection, Connections, send
-from ._steps import AsyncConnection, Commit, Result, Send, Step, check_driver, is_lost
+from ._steps import AsyncConnection, Commit, Reconnect, Restart, Result, Send, Step, check_driver, is_lost
 
 
 class JoinedConnection:
@@ -27,15 +27,20 @@ class JoinedConnection:
         return self._connection
 
     async def carry_out(self, step: Step) -> list[Result]:
-        if self._ended:
+        self._ended = self._ended or isinstance(step, Reconnect)
+        if self._ended or (isinstance(step, Send) and step.alone):
             return await self._own.carry_out(step)
         with raising_lost(self._connection):
             match step:
                 case Send():
                     return await send(self._connection, step)
                 case Commit():
+                    results = await send(self._connection, step.send(commit=self._joined.commits))
                     self._ended = True
-                    return await send(self._connection, Send((), commit=True)) if self._joined.commits else []
+                    return results
+                case Restart():
+                    await self._connection.rollback()
+                    return []
                 case _:
                     await self._roll_back()
                     return []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
 
@@ -13,8 +14,8 @@ from .._orm import OWN_LEVEL
 from ..words import Mark, MarkCorrupt, Stamp, StoreFailed
 from ._errors import busy
 from ._schema import Tables, mark_of
-from ._settings import Settings
-from ._steps import Reconnect, Rollback, Send, Statement, Steps
+from ._settings import GOING_ON, Settings
+from ._steps import Reconnect, Restart, Send, Statement, Steps
 
 IsolationLevel = Literal["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
 ISOLATION_LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
@@ -41,43 +42,52 @@ class Locked:
 def lock(
     tables: Tables,
     settings: Settings,
-    resource: str,
-    stamp: Stamp | None,
+    stamps: Mapping[str, Stamp | None],
     isolation: IsolationLevel | None,
     *,
     claiming: bool = False,
-) -> Steps[Locked]:
-    """Begin a transaction and take the mark's row. Where there is none, and ``stamp`` is given, one is made, so that
-    there is something to lock: a claim that comes at the same time waits for it.
+    restartable: bool = True,
+) -> Steps[list[Locked]]:
+    """Begin a transaction and take the marks' rows, in the order of ``stamps``. Where there is none, and a stamp is
+    given, one is made, so that there is something to lock: a claim that comes at the same time waits for it.
 
-    ``isolation``: ``None`` leaves the transaction as it is, because somebody else has begun it.
+    ``isolation``: ``None`` for an ORM's transaction, which is not ``restartable`` if it has run other statements.
 
-    From then on, until the transaction ends, no other request on the resource is judged. Where the isolation level
+    From then on, until the transaction ends, no other request on the resources is judged. Where the isolation level
     shows the transaction an older state than the row's, the database refuses the lock, and it begins anew: nothing was
     done in it. A connection that was idle and turns out to be broken is replaced once.
 
     It waits for ``lock_timeout`` in all, however many are before it, and is `StoreBusy` then. ``claiming``: whoever has
-    kept the row so long and stands still is thrown out, and the row is waited for once more.
+    kept a row so long and stands still is thrown out, and the row is waited for once more.
     """
-    replaced = thrown_out = False
+    replaced, thrown_out, resource = False, set(), ""
     deadline = time.monotonic() + settings.lock_timeout
+    level = f"SET TRANSACTION ISOLATION LEVEL {isolation}, READ WRITE".encode()
     for _ in range(_LOCK_ATTEMPTS):
+        locked, first = [], [] if isolation is None else [Statement(level)]
         try:
-            return (yield from _lock_once(tables, settings, resource, stamp, isolation, deadline))
+            for resource, stamp in stamps.items():
+                locked.append((yield from _lock_once(tables, settings, resource, stamp, first, deadline)))
+                first = [GOING_ON]
         except errors.SerializationFailure:
-            if isolation is None:
+            if not restartable:
                 raise
-            yield Rollback()
+            yield Restart()
         except (errors.LockNotAvailable, errors.QueryCanceled) as error:
-            if thrown_out or not claiming or not (yield from _throw_out(tables, settings, resource)):
+            if restartable:
+                yield Restart()
+            freed = claiming and resource not in thrown_out and (yield from _throw_out(tables, settings, resource))
+            if not (freed and restartable):
                 raise busy(resource) from error
-            thrown_out = True
+            thrown_out.add(resource)
             deadline = time.monotonic() + settings.lock_timeout
         except Lost:
             if replaced or isolation is None:
                 raise
             replaced = True
             yield Reconnect()
+        else:
+            return locked
     raise StoreFailed(
         resource,
         f"{resource!r}: {_LOCK_ATTEMPTS} attempts in a row conflicted with other transactions; nothing was changed",
@@ -86,7 +96,6 @@ def lock(
 
 def _throw_out(tables: Tables, settings: Settings, resource: str) -> Steps[bool]:
     """Tells whether there was somebody. The server hides those of other roles, as a rule."""
-    yield Rollback()
     try:
         [ended] = yield Send((settings.throw_out(tables.number(resource)),), alone=True)
     except Error:
@@ -99,13 +108,11 @@ def _lock_once(
     settings: Settings,
     resource: str,
     stamp: Stamp | None,
-    isolation: IsolationLevel | None,
+    first: list[Statement],
     deadline: float,
 ) -> Steps[Locked]:
-    begin = [settings.begin(tables.number(resource), deadline - time.monotonic()), tables.lock(resource)]
-    if isolation is not None:
-        begin.insert(0, Statement(f"SET TRANSACTION ISOLATION LEVEL {isolation}, READ WRITE".encode()))
-    *_, asked, found = yield Send(tuple(begin))
+    begin = settings.begin(tables.number(resource), deadline - time.monotonic())
+    *_, asked, found = yield Send((*first, begin, tables.lock(resource)))
     settings.judge(resource, asked.rows[0])
     if found.rows:
         return Locked(mark_of(resource, found.rows[0]))

@@ -78,7 +78,7 @@ class Protocol:
         self.cache.forget(resource)
         changed = ReceiverError(resource, f"{resource!r}: the mark was changed concurrently; inspect it again")
         try:
-            locked = yield from lock(tables, self.settings, resource, None, "READ COMMITTED")
+            [locked] = yield from lock(tables, self.settings, {resource: None}, "READ COMMITTED")
             if locked.mark != reset.before:
                 raise changed
             changes = (tables.update(resource, reset.after), tables.record(resource, reset.to_json()))
@@ -154,8 +154,8 @@ class Protocol:
         resource, tables = request.resource, self.tables
         try:
             claiming = request.action in CLAIMS
-            locked = yield from lock(
-                tables, self.settings, resource, request.stamp, "READ COMMITTED", claiming=claiming
+            [locked] = yield from lock(
+                tables, self.settings, {resource: request.stamp}, "READ COMMITTED", claiming=claiming
             )
             decision = request.judge(locked.mark, data_present=locked.data_present)
             mark = decision.mark
@@ -184,7 +184,7 @@ class Protocol:
         resource = reset.resource
         try:
             yield Reconnect()
-            locked = yield from lock(self.tables, self.settings, resource, None, "READ COMMITTED")
+            [locked] = yield from lock(self.tables, self.settings, {resource: None}, "READ COMMITTED")
             recorded, _ = yield Send((self.tables.recorded(resource, reset.to_json()),), commit=True)
         except (psycopg.Error, Lost, Unreachable, ReceiverError) as error:
             raise ReceiverError(

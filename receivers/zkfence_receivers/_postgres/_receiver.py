@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
@@ -12,39 +12,38 @@ import psycopg
 from .._delivery import BlockRequest
 from .._durations import Duration
 from .._health import RESOURCE, trial_claim
+from .._job import Grants, Job
 from .._open_blocks import OpenBlock
-from .._orm import Claim, DjangoConnection, Joined, Session, orm_block, warning_of_orm_writes, watch_orms
+from .._orm import DjangoConnection, Joined, Session, orm_block, warning_of_orm_writes, watch_orms
 from .._receiver import Handle, Receiver, Reply, Request, Reset
-from .._telling import telling
 from ..words import Action, Claimant, Mark, Stamp, Stamps, check_name
-from ._connections import BorrowedConnection, Given, connections_of, drive
+from ._connections import BorrowedConnection, Given, connections_of, drive, limit_of
 from ._joined import JoinedConnection
 from ._lock import IsolationLevel, check_isolation_level
 from ._protocol import Protocol
 from ._schema import Tables
 from ._settings import Durability, Settings
-from ._steps import Connection, Steps, read_only_afterwards, status_of
-from ._transaction import close_block, explain_error, join_block, open_block
+from ._steps import Connection, Steps, beginning, status_of
+from ._transaction import close_block, explain_error, open_block
 
 T = TypeVar("T")
 S = TypeVar("S", bound=Session | DjangoConnection)
 
 
 class PostgresReceiver(Receiver):
-    """Stores marks and data in PostgreSQL 13 or later, and fences your own SQL with `PostgresHandle.transaction`.
+    """Stores marks and data in PostgreSQL 13 or later, and fences your own SQL with `transaction`.
 
     ::
 
         store = PostgresReceiver(pool)              # a ConnectionPool, a Connection or "host=… dbname=…"
         store.migrate()                             # once; or run migration() with your migration tool
-        with lock as grant:
-            report = store.claim("report-7", grant)
-            report.write(b"…")
-            with report.transaction() as conn:      # your own tables, under the same mark
-                conn.execute("UPDATE …")
+        with lock as grant, store.transaction("order-7", grant) as connection:
+            connection.execute("UPDATE …")
 
-    With a connection string, the receiver opens and closes connections as needed, and a forked child opens its own. If
-    you pass a pool or a connection, create it after any fork and close it yourself. Its settings (autocommit, row
+    With a connection string, the receiver opens up to ``max_connections`` (default 10) and reuses them. Further
+    requests wait up to ``lock_timeout`` for one, and then raise `StoreBusy`. A forked child opens its own connections.
+
+    If you pass a pool or a connection, create it after any fork and close it yourself. Its settings (autocommit, row
     factory, isolation level) are preserved. Receivers that share a single connection use it one at a time, so a request
     inside a ``transaction()`` of the same thread raises `StoreBusy`. There is no session state, so transaction poolers
     such as PgBouncer work.
@@ -82,9 +81,11 @@ class PostgresReceiver(Receiver):
         lock_timeout: Duration = 15.0,
         idle_timeout: Duration = 10.0,
         durability: Literal["verify", "asserted"] = "verify",
+        max_connections: int | None = None,
     ) -> None:
-        self._connections = connections_of(database)
         self._protocol = Protocol(Tables(schema), Settings.of(lock_timeout, idle_timeout, durability))
+        self._limit = limit_of(database, max_connections, self._protocol.settings.lock_timeout)
+        self._connections = connections_of(database, self._limit.limit)
         watch_orms()
 
     def close(self) -> None:
@@ -121,6 +122,46 @@ class PostgresReceiver(Receiver):
     def adopt(self, resource: str, grant: Claimant | Stamp) -> PostgresHandle:
         return PostgresHandle(self, resource, self._take(Action.ADOPT, resource, grant))
 
+    @overload
+    def transaction(
+        self,
+        resource: str | Grants,
+        grant: Claimant | Stamp | None = None,
+        /,
+        *,
+        isolation_level: IsolationLevel = "READ COMMITTED",
+    ) -> contextlib.AbstractContextManager[psycopg.Connection[Any]]: ...
+    @overload
+    def transaction(
+        self, resource: str | Grants, grant: Claimant | Stamp | None = None, /, *, session: S
+    ) -> contextlib.AbstractContextManager[S]: ...
+    @overload
+    def transaction(
+        self, resource: str, grant: Claimant | Stamp, /, session: S
+    ) -> contextlib.AbstractContextManager[S]: ...
+
+    def transaction(
+        self,
+        resource: str | Grants,
+        grant: Claimant | Stamp | None = None,
+        /,
+        session: Session | DjangoConnection | None = None,
+        *,
+        isolation_level: IsolationLevel = "READ COMMITTED",
+    ) -> contextlib.AbstractContextManager[Any]:
+        """Claim one or several resources and run your own SQL, in one transaction. ::
+
+            with store.transaction("order-7", grant) as connection: ...
+            with store.transaction(grants, session=session): ...    # resource names to grants, as from FencedLocks
+
+        The marks are checked and locked in the order of their names, and commit with your changes. A rollback leaves
+        no claim. Read inside the block, because an earlier holder can write until it starts; for slow work between
+        reading and writing, use `claim`.
+
+        Raises the errors of `claim`, and otherwise works like `PostgresHandle.transaction`.
+        """
+        return self._transaction(Job.of(self, resource, grant), session, isolation_level)
+
     def mark(self, resource: str) -> Mark | None:
         return self._run(self._protocol.mark(check_name(resource, "resource")))
 
@@ -132,7 +173,8 @@ class PostgresReceiver(Receiver):
         return self._run(self._protocol.size(check_name(resource, "resource")))
 
     def perform(self, request: Request) -> Reply:
-        return self._run(self._protocol.perform(request))
+        locks = () if request.action is Action.READ else (request.resource,)
+        return self._run(self._protocol.perform(request), *locks)
 
     def put_reset(self, reset: Reset) -> None:
         self._run(self._protocol.put_reset(reset))
@@ -142,37 +184,46 @@ class PostgresReceiver(Receiver):
         insert = self._protocol.tables.statement("EXPLAIN INSERT INTO {marks} (resource) VALUES (%s)", RESOURCE)
         self._run(self._protocol.look(RESOURCE, insert))
 
-    def _run(self, steps: Steps[T]) -> T:
-        borrowed = BorrowedConnection(self._connections)
-        try:
-            return drive(steps, borrowed.carry_out)
-        finally:
-            borrowed.finish()
+    def _run(self, steps: Steps[T], *locks: str) -> T:
+        with self._limit.slot(locks):
+            borrowed = BorrowedConnection(self._connections)
+            try:
+                return drive(steps, borrowed.carry_out)
+            finally:
+                borrowed.finish()
+
+    def _transaction(
+        self, job: Job, session: object, isolation: IsolationLevel
+    ) -> contextlib.AbstractContextManager[Any]:
+        check_isolation_level(isolation, joined=session is not None)
+
+        def fence(joined: Joined | None = None) -> contextlib.AbstractContextManager[Connection]:
+            return job.run(partial(self._block, isolation=isolation, joined=joined))
+
+        return fence() if session is None else orm_block(session, job, fence)
 
     @contextlib.contextmanager
     def _block(
-        self, request: BlockRequest, isolation: IsolationLevel, joined: Joined | None = None
+        self, requests: Sequence[BlockRequest], isolation: IsolationLevel, joined: Joined | None = None
     ) -> Generator[Connection, None, None]:
-        runner: BorrowedConnection | JoinedConnection
-        if joined is None:
-            runner, opening = BorrowedConnection(self._connections), open_block(self._protocol, request, isolation)
-        else:
-            runner, opening = JoinedConnection(joined, self._connections), join_block(self._protocol, request, joined)
-        try:
-            block = drive(opening, runner.carry_out)
-            connection = runner.get()
-            opened = OpenBlock(request.resource, connection)
+        protocol, resources = self._protocol, [request.resource for request in requests]
+        with self._limit.slot(resources, counted=joined is None):
+            runner = JoinedConnection(joined, self._connections) if joined else BorrowedConnection(self._connections)
             try:
-                with opened, warning_of_orm_writes(request.resource), read_only_afterwards(connection):
-                    yield connection
-            except Exception as error:
-                if not opened.inherited:
-                    drive(explain_error(self._protocol, block, status_of(connection), error), runner.carry_out)
-                raise
-            opened.check_owner()
-            drive(close_block(self._protocol, block, status_of(connection)), runner.carry_out)
-        finally:
-            runner.finish()
+                block = drive(open_block(protocol, requests, isolation, joined), runner.carry_out)
+                connection = runner.get()
+                opened = OpenBlock(resources, connection)
+                try:
+                    with opened, warning_of_orm_writes(block.resource), beginning(connection, "READ ONLY"):
+                        yield connection
+                except Exception as error:
+                    if not opened.inherited:
+                        drive(explain_error(protocol, block, status_of(connection), error), runner.carry_out)
+                    raise
+                opened.check_owner()
+                drive(close_block(protocol, block, connection), runner.carry_out)
+            finally:
+                runner.finish()
 
 
 class PostgresHandle(Handle):
@@ -183,7 +234,7 @@ class PostgresHandle(Handle):
     def __init__(self, receiver: Receiver, resource: str, stamps: Stamps) -> None:
         super().__init__(receiver, resource, stamps)
         watch_orms()
-        self._claim = Claim(resource, stamps)
+        self._job = Job(receiver, {resource: stamps})
 
     @overload
     def transaction(
@@ -224,19 +275,4 @@ class PostgresHandle(Handle):
         The row is locked before your first statement, so every isolation level is safe. A block that uses a grant must
         exit in the thread that entered it; one that uses a `caller` may exit in another thread.
         """
-        check_isolation_level(isolation_level, joined=session is not None)
-        if session is None:
-            return self._transaction(isolation_level)
-        return orm_block(session, self._claim, partial(self._transaction, isolation_level))
-
-    @contextlib.contextmanager
-    def _transaction(
-        self, isolation: IsolationLevel, joined: Joined | None = None
-    ) -> Generator[Connection, None, None]:
-        self._stamps.check()
-        with self._stamps.turn:
-            request = BlockRequest.of(self.resource, self._stamps)
-            told = telling(self._receiver, self.resource, request.action, request.stamp)
-            with told:  # noqa: SIM117  # as its twin
-                with self._receiver._block(request, isolation, joined) as connection:
-                    yield connection
+        return self._receiver._transaction(self._job, session, isolation_level)

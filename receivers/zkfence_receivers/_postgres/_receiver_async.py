@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
@@ -11,20 +11,21 @@ import psycopg
 
 from .._delivery import BlockRequest
 from .._durations import Duration
+from .._job import Grants, Job
 from .._open_blocks import OpenBlock
-from .._orm import AsyncSession, Claim, Joined, async_orm_block, warning_of_orm_writes, watch_orms
+from .._orm import AsyncSession, Joined, async_orm_block, warning_of_orm_writes, watch_orms
 from .._receiver import Reply, Request, Reset
-from .._receiver_async import Handle, Receiver, turn_of
-from .._telling import telling
+from .._receiver_async import Handle, Receiver
 from ..words import Action, Claimant, Mark, Stamp, Stamps, check_name
+from ._connections import limit_of
 from ._connections_async import BorrowedConnection, Given, connections_of, drive
 from ._joined_async import JoinedConnection
 from ._lock import IsolationLevel, check_isolation_level
 from ._protocol import Protocol
 from ._schema import Tables
 from ._settings import Durability, Settings
-from ._steps import AsyncConnection, Steps, read_only_afterwards, status_of
-from ._transaction import close_block, explain_error, join_block, open_block
+from ._steps import AsyncConnection, Steps, beginning, status_of
+from ._transaction import close_block, explain_error, open_block
 
 T = TypeVar("T")
 S = TypeVar("S", bound=AsyncSession)
@@ -46,9 +47,11 @@ class PostgresReceiver(Receiver):
         lock_timeout: Duration = 15.0,
         idle_timeout: Duration = 10.0,
         durability: Literal["verify", "asserted"] = "verify",
+        max_connections: int | None = None,
     ) -> None:
-        self._connections = connections_of(database)
         self._protocol = Protocol(Tables(schema), Settings.of(lock_timeout, idle_timeout, durability))
+        self._limit = limit_of(database, max_connections, self._protocol.settings.lock_timeout)
+        self._connections = connections_of(database, self._limit.limit)
         watch_orms()
 
     async def aclose(self) -> None:
@@ -79,6 +82,36 @@ class PostgresReceiver(Receiver):
     async def adopt(self, resource: str, grant: Claimant | Stamp) -> PostgresHandle:
         return PostgresHandle(self, resource, await self._take(Action.ADOPT, resource, grant))
 
+    @overload
+    def transaction(
+        self,
+        resource: str | Grants,
+        grant: Claimant | Stamp | None = None,
+        /,
+        *,
+        isolation_level: IsolationLevel = "READ COMMITTED",
+    ) -> contextlib.AbstractAsyncContextManager[psycopg.AsyncConnection[Any]]: ...
+    @overload
+    def transaction(
+        self, resource: str | Grants, grant: Claimant | Stamp | None = None, /, *, session: S
+    ) -> contextlib.AbstractAsyncContextManager[S]: ...
+    @overload
+    def transaction(
+        self, resource: str, grant: Claimant | Stamp, /, session: S
+    ) -> contextlib.AbstractAsyncContextManager[S]: ...
+
+    def transaction(
+        self,
+        resource: str | Grants,
+        grant: Claimant | Stamp | None = None,
+        /,
+        session: AsyncSession | None = None,
+        *,
+        isolation_level: IsolationLevel = "READ COMMITTED",
+    ) -> contextlib.AbstractAsyncContextManager[Any]:
+        """See `zkfence_receivers.PostgresReceiver.transaction`. Use it with ``async with``."""
+        return self._transaction(Job.of(self, resource, grant), session, isolation_level)
+
     async def mark(self, resource: str) -> Mark | None:
         return await self._run(self._protocol.mark(check_name(resource, "resource")))
 
@@ -87,42 +120,52 @@ class PostgresReceiver(Receiver):
         return await self._run(self._protocol.size(check_name(resource, "resource")))
 
     async def perform(self, request: Request) -> Reply:
-        return await self._run(self._protocol.perform(request))
+        locks = () if request.action is Action.READ else (request.resource,)
+        return await self._run(self._protocol.perform(request), *locks)
 
     async def put_reset(self, reset: Reset) -> None:
         await self._run(self._protocol.put_reset(reset))
 
-    async def _run(self, steps: Steps[T]) -> T:
-        borrowed = BorrowedConnection(self._connections)
-        try:
-            return await drive(steps, borrowed.carry_out)
-        finally:
-            await borrowed.finish()
+    async def _run(self, steps: Steps[T], *locks: str) -> T:
+        async with self._limit.async_slot(locks):
+            borrowed = BorrowedConnection(self._connections)
+            try:
+                return await drive(steps, borrowed.carry_out)
+            finally:
+                await borrowed.finish()
+
+    def _transaction(
+        self, job: Job, session: object, isolation: IsolationLevel
+    ) -> contextlib.AbstractAsyncContextManager[Any]:
+        check_isolation_level(isolation, joined=session is not None)
+
+        def fence(joined: Joined | None = None) -> contextlib.AbstractAsyncContextManager[AsyncConnection]:
+            return job.async_run(partial(self._block, isolation=isolation, joined=joined))
+
+        return fence() if session is None else async_orm_block(session, job, fence)
 
     @contextlib.asynccontextmanager
     async def _block(
-        self, request: BlockRequest, isolation: IsolationLevel, joined: Joined | None = None
+        self, requests: Sequence[BlockRequest], isolation: IsolationLevel, joined: Joined | None = None
     ) -> AsyncGenerator[AsyncConnection, None]:
-        runner: BorrowedConnection | JoinedConnection
-        if joined is None:
-            runner, opening = BorrowedConnection(self._connections), open_block(self._protocol, request, isolation)
-        else:
-            runner, opening = JoinedConnection(joined, self._connections), join_block(self._protocol, request, joined)
-        try:
-            block = await drive(opening, runner.carry_out)
-            connection = await runner.get()
-            opened = OpenBlock(request.resource, connection)
+        protocol, resources = self._protocol, [request.resource for request in requests]
+        async with self._limit.async_slot(resources, counted=joined is None):
+            runner = JoinedConnection(joined, self._connections) if joined else BorrowedConnection(self._connections)
             try:
-                with opened, warning_of_orm_writes(request.resource), read_only_afterwards(connection):
-                    yield connection
-            except Exception as error:
-                if not opened.inherited:
-                    await drive(explain_error(self._protocol, block, status_of(connection), error), runner.carry_out)
-                raise
-            opened.check_owner()
-            await drive(close_block(self._protocol, block, status_of(connection)), runner.carry_out)
-        finally:
-            await runner.finish()
+                block = await drive(open_block(protocol, requests, isolation, joined), runner.carry_out)
+                connection = await runner.get()
+                opened = OpenBlock(resources, connection)
+                try:
+                    with opened, warning_of_orm_writes(block.resource), beginning(connection, "READ ONLY"):
+                        yield connection
+                except Exception as error:
+                    if not opened.inherited:
+                        await drive(explain_error(protocol, block, status_of(connection), error), runner.carry_out)
+                    raise
+                opened.check_owner()
+                await drive(close_block(protocol, block, connection), runner.carry_out)
+            finally:
+                await runner.finish()
 
 
 class PostgresHandle(Handle):
@@ -133,7 +176,7 @@ class PostgresHandle(Handle):
     def __init__(self, receiver: Receiver, resource: str, stamps: Stamps) -> None:
         super().__init__(receiver, resource, stamps)
         watch_orms()
-        self._claim = Claim(resource, stamps)
+        self._job = Job(receiver, {resource: stamps})
 
     @overload
     def transaction(
@@ -151,19 +194,4 @@ class PostgresHandle(Handle):
         ``AsyncSession``. Cancellation rolls the transaction back. If the commit is already in progress, it may still
         succeed.
         """
-        check_isolation_level(isolation_level, joined=session is not None)
-        if session is None:
-            return self._transaction(isolation_level)
-        return async_orm_block(session, self._claim, partial(self._transaction, isolation_level))
-
-    @contextlib.asynccontextmanager
-    async def _transaction(
-        self, isolation: IsolationLevel, joined: Joined | None = None
-    ) -> AsyncGenerator[AsyncConnection, None]:
-        self._stamps.check()
-        async with turn_of(self._stamps):
-            request = BlockRequest.of(self.resource, self._stamps)
-            told = telling(self._receiver, self.resource, request.action, request.stamp)
-            with told:
-                async with self._receiver._block(request, isolation, joined) as connection:
-                    yield connection
+        return self._receiver._transaction(self._job, session, isolation_level)

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final
 from urllib.parse import quote, unquote
 
 from psycopg import sql
 
+from .._receiver import Request
 from ..words import MAX_OP, Mark, MarkCorrupt, Token
-from ._settings import BEGIN, GO_ON, MOMENT
+from ._settings import GO_ON, KEEP_DURABLE, MOMENT, SERVER
 from ._steps import Row, Statement
 
 MARK_FORMAT: Final = 1
@@ -111,28 +113,44 @@ _SELECT: Final = f"""
     LEFT JOIN {{data}} AS d ON d.resource = asked.resource"""  # noqa: S608
 # "committed" proves nothing: a standby that took over may have given the number to another transaction. It may not have
 # come to that number yet either, which would be an error.
-_AFTERWARDS: Final = f"""
-    SELECT {_COLUMNS}, CASE WHEN own.id < pg_snapshot_xmax(pg_current_snapshot()) THEN pg_xact_status(own.id) END
-    FROM (SELECT %s::xid8 AS id) AS own LEFT JOIN {{marks}} AS m ON m.resource = %s"""  # noqa: S608
+_ABORTED: Final = """
+    SELECT FROM (SELECT %s::xid8 AS id) AS own
+    WHERE CASE WHEN own.id < pg_snapshot_xmax(pg_current_snapshot()) THEN pg_xact_status(own.id) END = 'aborted'"""
 _SIZE: Final = "SELECT octet_length(data)::text FROM {data} WHERE resource = %s"
 _RESERVE: Final = """
     INSERT INTO {marks} (resource, v, token, lock, holder, op, digest, reply)
     VALUES (%s, %s::integer, %s::bigint, %s, %s, 0, '', '') ON CONFLICT (resource) DO NOTHING"""
 _PRESENT: Final = "SELECT 1 FROM {data} WHERE resource = %s"
+# Lists the resource for the triggers of protected tables, until the transaction ends.
+_ANNOUNCE: Final = """set_config('zkfence.resources',
+        concat(current_setting('zkfence.resources', true), chr(10), resource, chr(10)), true)"""
 # Fails, and takes the transaction with it, where a trigger, a rule or a policy of somebody's keeps the row as it is.
 _UPDATE: Final = f"""
     WITH done AS (UPDATE {{marks}} SET v = %s::integer, token = %s::bigint, written = %s::bigint, lock = %s,
         holder = %s, op = %s::bigint, digest = %s, reply = %b::bytea
-        WHERE resource = %s RETURNING 1)
+        WHERE resource = %s RETURNING {_ANNOUNCE})
     SELECT pg_current_xact_id()::text, 1 / count(*), {GO_ON} FROM done"""  # noqa: S608
-# All that a block begins with, for a holder whose last request is known, in one round trip. The subquery comes first: a
-# row is locked when the whole join has found it. No row is answered where the mark is another one. The user's own SQL
-# may wait longer for a lock than this does.
-_BEGIN_NEXT: Final = f"""
-    UPDATE {{marks}} AS m SET written = m.token, op = %s::bigint, digest = %s, reply = '' FROM ({BEGIN}) AS begun
-    WHERE m.resource = %s AND m.v = {MARK_FORMAT} AND m.token = %s::bigint AND m.lock = %s AND m.holder = %s
-        AND m.op = %s::bigint AND m.digest = %s AND current_setting('transaction_isolation') = 'read committed'
-    RETURNING pg_current_xact_id()::text, begun.*, set_config('lock_timeout', %s, true)"""  # noqa: S608
+# Opens a block, and returns one row for each request that `admit` accepts. An op of 0 means an unnumbered request.
+# ON CONFLICT locks the mark even if it rejects the request, so idle_timeout is set before the insertion. The statement
+# waits only briefly for each mark, and then sets lock_timeout for the user's SQL.
+_OPEN_ROW: Final = "(%s::text, %s::bigint, %s::text, %s::text, %s::bigint, %s::text, %s::bigint)"
+_OPEN: Final = f"""
+    INSERT INTO {{marks}} AS m (resource, v, token, written, lock, holder, op, digest, reply)
+    SELECT r.resource, {MARK_FORMAT}, r.token, r.token, r.lock, r.holder, r.op, r.digest, ''
+    FROM (VALUES <rows>) AS r (resource, token, lock, holder, op, digest, number)
+    WHERE <may_insert> AND concat(
+        set_config('lock_timeout', '{MOMENT}', true), set_config('idle_in_transaction_session_timeout', %s, true),
+        pg_advisory_xact_lock_shared(r.number)) IS NOT NULL
+    ON CONFLICT (resource) DO UPDATE SET token = excluded.token, written = excluded.token, holder = excluded.holder,
+        op = CASE WHEN excluded.op = 0 AND m.token = excluded.token THEN m.op ELSE excluded.op END,
+        digest = CASE WHEN excluded.op = 0 AND m.token = excluded.token THEN m.digest ELSE excluded.digest END,
+        reply = CASE WHEN excluded.op = 0 AND m.token = excluded.token THEN m.reply ELSE excluded.reply END
+    WHERE m.v = {MARK_FORMAT} AND coalesce(m.written, 1) BETWEEN 1 AND m.token AND m.op BETWEEN 0 AND {MAX_OP}
+        AND m.lock = excluded.lock AND (<may_raise>
+            OR m.token = excluded.token AND m.holder = excluded.holder AND (excluded.op = 0 OR m.op < excluded.op))
+    RETURNING {SERVER}, pg_current_xact_id()::text, concat(
+        set_config('lock_timeout', %s, true), {KEEP_DURABLE}, {_ANNOUNCE}) IS NULL"""  # noqa: S608
+_HAS_ROW: Final = "EXISTS (SELECT FROM {table} AS t WHERE t.resource = r.resource)"
 _PUT: Final = """
     INSERT INTO {data} (resource, data) VALUES (%s, %b) ON CONFLICT (resource) DO UPDATE SET data = excluded.data"""
 _DELETE: Final = "DELETE FROM {data} WHERE resource = %s"
@@ -174,10 +192,9 @@ class Tables:
         """Mark and data of one moment."""
         return self.statement(_SELECT, to_ascii(resource))
 
-    def afterwards(self, resource: str, transaction: bytes | None) -> Statement:
-        """The mark's columns, and what became of the transaction of this number, of which ``aborted`` is certain."""
-        number = None if transaction is None else transaction.decode()
-        return self.statement(_AFTERWARDS, number, to_ascii(resource))
+    def aborted(self, transaction: int) -> Statement:
+        """Answered with a row if the transaction is known to have left nothing."""
+        return self.statement(_ABORTED, str(transaction))
 
     def size(self, resource: str) -> Statement:
         """Answered with a row where there is data."""
@@ -220,16 +237,15 @@ class Tables:
         new = (str(mark.op), mark.digest, data, lock_timeout, "true" if verify else "false")
         return self.statement(_WRITE_NEXT, to_ascii(resource), *known, *new)
 
-    def begin_next(self, resource: str, last: Mark, mark: Mark, begin: tuple[str, ...]) -> Statement:
-        """As `write_next`, for a block of the user's own SQL. ``begin``: the parameters of `BEGIN`.
-
-        Answered with PostgreSQL's number of the transaction, and then what that answers.
-        """
-        known = (str(last.token), to_ascii(last.lock), to_ascii(last.holder), str(last.op), last.digest)
-        lock_timeout, *settings = begin
-        return self.statement(
-            _BEGIN_NEXT, str(mark.op), mark.digest, MOMENT, *settings, to_ascii(resource), *known, lock_timeout
-        )
+    def open_block(self, requests: Sequence[Request], lock_timeout: str, idle_timeout: str) -> Statement:
+        """Each row of the result has the columns of `SERVER`, and then PostgreSQL's number of the transaction."""
+        values: list[str] = []
+        for request in requests:
+            stamp, resource = request.stamp, request.resource
+            numbered = ("0", "") if stamp.op is None else (str(stamp.op), request.digest)
+            values += to_ascii(resource), str(stamp.token), to_ascii(stamp.lock), to_ascii(stamp.holder), *numbered
+            values.append(str(self.number(resource)))
+        return self.statement(_open_template(len(requests), requests[0].claimed), *values, idle_timeout, lock_timeout)
 
     def statement(self, template: str, *parameters: str | bytes | None) -> Statement:
         """``template`` has the tables' names in braces, and ``%s`` for its parameters."""
@@ -237,6 +253,17 @@ class Tables:
         if query is None:
             query = self._queries[template] = template.format_map(self._escaped).encode()
         return Statement(query, parameters)
+
+
+@lru_cache
+def _open_template(rows: int, claimed: bool) -> str:
+    """After a claim, a missing or lower mark means that the store has lost it. Data without a mark is `Unfenced`."""
+    has_mark, has_data = _HAS_ROW.format(table="{marks}"), _HAS_ROW.format(table="{data}")
+    return (
+        _OPEN.replace("<rows>", ", ".join([_OPEN_ROW] * rows))
+        .replace("<may_insert>", has_mark if claimed else f"(NOT {has_data} OR {has_mark})")
+        .replace("<may_raise>", "false" if claimed else "m.token < excluded.token")
+    )
 
 
 def mark_of(resource: str, row: Row) -> Mark:
@@ -269,12 +296,13 @@ def mark_of(resource: str, row: Row) -> Mark:
 _AS_IT_IS: Final = "".join(chr(code) for code in range(0x20, 0x7F) if chr(code) != "%")
 
 
-@lru_cache(maxsize=1000)
 def to_ascii(text: str) -> str:
     """Any text as one that every database can keep: printable ASCII stays, all else and ``%`` is ``%XX`` of its UTF-8.
 
     Names may hold NUL, which no PostgreSQL text can, and letters that a database's encoding lacks.
     """
+    if text.isascii() and text.isprintable() and "%" not in text:
+        return text
     return quote(text, safe=_AS_IT_IS)
 
 

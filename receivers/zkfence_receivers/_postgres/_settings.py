@@ -25,18 +25,17 @@ _REQUIRED: Final = {
 
 # For this transaction alone: through a transaction pooler the session belongs to everybody. A role or a database that
 # has synchronous_commit off, for speed, does not break the promise: a mark is for ever.
-_KEEP: Final = """set_config('synchronous_commit', CASE current_setting('synchronous_commit') WHEN 'off' THEN 'on'
-        ELSE current_setting('synchronous_commit') END, true)"""
-# One row. Its parameters: `Settings.parameters`.
-BEGIN: Final = f"""
-    SELECT current_setting('fsync', true), current_setting('full_page_writes', true),
-        current_setting('server_version_num', true), pg_is_in_recovery()::text,
-        set_config('lock_timeout', %s, true), set_config('idle_in_transaction_session_timeout', %s, true), {_KEEP},
-        pg_advisory_xact_lock_shared(%s::bigint)"""
+KEEP_DURABLE: Final = """set_config('synchronous_commit', CASE current_setting('synchronous_commit')
+        WHEN 'off' THEN 'on' ELSE current_setting('synchronous_commit') END, true)"""
+SERVER: Final = """current_setting('fsync', true), current_setting('full_page_writes', true),
+        current_setting('server_version_num', true), pg_is_in_recovery()::text"""  # for `Settings.judge`
 # For the lock of the mark's row alone; `GO_ON` puts it back. lock_timeout does not limit the wait: it begins anew when
 # the one in front gives up. And a statement_timeout of the role's may end before the holder who stands still is thrown
 # out.
-_BEGIN_WITH_LIMIT: Final = f"""{BEGIN},
+_BEGIN_WITH_LIMIT: Final = f"""
+    SELECT {SERVER},
+        set_config('lock_timeout', %s, true), set_config('idle_in_transaction_session_timeout', %s, true),
+        {KEEP_DURABLE}, pg_advisory_xact_lock_shared(%s::bigint),
         set_config('zkfence.statement_timeout', current_setting('statement_timeout'), true),
         set_config('statement_timeout', %s, true)""".encode()
 GO_ON: Final = "set_config('statement_timeout', current_setting('zkfence.statement_timeout'), true)"
@@ -52,15 +51,9 @@ _THROW_OUT: Final = b"""
         AND (l.classid::bigint << 32 | l.objid::bigint) = %s::bigint
         AND a.pid <> pg_backend_pid() AND a.wait_event_type = 'Client' AND a.state <> 'idle'
         AND a.state_change < clock_timestamp() - %s::bigint * interval '1 millisecond'"""
-LOOK: Final = Statement(b"""
-    SELECT current_setting('fsync', true), current_setting('full_page_writes', true),
-        current_setting('server_version_num', true), pg_is_in_recovery()::text""")
-# What the user's block has changed of it, and the transaction that is to be committed.
-END: Final = Statement(
-    f"SELECT pg_current_xact_id_if_assigned()::text, current_setting('zkfence.block', true), {_KEEP}".encode(), ()
-)
+LOOK: Final = Statement(f"SELECT {SERVER}".encode())
 # For a transaction that began before the block. A rollback to an earlier savepoint unlocks the mark's row and keeps the
-# transaction's number, but it also reverts this setting, which `END` reads.
+# transaction's number, but it also reverts this setting, which `before_commit` checks.
 JOIN: Final = b"SELECT pg_current_xact_id_if_assigned()::text, set_config('zkfence.block', %s, true)"
 
 
@@ -90,13 +83,15 @@ class Settings:
     def verify(self) -> bool:
         return self.durability != "asserted"
 
-    def parameters(self, number: int) -> tuple[str, str, str]:
-        """Those of `BEGIN`. ``number``: the resource's, by which other sessions can find the one that has it."""
-        return _milliseconds(self.lock_timeout), _milliseconds(self.idle_timeout), str(number)
+    @property
+    def timeouts(self) -> tuple[str, str]:
+        """``lock_timeout`` and ``idle_timeout`` as the server's settings take them."""
+        return _milliseconds(self.lock_timeout), _milliseconds(self.idle_timeout)
 
     def begin(self, number: int, limit: float) -> Statement:
-        """``limit``: seconds that each statement may take from now on, whatever it waits for."""
-        return Statement(_BEGIN_WITH_LIMIT, (*self.parameters(number), _milliseconds(limit)))
+        """``number``: the resource's advisory lock, by which other sessions can find this one. ``limit``: seconds that
+        each statement may take from now on, whatever it waits for."""
+        return Statement(_BEGIN_WITH_LIMIT, (*self.timeouts, str(number), _milliseconds(limit)))
 
     def throw_out(self, number: int) -> Statement:
         """End the resource's transactions whose clients stand still in a way that ``idle_timeout`` does not see: in the
@@ -138,6 +133,15 @@ class Settings:
                 stacklevel=2,
             )
         self.durability = "unverified" if unknown else "verified"
+
+
+def before_commit(transaction: int, label: str | None) -> bytes:
+    """A statement that divides by zero unless the block's transaction is still open. It also restores
+    ``synchronous_commit``, which the block may have turned off."""
+    same = f"pg_current_xact_id_if_assigned() = '{transaction}'"
+    if label is not None:
+        same += f" AND current_setting('zkfence.block', true) = '{label}'"
+    return f"SELECT 1 / (({same}) IS TRUE)::integer, {KEEP_DURABLE}".encode()
 
 
 def _milliseconds(timeout: float) -> str:

@@ -54,20 +54,33 @@ class Result:
 class Send:
     """Send these in one go. They begin a transaction, or go on with the one that there is.
 
-    ``alone``: one statement that is a transaction of its own. ``commit``: these are its last.
+    ``alone``: one statement that is a transaction of its own. ``commit``: these are its last. ``isolation``: the
+    level of the transaction that they begin, instead of the connection's.
     """
 
     statements: tuple[Statement, ...]
     alone: bool = False
     commit: bool = False
+    isolation: str | None = None
 
 
+@dataclass(frozen=True, slots=True)
 class Commit:
-    """End the transaction, durably, as its owner does."""
+    """Run the statement ``check`` and, unless it fails, commit, in one round trip. If the transaction belongs to an
+    outer one, only the check runs."""
+
+    check: bytes
+
+    def send(self, *, commit: bool = True) -> Send:
+        return Send((Statement(self.check + b"; COMMIT" if commit else self.check),))
 
 
 class Rollback:
     """End the transaction; nothing of it stays."""
+
+
+class Restart(Rollback):
+    """Roll back in order to begin again on the same connection."""
 
 
 class Reconnect:
@@ -107,14 +120,15 @@ def status_of(connection: Connection | AsyncConnection) -> TransactionStatus:
 
 
 @contextmanager
-def read_only_afterwards(connection: Connection | AsyncConnection) -> Generator[None, None, None]:
-    """For a user's block, in a transaction. What it changes after it has ended that by hand would be under no mark: the
-    server refuses it, since psycopg begins the next one READ ONLY.
+def beginning(connection: Connection | AsyncConnection, mode: str) -> Generator[None, None, None]:
+    """Make psycopg start transactions with ``BEGIN mode``.
+
+    A user's block runs with READ ONLY, so the server rejects unfenced writes after an explicit COMMIT or ROLLBACK.
 
     There is no public way while a transaction is under way, and a setting of the server's session would stay with
     others behind a transaction pooler.
     """
-    connection._begin_statement = b"BEGIN READ ONLY"
+    connection._begin_statement = f"BEGIN {mode}".encode()
     try:
         yield
     finally:

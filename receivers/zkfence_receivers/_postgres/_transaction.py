@@ -2,30 +2,38 @@
 
 from __future__ import annotations
 
+import os
+from collections.abc import Sequence
 from contextlib import nullcontext, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+from typing import Final
 
 import psycopg
-from psycopg.errors import ReadOnlySqlTransaction
+from psycopg.errors import DivisionByZero, ReadOnlySqlTransaction
 from psycopg.pq import TransactionStatus
 
 from .._delivery import Block, BlockRequest, Lost, Unreachable, noting
 from .._orm import Joined
-from ..words import (
-    AlreadyApplied,
-    Mark,
-    OutcomeUnknown,
-    ReceiverError,
-    StoreFailed,
-    TransactionEnded,
-    Verdict,
-)
+from ..words import Mark, Mode, OutcomeUnknown, ReceiverError, StoreFailed, TransactionEnded
 from ._errors import translate
 from ._lock import IsolationLevel, lock
 from ._protocol import Protocol
-from ._schema import mark_of
-from ._settings import END, JOIN
-from ._steps import Commit, Reconnect, Rollback, Send, Statement, Steps, driver_error, status_of
+from ._settings import JOIN, before_commit
+from ._steps import (
+    AsyncConnection,
+    Commit,
+    Connection,
+    Reconnect,
+    Restart,
+    Rollback,
+    Send,
+    Statement,
+    Steps,
+    driver_error,
+    status_of,
+)
+
+_MAX_UPSERT_ROWS: Final = 100  # each number of resources has its own prepared statement
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,79 +41,91 @@ class NumberedBlock(Block):
     """``transaction``: PostgreSQL's number of it. ``label``: what `JOIN` has set. ``outer``: it is part of a larger
     transaction, which an error in the block must leave alone."""
 
-    transaction: bytes | None
-    label: bytes | None = None
+    transaction: int
+    label: str | None = None
     outer: bool = False
 
 
-def join_block(protocol: Protocol, request: BlockRequest, joined: Joined) -> Steps[NumberedBlock]:
-    """`open_block` in an ORM's transaction, which may have begun already. Raises TypeError if it has written."""
-    label = None
-    if status_of(joined.connection) is not TransactionStatus.IDLE:
-        try:
-            [result] = yield Send((Statement(JOIN, (request.digest,)),))
-        except (psycopg.Error, Lost) as error:
-            raise translate(request.resource, error) from error
-        [[has_written, label]] = result.rows
-        if has_written and joined.commits:
-            raise TypeError(
-                "this session has written or locked rows before transaction(), perhaps through autoflush, and has been "
-                "rolled back. Those writes may rest on outdated values, and their row locks would block the next "
-                "holder without a timeout. Make them inside the block, or keep them pending with session.no_autoflush"
-            )
-    block = yield from open_block(protocol, request, None)
-    return replace(block, label=label, outer=not joined.commits)
+def open_block(
+    protocol: Protocol, requests: Sequence[BlockRequest], isolation: IsolationLevel, joined: Joined | None
+) -> Steps[NumberedBlock]:
+    """Begin, lock, judge, and record the requests' numbers: they are there when the transaction is committed, and only
+    then, whoever commits it.
 
-
-def open_block(protocol: Protocol, request: BlockRequest, isolation: IsolationLevel | None) -> Steps[NumberedBlock]:
-    """Begin, lock, judge, and record the request's number: it is there when the transaction is committed, and only
-    then, whoever commits it."""
-    resource = request.resource
+    An ORM's transaction keeps its isolation level, and may have begun already. Raises TypeError if it has written.
+    """
+    level, label, transaction = None if joined else isolation, None, None
+    outer = joined is not None and not joined.commits
     try:
-        if isolation == "READ COMMITTED" and (block := (yield from _open_next(protocol, request))):
-            return block
-        locked = yield from lock(protocol.tables, protocol.settings, resource, request.stamp, isolation)
-        decision = request.judge(locked.mark, data_present=locked.data_present)
-        assert decision.mark is not None
-        if decision.verdict is Verdict.DUPLICATE:
-            raise AlreadyApplied(resource, request.stamp)
-        # One statement: what psycopg sends at the end of a pipeline makes the server forget idle_timeout.
-        [updated] = yield Send((protocol.tables.update(resource, decision.mark),))
+        if joined is not None and status_of(joined.connection) is not TransactionStatus.IDLE:
+            label = yield from _join(joined)
+        elif len(requests) <= _MAX_UPSERT_ROWS and all(each.stamp.mode is Mode.WRITE for each in requests):
+            transaction = yield from _open_with_upsert(protocol, requests, level)
+        if transaction is None:
+            transaction = yield from _open_with_locks(protocol, requests, level, restartable=label is None)
     except (psycopg.Error, Lost, Unreachable) as error:
-        raise translate(resource, error) from error
-    return NumberedBlock(request, locked.mark, decision.mark, updated.rows[0][0])
+        raise translate(requests[0].resource, error) from error
+    return NumberedBlock(requests, transaction, label, outer)
 
 
-def _open_next(protocol: Protocol, request: BlockRequest) -> Steps[NumberedBlock | None]:
-    """One round trip, where this receiver knows what the mark should be. ``None``: it has to be done in full, and
-    nothing was."""
-    resource, settings, tables = request.resource, protocol.settings, protocol.tables
-    expected = protocol.cache.expected(request)
-    if expected is None:
-        return None
-    known, mark = expected
+def _join(joined: Joined) -> Steps[str]:
+    label = os.urandom(16).hex()
+    [result] = yield Send((Statement(JOIN, (label,)),))
+    [[has_written, _]] = result.rows
+    if has_written and joined.commits:
+        raise TypeError(
+            "this session has written or locked rows before transaction(), perhaps through autoflush, and has been "
+            "rolled back. Those writes may rest on outdated values, and their row locks would block the next "
+            "holder without a timeout. Make them inside the block, or keep them pending with session.no_autoflush"
+        )
+    return label
+
+
+def _open_with_upsert(
+    protocol: Protocol, requests: Sequence[BlockRequest], isolation: IsolationLevel | None
+) -> Steps[int | None]:
+    """One statement, if all requests are admitted without waiting. Otherwise roll back and return ``None``."""
     try:
-        [begun] = yield Send((tables.begin_next(resource, known, mark, settings.parameters(tables.number(resource))),))
+        [opened] = yield Send((protocol.tables.open_block(requests, *protocol.settings.timeouts),), isolation=isolation)
     except Lost:
+        if isolation is None:
+            raise
         yield Reconnect()
         return None
-    except psycopg.Error:  # in full it works, or says why not
-        yield Rollback()
-        return None
-    if not begun.rows:
-        yield Rollback()
-        return None
-    [[transaction, *row]] = begun.rows
-    settings.judge(resource, row)
-    return NumberedBlock(request, known, mark, transaction)
+    except psycopg.Error:  # `_open_with_locks` succeeds or reports the cause
+        pass
+    else:
+        if len(opened.rows) == len(requests):
+            *server, transaction, _ = opened.rows[0]
+            protocol.settings.judge(requests[0].resource, server)
+            return int(transaction or 0)
+    yield Restart()
+    return None
 
 
-def close_block(protocol: Protocol, block: NumberedBlock, status: TransactionStatus) -> Steps[None]:
-    """Commit. ``status`` is the connection's when the user's block is done.
+def _open_with_locks(
+    protocol: Protocol, requests: Sequence[BlockRequest], isolation: IsolationLevel | None, *, restartable: bool
+) -> Steps[int]:
+    """Wait for the marks, terminate stalled holders, and raise the reason for a rejection."""
+    stamps, claiming = {each.resource: each.stamp for each in requests}, not requests[0].claimed
+    locked = yield from lock(
+        protocol.tables, protocol.settings, stamps, isolation, claiming=claiming, restartable=restartable
+    )
+    marks = [each.admit(row.mark, data_present=row.data_present) for each, row in zip(requests, locked, strict=True)]
+    *others, last = map(protocol.tables.update, stamps, marks)
+    if others:
+        yield Send(tuple(others))
+    # Not in the pipeline: what psycopg sends at the end of one makes the server forget idle_timeout.
+    [updated] = yield Send((last,))
+    return int(updated.rows[0][0] or 0)
+
+
+def close_block(protocol: Protocol, block: NumberedBlock, connection: Connection | AsyncConnection) -> Steps[None]:
+    """Commit, when the user's block is done.
 
     psycopg's errors come out of it as they are: a deferred constraint, a serialization failure. Nothing stays then.
     """
-    resource = block.request.resource
+    resource, status = block.resource, status_of(connection)
     if status is TransactionStatus.INERROR:
         yield Rollback()
         try:
@@ -129,19 +149,27 @@ def close_block(protocol: Protocol, block: NumberedBlock, status: TransactionSta
         )
         return
     try:
-        same = False
-        if status is TransactionStatus.INTRANS:
-            [end] = yield Send((END,))
-            [[transaction, label, _]] = end.rows
-            same = transaction == block.transaction and block.label in (None, label)
-        if not same:
-            yield Rollback()
-            yield from _decide(protocol, block, None, by_hand=True)
-            return
-        yield Commit()
+        same = status is TransactionStatus.INTRANS and (yield from _commit(block, connection))
     except Lost as error:
         yield from _decide(protocol, block, error, by_hand=False)
-    protocol.cache.put(resource, block.mark)
+        return
+    if not same:
+        yield Rollback()
+        yield from _decide(protocol, block, None, by_hand=True)
+    request = block.requests[0]
+    if request.claimed and (stamp := request.stamp).op is not None:  # for the handle's next write
+        protocol.cache.put(resource, Mark(stamp.token, stamp.token, stamp.lock, stamp.holder, stamp.op, request.digest))
+
+
+def _commit(block: NumberedBlock, connection: Connection | AsyncConnection) -> Steps[bool]:
+    """Return false, without committing, if the open transaction is no longer the block's."""
+    try:
+        yield Commit(before_commit(block.transaction, block.label))
+    except DivisionByZero:
+        if status_of(connection) is not TransactionStatus.INERROR:  # from a deferred trigger, at COMMIT
+            raise
+        return False
+    return True
 
 
 def explain_error(protocol: Protocol, block: NumberedBlock, status: TransactionStatus, error: Exception) -> Steps[None]:
@@ -166,26 +194,21 @@ def explain_error(protocol: Protocol, block: NumberedBlock, status: TransactionS
 
 def _decide(protocol: Protocol, block: NumberedBlock, lost: Lost | None, *, by_hand: bool) -> Steps[None]:
     """Whether the transaction was committed; if not, why. ``by_hand``: the block itself may have ended it."""
-    request, resource = block.request, block.request.resource
+    tables, stamps = protocol.tables, {each.resource: each.stamp for each in block.requests}
+    marks: list[Mark | None] = []
     try:
         if lost is not None:
             yield Reconnect()
-        mark, aborted = yield from _look_back(protocol, block, alone=True)
-        if not aborted:
-            # Who has the mark's row knows that it has ended.
-            yield from lock(protocol.tables, protocol.settings, resource, None, "READ COMMITTED")
-            mark, aborted = yield from _look_back(protocol, block)
+        [status] = yield Send((tables.aborted(block.transaction),), alone=True)
+        if status.rows:
+            for resource in stamps:
+                marks.append((yield from protocol.mark(resource)))
+        else:
+            # Once the marks are locked, it has ended. With stamps, this also waits for a mark that it has inserted.
+            marks = [row.mark for row in (yield from lock(tables, protocol.settings, stamps, "READ COMMITTED"))]
+            [status] = yield Send((tables.aborted(block.transaction),))
             # The primary shows a commit that no synchronous standby has yet. A later commit waits for both.
-            yield Commit() if block.shows_in(mark) else Rollback()
+            yield Send((), commit=True) if block.shows_in(marks) else Rollback()
     except (psycopg.Error, Lost, Unreachable, ReceiverError) as error:
-        reason = f"the connection was lost, and checking the outcome failed: {error}"
-        raise OutcomeUnknown(resource, request.stamp, reason, block=True) from error
-    block.decide(mark, lost, by_hand=by_hand, aborted=aborted)
-
-
-def _look_back(protocol: Protocol, block: NumberedBlock, *, alone: bool = False) -> Steps[tuple[Mark | None, bool]]:
-    """The mark as it is, and whether the block's transaction is known to have left nothing."""
-    resource = block.request.resource
-    [found] = yield Send((protocol.tables.afterwards(resource, block.transaction),), alone=alone)
-    [[*columns, became]] = found.rows
-    return None if columns[0] is None else mark_of(resource, columns), became == b"aborted"
+        raise block.unknown(f"the connection was lost, and checking the outcome failed: {error}") from error
+    block.decide(marks, lost, by_hand=by_hand, aborted=bool(status.rows))

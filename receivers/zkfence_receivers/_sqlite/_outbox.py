@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from typing import Any, Final
 
-from .._open_blocks import resource_fenced_by
+from .._open_blocks import resources_fenced_by
 from ..words import decode_component, encode_component
 from ._receiver import SqliteReceiver
 
@@ -66,7 +66,7 @@ class Database:
         return cursor.execute(statement.replace("%s", "?"), parameters)
 
     def add(self, connection: Any, resource: str, key: str, body: bytes) -> bool:
-        if resource_fenced_by(connection) != resource or not connection.in_transaction:
+        if resource not in resources_fenced_by(connection) or not connection.in_transaction:
             return False
         self._make_table(connection)
         self.execute(connection, _ADD, key, encode_component(resource), body)

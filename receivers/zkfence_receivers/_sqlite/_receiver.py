@@ -7,28 +7,28 @@ import sqlite3
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import fields
 from functools import partial
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal, TypeVar, overload
 
+from .._delivery import Block, BlockRequest
 from .._durations import Duration, seconds
+from .._job import Grants, Job
 from .._mounts import check_file_system, is_read_only
 from .._open_blocks import OpenBlock
 from .._orm import warning_of_orm_writes
 from .._receiver import ABSENT, EXISTED, Handle, Receiver, Reply, Request, Reset
-from .._telling import telling
 from ..words import (
     CLAIMS,
     Action,
-    AlreadyApplied,
     Claimant,
     Mark,
     OutcomeUnknown,
     ReceiverError,
     Stamp,
     Stamps,
-    TransactionEnded,
     UnsafeStore,
     Verdict,
     check_name,
@@ -186,25 +186,40 @@ class SqliteReceiver(Receiver):
                     resource, f"{resource!r}: whether the mark was reset is unknown ({error}); inspect it again"
                 ) from error
 
-    @contextmanager
-    def transaction(self, request: Request) -> Iterator[sqlite3.Connection]:
-        """Internal: use `SqliteHandle.transaction` instead.
+    @overload
+    def transaction(self, resource: str, grant: Claimant | Stamp, /) -> AbstractContextManager[sqlite3.Connection]: ...
+    @overload
+    def transaction(self, grants: Grants, /) -> AbstractContextManager[sqlite3.Connection]: ...
 
-        Raises `AlreadyApplied`, without running the block, if ``request`` was applied before.
+    def transaction(
+        self, request: str | Grants | Request, grant: Claimant | Stamp | None = None
+    ) -> AbstractContextManager[sqlite3.Connection]:
+        """Claim one or several resources and run your own SQL, in one transaction. ::
+
+            with store.transaction("order-7", grant) as connection: ...
+            with store.transaction(grants) as connection: ...   # resource names to grants, as from FencedLocks
+
+        Read inside the block, because an earlier holder can write until it starts. A rollback leaves no claim. Raises
+        the errors of `claim`, and otherwise works like `SqliteHandle.transaction`.
         """
-        resource = request.resource
+        if isinstance(request, Request):  # the only argument that earlier releases accepted
+            return self._block([BlockRequest(**{each.name: getattr(request, each.name) for each in fields(request)})])
+        return Job.of(self, request, grant).run(self._block, deduplicate=True)
+
+    @contextmanager
+    def _block(self, requests: Sequence[BlockRequest]) -> Iterator[sqlite3.Connection]:
+        """Raises `AlreadyApplied`, without running the block, if a request was applied before."""
+        block = Block(requests)
+        resource, resources = block.resource, [request.resource for request in requests]
         with self._writing(resource, users=True) as connection:
             with translated(resource):
-                seen = _tables.look(connection, resource)
-                decision = request.judge(seen.mark, data_present=seen.data_present)
-            if decision.verdict is Verdict.DUPLICATE:
-                raise AlreadyApplied(resource, request.stamp)
-            assert decision.mark is not None
-            with translated(resource):
-                _tables.put_mark(connection, resource, decision.mark)  # first, so whoever commits, commits it too
+                for request in requests:  # first, so whoever commits, commits the marks too
+                    seen = _tables.look(connection, request.resource)
+                    mark = request.admit(seen.mark, data_present=seen.data_present)
+                    _tables.put_mark(connection, request.resource, mark)
                 connection.execute(_BEGIN_BLOCK)
             with (
-                OpenBlock(resource, connection),
+                OpenBlock(resources, connection),
                 warning_of_orm_writes(resource),
                 Authorizer.over(connection, resource),
                 connection.of_user(),
@@ -213,10 +228,10 @@ class SqliteReceiver(Receiver):
             with translated(resource):
                 try:
                     connection.execute(_END_BLOCK)
-                except sqlite3.OperationalError as error:  # the guard was taken off
+                except sqlite3.OperationalError:  # the guard was taken off
                     connection.rollback()
-                    raise _ended(request, seen.mark, decision.mark, _tables.look(connection, resource).mark) from error
-                _commit(connection, request)
+                    block.decide([_tables.look(connection, name).mark for name in resources], None, by_hand=True)
+                _commit(connection, requests[0])
 
     def _read(self, resource: str, question: Callable[[sqlite3.Connection, str], T]) -> T:
         deadline = self._deadline()
@@ -258,8 +273,7 @@ class SqliteHandle(Handle):
         super().__init__(receiver, resource, stamps)
         self._store = receiver
 
-    @contextmanager
-    def transaction(self) -> Iterator[sqlite3.Connection]:
+    def transaction(self) -> AbstractContextManager[sqlite3.Connection]:
         """Run your own SQL in a transaction that checks the mark, and commit it atomically and durably.
 
         Yields a dedicated ``sqlite3.Connection``, valid only inside the block and in this thread. The transaction holds
@@ -286,14 +300,7 @@ class SqliteHandle(Handle):
         Entering the block raises the same errors as any write. Leaving it raises `OutcomeUnknown` if a failed commit
         may have taken effect. ``sqlite3`` errors come from your own SQL.
         """
-        self._stamps.check()
-        with self._stamps.turn:
-            # Tasks that share a stamp use the same numbers for different blocks.
-            nonce = os.urandom(16) if self._stamps._may_collide else b""
-            request = Request(self.resource, Action.CHANGE, self._stamps.take(), nonce, claimed=True)
-            told = telling(self._store, self.resource, request.action, request.stamp)
-            with told, self._store.transaction(request) as connection:
-                yield connection
+        return Job(self._store, {self.resource: self._stamps}).run(self._store._block, deduplicate=True)
 
 
 def _leave_alone(connection: sqlite3.Connection) -> None:
@@ -312,18 +319,6 @@ def _confirm(connection: sqlite3.Connection, request: Request, mark: Mark) -> No
     except sqlite3.Error as error:
         reason = f"the change is visible, but could not be made durable: {error}"
         raise OutcomeUnknown(request.resource, request.stamp, reason, claiming=request.action in CLAIMS) from error
-
-
-def _ended(request: Request, before: Mark | None, after: Mark, found: Mark | None) -> ReceiverError:
-    """For a block that has ended its transaction: the mark tells in what way."""
-    if found not in (before, after) or request.stamp.op is None:
-        return OutcomeUnknown(
-            request.resource,
-            request.stamp,
-            "the block ended its own transaction, and the mark does not show whether it was committed",
-            block=True,
-        )
-    return TransactionEnded(request.resource, committed=found == after)
 
 
 def _commit(connection: sqlite3.Connection, request: Request) -> None:

@@ -93,7 +93,7 @@ class PostgresHarness(Harness):
 
     @contextlib.contextmanager
     def block(self, receiver: PostgresReceiver, request: BlockRequest) -> Iterator[Execute]:
-        with receiver._block(request, "READ COMMITTED") as connection:
+        with receiver._block([request], "READ COMMITTED") as connection:
             yield connection.execute
 
 
@@ -106,7 +106,7 @@ class AsyncHarness(PostgresHarness):
             request = BlockRequest(resource, Action.CHANGE, stamp, payload)
             async with (
                 aio.PostgresReceiver(self._server.dsn, schema=self._schema) as store,
-                store._block(request, "READ COMMITTED") as connection,
+                store._block([request], "READ COMMITTED") as connection,
             ):
                 await connection.execute(PUT.replace("{}", self._schema), [resource, payload])
 

@@ -41,7 +41,7 @@ def store(request: pytest.FixtureRequest, bench: Bench, proxy: Proxy) -> Iterato
 
 
 COMMIT = "COMMIT\0"  # the whole statement, not READ COMMITTED
-BEGIN_NEXT = "AS begun"
+OPEN = "ON CONFLICT (resource) DO UPDATE SET token"
 LOSE = {"request": Proxy.lose_request, "reply": Proxy.lose_reply}
 
 
@@ -64,7 +64,7 @@ def test_a_transaction_whose_beginning_is_not_answered_begins_anew(
     bench: Bench, proxy: Proxy, store: PostgresReceiver, lost: str
 ) -> None:
     handle = store.claim("r", Grant(7))
-    LOSE[lost](proxy, BEGIN_NEXT)
+    LOSE[lost](proxy, OPEN)
     with handle.transaction() as conn:
         bench.add(conn, 1)
     assert proxy.lost
@@ -94,7 +94,7 @@ def test_a_look_that_takes_the_place_of_the_users_connection_does_not_wait_for_a
 def test_a_transaction_that_cannot_begin_has_failed(bench: Bench, proxy: Proxy) -> None:
     handle = bench.open(bench.server.dsn_at(proxy.port)).claim("r", Grant(7))
     proxy.refusing = True
-    proxy.lose_request(BEGIN_NEXT)
+    proxy.lose_request(OPEN)
     with pytest.raises(StoreFailed, match="could not be reached"), handle.transaction():
         pytest.fail("it must not begin")
 

@@ -307,7 +307,8 @@ def test_a_block_that_takes_the_guard_off_and_ends_its_transaction_is_found_out(
     store: SqliteReceiver, path: Path, own: sqlite3.Connection, end: str
 ) -> None:
     handle = store.claim("r", Stamp(7, op=1))
-    with pytest.raises(OutcomeUnknown, match="ended its own transaction"), handle.transaction() as connection:
+    outcome = OutcomeUnknown if end == "COMMIT" else TransactionEnded
+    with pytest.raises(outcome), handle.transaction() as connection:
         connection.execute(TAKE)
         connection.set_authorizer(None)
         connection.execute(end)
