@@ -1,0 +1,196 @@
+"""Protected tables: creates, removes and lists the triggers that call ``zkfence_guard``."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import warnings
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Any, Final
+
+import pymysql
+
+from .._delivery import Lost, Unreachable
+from .._protection import ProtectedTable, Template
+from ..words import StoreFailed
+from ._connections import Sessions
+from ._errors import code_of
+from ._routines import STATEMENTS, UNSUITABLE_TABLE
+from ._settings import text_of
+
+# The old row is checked before the change. The new row is checked after it, when AUTO_INCREMENT, generated columns and
+# other triggers have settled its key.
+_TRIGGERS: Final = {
+    "update": ("BEFORE", "UPDATE", "OLD"),
+    "delete": ("BEFORE", "DELETE", "OLD"),
+    "insert": ("AFTER", "INSERT", "NEW"),
+    "rekey": ("AFTER", "UPDATE", "NEW"),
+}
+_OWN_TABLES: Final = ("zkfence_resources", "zkfence_resets", "zkfence_bypasses", "zkfence_unfenced_writes")
+_NO_ROUTINE: Final = 1305
+_NO_EXECUTE: Final = 1370
+_ADVICE: Final = {
+    _NO_ROUTINE: "An administrator must run migrate(routines=True) first",
+    1205: "An open transaction uses the table. Retry when it has ended",
+    1419: "With binary logging, this needs SUPER or log_bin_trust_function_creators = ON",
+    **dict.fromkeys((1044, 1142, 1227, _NO_EXECUTE), "Run this step as an administrator"),
+}
+
+# Names are read as hex, because the connection's character set may be unable to represent them.
+_LIST: Final = """
+SELECT HEX(event_object_table), HEX(trigger_name), HEX(action_statement) FROM information_schema.triggers
+WHERE trigger_schema = DATABASE() AND action_statement LIKE 'CALL zkfence_guard(%%'"""
+_CASCADES: Final = """
+SELECT HEX(table_name), HEX(referenced_table_name) FROM information_schema.referential_constraints
+WHERE constraint_schema = DATABASE()
+AND (delete_rule IN ('CASCADE', 'SET NULL') OR update_rule IN ('CASCADE', 'SET NULL'))"""
+_ARGUMENTS: Final = re.compile(r"CALL zkfence_guard\(X?'[^']*', (X?)'([^']*)', (TRUE|FALSE),")
+_PREFIX: Final = re.compile(r"zkfence_[0-9a-f]{16}_")
+
+
+def install(sessions: Sessions) -> None:
+    _run(sessions, STATEMENTS)
+
+
+def protect_sql(table: str, resource: str, audit: bool) -> str:
+    return "".join(f"{each};\n" for each in _protecting(table, _default_prefix(table), resource, audit))
+
+
+def unprotect_sql(table: str) -> str:
+    return "".join(f"{each};\n" for each in _unprotecting(table, _default_prefix(table)))
+
+
+def protect(sessions: Sessions, table: str, resource: str, audit: bool) -> None:
+    _run(sessions, _protecting(table, _prefix(sessions, table), resource, audit))
+    protected = _triggers(sessions)
+    for child, parent in _names(sessions, _CASCADES):
+        if child == table and parent not in protected:
+            warnings.warn(
+                f"a foreign key cascades from {parent!r} to {table!r}, and cascades do not run triggers, so they are "
+                f"not fenced. Protect {parent!r} with the same resource, or change the foreign key to RESTRICT",
+                stacklevel=3,
+            )
+
+
+def unprotect(sessions: Sessions, table: str) -> None:
+    _run(sessions, _unprotecting(table, _prefix(sessions, table)))
+
+
+def protected_tables(sessions: Sessions) -> list[ProtectedTable]:
+    """The server shows only the triggers of tables on which the user has the TRIGGER privilege."""
+    found = []
+    for table, triggers in sorted(_triggers(sessions).items()):
+        settings = sorted(set(triggers.values()))
+        resource, audit = settings[0]
+        prefix = _prefix(sessions, table)
+        problem = None
+        if len(settings) > 1 or triggers.keys() != {prefix + kind for kind in _TRIGGERS}:
+            problem = "its triggers are incomplete or differ. Call protect() again"
+        try:
+            _run(sessions, _checking(table, prefix, Template.parse(resource)))
+        except ValueError as error:
+            problem = str(error)
+        except StoreFailed as error:
+            code = code_of(error.__cause__) if isinstance(error.__cause__, Exception) else 0
+            if code == _NO_ROUTINE:
+                problem = f"the routines are missing, so every write fails. {_ADVICE[code]}"
+            elif code != _NO_EXECUTE:
+                raise
+        found.append(ProtectedTable(table, resource, audit, problem))
+    return found
+
+
+def _protecting(table: str, prefix: str, resource: str, audit: bool) -> list[str]:
+    """Each body is one statement, so no client needs a DELIMITER. MySQL cannot replace a trigger, and DDL is not
+    transactional, so a spare one covers the interval, even if the script is interrupted."""
+    template = Template.parse(resource)
+    if not isinstance(audit, bool):
+        raise TypeError(f"audit must be True or False, got {audit!r}")
+    statements = _checking(table, prefix, template)
+    for kind, (timing, event, row) in _TRIGGERS.items():
+        name = _resource_of(template, row)
+        needed = f"NOT ({name} <=> {_resource_of(template, 'OLD')})" if kind == "rekey" else "TRUE"
+        arguments = f"{_literal(table)}, {_literal(resource)}, {str(audit).upper()}, '{event}', {needed}, {name}"
+        definition = f"{timing} {event} ON {_quoted(table)} FOR EACH ROW CALL zkfence_guard({arguments})"
+        statements += [
+            f"CREATE TRIGGER IF NOT EXISTS {prefix}{kind}_spare {definition}",
+            f"DROP TRIGGER IF EXISTS {prefix}{kind}",
+            f"CREATE TRIGGER {prefix}{kind} {definition}",
+            f"DROP TRIGGER {prefix}{kind}_spare",
+        ]
+    return statements
+
+
+def _unprotecting(table: str, prefix: str) -> list[str]:
+    drops = [f"DROP TRIGGER IF EXISTS {prefix}{kind}{spare}" for kind in _TRIGGERS for spare in ("", "_spare")]
+    return [f"CALL zkfence_check_table({_literal(table)}, '{prefix}', NULL)", *drops]
+
+
+def _checking(table: str, prefix: str, template: Template) -> list[str]:
+    columns = [_literal(column) for column in template.columns] or ["''"]
+    return [f"CALL zkfence_check_table({_literal(table)}, '{prefix}', {column})" for column in columns]
+
+
+def _resource_of(template: Template, row: str) -> str:
+    """The name as UTF-8 bytes, or NULL if a key column is NULL."""
+    parts = []
+    for literal, column in template.parts:
+        if literal:
+            parts.append(_literal(literal))
+        if column is not None:
+            parts.append(f"CAST(CONVERT({row}.{_quoted(column)} USING utf8mb4) AS BINARY)")
+    return f"CONCAT({', '.join(parts)})"
+
+
+def _literal(text: str) -> str:
+    """Hex, unless the text means the same in every character set, ``sql_mode`` and migration tool."""
+    return f"'{text}'" if re.fullmatch(r"[\w./{} -]+", text, re.ASCII) else f"X'{text.encode().hex()}'"
+
+
+def _quoted(name: str) -> str:
+    if not isinstance(name, str) or not 1 <= len(name) <= 64 or not name.isprintable():
+        raise ValueError(f"a table or column name must be a string of 1 to 64 printable characters, got {name!r}")
+    return "`" + name.replace("`", "``") + "`"
+
+
+def _default_prefix(table: str) -> str:
+    """Trigger names are unique in a database, and too short to contain every table name."""
+    if table in _OWN_TABLES:
+        raise ValueError(f"{table} belongs to the receiver and cannot be protected; pass one of your own tables")
+    return f"zkfence_{hashlib.sha256(_quoted(table).encode()).hexdigest()[:16]}_"
+
+
+def _prefix(sessions: Sessions, table: str) -> str:
+    """A renamed table keeps the names of its triggers."""
+    default = _default_prefix(table)
+    return next((found[0] for name in _triggers(sessions).get(table, ()) if (found := _PREFIX.match(name))), default)
+
+
+def _triggers(sessions: Sessions) -> dict[str, dict[str, tuple[str, bool]]]:
+    """The template and audit mode of each trigger, by table and trigger name."""
+    tables: dict[str, dict[str, tuple[str, bool]]] = defaultdict(dict)
+    for table, name, body in _names(sessions, _LIST):
+        if found := _ARGUMENTS.match(body):
+            tables[table][name] = bytes.fromhex(found[2]).decode() if found[1] else found[2], found[3] == "TRUE"
+    return tables
+
+
+def _names(sessions: Sessions, query: str) -> list[list[str]]:
+    return [[bytes.fromhex(text_of(value)).decode() for value in row] for row in _run(sessions, [query])]
+
+
+def _run(sessions: Sessions, statements: Iterable[str]) -> Any:
+    """Return the rows of the last statement."""
+    try:
+        with sessions.borrow() as session:
+            session.first("DO 0")
+            for statement in statements:
+                # `run` applies both kinds of formatting, and the driver one more.
+                cursor = session.run(statement.replace("%", "%%%%").replace("{", "{{").replace("}", "}}"))
+            return cursor.fetchall()
+    except (pymysql.Error, Lost, Unreachable) as error:
+        if code_of(error) == UNSUITABLE_TABLE:
+            raise ValueError(error.args[1].removeprefix("zkfence: ")) from None
+        advice = _ADVICE.get(code_of(error), "It is safe to repeat")
+        raise StoreFailed("", f"the operation failed and may be partly applied. {advice} ({error})") from error

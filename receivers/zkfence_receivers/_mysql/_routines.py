@@ -1,0 +1,273 @@
+"""The stored procedures: the admission rule for clients in any language, and what protected tables call.
+
+A trigger cannot identify its transaction, and user variables outlast it. So the fence appends
+``,HEX(resource):SHA2(mark)`` to ``@zkfence_fenced``, and the trigger accepts that entry only while the locked mark is
+unchanged. Names are compared as bytes. The SQL has no backslashes, whose meaning depends on ``sql_mode``.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from .._protection import REJECTIONS
+from ..words import Action, digest_of
+
+FIRST_ERROR: Final = 31000  # ZK002 is also error 31002, because some drivers report only the number
+UNSUITABLE_TABLE: Final = FIRST_ERROR + 100
+
+_TEXT: Final = "LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
+_TOKEN: Final = """'^"[1-9][0-9]{0,18}"$'"""
+_MESSAGE: Final = "DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;"  # the most that MySQL can signal
+
+
+def _reject(reason: str, subject: str = "name") -> str:
+    """SQL that raises the error. A long name is shortened, so that the advice remains."""
+    sqlstate, text = REJECTIONS[reason]
+    shown = f"IFNULL(LEFT(CONVERT({subject} USING utf8mb4), {115 - len(text)}), 'NULL')"
+    return (
+        f"SET message = CONCAT('zkfence: ''', {shown}, ''': {text}'); "
+        f"SIGNAL SQLSTATE '{sqlstate}' SET MYSQL_ERRNO = {FIRST_ERROR + int(sqlstate[2:])}, MESSAGE_TEXT = message;"
+    )
+
+
+def _require_transaction(subject: str) -> str:
+    """``@@autocommit`` does not show BEGIN, but a savepoint survives only in a transaction."""
+    return f"""BEGIN
+        DECLARE EXIT HANDLER FOR 1305 BEGIN {_reject("autocommit", subject)} END;
+        SAVEPOINT zkfence_probe;
+        RELEASE SAVEPOINT zkfence_probe;
+    END;"""
+
+
+def _extract(document: str, prefix: str, *keys: str) -> str:
+    return "SET " + ", ".join(f"{prefix}_{key} = JSON_EXTRACT({document}, '$.{key}')" for key in keys) + ";"
+
+
+# The variables s_* and m_* are the fields of the stamp and of the mark, as JSON text.
+_FENCE: Final = f"""\
+CREATE PROCEDURE IF NOT EXISTS zkfence_fence(resource {_TEXT}, stamp {_TEXT})
+MODIFIES SQL DATA SQL SECURITY DEFINER
+BEGIN
+    DECLARE name LONGBLOB DEFAULT resource;
+    DECLARE earlier LONGBLOB DEFAULT @zkfence_fenced;
+    DECLARE s_v, s_token, s_lock, s_holder, s_mode, s_op, document, named_lock {_TEXT};
+    DECLARE m_v, m_token, m_written, m_lock, m_holder, m_op, m_digest, m_reply {_TEXT};
+    DECLARE found, own_lock, own_holder, marked_lock, marked_holder LONGBLOB;
+    DECLARE token, marked, written, op DECIMAL(19);
+    DECLARE version, visible, has_data BIGINT UNSIGNED;
+    DECLARE idle INTEGER DEFAULT GREATEST(IFNULL(@zkfence_idle_timeout, 10), 1);
+    {_MESSAGE}
+    -- An error does not abort the transaction. A caller that ignores one can no longer change protected tables.
+    SET @zkfence_fenced = NULL;
+    {_require_transaction("name")}
+
+    IF JSON_VALID(stamp) THEN
+        {_extract("stamp", "s", "v", "token", "lock", "holder", "mode", "op")}
+        IF JSON_LENGTH(stamp) = 6 - ISNULL(s_lock) - ISNULL(s_holder) - ISNULL(s_mode) - ISNULL(s_op)
+            AND s_v = '1' AND s_token REGEXP {_TOKEN} AND IFNULL(s_mode, '"write"') IN ('"write"', '"read"')
+            AND IFNULL(s_lock, '""') LIKE '"%' AND IFNULL(s_holder, '""') LIKE '"%'
+            AND IFNULL(s_op, 'null') REGEXP '^(null|[1-9][0-9]{{0,15}})$'
+        THEN
+            SET token = JSON_UNQUOTE(s_token), op = NULLIF(s_op, 'null'),
+                own_lock = JSON_UNQUOTE(IFNULL(s_lock, '""')), own_holder = JSON_UNQUOTE(IFNULL(s_holder, '""'));
+        END IF;
+    END IF;
+    IF (LENGTH(name) BETWEEN 1 AND 255 AND token <= {2**63 - 1} AND IFNULL(op, 1) < {2**53}
+        AND LENGTH(own_lock) <= 1024 AND LENGTH(own_holder) <= 1024) IS NOT TRUE
+    THEN {_reject("invalid")} END IF;
+
+    -- The definer may be allowed to write to a replica, so read_only is checked even if durability is asserted.
+    IF @@read_only OR NOT (CAST(@zkfence_durability AS BINARY) <=> 'asserted' OR
+        @@innodb_flush_log_at_trx_commit IN (1, 3) AND (@@sync_binlog = 1 OR NOT @@log_bin)
+        AND CONCAT(@@innodb_doublewrite) NOT IN ('0', 'OFF', 'DETECT_ONLY'))
+    THEN {_reject("unsafe-store")} END IF;
+
+    -- Evict a caller that stalls with the row locked. Only MariaDB has a limit for transactions alone.
+    SET @zkfence_timeouts = IFNULL(@zkfence_timeouts,
+        JSON_ARRAY(@@net_read_timeout, @@net_write_timeout, @@wait_timeout /*M! , @@idle_transaction_timeout */));
+    SET SESSION net_read_timeout = idle, SESSION net_write_timeout = idle,
+        SESSION wait_timeout = CAST(IF(TRUE /*M! AND FALSE */, idle, @@wait_timeout) AS UNSIGNED)
+        /*M! , SESSION idle_transaction_timeout = idle */;
+
+    -- Insert first, because searching for a missing row would lock the gap around it.
+    INSERT INTO zkfence_resources (zkfence_resources.resource) VALUES (name) ON DUPLICATE KEY UPDATE changes = changes;
+    SELECT r.mark, r.changes, r.mark IS NULL AND r.data IS NOT NULL INTO found, version, has_data
+    FROM zkfence_resources r WHERE r.resource = name FOR UPDATE;
+
+    -- A receiver's block holds this lock even after it has ended its own transaction. Galera has no named locks.
+    SET named_lock = SHA2(CONCAT('zkfence `',
+        REPLACE(REPLACE(CAST(CONVERT(DATABASE() USING utf8mb4) AS BINARY), '`', '``'), '%', '%%'), '` ', name), 256);
+    IF IS_USED_LOCK(named_lock) <> CONNECTION_ID() THEN
+        IF GET_LOCK(named_lock, @@innodb_lock_wait_timeout) IS NOT TRUE THEN
+            SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205,
+                MESSAGE_TEXT = 'zkfence: a block that ended its transaction is still open. Roll back and retry';
+        END IF;
+        DO RELEASE_LOCK(named_lock);
+    END IF;
+
+    IF has_data THEN {_reject("unfenced")} END IF;
+    IF found IS NOT NULL THEN
+        SET document = CONVERT(found USING utf8mb4);
+        IF JSON_VALID(document) THEN
+            {_extract("document", "m", "v", "token", "written", "lock", "holder", "op", "digest", "reply")}
+            IF JSON_LENGTH(document) = 8 AND m_v = '1' AND m_token REGEXP {_TOKEN}
+                AND (m_written = 'null' OR m_written REGEXP {_TOKEN}) AND m_op REGEXP '^[0-9]{{1,16}}$'
+                AND m_lock LIKE '"%' AND m_holder LIKE '"%' AND m_digest LIKE '"%'
+                AND (m_reply = 'null' OR m_reply LIKE '"%')
+            THEN
+                SET marked = JSON_UNQUOTE(m_token), written = JSON_UNQUOTE(NULLIF(m_written, 'null')),
+                    marked_lock = JSON_UNQUOTE(m_lock), marked_holder = JSON_UNQUOTE(m_holder);
+            END IF;
+        END IF;
+        IF (marked BETWEEN IFNULL(written, 1) AND {2**63 - 1}) IS NOT TRUE THEN {_reject("mark-corrupt")}
+        ELSEIF SUBSTRING_INDEX(marked_lock, '/', 1) <> SUBSTRING_INDEX(own_lock, '/', 1)
+        THEN {_reject("wrong-namespace")}
+        ELSEIF marked_lock <> own_lock THEN {_reject("wrong-lock")}
+        ELSEIF marked = token AND marked_holder <> own_holder THEN {_reject("token-collision")}
+        END IF;
+    END IF;
+    SET document = '"{digest_of(Action.CHANGE, b"")}"';
+    IF s_mode = '"read"' THEN {_reject("read-only")}
+    ELSEIF token < marked THEN {_reject("stale-token")}
+    ELSEIF token = marked AND op <= CAST(m_op AS UNSIGNED) THEN
+        IF op = CAST(m_op AS UNSIGNED) AND m_digest = document THEN {_reject("duplicate")} END IF;
+        {_reject("out-of-order")}
+    ELSEIF op IS NOT NULL THEN SET m_op = op, m_digest = document, m_reply = '""';
+    ELSEIF NOT (token <=> marked) THEN SET m_op = '0', m_digest = '""', m_reply = '""';
+    END IF;
+
+    -- With an older snapshot, the caller would not see what the previous holder has committed.
+    SELECT MAX(r.changes) INTO visible FROM zkfence_resources r WHERE r.resource = name;
+    IF NOT (visible <=> version) THEN
+        SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1020,
+            MESSAGE_TEXT = 'zkfence: the resource changed after this transaction first read. Roll back and retry';
+    END IF;
+
+    SET found = CONCAT('{{"v":1,"token":', s_token, ',"written":', s_token,
+        ',"lock":', JSON_QUOTE(CONVERT(own_lock USING utf8mb4)) COLLATE utf8mb4_bin,
+        ',"holder":', JSON_QUOTE(CONVERT(own_holder USING utf8mb4)) COLLATE utf8mb4_bin,
+        ',"op":', m_op, ',"digest":', m_digest, ',"reply":', m_reply, '}}');
+    UPDATE zkfence_resources r SET r.mark = found, r.changes = r.changes + 1 WHERE r.resource = name;
+    -- Newest first and bounded, because a connection that never calls zkfence_end() keeps its entries.
+    SET @zkfence_fenced = LEFT(CONCAT(',', HEX(name), ':', SHA2(found, 256), IFNULL(earlier, ',')), 131072);
+END"""
+
+_END: Final = """\
+CREATE PROCEDURE IF NOT EXISTS zkfence_end() SQL SECURITY DEFINER
+BEGIN
+    DECLARE saved TEXT CHARACTER SET utf8mb4 DEFAULT @zkfence_timeouts;
+    SET @zkfence_fenced = NULL, @zkfence_timeouts = NULL;
+    IF saved IS NOT NULL THEN
+        SET SESSION net_read_timeout = CAST(JSON_EXTRACT(saved, '$[0]') AS UNSIGNED),
+            SESSION net_write_timeout = CAST(JSON_EXTRACT(saved, '$[1]') AS UNSIGNED),
+            SESSION wait_timeout = CAST(JSON_EXTRACT(saved, '$[2]') AS UNSIGNED)
+            /*M! , SESSION idle_transaction_timeout = CAST(JSON_EXTRACT(saved, '$[3]') AS UNSIGNED) */;
+    END IF;
+END"""
+
+# The bypass is a row that exists but is not committed. InnoDB updates a FULLTEXT index only on COMMIT, so a search
+# misses the row until then; a rollback removes it. No other state ends with the transaction on both servers.
+_BYPASSES: Final = """\
+CREATE TABLE IF NOT EXISTS zkfence_bypasses (
+    id      varchar(32) CHARACTER SET ascii NOT NULL PRIMARY KEY,
+    seen    datetime(6) NOT NULL,
+    account varchar(512) CHARACTER SET utf8mb4 NOT NULL,
+    FULLTEXT (id)
+) ENGINE = InnoDB"""
+
+_BYPASS: Final = f"""\
+CREATE PROCEDURE IF NOT EXISTS zkfence_bypass() MODIFIES SQL DATA SQL SECURITY DEFINER
+BEGIN
+    DECLARE word VARCHAR(32) CHARACTER SET ascii DEFAULT LEFT(SHA2(UUID(), 256), LEAST(32, @@innodb_ft_max_token_size));
+    {_MESSAGE}
+    {_require_transaction("'bypass'")}
+    IF @@read_only THEN {_reject("unsafe-store", "'bypass'")} END IF;
+    INSERT INTO zkfence_bypasses VALUES (word, UTC_TIMESTAMP(6), USER());
+    SET @zkfence_bypass = word;
+END"""
+
+_UNFENCED_WRITES: Final = """\
+CREATE TABLE IF NOT EXISTS zkfence_unfenced_writes (
+    id            bigint unsigned NOT NULL AUTO_INCREMENT PRIMARY KEY,
+    seen          datetime(6) NOT NULL,
+    table_name    varchar(64) NOT NULL,
+    operation     varchar(6) NOT NULL,
+    resource      varchar(255),
+    account       varchar(512) NOT NULL,
+    connection_id bigint unsigned NOT NULL
+) ENGINE = InnoDB CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"""
+
+# Only marks that this connection has fenced are locked, so an unfenced write never waits for a holder. ``template``
+# is there for `protected_tables` to read.
+_GUARD: Final = f"""\
+CREATE PROCEDURE IF NOT EXISTS zkfence_guard(
+    target VARBINARY(256), template VARBINARY(255), audit BOOL, operation VARBINARY(6), needed BOOL, name LONGBLOB
+) MODIFIES SQL DATA SQL SECURITY DEFINER
+guard: BEGIN
+    IF NOT needed THEN LEAVE guard; END IF;
+    IF INSTR(CAST(@zkfence_fenced AS BINARY), CONCAT(',', HEX(name), ':')) THEN
+        SELECT COUNT(*) = 0 INTO needed FROM zkfence_resources r WHERE r.resource = name
+            AND INSTR(CAST(@zkfence_fenced AS BINARY), CONCAT(',', HEX(name), ':', SHA2(r.mark, 256)))
+        LOCK IN SHARE MODE;
+        IF NOT needed THEN LEAVE guard; END IF;
+    END IF;
+    BEGIN
+        DECLARE word VARCHAR(32) CHARACTER SET ascii DEFAULT @zkfence_bypass;
+        DECLARE inserted, committed INTEGER;
+        {_MESSAGE}
+        IF word IS NOT NULL THEN
+            SELECT COUNT(*) INTO inserted FROM zkfence_bypasses WHERE id = word;
+            SELECT COUNT(*) INTO committed FROM zkfence_bypasses WHERE MATCH (id) AGAINST (word IN BOOLEAN MODE);
+            IF inserted > committed THEN LEAVE guard; END IF;
+        END IF;
+        IF NOT audit THEN {_reject("not-fenced")} END IF;
+    END;
+    -- One record for each statement and table. The time does not advance during a statement.
+    IF NOT (CAST(@zkfence_recorded AS BINARY) <=> CONCAT(UTC_TIMESTAMP(6), target)) THEN
+        SET @zkfence_recorded = CONCAT(UTC_TIMESTAMP(6), target);
+        INSERT INTO zkfence_unfenced_writes
+        VALUES (NULL, UTC_TIMESTAMP(6), target, operation, LEFT(CONVERT(name USING utf8mb4), 255), USER(),
+            CONNECTION_ID());
+    END IF;
+END"""
+
+# In the server, so that exported SQL makes the same checks. ``prefix`` begins the names of the table's triggers.
+# Without ``key_column``, only those names are checked.
+_CHECK_TABLE: Final = f"""\
+CREATE PROCEDURE IF NOT EXISTS zkfence_check_table(
+    target VARCHAR(64) CHARACTER SET utf8mb4, prefix VARBINARY(64), key_column VARCHAR(64) CHARACTER SET utf8mb4
+) READS SQL DATA SQL SECURITY INVOKER
+BEGIN
+    DECLARE actual, stored_by, column_kind, misnamed VARBINARY(256);
+    {_MESSAGE}
+    SELECT MAX(table_name), MAX(engine) INTO actual, stored_by FROM information_schema.tables
+    WHERE table_schema = DATABASE() AND table_name = target;
+    SELECT MAX(data_type) INTO column_kind FROM information_schema.columns
+    WHERE table_schema = DATABASE() AND table_name = target AND column_name = key_column;
+    SELECT MAX(event_object_table) INTO misnamed FROM information_schema.triggers
+    WHERE trigger_schema = DATABASE() AND action_statement LIKE 'CALL zkfence_guard(%'
+        AND (CAST(event_object_table AS BINARY) <=> actual) <> (INSTR(CAST(trigger_name AS BINARY), prefix) = 1);
+    SET message = LEFT(CASE
+        WHEN misnamed IS NOT NULL THEN CONCAT('zkfence: a protected table was renamed. Call the method ',
+            'protect() or unprotect() for ', CONVERT(misnamed USING utf8mb4), ' first')
+        WHEN key_column IS NULL THEN NULL
+        WHEN actual IS NULL THEN 'zkfence: the table is not in this database. Create it, and pass its unquoted name'
+        WHEN NOT (stored_by <=> 'InnoDB') THEN 'zkfence: not an InnoDB table. Run ALTER TABLE with ENGINE = InnoDB'
+        WHEN LENGTH(key_column) = 0 THEN NULL
+        WHEN column_kind IS NULL THEN CONCAT('zkfence: correct the template; the table has no column ', key_column)
+        WHEN column_kind NOT IN ('tinyint', 'smallint', 'mediumint', 'int', 'bigint', 'decimal', 'char', 'varchar',
+            'tinytext', 'text', 'mediumtext', 'longtext', 'enum', 'uuid')
+        THEN CONCAT('zkfence: use an integer, decimal, string, enum or UUID column instead of ', key_column)
+    END, 128);
+    IF message IS NOT NULL THEN
+        SIGNAL SQLSTATE '42000' SET MYSQL_ERRNO = {UNSUITABLE_TABLE}, MESSAGE_TEXT = message;
+    END IF;
+END"""
+
+# Nothing is dropped: that would revoke EXECUTE, and fail the writes that run meanwhile.
+STATEMENTS: Final = (_BYPASSES, _UNFENCED_WRITES, _FENCE, _END, _BYPASS, _GUARD, _CHECK_TABLE)
+
+
+def script(tables: list[str]) -> str:
+    """The statements ``tables``, then `STATEMENTS`, for the ``mysql`` client."""
+    return "".join(f"{each}$$\n" for each in ("DELIMITER ", *tables, *STATEMENTS)) + "DELIMITER ;\n"
