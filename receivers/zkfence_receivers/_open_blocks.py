@@ -20,6 +20,7 @@ class OpenBlock:
         self.resources = resources
         self.connection = connection
         self.inherited = False  # this process is a child that was forked inside the block
+        self.unfinished: list[str] = []  # asynchronous calls that have not been awaited yet
 
     def __enter__(self) -> Self:
         _open[id(self.connection)] = self
@@ -30,7 +31,8 @@ class OpenBlock:
             del _open[id(self.connection)]
 
     def check_owner(self) -> None:
-        """Raise in a forked child, which must neither commit the block nor report it as committed."""
+        """Raise in a forked child, which must neither commit the block nor report it as committed. Also raise if
+        the block would commit without one of its calls."""
         if self.inherited:
             resource = self.resources[0]
             raise ReceiverError(
@@ -38,11 +40,17 @@ class OpenBlock:
                 f"{resource!r}: this process was forked inside a transaction() block, which only the parent can "
                 "commit. Exit the child before the block ends, or fork outside the block",
             )
+        if self.unfinished:
+            raise TypeError(f"{self.unfinished[0]} was not awaited before the block ended, so nothing was committed")
+
+
+def open_block_on(connection: object) -> OpenBlock | None:
+    return _open.get(id(connection))
 
 
 def resources_fenced_by(connection: object) -> Sequence[str]:
     """The resources of the block that is open on this driver connection, if any."""
-    block = _open.get(id(connection))
+    block = open_block_on(connection)
     return () if block is None else block.resources
 
 

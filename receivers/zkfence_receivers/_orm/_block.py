@@ -133,7 +133,7 @@ def stale_object(resource: str, instance: object, key: object, fields: Iterable[
     return ReceiverError(
         resource,
         f"{resource!r}: {type(instance).__name__} {key} has changed in the database since it was loaded "
-        f"({', '.join(sorted(fields))}), and writing it would lose that update. Load it again after claim(), then "
+        f"({', '.join(sorted(fields))}), and writing it would lose that update. Load it again inside the block, then "
         "repeat the change",
     )
 

@@ -20,6 +20,7 @@ from .._connection_limit import DEFAULT_LIMIT, ConnectionLimit
 from .._delivery import Lost, Unreachable
 from .._fork import tell_of_forks
 from .._secrets import Renewable
+from .._url_drivers import without_driver
 from ..words import StoreBusy, StoreFailed
 from ._steps import (
     COMMIT,
@@ -232,7 +233,7 @@ def check_conninfo(conninfo: str) -> str:
     """Return it, or raise ValueError without a word of it: libpq takes a piece of a password that has an @, : or / for
     something else, and would show it as that."""
     try:
-        parts = conninfo_to_dict(conninfo)
+        parts = conninfo_to_dict(without_driver(conninfo))
     except psycopg.ProgrammingError:
         parts = {"port": "?"}
     host, port = str(parts.get("host") or ""), str(parts.get("port") or "")
@@ -246,7 +247,7 @@ def check_conninfo(conninfo: str) -> str:
 
 def own_options(conninfo: str) -> dict[str, Any]:
     """For a connection of the receiver's own. What the string says about deadlines holds."""
-    return {**_DEADLINES, **conninfo_to_dict(conninfo), **_OWN_OPTIONS}
+    return {**_DEADLINES, **conninfo_to_dict(without_driver(conninfo)), **_OWN_OPTIONS}
 
 
 def may_prepare(connection: Connection | AsyncConnection) -> bool:

@@ -7,7 +7,7 @@ import contextlib
 import psycopg
 
 from .._orm import Joined
-from ._connections import BorrowedConnection, Connections, raising_lost, send
+from ._connections import BorrowedConnection, Connections, SingleConnection, raising_lost, send
 from ._steps import Commit, Connection, Reconnect, Restart, Result, Send, Step, check_driver, is_lost
 
 
@@ -26,7 +26,11 @@ class JoinedConnection:
         return self._connection
 
     def carry_out(self, step: Step) -> list[Result]:
-        self._ended = self._ended or isinstance(step, Reconnect)
+        if isinstance(step, Reconnect):
+            self._ended = True
+            if step.same_database:
+                self._own.finish()
+                self._own = BorrowedConnection(SingleConnection(self._connection))
         if self._ended or (isinstance(step, Send) and step.alone):
             return self._own.carry_out(step)
         with raising_lost(self._connection):

@@ -8,7 +8,7 @@ import psycopg
 
 from .._orm import Joined
 from ._connections import raising_lost
-from ._connections_async import BorrowedConnection, Connections, send
+from ._connections_async import BorrowedConnection, Connections, SingleConnection, send
 from ._steps import AsyncConnection, Commit, Reconnect, Restart, Result, Send, Step, check_driver, is_lost
 
 
@@ -27,7 +27,11 @@ class JoinedConnection:
         return self._connection
 
     async def carry_out(self, step: Step) -> list[Result]:
-        self._ended = self._ended or isinstance(step, Reconnect)
+        if isinstance(step, Reconnect):
+            self._ended = True
+            if step.same_database:
+                await self._own.finish()
+                self._own = BorrowedConnection(SingleConnection(self._connection))
         if self._ended or (isinstance(step, Send) and step.alone):
             return await self._own.carry_out(step)
         with raising_lost(self._connection):

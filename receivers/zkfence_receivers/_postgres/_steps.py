@@ -84,7 +84,13 @@ class Restart(Rollback):
 
 
 class Reconnect:
-    """Leave the connection and take another one, made anew."""
+    """Leave the connection and take another one, made anew.
+
+    With ``same_database``, an ORM's connection is replaced by one with its own parameters instead of the receiver's.
+    """
+
+    def __init__(self, *, same_database: bool = False) -> None:
+        self.same_database = same_database
 
 
 Step: TypeAlias = "Send | Commit | Rollback | Reconnect"

@@ -198,7 +198,8 @@ def _decide(protocol: Protocol, block: NumberedBlock, lost: Lost | None, *, by_h
     marks: list[Mark | None] = []
     try:
         if lost is not None:
-            yield Reconnect()
+            # Only a claim shows that an ORM uses the receiver's database. In another one, a commit would look absent.
+            yield Reconnect(same_database=not by_hand and not block.requests[0].claimed)
         [status] = yield Send((tables.aborted(block.transaction),), alone=True)
         if status.rows:
             for resource in stamps:

@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
+from sqlalchemy import NullPool, create_engine
 
 from tests.tools.lossy_proxy import Proxy
 from zkfence_receivers import (
@@ -305,3 +306,22 @@ def test_job_on_a_mark_that_stays_locked_names_that_resource(bench):
         with pytest.raises(StoreBusy) as caught, store.transaction({"a": Grant(7), "b": Grant(7)}):
             pytest.fail("the block must not run")
     assert (caught.value.resource, tokens(bench)) == ("b", {"b": 6})
+
+
+def test_lost_commit_is_looked_up_in_the_database_of_the_session(bench):
+    """A receiver that points at another database must not report a committed job as failed."""
+    bench.sql("CREATE DATABASE {}")
+    with (
+        Proxy(bench.server.port) as proxy,
+        bench.open(f"{bench.server.dsn} dbname={bench.schema}") as elsewhere,
+        create_engine(
+            "postgresql+psycopg://",
+            creator=lambda: psycopg.connect(bench.server.dsn_at(proxy.port)),
+            poolclass=NullPool,
+        ).connect() as session,
+    ):
+        elsewhere.migrate()
+        with elsewhere.transaction("r", Grant(7), session):
+            session.exec_driver_sql(bench.filled("INSERT INTO {}.rows VALUES (1)"))
+            proxy.lose_reply(COMMIT)
+    assert (proxy.lost, bench.rows) == (True, [1])
