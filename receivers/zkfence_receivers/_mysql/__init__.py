@@ -6,6 +6,8 @@
 - ``_url``: parses connection URLs.
 - ``_transaction``: ``transaction()`` blocks with the user's SQL.
 - ``_joined``: those blocks on a SQLAlchemy or Django connection.
+- ``_routines``: the stored procedures, which fence any client and guard protected tables.
+- ``_protected``: creates, removes and lists the triggers of protected tables.
 - ``_tables``, ``_outbox_table``: tables and SQL statements.
 - ``_settings``: timeouts and durability checks.
 - ``_errors``: translates driver errors.

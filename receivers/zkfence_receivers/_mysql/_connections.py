@@ -3,29 +3,31 @@
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import select
-from collections.abc import Callable, Iterator
+import threading
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 from weakref import WeakSet
 
 import pymysql
 from pymysql.constants import SERVER_STATUS
 from pymysql.cursors import Cursor
 
+from .._connection_limit import ConnectionLimit
 from .._delivery import Lost, Unreachable
 from .._fork import tell_of_forks
 from ..words import ReceiverError, StoreFailed, UnsafeStore
-from ._errors import LOCK_WAIT_TIMEOUT, driver_error, is_lost, is_of_driver, may_be_done_again
+from ._errors import driver_error, is_lost, is_of_driver, may_be_done_again
 from ._settings import VARIABLES, Settings, set_session, text_of
 from ._tables import TABLE
 
 Connection: TypeAlias = "pymysql.Connection[Any]"
 Connect: TypeAlias = "Callable[[], Any]"  # mysqlclient's has the same methods
+Statement: TypeAlias = tuple[str, *tuple[object, ...]]  # the arguments of `Session.run`
+T = TypeVar("T")
 
 ISOLATION: Final = "REPEATABLE READ"  # where nobody asks for another one, as the servers have it
-_IDLE_KEPT: Final = 4
 _PLACE: Final = """
 SELECT DATABASE(), (SELECT engine FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = %s)"""
 
@@ -34,14 +36,20 @@ _left_to_parent: Final[list[Session]] = []  # by forked children: mysqlclient en
 
 
 class Session:
-    """One connection, used by one thread at a time."""
+    """One connection, used by one thread at a time.
+
+    ``for_users``: their SQL may end the receiver's transaction. What comes after that is refused by the server, since
+    the session is READ ONLY, or, after a deadlock, belongs to a new transaction that nobody commits.
+
+    ``named_locks`` are those that a block may hold, or ``None`` if no block has left anything to `release`.
+    """
 
     def __init__(self, connect: Connect, settings: Settings, *, for_users: bool) -> None:
         self._connect = connect
         self._settings = settings
-        self._for_users = for_users
+        self.for_users = for_users
         self._connection: Connection | None = None
-        self._named_lock: str | None = None
+        self.named_locks: list[str] | None = None
 
     @property
     def connection(self) -> Connection:
@@ -49,12 +57,15 @@ class Session:
         return self._connection
 
     def first(self, statement: str, *parameters: object) -> Cursor:
-        """The first statement of a use, which changes nothing. It opens a connection where there is none any more."""
+        return self.start(lambda: self.run(statement, *parameters))
+
+    def start(self, step: Callable[[], T]) -> T:
+        """Run the first step of a use, which must commit nothing. Reconnects if the connection has been lost."""
         if self._connection is not None:
             with contextlib.suppress(Lost):
-                return self.run(statement, *parameters)
+                return step()
         self._open()
-        return self.run(statement, *parameters)
+        return step()
 
     def run(self, statement: str, *parameters: object) -> Cursor:
         """Raises `Lost`, and PyMySQL's errors where the server lives."""
@@ -65,13 +76,33 @@ class Session:
         try:
             cursor.execute(statement.format(*self._settings.names), parameters)
         except Exception as error:
-            known = driver_error(error)
-            if known is not None and is_lost(connection, known):
-                raise Lost(known) from error
-            if known is None or known is error:
-                raise
-            raise known from error
+            self._raise(error)
         return cursor
+
+    def run_all(self, statements: Sequence[Statement]) -> list[tuple[Any, ...]]:
+        """Run statements until one fails, and return all their rows. This takes one round trip on MariaDB.
+
+        The client's multi-statement option would also apply to the user's SQL, where it makes injections worse.
+        """
+        if len(statements) < 2 or not self._settings.has_compound_statements:
+            return [row for statement in statements for row in self.run(*statement).fetchall()]
+        body = "".join([f"{statement[0]}; " for statement in statements])
+        cursor = self.run(f"BEGIN NOT ATOMIC {body}END", *[each for statement in statements for each in statement[1:]])
+        rows = list(cursor.fetchall())
+        try:
+            while cursor.nextset():
+                rows += cursor.fetchall()
+        except Exception as error:
+            self._raise(error)
+        return rows
+
+    def _raise(self, error: Exception) -> NoReturn:
+        known = driver_error(error)
+        if known is not None and is_lost(self.connection, known):
+            raise Lost(known) from error
+        if known is None or known is error:
+            raise error
+        raise known from error
 
     def is_alive(self) -> bool:
         """Whether there is a connection, on which the server has said nothing since: as a rule, that it has ended."""
@@ -82,28 +113,19 @@ class Session:
         poll.register(sock, select.POLLIN)
         return not poll.poll(0)
 
-    def begin(self, isolation: str = ISOLATION) -> None:
-        begin = "START TRANSACTION READ WRITE"
-        if isolation == ISOLATION:
-            self.first(begin)
-        else:
-            self.first(f"SET TRANSACTION ISOLATION LEVEL {isolation}")
-            self.run(begin)
+    def release(self, *first: Statement) -> None:
+        """Run ``first``, then give up what outlasts a block's transaction: its named locks and its variable."""
+        statements = list(first)
+        if self.named_locks is not None:
+            releases = ", @zkfence_released = RELEASE_LOCK(%s)" * len(self.named_locks)
+            statements.append((f"SET @zkfence_fenced = NULL{releases}", *self.named_locks))
+        self.run_all(statements)
+        self.named_locks = None
 
-    def wait_for_named_lock(self, resource: str, *, hold: bool) -> None:
-        """Wait until no block on ``resource`` is open. With ``hold``, others wait until `release_named_lock`."""
-        self.release_named_lock()  # of an earlier attempt: the server counts acquisitions
-        name = hashlib.sha256(f"zkfence {self._settings.database} {resource}".encode()).hexdigest()
-        self._named_lock = name if hold else None
-        statement = f"SELECT GET_LOCK('{name}', %s)" + ("" if hold else f" AND RELEASE_LOCK('{name}')")
-        [(acquired,)] = self.run(statement, self._settings.lock_timeout).fetchall()
-        if text_of(acquired) != "1":
-            raise pymysql.OperationalError(LOCK_WAIT_TIMEOUT, "a block that ended its transaction is still open")
-
-    def release_named_lock(self) -> None:
-        name, self._named_lock = self._named_lock, None
-        if name is not None:
-            self.run("DO RELEASE_LOCK(%s)", name)
+    @property
+    def is_elsewhere(self) -> bool:
+        """Whether the receiver's own connections go to another server, which would not show this session's commits."""
+        return False
 
     @property
     def under_way(self) -> bool:
@@ -124,16 +146,24 @@ class Session:
         """Tells whether the session is of use afterwards."""
         if self._connection is not None:
             with contextlib.suppress(Lost, pymysql.Error):
-                self.release_named_lock()
-                self.run("ROLLBACK")
+                self.release(("ROLLBACK",))
                 return True
         return False
 
     def close(self) -> None:
         """What is not committed is rolled back by the server."""
-        connection, self._connection, self._named_lock = self._connection, None, None
+        connection, self._connection, self.named_locks = self._connection, None, None
         if connection is not None and connection.open:
             connection.close()
+
+    def convert(self, *, for_users: bool) -> None:
+        """Prepare an idle session for the other kind of use, which is cheaper than connecting."""
+        self.for_users = for_users
+        if self._connection is not None:
+            try:
+                self._configure()
+            except (Lost, pymysql.Error):
+                self.close()
 
     def _open(self) -> None:
         self.close()
@@ -158,8 +188,6 @@ class Session:
         connection.autocommit(True)
         found = self.run(VARIABLES).fetchall()
         self._settings.variables = {text_of(name): text_of(value) for name, value in found}
-        self.run(set_session(self._settings.for_session(for_users=self._for_users)))
-        self.run(f"SET SESSION TRANSACTION ISOLATION LEVEL {ISOLATION}")
         [(database, engine)] = self.run(_PLACE, TABLE).fetchall()
         if database is None:
             raise StoreFailed(
@@ -171,9 +199,14 @@ class Session:
                 f"the table {TABLE} uses the {text_of(engine)} engine, but InnoDB transactions are required. Run "
                 f"ALTER TABLE {TABLE} ENGINE = InnoDB",
             )
-        connection.autocommit(not self._for_users)
+        self._configure()
         quoted = text_of(database).replace("`", "``").replace("%", "%%")
         self._settings.database = f"`{quoted}`"
+
+    def _configure(self) -> None:
+        values = {**self._settings.for_session(for_users=self.for_users), "autocommit": int(not self.for_users)}
+        self.run(set_session(values))
+        self.run(f"SET SESSION TRANSACTION ISOLATION LEVEL {ISOLATION}")
 
 
 def _with_hex_literals(statement: str, parameters: tuple[object, ...]) -> tuple[str, tuple[object, ...]]:
@@ -184,49 +217,67 @@ def _with_hex_literals(statement: str, parameters: tuple[object, ...]) -> tuple[
 
 
 class Sessions:
-    """As many as are used at the same time; a few are kept. Shared by threads.
+    """The connections that a receiver opens, all kept for reuse up to its limit. Shared by threads."""
 
-    ``for_users``: their SQL may end the receiver's transaction. What comes after that is refused by the server, since
-    the session is READ ONLY, or, after a deadlock, belongs to a new transaction that nobody commits.
-    """
-
-    def __init__(self, connect: Connect, settings: Settings, *, for_users: bool = False) -> None:
-        self._make = partial(Session, connect, settings, for_users=for_users)
+    def __init__(self, connect: Connect, settings: Settings, limit: ConnectionLimit) -> None:
+        self._make = partial(Session, connect, settings)
+        self.limit = limit
         self._idle: list[Session] = []
         self._closed = False
+        self.leave_to_parent()
         tell_of_forks(self)
 
     def leave_to_parent(self) -> None:
         _left_to_parent.extend(self._idle)
         self._idle = []
+        self._borrowed: WeakSet[Session] = WeakSet()
+        self._lock = threading.RLock()  # a signal handler may make a request
 
     @contextlib.contextmanager
-    def borrow(self) -> Iterator[Session]:
-        """One that stays usable after a `ReceiverError`, and is closed after any other: an answer may be on its way."""
-        if self._closed:
-            raise StoreFailed("", "this receiver is closed; nothing was changed")
-        try:
-            session = self._idle.pop()
-        except IndexError:
-            session = self._make()
-        try:
-            yield session
-        except ReceiverError:
-            if session.roll_back():
-                self._give(session)
-            raise
-        except BaseException:
-            session.close()
-            raise
-        self._give(session)
+    def borrow(self, resources: Collection[str] = (), *, for_users: bool = False) -> Iterator[Session]:
+        """One that stays usable after a `ReceiverError`, and is closed after any other: an answer may be on its way.
+
+        ``resources`` are those whose marks it will lock. Raises `StoreBusy` if all connections stay in use.
+        """
+        with self.limit.slot(resources):
+            session, usable = self._take(for_users), False
+            try:
+                if session.for_users != for_users:
+                    session.convert(for_users=for_users)
+                yield session
+                usable = True
+            except ReceiverError:
+                usable = session.roll_back()
+                raise
+            finally:
+                self._give(session, usable)
 
     def close(self) -> None:
-        self._closed = True
-        while self._idle:
-            self._idle.pop().close()
+        with self._lock:
+            self._closed = True
+            while self._idle:
+                self._idle.pop().close()
 
-    def _give(self, session: Session) -> None:
-        if self._closed or len(self._idle) >= _IDLE_KEPT:
-            session.close()
-        else:
-            self._idle.append(session)
+    def _is_full(self) -> bool:
+        return len(self._idle) + len(self._borrowed) >= self.limit.limit
+
+    def _take(self, for_users: bool) -> Session:
+        with self._lock:
+            if self._closed:
+                raise StoreFailed("", "this receiver is closed; nothing was changed")
+            fitting = [each for each in self._idle if each.for_users == for_users]
+            if fitting or (self._idle and self._is_full()):
+                session = (fitting or self._idle)[-1]
+                self._idle.remove(session)
+            else:
+                session = self._make(for_users=for_users)
+            self._borrowed.add(session)
+            return session
+
+    def _give(self, session: Session, usable: bool) -> None:
+        with self._lock:
+            self._borrowed.discard(session)
+            if usable and not (self._closed or self._is_full()):  # nested requests exceed the limit
+                self._idle.append(session)
+                return
+        session.close()

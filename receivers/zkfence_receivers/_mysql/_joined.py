@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from typing import Any, Final
 
 import pymysql
 
 from .._delivery import Lost
 from .._orm import AUTOCOMMIT, WRONG_DRIVER, Joined
-from ._connections import Session
+from ._connections import Session, T
 from ._errors import IN_A_TRANSACTION, code_of, is_of_driver
-from ._settings import Settings, set_session
+from ._settings import Settings, set_session, text_of
 
 _DRIVERS: Final = "PyMySQL or mysqlclient (SQLAlchemy: mysql+pymysql:// or mysql+mysqldb://)"
+_SERVER: Final = ("hostname", "port")
 
 
 class JoinedSession(Session):
@@ -34,17 +36,22 @@ class JoinedSession(Session):
         self._connection = raw
         self._joined = joined
         self._before: dict[str, object] = {}
+        self._server: list[str] = []
         self._committed = False
 
-    def begin(self, isolation: str = "") -> None:
-        """At the connection's own isolation level."""
+    def start(self, step: Callable[[], T]) -> T:
+        """Never reconnects, and keeps the connection's isolation level."""
         if not self._before:
-            self._check_idle()
             chosen = self._settings.for_session(for_users=True)
-            [found] = self.run(f"SELECT {', '.join(f'@@{name}' for name in chosen)}").fetchall()
-            self._before = dict(zip(chosen, found, strict=True))
+            [found] = self._select_if_idle([*_SERVER, *chosen])
+            self._server = [text_of(each) for each in found[: len(_SERVER)]]
+            self._before = dict(zip(chosen, found[len(_SERVER) :], strict=True))
             self.run(set_session(chosen))
-        self.run("START TRANSACTION READ WRITE")
+        return step()
+
+    @property
+    def is_elsewhere(self) -> bool:
+        return not self._settings.is_galera and self._server != [self._settings.variables[name] for name in _SERVER]
 
     def commit(self) -> None:
         super().commit()
@@ -53,17 +60,16 @@ class JoinedSession(Session):
     def close(self) -> None:
         before, self._before = self._before, {}
         try:
-            self.release_named_lock()
             if not self._committed:
-                self.run("ROLLBACK")
+                self.release(("ROLLBACK",))
             if before:
                 self.run(set_session(before))
         except (Lost, pymysql.Error):
             self._joined.lost = True
 
-    def _check_idle(self) -> None:
+    def _select_if_idle(self, variables: list[str]) -> list[tuple[Any, ...]]:
         try:
-            self.run("SET TRANSACTION READ WRITE")
+            return self.run_all([("SET TRANSACTION READ WRITE",), (f"SELECT @@{', @@'.join(variables)}",)])
         except pymysql.Error as error:
             if code_of(error) != IN_A_TRANSACTION:
                 raise

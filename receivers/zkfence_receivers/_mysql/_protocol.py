@@ -92,7 +92,7 @@ class Requests:
 
     def migrate(self) -> None:
         with self._sessions.borrow() as session:
-            for statement in _tables.MIGRATION.split(";\n")[:-1]:
+            for statement in _tables.MIGRATION_STEPS:
                 try:
                     session.first(statement)
                 except (pymysql.Error, Lost, Unreachable) as error:

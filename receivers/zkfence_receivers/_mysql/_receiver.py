@@ -10,9 +10,10 @@ from .._connection_limit import DEFAULT_LIMIT, ConnectionLimit
 from .._durations import Duration
 from .._job import Grants, Job
 from .._orm import OWN_LEVEL, DjangoConnection, Joined, Session, orm_block, watch_orms
+from .._protection import ProtectedTable
 from .._receiver import Handle, Receiver, Reply, Request, Reset
 from ..words import Action, Claimant, Mark, Stamp, Stamps, check_name
-from . import _tables
+from . import _protected, _routines, _tables
 from ._connections import ISOLATION, Connect, Connection, Sessions
 from ._protocol import Requests
 from ._settings import Settings
@@ -37,8 +38,8 @@ class MySQLReceiver(Receiver):
     pymysql.connect(…)``. It must select the database that contains your tables, where the receiver also stores its own.
     The password can come from the ``MYSQL_PWD`` environment variable.
 
-    The receiver opens at most ``max_connections`` and reuses them; a request waits up to ``lock_timeout`` for one. A
-    request inside a ``transaction()`` block may exceed the limit. A forked child opens its own connections.
+    The receiver opens at most ``max_connections`` (10) and reuses them; a request waits up to ``lock_timeout`` for one.
+    A request inside a ``transaction()`` block may exceed the limit. A forked child opens its own connections.
 
     Each request is a transaction that locks the resource's row in ``zkfence_resources``. The server terminates a
     transaction that stalls for ``idle_timeout``. A request waits up to ``lock_timeout``, which must be longer, for a
@@ -50,7 +51,7 @@ class MySQLReceiver(Receiver):
     the checks.
 
     Marks are only as durable as the server: a failover to a lagging replica can lose them. Writes that bypass the
-    receiver are not fenced.
+    receiver are not fenced, unless the table is protected (`protect`).
 
     Driver errors propagate only from your own SQL in ``transaction()``. Other failures raise `StoreFailed` if nothing
     was changed, or `OutcomeUnknown` if that is uncertain. After a lost response, the receiver reconnects and looks up
@@ -65,7 +66,7 @@ class MySQLReceiver(Receiver):
         lock_timeout: Duration = 15,
         idle_timeout: Duration = 10,
         durability: Literal["verify", "asserted"] = "verify",
-        max_connections: int = DEFAULT_LIMIT,
+        max_connections: int | None = None,
     ) -> None:
         if not isinstance(database, str) and not callable(database):
             kind = f"{type(database).__module__}.{type(database).__qualname__}"
@@ -75,7 +76,8 @@ class MySQLReceiver(Receiver):
             )
         settings = Settings.of(lock_timeout, idle_timeout, durability)
         self._connect = connecting_to(database) if isinstance(database, str) else database
-        self._sessions = Sessions(self._connect, settings, ConnectionLimit(max_connections, settings.lock_timeout))
+        limit = ConnectionLimit(DEFAULT_LIMIT if max_connections is None else max_connections, settings.lock_timeout)
+        self._sessions = Sessions(self._connect, settings, limit)
         self._requests = Requests(self._sessions, settings)
         self._transactions = Transactions(self._sessions, settings, self._requests)
         watch_orms()
@@ -84,13 +86,51 @@ class MySQLReceiver(Receiver):
         self._sessions.close()
 
     @staticmethod
-    def migration() -> str:
-        """Return the idempotent SQL that creates the receiver's tables."""
-        return _tables.MIGRATION
+    def migration(*, routines: bool = False) -> str:
+        """Return the idempotent SQL that creates the receiver's tables.
 
-    def migrate(self) -> None:
-        """Run `migration`. The user needs CREATE on the database."""
+        With ``routines``, it also creates what ``CALL zkfence_fence(…)`` and `protect` need. That script sets the
+        ``mysql`` client's DELIMITER; for a driver, ``script.split("$$\\n")[1:-1]`` is the list of its statements.
+        """
+        return _routines.script(_tables.MIGRATION_STEPS) if routines else _tables.MIGRATION
+
+    def migrate(self, *, routines: bool = False) -> None:
+        """Run `migration`. The user needs CREATE on the database.
+
+        ``routines=True`` is an administrator's step: it needs CREATE ROUTINE, and the routines run with that user's
+        privileges.
+        """
         self._requests.migrate()
+        if routines:
+            _protected.install(self._sessions)
+
+    def protect(self, table: str, *, resource: str, audit: bool = False) -> None:
+        """Make the database reject changes to ``table`` unless the transaction has passed the fence for the row.
+
+        ``resource`` is a fixed name, or a template with columns in braces, such as ``"order-{id}"``. With ``audit``,
+        unfenced changes succeed and are recorded in ``zkfence_unfenced_writes``. An earlier protection is replaced
+        without an unprotected interval. Triggers do not see TRUNCATE or foreign key cascades; see
+        ``zkfence docs protected-tables``.
+
+        Run ``migrate(routines=True)`` first. The user needs TRIGGER on the table, and with binary logging also SUPER or
+        ``log_bin_trust_function_creators``. Raises ValueError if the table or template is unsuitable, and `StoreFailed`
+        for other failures.
+        """
+        _protected.protect(self._sessions, table, resource, audit)
+
+    def unprotect(self, table: str) -> None:
+        """Remove the protection of ``table``, if it has one."""
+        _protected.unprotect(self._sessions, table)
+
+    @staticmethod
+    def protect_sql(table: str, *, resource: str, audit: bool = False) -> str:
+        """Return the SQL of `protect` for a migration tool: one statement per line, with no DELIMITER."""
+        return _protected.protect_sql(table, resource, audit)
+
+    @staticmethod
+    def unprotect_sql(table: str) -> str:
+        """Return the SQL of `unprotect`, in the form of `protect_sql`."""
+        return _protected.unprotect_sql(table)
 
     def check(self) -> str:
         """Check the server's settings, as each request does, and return its version.
@@ -163,6 +203,9 @@ class MySQLReceiver(Receiver):
 
     def put_reset(self, reset: Reset) -> None:
         self._requests.put_reset(reset)
+
+    def _protected_tables(self) -> list[ProtectedTable]:
+        return _protected.protected_tables(self._sessions)
 
     def _transaction(
         self, job: Job, session: object, isolation: IsolationLevel

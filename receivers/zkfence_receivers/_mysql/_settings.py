@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
@@ -11,7 +12,8 @@ from ..words import UnsafeStore
 
 # The names that are there, as not every server has them all.
 VARIABLES: Final = """
-SHOW VARIABLES WHERE Variable_name IN ('idle_transaction_timeout', 'transaction_read_only', 'wsrep_on')"""
+SHOW VARIABLES
+WHERE Variable_name IN ('idle_transaction_timeout', 'transaction_read_only', 'wsrep_on', 'hostname', 'port')"""
 _OFF: Final = ("0", "OFF")
 _PACKET: Final = "@@max_allowed_packet"
 _OVERHEAD: Final = 64 * 1024  # bytes of a statement beside the data
@@ -74,6 +76,15 @@ class Settings:
         """Whether blocks also hold a named lock, which outlasts their transaction. BEGIN, AND CHAIN or a deadlock can
         unlock the mark's row and leave the connection writable. Galera has no named locks."""
         return not self.is_galera
+
+    def named_lock(self, resource: str) -> str:
+        return hashlib.sha256(f"zkfence {self.database} {resource}".encode()).hexdigest()
+
+    @property
+    def has_compound_statements(self) -> bool:
+        """Only MariaDB runs ``BEGIN NOT ATOMIC … END``. Galera may abort a statement at any point, and its commits cost
+        more than the round trips, so it gets plain statements."""
+        return "idle_transaction_timeout" in self.variables and not self.is_galera
 
     @property
     def names(self) -> tuple[str, ...]:

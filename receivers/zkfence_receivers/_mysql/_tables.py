@@ -23,12 +23,21 @@ CREATE TABLE IF NOT EXISTS zkfence_resets (
     record   blob NOT NULL
 ) ENGINE = InnoDB;
 {_OUTBOX}"""
+MIGRATION_STEPS: Final = MIGRATION.split(";\n")[:-1]
 
-LOCK: Final = "SELECT mark, {1} FROM {0}.zkfence_resources WHERE resource = %s FOR UPDATE"
-# Locks the row of somebody who was faster, as LOCK does. A search for what is not there would lock the gap around it.
+# Locks the row, whether it existed or not. A search for a missing row would lock the gap around it.
 MAKE: Final = """
 INSERT INTO {0}.zkfence_resources (resource) VALUES (%s) ON DUPLICATE KEY UPDATE changes = changes"""
-PRESENT: Final = "SELECT data IS NOT NULL FROM {0}.zkfence_resources WHERE resource = %s"
+# Only locking reads precede the user's SQL: any other would fix its snapshot before all marks are locked. The facts
+# share a column, because PyMySQL is slow to parse column definitions.
+_LOCK: Final = """
+SELECT mark, CONCAT_WS(',', (<wait>) IS TRUE, data IS NOT NULL, {1}) AS facts
+FROM {0}.zkfence_resources WHERE resource = %s FOR UPDATE"""
+LOCK: Final = _LOCK.replace("<wait>", "TRUE")
+LOCK_AND_WAIT: Final = _LOCK.replace("<wait>", "GET_LOCK(%s, %s) AND RELEASE_LOCK(%s)")
+LOCK_AND_HOLD: Final = _LOCK.replace("<wait>", "GET_LOCK(%s, %s)")
+# For the triggers of protected tables.
+SET_FENCED: Final = "SET @zkfence_fenced = %s"
 # InnoDB shows a commit to others before it is on disk, and a commit that has changed nothing does not wait for the
 # disk. So every request changes something, even one that finds its mark as it should be.
 PUT_MARK: Final = "UPDATE {0}.zkfence_resources SET mark = %s, changes = changes + 1 WHERE resource = %s"

@@ -15,7 +15,7 @@ from .._secrets import Renewable
 from .._settings_text import boolean, variable
 from ._connections import Connect, Connection
 
-_SCHEMES: Final = re.compile(r"(mysql|mariadb)(\+pymysql)?://")
+_SCHEMES: Final = re.compile(r"(mysql|mariadb)(\+\w+)?://")
 _SWITCHES: Final = ("ssl_disabled", "ssl_verify_cert", "ssl_verify_identity")
 _OPTIONS: Final = ("charset", "ssl_ca", "ssl_cert", "ssl_key", "unix_socket", *_SWITCHES)
 _PORT: Final = 3306

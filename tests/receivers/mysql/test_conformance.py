@@ -103,7 +103,7 @@ class MySQLHarness(Harness):
 
     @contextlib.contextmanager
     def block(self, receiver: MySQLReceiver, request: BlockRequest) -> Iterator[Execute]:
-        with receiver._transactions.run(request, "REPEATABLE READ") as connection:
+        with receiver._transactions.run([request], "REPEATABLE READ") as connection:
             yield lambda statement, *parameters: connection.cursor().execute(statement, parameters)
 
 

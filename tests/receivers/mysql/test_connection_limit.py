@@ -1,0 +1,86 @@
+"""``max_connections``: one limit for requests and blocks, and reuse up to it."""
+
+import contextlib
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pymysql
+import pytest
+
+from tests.tools.waiting import eventually
+from zkfence_receivers import StoreBusy, TransactionEnded
+from zkfence_receivers.conformance import Grant
+
+from .tools.bench import add
+
+
+@pytest.fixture
+def opened():
+    return []
+
+
+@pytest.fixture
+def open_store(bench, opened):
+    def connect():
+        opened.append(connection := bench.connect())
+        return connection
+
+    return lambda **options: bench.open(connect, **{"idle_timeout": 60, "lock_timeout": 70, **options})
+
+
+def test_a_burst_of_requests_and_blocks_reuses_the_permitted_connections(bench, open_store, opened):
+    store, all_in_use = open_store(max_connections=6), threading.Barrier(6, timeout=60)
+
+    def job(number):
+        name = f"order-{number}"
+        store.claim(name, Grant(7)).write(b"data")
+        with store.transaction(name, Grant(8)) as connection:
+            add(connection, number)
+            all_in_use.wait()
+        return store.size(name)
+
+    with ThreadPoolExecutor(30) as executor:
+        assert list(executor.map(job, range(30))) == [4] * 30
+    assert (len(opened), bench.numbers) == (6, [*range(30)])
+
+
+def test_a_connection_that_changes_its_use_commits_requests_and_rejects_writes_after_a_block(bench, open_store, opened):
+    store = open_store(max_connections=1)
+    handle = store.claim("r", Grant(7))
+    with handle.transaction():
+        pass
+    handle.write(b"data")
+    assert bench.sql("SELECT data FROM zkfence_resources") == ((b"data",),)
+    with pytest.raises(TransactionEnded), handle.transaction() as connection:  # noqa: PT012
+        assert len(opened) == 1
+        connection.commit()
+        with contextlib.suppress(pymysql.OperationalError):
+            add(connection, 1)
+        connection.commit()
+    assert bench.numbers == []
+
+
+def test_waiting_ends_in_store_busy_but_a_nested_request_does_not_wait(open_store, opened):
+    store = open_store(max_connections=1, idle_timeout=1, lock_timeout=2)
+    with ThreadPoolExecutor() as executor, store.transaction("a", Grant(7)) as connection:
+        store.claim("b", Grant(7))
+        waiting = executor.submit(store.mark, "b")
+        eventually(lambda: connection.ping() or waiting.done(), "the request gives up")
+    with pytest.raises(StoreBusy, match="max_connections"):
+        waiting.result()
+    assert [each.open for each in opened] == [True, False]
+
+
+def test_requests_for_a_stalled_resource_leave_connections_for_others(bench, open_store):
+    store = open_store(max_connections=2)
+    with ThreadPoolExecutor(8) as executor, bench.open(idle_timeout=60, lock_timeout=70).transaction("a", Grant(7)):
+        claims = [executor.submit(store.claim, "a", Grant(8)) for _ in range(4)]
+        eventually(bench.waiting, "a claim waits for the mark")
+        executor.submit(store.claim, "b", Grant(7)).result(30)
+        assert not any(claim.done() for claim in claims)
+
+
+@pytest.mark.parametrize("limit", [0, "10", True])
+def test_an_invalid_limit_is_rejected(open_store, limit):
+    with pytest.raises(ValueError, match="max_connections"):
+        open_store(max_connections=limit)

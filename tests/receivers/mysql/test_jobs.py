@@ -1,0 +1,294 @@
+"""MySQLReceiver.transaction: the claims of one or several resources and the user's SQL in one commit."""
+
+# ruff: noqa: PT012  # it is the end of a block that raises
+
+import contextlib
+import hashlib
+from concurrent.futures import ThreadPoolExecutor
+
+import MySQLdb
+import pymysql
+import pytest
+import sqlalchemy
+
+from tests.tools.lossy_proxy import Proxy
+from tests.tools.waiting import eventually
+from zkfence_receivers import (
+    AlreadyApplied,
+    MarkCorrupt,
+    Outbox,
+    OutcomeUnknown,
+    Refused,
+    StaleToken,
+    StoreBusy,
+    StoreFailed,
+    TransactionEnded,
+    UnsafeStore,
+)
+from zkfence_receivers._delivery import BlockRequest
+from zkfence_receivers.conformance import Grant, stamp
+from zkfence_receivers.conformance._vectors import VECTORS
+from zkfence_receivers.words import Action, Verdict, admit, refusal
+
+from .tools.bench import add
+
+LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
+
+
+@pytest.fixture
+def thread():
+    with ThreadPoolExecutor() as executor:
+        yield executor.submit
+
+
+def grants(token, names="ab"):
+    return {name: Grant(token) for name in names}
+
+
+def tokens(store, names="ab"):
+    return [mark and mark.token for mark in map(store.mark, names)]
+
+
+def run(store, *arguments, statement="SELECT n FROM numbers", **options):
+    with store.transaction(*arguments, **options) as connection:
+        return select(connection, statement)
+
+
+def select(connection, statement):
+    cursor = connection.cursor()
+    cursor.execute(statement)
+    return [value for (value,) in cursor.fetchall()]
+
+
+def engine_of(bench, port=None, **options):
+    return sqlalchemy.create_engine(bench.url(port).replace("mysql:", "mysql+pymysql:"), **options)
+
+
+def test_marks_rows_and_outbox_entries_commit_together_or_not_at_all(bench):
+    store = bench.open()
+    with pytest.raises(LookupError), store.transaction(grants(7)) as connection:
+        add(connection, 1)
+        raise LookupError
+    assert bench.sql("SELECT * FROM zkfence_resources") == ()
+    with store.transaction(grants(6)) as connection:
+        add(connection, 2)
+        Outbox(store).add(connection, "b", b"entry")
+        assert tokens(store) == [None, None]
+    assert (bench.numbers, tokens(store)) == ([2], [6, 6])
+    assert bench.sql("SELECT resource FROM zkfence_outbox") == ((b"b",),)
+
+
+def test_opening_a_block_follows_the_admission_rule(bench):
+    store = bench.open()
+    for number, vector in enumerate(VECTORS):
+        name, stamp = str(number), vector.stamp
+        if vector.mark or vector.data_present:
+            row = name, vector.mark and vector.mark.to_json(), "data" if vector.data_present else None
+            bench.sql("INSERT INTO zkfence_resources (resource, mark, data) VALUES (%s, %s, %s)", *row)
+        request = BlockRequest(name, Action.CHANGE, stamp, vector.payload)
+        expected = admit(vector.mark, stamp, Action.CHANGE, request.digest, data_present=vector.data_present)
+        duplicate = expected.verdict is Verdict.DUPLICATE
+        error = AlreadyApplied if duplicate else type(refusal(expected.verdict, name, stamp, vector.mark))
+        caught = None
+        try:
+            with store._transactions.run([request], "REPEATABLE READ"):
+                pass
+        except (Refused, AlreadyApplied) as raised:
+            caught = raised
+        assert (type(caught), store.mark(name)) == (error, expected.mark), vector.name
+
+
+@pytest.mark.parametrize("joined", [False, True])
+@pytest.mark.parametrize("error", [StaleToken, MarkCorrupt, UnsafeStore])
+def test_a_rejected_job_leaves_no_mark_for_the_next_commit_on_its_connection(bench, error, joined):
+    store, engine = bench.open(), engine_of(bench)
+    store.claim("b", Grant(8))
+    if error is MarkCorrupt:
+        bench.sql("UPDATE zkfence_resources SET mark = 'damaged'")
+    before = bench.sql("SELECT * FROM zkfence_resources")
+    with engine.connect() as given:
+        session = given if joined else None
+        with bench.setting("innodb_flush_log_at_trx_commit", 2 if error is UnsafeStore else 1), pytest.raises(error):
+            run(store, grants(7), session=session)
+        with store.transaction("c", Grant(7), session):
+            pass
+        assert bench.sql("SELECT * FROM zkfence_resources WHERE resource < 'c'") == before
+        run(bench.open(lock_timeout=2, idle_timeout=1), "a", Grant(9))
+    engine.dispose()
+
+
+def test_marks_are_locked_in_the_order_of_their_names(bench, thread):
+    store = bench.open()
+    with store.transaction("a", Grant(7)):
+        waiting = thread(run, store, grants(8, "ba"))
+        eventually(bench.waiting, "the job waits for the first mark")
+        run(store, "b", Grant(7))
+    waiting.result()
+    assert tokens(store) == [8, 8]
+
+
+def test_a_deadlock_while_opening_is_retried_and_leaves_nothing_locked(bench, thread):
+    store = bench.open(idle_timeout=60, lock_timeout=70)
+    run(store, grants(6))
+    lock = "SELECT 1 FROM zkfence_resources WHERE resource = '{}' FOR UPDATE"
+    with contextlib.closing(bench.connect()) as other:
+        add(other, *range(20))  # the server aborts the smaller transaction
+        select(other, lock.format("b"))
+        waiting = thread(run, store, grants(7))
+        eventually(bench.waiting, "the job waits for the second mark")
+        select(other, lock.format("a"))
+    waiting.result()
+    assert tokens(store) == [7, 7]
+    run(bench.open(lock_timeout=2, idle_timeout=1), grants(8))
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_jobs_on_new_resources_do_not_wait_for_their_neighbours(bench, level):
+    store = bench.open(lock_timeout=61, idle_timeout=60)
+    with store.transaction(grants(7, "bd"), isolation_level=level):
+        run(bench.open(lock_timeout=2, idle_timeout=1), grants(7, "ace"), isolation_level=level)
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_a_job_sees_what_was_committed_while_it_waited_for_its_last_mark(bench, thread, level):
+    store = bench.open()
+    with store.transaction("b", Grant(7)) as connection:
+        waiting = thread(run, store, grants(8), isolation_level=level)
+        eventually(bench.waiting, "the job waits for the second mark")
+        add(connection, 1)
+    assert waiting.result() == [1]
+
+
+def test_the_isolation_level_applies_to_one_block(bench):
+    store = bench.open()
+    for number, level in enumerate(["READ COMMITTED", "REPEATABLE READ"]):
+        with store.transaction("a", Grant(7 + number), isolation_level=level) as connection:
+            before = select(connection, "SELECT n FROM numbers")
+            add(bench.connection, number)
+            assert (select(connection, "SELECT n FROM numbers") == before) is (level == "REPEATABLE READ")
+
+
+def test_no_job_passes_a_job_that_can_still_write_after_its_transaction(bench):
+    successor = bench.open(idle_timeout=1, lock_timeout=2)
+    store = bench.open(idle_timeout=60, lock_timeout=70)
+    with pytest.raises(TransactionEnded), store.transaction(grants(7)) as connection:
+        select(connection, "COMMIT AND CHAIN")
+        with pytest.raises(StoreBusy, match="'b'"):
+            run(successor, "b", Grant(8))
+    assert tokens(store) == [7, 7]
+    run(successor, grants(8))
+
+
+@pytest.mark.parametrize("applied", [True, False])
+def test_a_lost_commit_is_resolved(bench, applied):
+    with Proxy(bench.server.port) as proxy:
+        store = bench.open(bench.url(proxy.port), max_connections=1)
+        outcome = contextlib.nullcontext() if applied else pytest.raises(StoreFailed, match="nothing was changed")
+        with outcome, store.transaction(grants(7)) as connection:
+            add(connection, 1)
+            if applied:  # one mark that still shows the job is enough
+                proxy.lose_reply("COMMIT", then=lambda: run(bench.open(), "a", Grant(8)))
+            else:
+                proxy.lose_request("COMMIT")
+        assert proxy.lost
+        assert (bench.numbers, tokens(store)) == (([1], [8, 7]) if applied else ([], [None, None]))
+
+
+def test_a_lost_response_to_the_opening_is_retried(bench):
+    with Proxy(bench.server.port) as proxy:
+        store = bench.open(bench.url(proxy.port))
+        run(store, grants(6))
+        proxy.lose_reply("SAVEPOINT")
+        run(store, grants(7))
+        assert (proxy.lost, tokens(store)) == (1, [7, 7])
+
+
+def test_a_block_that_committed_a_part_and_then_lost_its_connection_is_not_reported_as_complete(bench):
+    with Proxy(bench.server.port) as proxy:
+        store = bench.open(bench.url(proxy.port))
+        with pytest.raises(TransactionEnded), store.transaction("a", Grant(7)) as connection:
+            add(connection, 1)
+            select(connection, "COMMIT AND CHAIN")
+            add(connection, 2)
+            proxy.lose_request("SAVEPOINT")
+    assert bench.numbers == [1]
+
+
+def test_a_commit_is_unknown_if_the_session_uses_another_server(bench):
+    store = bench.open()
+    store.check()
+    store._requests._settings.variables["hostname"] = "another-server"
+    with Proxy(bench.server.port) as proxy:
+        engine = engine_of(bench, proxy.port)
+        unknown = pytest.raises(OutcomeUnknown, match="different servers")
+        with engine.connect() as given, unknown, store.transaction("a", Grant(7), given):
+            proxy.lose_request("COMMIT")
+        engine.dispose()
+
+
+@pytest.mark.parametrize("joined", [False, True])
+@pytest.mark.parametrize("end", ["commit", "error", "rejection", "hidden commit"])
+def test_the_variable_for_triggers_names_the_stored_marks_only_inside_the_block(bench, end, joined):
+    opened = []
+    store, engine = bench.open(lambda: opened.append(bench.connect()) or opened[-1]), engine_of(bench)
+    store.claim("ä", Grant(8 if end == "rejection" else 7))
+    delegate = stamp(7, op=None)  # keeps the claim's number
+    with engine.connect() as given:
+        with (
+            contextlib.suppress(LookupError, StaleToken, TransactionEnded),
+            store.transaction({"a": Grant(7), "ä": delegate}, session=given if joined else None) as block,
+        ):
+            raw = given.connection.driver_connection if joined else block
+            marks = select(raw, "SELECT mark FROM zkfence_resources ORDER BY resource")
+            first, second = (hashlib.sha256(mark).hexdigest() for mark in marks)
+            assert select(raw, "SELECT @zkfence_fenced") == [f",61:{first},C3A4:{second}"]
+            if end == "error":
+                raise LookupError
+            if end == "hidden commit":
+                select(raw, "COMMIT")
+        for each in (given.connection.driver_connection, *opened):
+            assert not each.open or select(each, "SELECT @zkfence_fenced") == [None]
+    engine.dispose()
+
+
+class Counting(pymysql.Connection):
+    sent = 0
+
+    def _execute_command(self, command, sql):
+        Counting.sent += 1
+        return super()._execute_command(command, sql)
+
+
+def test_round_trips_without_multi_statements(bench):
+    server = bench.server
+    options = {"host": server.host, "port": server.port, "user": "root", "password": server.password}
+    store = bench.open(lambda: Counting(**options, database=bench.database), idle_timeout=60, lock_timeout=70)
+
+    def count(function, *arguments):
+        before = Counting.sent
+        function(*arguments)
+        return Counting.sent - before
+
+    handle = store.claim("a", Grant(6))
+    run(store, "b", Grant(6))
+    counts = count(handle.write, b""), count(store.claim, "c", Grant(7)), count(run, store, "d", Grant(7))
+    assert counts == ((1, 3, 4) if bench.is_mariadb else (1, 5, 10))
+    assert count(run, store, grants(7)) == (4 if bench.is_mariadb else 13)
+    with pytest.raises(pymysql.ProgrammingError):
+        run(store, "a", Grant(8), statement="SELECT 1; SELECT 2")
+
+
+@pytest.mark.parametrize("driver", [pymysql.connect, MySQLdb.connect])
+@pytest.mark.parametrize("mode", ["", "ANSI,NO_BACKSLASH_ESCAPES", "ORACLE"])
+def test_jobs_work_in_any_sql_mode(bench, driver, mode):
+    if mode == "ORACLE" and not bench.is_mariadb:
+        mode = "TRADITIONAL"
+    server = bench.server
+    options = {"host": server.host, "port": server.port, "user": "root", "password": server.password}
+    store = bench.open(lambda: driver(**options, database=bench.database, init_command=f"SET sql_mode = '{mode}'"))
+    names = ["a'; \\", "%s {0}"]
+    run(store, grants(7, names))
+    with pytest.raises(StaleToken):
+        run(store, grants(6, names))
+    store.claim(names[0], Grant(8))
+    assert tokens(store, names) == [8, 7]
