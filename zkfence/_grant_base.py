@@ -182,7 +182,8 @@ def diagnose(holding: Holding, error: StaleToken) -> Refused:
         return error
     if error.stamp.holder != attempt.guid or error.stamp.mode is not Mode.WRITE:
         return error
-    if error.mark is None or error.mark.token <= error.stamp.token:
+    known = error.floor if error.mark is None else error.mark.token
+    if known is None or known <= error.stamp.token:
         return error
     steps = is_surely_held(attempt.path, attempt.czxid, attempt.session_id, session)
     try:
@@ -192,7 +193,8 @@ def diagnose(holding: Holding, error: StaleToken) -> Refused:
     except Exception:
         _log.debug("could not determine whether lock %r is still held", attempt.lock_name, exc_info=True)
         return error
-    return TokenRegressed(error.resource, error.stamp, error.mark, where=_where(session, attempt.layout.namespace))
+    where = _where(session, attempt.layout.namespace)
+    return TokenRegressed(error.resource, error.stamp, error.mark, where=where, floor=error.floor)
 
 
 def _where(session: Session, namespace: str) -> str:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Iterator
 
 from ._receiver import ABSENT, EXISTED, Receiver, Reply, Request, Reset
-from .words import Action, Mark, ReceiverError, Verdict, check_name, with_reply
+from .words import Action, Mark, ReceiverError, Token, Verdict, check_name, with_reply
+from .words._admit import floor_of
 
 
 class MemoryReceiver(Receiver):
@@ -14,6 +16,7 @@ class MemoryReceiver(Receiver):
     def __init__(self) -> None:
         self._marks: dict[str, Mark] = {}
         self._data: dict[str, bytes] = {}
+        self._floor_by_prefix: dict[str, Token] = {}
         self._step = threading.Lock()
         self.resets: list[str] = []
 
@@ -27,7 +30,8 @@ class MemoryReceiver(Receiver):
     def perform(self, request: Request) -> Reply:
         with self._step:
             data = self._data.get(request.resource)
-            decision = request.judge(self._marks.get(request.resource), data_present=data is not None)
+            floor = floor_of(self._floor_by_prefix, request.stamp.lock)
+            decision = request.judge(self._marks.get(request.resource), data_present=data is not None, floor=floor)
             mark = decision.mark
             if decision.verdict is Verdict.DUPLICATE:
                 assert mark is not None
@@ -50,3 +54,32 @@ class MemoryReceiver(Receiver):
                 )
             self._marks[reset.resource] = reset.after
             self.resets.append(reset.to_json())
+
+    def _check_retirement(self, *, all_upgraded: bool) -> None:
+        pass
+
+    def _floors(self) -> dict[str, Token]:
+        return self._floor_by_prefix.copy()
+
+    def _raise_floor(self, prefix: str, floor: Token, *, all_upgraded: bool) -> Token:
+        with self._step:
+            floor = self._floor_by_prefix[prefix] = max(floor, self._floor_by_prefix.get(prefix, floor))
+        return floor
+
+    def _retire(self, prefix: str) -> Iterator[int]:
+        with self._step:
+            retired = self._retirable(prefix, self._floor_by_prefix.get(prefix, 0))
+            for resource in retired:
+                del self._marks[resource]
+        yield len(retired)
+
+    def _count_retirable(self, prefix: str, floor: Token) -> int:
+        with self._step:
+            return len(self._retirable(prefix, floor))
+
+    def _retirable(self, prefix: str, floor: int) -> list[str]:
+        return [
+            resource
+            for resource, mark in self._marks.items()
+            if mark.lock.startswith(prefix) and mark.token < floor and resource not in self._data
+        ]

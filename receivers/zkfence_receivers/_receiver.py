@@ -117,7 +117,7 @@ class Receiver(ABC):
 
     @abstractmethod
     def mark(self, resource: str) -> Mark | None:
-        """Return the mark of ``resource``, or ``None`` if it has never been claimed.
+        """Return the mark of ``resource``, or ``None`` if it has never been claimed or the mark was retired.
 
         Raises `MarkCorrupt` if the mark is unreadable.
         """
@@ -172,6 +172,36 @@ class Receiver(ABC):
         atomic, durable step. Otherwise raise `ReceiverError` and change nothing.
         """
         raise ReceiverError(reset.resource, f"{type(self).__name__} cannot reset marks")
+
+    def _check_retirement(self, *, all_upgraded: bool) -> None:
+        """Raise `ReceiverError` unless marks can be retired safely. A store that can overrides the next four too.
+
+        ``all_upgraded`` is the operator's confirmation that every client of the store checks floors.
+        """
+        raise self._cannot_retire()
+
+    def _floors(self) -> dict[str, Token]:
+        """The floors by prefix. A prefix is a namespace id, a slash and the start of a lock name."""
+        return {}
+
+    def _raise_floor(self, prefix: str, floor: Token, *, all_upgraded: bool) -> Token:
+        """Durably raise the floor of ``prefix``, unless it is higher already. Returns the floor in force."""
+        raise self._cannot_retire()
+
+    def _retire(self, prefix: str) -> Iterator[int]:
+        """Delete the marks without data that are below the stored floor of ``prefix``. Yields each batch's size."""
+        raise self._cannot_retire()
+
+    def _count_retirable(self, prefix: str, floor: Token) -> int:
+        """How many marks `_retire` would delete under ``floor``. Changes nothing."""
+        raise self._cannot_retire()
+
+    def _cannot_retire(self) -> ReceiverError:
+        return ReceiverError(
+            "",
+            f"{type(self).__name__} cannot retire marks: that needs a store which checks a shared floor and creates a "
+            "mark in one atomic step. Use PostgreSQL, MySQL, SQLite or Redis, or keep the marks",
+        )
 
     def _stream_limit(self) -> int:
         """How many bytes a stream may buffer. The default is the limit of PostgreSQL and SQLite."""
@@ -248,7 +278,7 @@ class Handle:
         self._change(Action.WRITE, check_payload(data))
 
     def delete(self) -> bool:
-        """Delete the resource's data and return whether it existed. The mark is never deleted."""
+        """Delete the resource's data and return whether it existed. The mark stays."""
         return self._change(Action.DELETE).existed
 
     def open(
@@ -350,10 +380,12 @@ class Request:
         """
         check_size(self.resource, len(self.payload), limit)
 
-    def judge(self, mark: Mark | None, *, data_present: bool) -> Decision:
+    def judge(self, mark: Mark | None, *, data_present: bool, floor: Token | None = None) -> Decision:
         """Apply `admit` to this request and return the decision, or raise the matching error if it is rejected."""
         forgotten = not data_present if mark is None else mark.token < self.stamp.token
         if self.claimed and forgotten:
+            if floor is not None and self.stamp.token < floor:  # retired, and perhaps claimed under another lock since
+                raise StaleToken(self.resource, self.stamp, None, floor=floor)
             raise MarkCorrupt(
                 self.resource,
                 "the store has forgotten a claim that it had acknowledged",
@@ -361,14 +393,14 @@ class Request:
                 "backup, other writes are missing too and older workers must be stopped: see `zkfence docs repair`. "
                 "Then acquire the lock again and reread the data",
             )
-        decision = admit(mark, self.stamp, self.action, self.digest, data_present=data_present)
+        decision = admit(mark, self.stamp, self.action, self.digest, data_present=data_present, floor=floor)
         if decision.verdict is not Verdict.ADMITTED:
-            self.raise_refusal(decision.verdict, decision.mark)
+            self.raise_refusal(decision.verdict, decision.mark, floor=floor)
         return decision
 
-    def raise_refusal(self, verdict: Verdict, mark: Mark | None) -> None:
+    def raise_refusal(self, verdict: Verdict, mark: Mark | None, *, floor: Token | None = None) -> None:
         """Raise the error for ``verdict``, unless the request was admitted or is a duplicate with a stored reply."""
-        error = refusal(verdict, self.resource, self.stamp, mark)
+        error = refusal(verdict, self.resource, self.stamp, mark, floor=floor)
         if error is not None:
             raise error
         if verdict is Verdict.DUPLICATE and mark is not None and mark.reply is None:

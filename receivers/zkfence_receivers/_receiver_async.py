@@ -75,7 +75,7 @@ class Receiver(ABC):
 
     @abstractmethod
     async def mark(self, resource: str) -> Mark | None:
-        """Return the mark of ``resource``, or ``None`` if it has never been claimed.
+        """Return the mark of ``resource``, or ``None`` if it has never been claimed or the mark was retired.
 
         Raises `MarkCorrupt` if the mark is unreadable.
         """
@@ -163,7 +163,7 @@ class Handle:
         await self._change(Action.WRITE, check_payload(data))
 
     async def delete(self) -> bool:
-        """Delete the resource's data and return whether it existed. The mark is never deleted."""
+        """Delete the resource's data and return whether it existed. The mark stays."""
         return (await self._change(Action.DELETE)).existed
 
     async def _change(self, action: Action, payload: bytes = b"") -> Reply:

@@ -37,11 +37,12 @@ def read_mark(fields: dict[str, Any] | None) -> Mark | None:
 
 
 def test_admit_answers_as_the_table_says() -> None:
-    for vector in VECTORS:
+    for vector in [*VECTORS, *TABLE["floor_vectors"]]:
+        floor = Token.parse(vector["floor"]) if "floor" in vector else None
         mark, stamp = read_mark(vector["mark"]), Stamp.from_json(json.dumps(vector["stamp"]))
         action = Action(vector["action"])
         assert digest_of(action, vector["payload"].encode()) == vector["digest"], vector["name"]
-        decision = admit(mark, stamp, action, vector["digest"], data_present=vector["data_present"])
+        decision = admit(mark, stamp, action, vector["digest"], data_present=vector["data_present"], floor=floor)
         assert (decision.verdict, decision.mark) == (vector["verdict"], read_mark(vector["after"])), vector["name"]
 
 

@@ -6,6 +6,7 @@ Receivers that cannot call Python (a Lua script, SQL) are tested against the sam
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
@@ -21,6 +22,7 @@ from ._refusals import (
     WrongNamespace,
 )
 from ._stamp import Mode, Stamp
+from ._token import Token
 
 
 class Action(StrEnum):
@@ -85,8 +87,12 @@ def digest_of(action: Action, payload: bytes) -> str:
     return digest.hexdigest()
 
 
-def refusal(verdict: Verdict, resource: str, stamp: Stamp, mark: Mark | None) -> Refused | None:
+def refusal(
+    verdict: Verdict, resource: str, stamp: Stamp, mark: Mark | None, *, floor: Token | None = None
+) -> Refused | None:
     """Return the error for a verdict, or ``None`` if the request was admitted or is a duplicate."""
+    if verdict is Verdict.STALE_TOKEN and mark is None:
+        return StaleToken(resource, stamp, None, floor=floor)
     error = _REFUSALS.get(verdict)
     return None if error is None else error(resource, stamp, mark)
 
@@ -98,14 +104,30 @@ def with_reply(mark: Mark, stamp: Stamp, reply: bytes) -> Mark:
     return replace(mark, reply=reply if len(reply) <= REPLY_LIMIT else None)
 
 
-def admit(mark: Mark | None, stamp: Stamp, action: Action, digest: str = "", *, data_present: bool = False) -> Decision:
+def floor_of(floors: Mapping[str, Token], lock: str) -> Token | None:
+    """Return the highest of the floors whose prefix matches ``lock``, or ``None`` if none does."""
+    return max((floor for prefix, floor in floors.items() if lock.startswith(prefix)), default=None)
+
+
+def admit(
+    mark: Mark | None,
+    stamp: Stamp,
+    action: Action,
+    digest: str = "",
+    *,
+    data_present: bool = False,
+    floor: Token | None = None,
+) -> Decision:
     """Decide whether to accept a request, given the current mark. This is a pure function.
 
-    ``data_present`` is whether the resource has data. It matters only if there is no mark.
+    ``data_present`` is whether the resource has data. ``floor`` is the highest floor that applies to the stamp's lock,
+    in a store that retires marks. Both matter only if there is no mark.
     """
     if mark is None:
         if data_present and action is not Action.ADOPT:
             return Decision(Verdict.UNFENCED, None)
+        if floor is not None:
+            return _admit_unmarked(stamp, action, digest, floor)
     elif mark.lock != stamp.lock:
         same_namespace = mark.lock.partition("/")[0] == stamp.lock.partition("/")[0]
         return Decision(Verdict.WRONG_LOCK if same_namespace else Verdict.WRONG_NAMESPACE, mark)
@@ -114,6 +136,16 @@ def admit(mark: Mark | None, stamp: Stamp, action: Action, digest: str = "", *, 
     if stamp.mode is Mode.READ or action is Action.READ:
         return _admit_reader(mark, stamp, action)
     return _admit_writer(mark, stamp, action, digest)
+
+
+def _admit_unmarked(stamp: Stamp, action: Action, digest: str, floor: Token) -> Decision:
+    """The resource may have had a mark that was retired, so assume that every token below the floor has written."""
+    if stamp.token < floor:
+        return Decision(Verdict.STALE_TOKEN, None)
+    decision = admit(None, stamp, action, digest)
+    if decision.mark is None or decision.mark.written is not None or floor == 1:
+        return decision
+    return replace(decision, mark=replace(decision.mark, written=Token(floor - 1)))
 
 
 def _admit_reader(mark: Mark | None, stamp: Stamp, action: Action) -> Decision:

@@ -1,4 +1,4 @@
-"""Mark: what a destination remembers about a resource, for ever."""
+"""Mark: what a destination remembers about a resource."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ class Mark:
     """The durable high-water mark of one resource.
 
     ``token`` is the highest token that has claimed or written, and never decreases. ``written`` is the token of the
-    last accepted write, or ``None``. ``lock`` is the lock that the resource is bound to.
+    last accepted write, or ``None``; under a floor it starts just below the floor, because a retired mark may have
+    recorded a write. ``lock`` is the lock that the resource is bound to.
 
     ``holder``, ``op``, ``digest`` and ``reply`` describe the last request with ``token``. ``op`` is 0 before the first
     numbered request. ``reply`` is ``None`` if it exceeded 256 bytes.

@@ -42,14 +42,26 @@ class Refused(ReceiverError):
 
 
 class StaleToken(Refused):
-    """A newer holder has claimed or written the resource, so the sender no longer holds the lock."""
+    """A newer holder has claimed or written the resource, so the sender no longer holds the lock.
 
-    def __init__(self, resource: str, stamp: Stamp, mark: Mark | None) -> None:
+    If marks were retired and the token is below the floor that replaced them, ``mark`` is ``None`` and ``floor`` is
+    that floor.
+    """
+
+    floor: Token | None = None
+
+    def __init__(self, resource: str, stamp: Stamp, mark: Mark | None, *, floor: Token | None = None) -> None:
+        self.floor = floor
         super().__init__(resource, stamp, mark)
         note_rejection()
 
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
-        assert mark is not None
+        if mark is None:
+            floor = "the floor" if self.floor is None else f"the floor {self.floor.dotted}"
+            return (
+                f"{resource!r}: token {stamp.token.dotted} is below {floor} that replaced the store's retired marks, "
+                "so its grant has ended. Discard this result, and acquire the lock again if there is work left"
+            )
         known = mark.token if mark.written is None or stamp.mode is Mode.WRITE else mark.written
         return (
             f"{resource!r}: token {stamp.token.dotted} is older than {known.dotted}, which the store has already "
@@ -77,20 +89,31 @@ class TokenRegressed(Refused):
     Either the coordinator was restored from a backup or the stored token was forged. Unlike with `StaleToken`,
     acquiring again does not help: an operator must investigate and run ``command``.
 
-    Only claims with an exclusive or write grant raise it. Readers and plain stamps get `StaleToken`.
+    Only claims with an exclusive or write grant raise it. Readers and plain stamps get `StaleToken`. ``mark`` and
+    ``floor`` are as in that error.
     """
 
     command = ""
+    floor: Token | None = None
 
-    def __init__(self, resource: str, stamp: Stamp, mark: Mark | None, *, where: str = "") -> None:
+    def __init__(
+        self, resource: str, stamp: Stamp, mark: Mark | None, *, where: str = "", floor: Token | None = None
+    ) -> None:
         """``where`` holds the command-line options that select the ensemble and namespace."""
-        assert mark is not None
-        raising = f"zkfence epoch raise --above {mark.token.dotted}{where and ' '}{where}"
+        self.floor = floor
+        above = floor if mark is None else mark.token
+        assert above is not None
+        raising = f"zkfence epoch raise --above {above.dotted}{where and ' '}{where}"
         self.command = "" if _is_of_etcd(stamp.lock) else raising
         super().__init__(resource, stamp, mark)
 
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
-        assert mark is not None
+        if mark is None:
+            return (
+                f"{resource!r}: token {stamp.token.dotted} is below the floor that replaced the store's retired marks, "
+                f"but ZooKeeper confirms that it still holds lock {stamp.lock!r}. Acquiring again does not help. "
+                f"ZooKeeper was probably restored from a backup: run `{self.command}`"
+            )
         if _is_of_etcd(stamp.lock):
             return (
                 f"{resource!r}: token {stamp.token.dotted} is lower than {mark.token.dotted}, which the store has "
