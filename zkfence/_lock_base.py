@@ -86,7 +86,7 @@ class LockBase:
 
     __slots__ = (
         "_about", "_acl", "_entered", "_held", "_kind", "_layout",
-        "_lock_path", "_raises_if_lost", "_reentrant", "name",
+        "_lock_path", "_raises_if_lost", "_reentrant", "_temporary", "name",
     )  # fmt: skip
 
     _ceiling: int = CEILING  # lower in tests of the roll
@@ -101,6 +101,7 @@ class LockBase:
         info: str,
         acl: Sequence[ACL] | None,
         raise_if_lost: bool,
+        temporary: bool,
         reentrant: bool = False,
         session_timeout: Duration | None = None,
     ) -> None:
@@ -112,6 +113,7 @@ class LockBase:
         self._acl: AclSource = acl or self._session.inherited_acl(self._layout)
         self._raises_if_lost = boolean(raise_if_lost, "raise_if_lost")
         self._reentrant = boolean(reentrant, "reentrant")
+        self._temporary = boolean(temporary, "temporary")
         self._entered: dict[object, list[object]] | None = None  # a `with` releases what its owner was granted
         self.name: Final[str] = check_name(name, "lock")
         self._lock_path = self._layout.lock(name)
@@ -167,6 +169,7 @@ class LockBase:
             path,
             runners=runners,
             may_write=self._may_write,
+            temporary=self._temporary,
         )
 
     def _acquisition(self, attempt: Attempt, *, wait: bool) -> Acquisition:
@@ -268,6 +271,7 @@ class PlainBase(LockBase):
         reentrant: bool = False,
         raise_if_lost: bool = False,
         session_timeout: Duration | None = None,
+        temporary: bool = False,
     ) -> None:
         """Create a lock object. Raises `InvalidName` for an invalid name.
 
@@ -282,6 +286,8 @@ class PlainBase(LockBase):
             block raised no exception.
         :param session_timeout: the negotiated session timeout, if the client cannot report it. It applies to all locks
             of the client. See `Grant.deadline_is_verified`.
+        :param temporary: let ZooKeeper remove the lock's nodes once it is idle, for names such as one per order. Tokens
+            still increase, but each reopening can use one of the namespace's 2**32 epochs.
         """
         super().__init__(
             client,
@@ -291,6 +297,7 @@ class PlainBase(LockBase):
             info=info,
             acl=acl,
             raise_if_lost=raise_if_lost,
+            temporary=temporary,
             reentrant=reentrant,
             session_timeout=session_timeout,
         )
@@ -313,6 +320,7 @@ class SemaphoreBase(LockBase):
         acl: Sequence[ACL] | None = None,
         raise_if_lost: bool = False,
         session_timeout: Duration | None = None,
+        temporary: bool = False,
     ) -> None:
         if type(permits) is not int or not 1 <= permits <= MAX_PERMITS:
             raise ValueError(f"permits must be an integer from 1 to {MAX_PERMITS}, got {permits!r}")
@@ -325,6 +333,7 @@ class SemaphoreBase(LockBase):
             info=info,
             acl=acl,
             raise_if_lost=raise_if_lost,
+            temporary=temporary,
             session_timeout=session_timeout,
         )
         check_name(slot_name(name, permits - 1), "lock")

@@ -24,6 +24,7 @@ class Options(TypedDict, total=False):
     info: str
     acl: Sequence[ACL] | None
     reentrant: bool
+    temporary: bool
     raise_if_lost: bool
     session_timeout: Duration | None
 

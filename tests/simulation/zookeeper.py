@@ -29,6 +29,7 @@ class Entry(NamedTuple):
     sequence: int = 0
     children: tuple[str, ...] = ()
     cversion: int = 0
+    is_container: bool = False
 
     @property
     def numChildren(self) -> int:  # noqa: N802
@@ -95,8 +96,8 @@ class Draft:
             path, name = path + number, name + number
         if path in self.tree:
             raise core.NodeExists
-        entry = self.tree[path] = Entry(create.data, self._zxid, 0, owner, self._zxid)
-        data, czxid, version, parent_owner, _, sequence, children, cversion = parent
+        entry = self.tree[path] = Entry(create.data, self._zxid, 0, owner, self._zxid, is_container=create.container)
+        data, czxid, version, parent_owner, _, sequence, children, cversion, is_container = parent
         self.tree[parent_path] = Entry(
             data,
             czxid,
@@ -106,6 +107,7 @@ class Draft:
             min(sequence + 1, self._end),
             (*children, name),
             cversion + 1,
+            is_container,
         )
         return core.Created(path, entry)
 
@@ -193,6 +195,19 @@ class Leader:
                 self.write_late(session_id)
             else:
                 self.late[session_id].clear()
+
+    def empty_containers(self) -> list[str]:
+        """What a pass of the server's container manager selects. One that never had a child stays."""
+        return [
+            path for path, entry in self.tree.items() if entry.is_container and entry.cversion and not entry.children
+        ]
+
+    def remove_container(self, path: str) -> None:
+        """The deletion can come long after the selection, and only checks that the path has no children by then: it
+        may hit a recreated node, even a persistent one."""
+        entry = self.tree.get(path)
+        if entry is not None and not entry.ephemeralOwner:
+            self.write(core.Delete(path), 0)
 
     def close(self, session_id: int) -> None:
         """The end of a session is committed, and with it that of its nodes."""

@@ -10,6 +10,7 @@
 - ``_tls``: loading certificates. ``_credentials``: reloading them, and secret files, for each connection.
 - ``_outage``: logging while disconnected, and abandoning a session.
 - ``_session_timeout``: the timeout that the servers granted.
+- ``_containers``: container nodes in transactions.
 - ``_internals``: the private kazoo attributes that sessions need, also from a plain client.
 - ``_compat``: checks that the installed kazoo has all those that this package relies on.
 """

@@ -11,6 +11,7 @@ Each step is a generator that yields ZooKeeper operations (`Batch`, `WaitChanged
 - ``_release``: deleting the contender's node and writing the watermark.
 - ``_epochs``: creating namespaces and locks, and epoch rollover.
 - ``_shared_epoch``: creating locks concurrently without contention on the epoch node.
+- ``_first_contender``: creating a counter path together with its first contender.
 - ``_cache``: what a session knows between acquisitions. ``_seal``: the watch that invalidates it.
 - ``_layout``: paths and data formats. ``_operations``: the requests and waits that a step can yield.
 - ``_contenders``: listing holders and waiters. ``_lock_nodes``: inspecting many locks in batches.

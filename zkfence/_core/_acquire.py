@@ -8,8 +8,9 @@ from typing import Protocol, cast
 from .._errors import ForeignNode
 from ._attempt import Attempt
 from ._cache import LockFacts
-from ._epochs import find_epoch, find_existing, find_namespace
-from ._layout import CEILING, contender_name, contenders_in, counter_path, sequence_of
+from ._epochs import find_epoch, find_existing, find_namespace, reserve_new
+from ._first_contender import open_as_first
+from ._layout import CEILING, contender_name, contenders_in, counter_path, load_lock_epoch, sequence_of
 from ._operations import (
     Backoff,
     BadVersion,
@@ -33,7 +34,7 @@ from ._operations import (
     unwrap,
 )
 from ._queue import Granted, Queue, StartOver, WouldWait, grant, is_proved
-from ._release import delete_surely, guid_of, own_nodes, remove_marker
+from ._release import delete_surely, guid_of, own_node
 from ._shared_epoch import opening
 
 
@@ -95,10 +96,12 @@ class Acquisition:
         attempt, session = self._attempt, self._session
         facts = session.cache.lock(attempt.lock_path)
         if facts is None and not self._reads_own:  # a new ACL may be inherited, and is then read along with /epoch
-            facts = yield from find_existing(attempt, session)
+            facts = (yield from find_existing(attempt, session)) or (yield from reserve_new(attempt, session))
         facts = facts or (yield from find_epoch(attempt, session, self._fresh_id))
         while True:
-            look = yield from (self._open(facts) if attempt.marker else self._enter(facts))
+            if attempt.marker:
+                yield from self._open(facts)
+            look = None if attempt.path else (yield from self._enter(facts))
             number = sequence_of(attempt.path) if attempt.path else -1
             if 0 <= number < self._ceiling:
                 break
@@ -106,7 +109,7 @@ class Acquisition:
             facts = yield from find_epoch(
                 attempt, session, self._fresh_id, closed=facts.epoch, missing=not attempt.path
             )
-            if attempt.path:  # somebody else has rolled the lock: the node in the closed path is of no use
+            if attempt.path and attempt.epoch != facts.epoch:  # another client rolled the lock: leave the closed path
                 yield from delete_surely(attempt.path, attempt.czxid)
                 attempt.gone()
         if facts.is_sealed(session):
@@ -159,7 +162,7 @@ class Acquisition:
                 continue
             elif isinstance(outcome, ConnectionLost):
                 attempt.lost_creates = True
-                outcome, look = (yield from self._own_node()), None
+                outcome, look = (yield from own_node(attempt, self._session)), None
                 if not outcome:
                     continue
             attempt.queued(unwrap(outcome), self._session.session_id)
@@ -172,23 +175,10 @@ class Acquisition:
 
     def _open(self, facts: LockFacts) -> Steps[None]:
         """Open a reserved lock in a shared epoch, as its first contender. Raises `StartOver` if that fails."""
-        attempt = self._attempt
-        attempt.creating(facts.epoch)
-        connection = self._session.connection
-        path = f"{attempt.counter}/{contender_name(attempt.kind.prefix, 0)}"
-        opened, own = (yield from send(opening(attempt, facts, path), Get(path, watch=True))).results
-        if isinstance(opened, BadVersion | NoNode | NodeExists | ConnectionLost):
-            yield from remove_marker(attempt)  # after this, a delayed transaction cannot succeed
-        else:
-            unwrap(opened)
-            attempt.marker = ""
-        is_own = opened is None and isinstance(own, Node) and guid_of(own.data) == attempt.guid
-        created = Created(path, own.stat) if is_own else (yield from self._own_node())
-        if created is None:
-            raise StartOver
-        attempt.queued(created, self._session.session_id)
-        if is_own:
-            self._note_watch(own, connection)
+        try:
+            yield from open_as_first(self._attempt, self._session, facts.epoch, opening(self._attempt, facts))
+        except (BadVersion, NoNode, NodeExists, ConnectionLost):
+            raise StartOver from None
 
     def _note_watch(self, own: object, connection: int) -> None:
         """``own``: the result of a watching read of the own node's path."""
@@ -197,28 +187,19 @@ class Acquisition:
         if isinstance(own, Node) and own.stat.czxid == self._attempt.czxid:
             self._attempt.connection = connection
 
-    def _own_node(self) -> Steps[Created | None]:
-        """The own node that a create without an answer may have made; of two, the lower one stays."""
-        found = yield from own_nodes(self._attempt, self._session)
-        for surplus in found[1:]:
-            yield from delete_surely(surplus.path, surplus.stat.czxid)
-        return found[0] if found else None
-
     def _after_node_exists(self, epoch: int, counter: str) -> Steps[Created | None]:
         """The name that the counter gave is taken. ``None``: try again, perhaps in another epoch.
 
         It is never a proof that the path is closed: it may be the own node, or anybody's.
         """
         attempt = self._attempt
-        found = yield from self._own_node()
+        found = yield from own_node(attempt, self._session)
         if found:
             return found
-        current = yield from find_epoch(attempt, self._session, self._fresh_id)
-        if current.epoch != epoch or attempt.marker:
-            yield from remove_marker(attempt)
+        lock, listing = yield from read(Get(attempt.lock_path), Children(counter))
+        if isinstance(lock, NoNode) or isinstance(listing, NoNode):
             raise StartOver
-        (listing,) = yield from read(Children(counter))
-        if isinstance(listing, NoNode):
+        if load_lock_epoch(attempt.lock_path, unwrap(lock).data) != epoch:
             raise StartOver
         contenders = sorted(contenders_in(unwrap(listing).names), reverse=True)
         for closing in contenders:

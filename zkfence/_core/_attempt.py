@@ -52,6 +52,7 @@ class Attempt:
     reserved: int = 0
     runners: Sequence[str] = ()  # the GUIDs of the enclosing `zkfence run` commands that hold a lock of this name
     may_write: Callable[[], bool] | None = None  # whether the client is known to have WRITE permission on its new nodes
+    temporary: bool = False  # it creates the lock's node and counter path as containers
 
     def __post_init__(self) -> None:
         self.lock_path = self.lock_path or self.layout.lock(self.lock_name)

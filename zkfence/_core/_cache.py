@@ -16,7 +16,7 @@ class SharedEpoch(NamedTuple):
     """An epoch above those of all deleted locks, as long as `_shared_epoch.deletions` has this value."""
 
     epoch: int
-    deletions: tuple[int, int]
+    deletions: tuple[int, int] | None  # None: unknown, so the epoch cannot be reused
 
 
 @dataclass(slots=True)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from .._errors import EpochExhausted, MissingChroot, NamespaceDamaged
 from .._logging import get_logger
 from ._attempt import Attempt
 from ._cache import LockFacts, Namespace, Prediction
+from ._first_contender import open_as_first
 from ._layout import (
     EPOCHS,
     PLACEHOLDER,
@@ -82,6 +83,14 @@ def find_existing(attempt: Attempt, session: SessionView) -> Steps[LockFacts | N
     return None
 
 
+def reserve_new(attempt: Attempt, session: SessionView) -> Steps[LockFacts | None]:
+    """Reserve a temporary lock without a lookup, if the last name was new too. ``None``: use `find_epoch`."""
+    namespace = session.cache.namespace(attempt.layout.namespace)
+    if namespace is None or namespace.issued or not attempt.temporary:
+        return None
+    return (yield from reserve_name(attempt, session, namespace))
+
+
 def find_epoch(
     attempt: Attempt,
     session: SessionView,
@@ -96,7 +105,8 @@ def find_epoch(
     (the node is deleted, in the same transaction that rolls the lock), or, with ``missing``, because the path was not
     there. The lock is rolled only if that epoch is still its current one.
 
-    If ``attempt.marker`` is set afterwards, the caller must send `_shared_epoch.opening`. Raises `SessionLost`.
+    If ``attempt.marker`` is set afterwards, the caller must send `_shared_epoch.opening`. A temporary attempt may be
+    queued in the returned epoch already. Raises `SessionLost`.
     """
     layout, lock = attempt.layout, attempt.lock_path
     tries = 0
@@ -134,9 +144,9 @@ def find_epoch(
                 return facts
             if attempt.path:
                 changes.append(Delete(attempt.path))
-        elif (shared := namespace.shared) is not None and shared.epoch <= issued and may_share(attempt):
-            if (yield from reserve_name(attempt, session, namespace, shared)):
-                return LockFacts(namespace, shared.epoch, older_epochs_empty=True)
+        elif namespace.shared is not None and may_share(attempt):
+            if reserved := (yield from reserve_name(attempt, session, namespace)):
+                return reserved
             continue
         version = epoch_node.stat.version
         if lock_node is None and session.epoch_versions.get(layout.epoch, 0) > version:
@@ -154,13 +164,12 @@ def find_epoch(
             changes.append(SetData(layout.epoch, str(epoch).encode(), version))
             version += 1
         if lock_node is None:
-            changes.append(Create(lock, dump(epoch=coming)))
+            changes.append(Create(lock, dump(epoch=coming), container=attempt.temporary))
         else:
             changes.append(SetData(lock, dump(epoch=coming), lock_node.stat.version))
-        changes.append(Create(counter_path(lock, coming)))
         session.epoch_versions[layout.epoch] = version
         try:
-            yield from ask(Multi(tuple(changes)))
+            yield from _open_counter(attempt, session, coming, changes)
         except (BadVersion, NodeExists, NoNode) as failure:  # somebody else was faster, or removed something
             session.epoch_versions.pop(layout.epoch, None)
             if isinstance(failure, NodeExists) and lock_node is not None:
@@ -176,9 +185,22 @@ def find_epoch(
         except ConnectionLost:
             continue  # applied or not: the next look tells
         else:
-            if attempt.path:
-                attempt.gone()
-            return LockFacts(namespace, coming, lock_node is None, prediction=Prediction.for_new_lock())
+            is_only_epoch = lock_node is None or not lock_node.stat.numChildren
+            return LockFacts(namespace, coming, is_only_epoch, prediction=Prediction.for_new_lock())
+
+
+def _open_counter(
+    attempt: Attempt, session: SessionView, epoch: int, changes: Sequence[Create | Delete | SetData | Check]
+) -> Steps[None]:
+    """Create the counter path in one transaction with ``changes``, or raise its failure."""
+    # The server never removes a container that has had no child. But an attempt tracks only one node, so a roll that
+    # deletes a closing node cannot also create the next one.
+    if attempt.temporary and not attempt.path:
+        yield from open_as_first(attempt, session, epoch, changes)
+        return
+    yield from ask(Multi((*changes, Create(counter_path(attempt.lock_path, epoch), container=attempt.temporary))))
+    if attempt.path:
+        attempt.gone()
 
 
 def _check_locks(layout: Layout, epoch_node: Node) -> Steps[None]:

@@ -108,6 +108,7 @@ class Create(NamedTuple):
     data: bytes = b""
     contender: bool = False  # ephemeral and sequential
     ephemeral: bool = False  # with the very name that it is given; inside a `Multi`
+    container: bool = False  # the server deletes it some time after its last child; inside a `Multi`
 
 
 class Delete(NamedTuple):

@@ -45,6 +45,14 @@ def own_nodes(attempt: Attempt, session: SessionView) -> Steps[list[Created]]:
     return [created for _, created in found]
 
 
+def own_node(attempt: Attempt, session: SessionView) -> Steps[Created | None]:
+    """The own node that a create without an answer may have made; of two, the lower one stays."""
+    found = yield from own_nodes(attempt, session)
+    for surplus in found[1:]:
+        yield from delete_surely(surplus.path, surplus.stat.czxid)
+    return found[0] if found else None
+
+
 def _nodes_of(
     guids: Collection[str], counter: str, prefixes: Set[str], session: SessionView
 ) -> Steps[list[tuple[str, Created]]]:

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 from ._attempt import Attempt
 from ._cache import LockFacts, Namespace, SharedEpoch
-from ._layout import EPOCHS, PLACEHOLDER, Layout, counter_path, dump, load_epoch, marker_path, may_be_slot
+from ._layout import EPOCHS, PLACEHOLDER, Layout, dump, load_epoch, marker_path, may_be_slot
 from ._operations import (
-    BadVersion,
     Check,
     ConnectionLost,
     Create,
@@ -24,7 +21,6 @@ from ._operations import (
     Stat,
     Steps,
     WaitConnected,
-    ask,
     read,
     send,
     unwrap,
@@ -51,46 +47,56 @@ def deletions(locks: Stat | Exception) -> tuple[int, int] | None:
 def share_epoch(layout: Layout, lock: str, namespace: Namespace) -> Steps[None]:
     """Try once to set ``namespace.shared``, unless another client has opened ``lock`` by now."""
     locks, node, opened = yield from read(Exists(layout.locks), Get(layout.epoch), Exists(lock))
-    deleted = deletions(locks)
-    if deleted is None or not isinstance(node, Node) or namespace.shared is not None:
-        return
+    if isinstance(node, Node) and namespace.shared is None and isinstance(opened, NoNode):
+        namespace.shared = yield from _issue(layout, locks, node)
+
+
+def _issue(layout: Layout, locks: Stat | Exception, node: Node) -> Steps[SharedEpoch | None]:
+    """Issue the epoch after the one in ``node``, which is ``/epoch`` as it was read *after* ``locks``."""
     epoch = load_epoch(layout.epoch, node.data) + 1
-    if epoch >= EPOCHS or not isinstance(opened, NoNode):
-        return
-    with suppress(ConnectionLost, NoNode):
-        with suppress(BadVersion):  # another client raised it, which is just as good
-            yield from ask(Multi((SetData(layout.epoch, str(epoch).encode(), node.stat.version),)))
-        namespace.shared = SharedEpoch(epoch, deleted)
+    if epoch >= EPOCHS:
+        return None
+    increment = Multi((SetData(layout.epoch, str(epoch).encode(), node.stat.version),))
+    _, after = (yield from send(increment, Get(layout.epoch))).results
+    # If another client raised it first, that is just as good.
+    is_issued = isinstance(after, Node) and load_epoch(layout.epoch, after.data) >= epoch
+    return SharedEpoch(epoch, deletions(locks)) if is_issued else None
 
 
-def reserve_name(attempt: Attempt, session: SessionView, namespace: Namespace, shared: SharedEpoch) -> Steps[bool]:
-    """Step 1: create the lock as a placeholder with a marker. Returns whether it may get the shared epoch."""
+def reserve_name(attempt: Attempt, session: SessionView, namespace: Namespace) -> Steps[LockFacts | None]:
+    """Step 1: create the lock as a placeholder with a marker, and select its epoch. ``None``: look the lock up."""
+    layout, shared = attempt.layout, namespace.shared
+    if shared is None or not may_share(attempt):
+        return None
     yield WaitConnected()
     attempt.reserve_room(shared.epoch)
     attempt.marker = marker_path(attempt.lock_path, attempt.guid)
-    placeholder = Multi((Create(attempt.lock_path, PLACEHOLDER), Create(attempt.marker, ephemeral=True)))
-    replies = yield from send(placeholder, Exists(attempt.layout.locks))
-    created, locks = replies.results
+    lock = Create(attempt.lock_path, PLACEHOLDER, container=attempt.temporary)
+    placeholder = Multi((lock, Create(attempt.marker, ephemeral=True)))
+    created, locks, node = (yield from send(placeholder, Exists(layout.locks), Get(layout.epoch))).results
     if isinstance(created, NodeExists):
         attempt.marker = ""
-        return False
+        return None
     if not isinstance(created, ConnectionLost | NoNode):
         unwrap(created)
-        if deletions(locks) == shared.deletions and session.is_unbroken(namespace.seal):
-            return True
+    if created is None and isinstance(node, Node):
+        issued = load_epoch(layout.epoch, node.data)
+        if shared.deletions is None or deletions(locks) != shared.deletions or shared.epoch > issued:
+            # Every earlier incarnation was deleted before the placeholder was created, so none is above `issued`.
+            has_rivals = issued > shared.epoch  # otherwise the compare-and-set alone is faster
+            shared = yield from _issue(layout, locks, node)
+            namespace.shared = shared if has_rivals else None
+        if shared is not None and session.is_unbroken(namespace.seal):
+            return LockFacts(namespace, shared.epoch, older_epochs_empty=True)
     namespace.shared = None
     yield from remove_marker(attempt)
-    return False
+    return None
 
 
-def opening(attempt: Attempt, facts: LockFacts, contender: str) -> Multi:
-    """Step 2: replace the marker with the counter path and its first contender."""
-    return Multi(
-        (
-            Check(attempt.layout.namespace, facts.namespace.version),
-            Delete(attempt.marker),
-            SetData(attempt.lock_path, dump(epoch=facts.epoch), 0),
-            Create(counter_path(attempt.lock_path, facts.epoch)),
-            Create(contender, attempt.data, ephemeral=True),
-        )
+def opening(attempt: Attempt, facts: LockFacts) -> tuple[Check, Delete, SetData]:
+    """Step 2: the changes that turn the placeholder into a lock, for `open_as_first`."""
+    return (
+        Check(attempt.layout.namespace, facts.namespace.version),
+        Delete(attempt.marker),
+        SetData(attempt.lock_path, dump(epoch=facts.epoch), 0),
     )

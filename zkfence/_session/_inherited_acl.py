@@ -15,6 +15,7 @@ from .._core._operations import (
     ConnectionLost,
     Get,
     GetAcl,
+    Multi,
     NoNode,
     Replies,
     SessionLost,
@@ -99,13 +100,13 @@ class InheritedAcl:
         return entries
 
     def track(self, steps: Steps[T]) -> Steps[T]:
-        """Run ``steps``, and refresh the copy whenever they read ``/epoch``."""
+        """Run ``steps``, and refresh the copy whenever they read ``/epoch``, except behind a transaction."""
         response: Any = None
         try:
             while True:
                 effect = steps.send(response)
                 if type(effect) is Batch:
-                    if self._trigger in effect.operations:
+                    if self._trigger in effect.operations and type(effect.operations[0]) is not Multi:
                         response = yield from self._refresh(effect)
                         continue
                     if self._copy.hidden and creates_persistent(effect):

@@ -21,6 +21,7 @@ from kazoo.protocol.states import WatchedEvent
 from kazoo.security import ACL, OPEN_ACL_UNSAFE
 
 from .._client._client import Client
+from .._client._containers import CreateContainer, Transaction
 from .._client._handler import never_blocks
 from .._client._internals import nudge, submit, unread_wakeups, watchers_of
 from .._core import _operations as core
@@ -32,6 +33,7 @@ from ._inherited_acl import AclSource, InheritedAcl
 
 _log: Final = get_logger()
 _CONTENDER: Final = 3  # ZooKeeper's flags: ephemeral and sequential
+_CONTAINER: Final = 4
 _EPHEMERAL: Final = 1
 _PERSISTENT: Final = 0
 _UNANSWERED: Final = object()
@@ -225,7 +227,7 @@ class Kazoo:
 
     def _request(self, operation: core.Operation, acl: AclSource) -> object:
         if isinstance(operation, core.Multi):
-            return wire.Transaction([self._part(part, acl) for part in operation.operations])
+            return Transaction([self._part(part, acl) for part in operation.operations])
         path = self._rooted(operation.path)
         if isinstance(operation, core.Create):
             flags = _CONTENDER if operation.contender else _PERSISTENT
@@ -246,6 +248,8 @@ class Kazoo:
 
     def _part(self, operation: core.Create | core.Delete | core.SetData | core.Check, acl: AclSource) -> object:
         match operation:
+            case core.Create(path, data, container=True):
+                return CreateContainer(self._rooted(path), data, self._acl(acl, _PERSISTENT), _CONTAINER)
             case core.Create(path, data, _, ephemeral):
                 flags = _EPHEMERAL if ephemeral else _PERSISTENT
                 return wire.Create(self._rooted(path), data, self._acl(acl, flags), flags)

@@ -28,6 +28,7 @@ _JVM_OPTIONS: Final = (
     "-XX:TieredStopAtLevel=1",
     "-XX:-UsePerfData",
     "-Djava.io.tmpdir=.",
+    "-Dznode.container.checkIntervalMs=200",  # so that tests see temporary locks removed; the default is a minute
     "-Dzookeeper.nio.numWorkerThreads=0",  # the thread that reads a request handles it: a fifth less work for each
 )
 _LOCALE: Final = ("/usr/bin/env", "LC_ALL=C.UTF-8")  # in C, Java finds no path with letters beyond ASCII

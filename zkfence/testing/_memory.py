@@ -40,7 +40,8 @@ class MemoryZooKeeper:
 
     **This is a test double, not for production.** It is a single server without persistence. It accepts any
     credentials, stores ACLs without enforcing them, and has no TLS, SASL or quotas. Unsupported requests are logged and
-    fail with kazoo's ``UnimplementedError``. Use `LocalEnsemble` for a real server.
+    fail with kazoo's ``UnimplementedError``. Use `LocalEnsemble` for a real server. Both remove an idle temporary lock
+    within a second.
 
     Call `stop` and `start` to simulate an outage. Leaving the ``with`` block stops the server.
     """

@@ -123,6 +123,9 @@ _WRITES: Final = {
     15: _Write(_CREATE_FIELDS, Transaction.create, lambda created: text(created[0]) + _stat(created[1])),  # create2
 }
 _MULTI: Final = 14
+_CREATE2: Final = 15
+_CREATE_CONTAINER: Final = 19  # in a transaction, its result has the type of create2
+_WRITES[_CREATE_CONTAINER] = _WRITES[_CREATE2]
 
 
 def write(kind: int, fields: Fields, transaction: Transaction) -> bytes:
@@ -137,7 +140,7 @@ def _write_all(fields: Fields, transaction: Transaction) -> bytes:
     parts = []
     while not (header := fields.unpack(_PART))[1]:
         known = _known(header[0])
-        parts.append((header[0], known, known.read(fields)))
+        parts.append((_CREATE2 if header[0] == _CREATE_CONTAINER else header[0], known, known.read(fields)))
     answers: list[bytes] = []
     try:
         for kind, known, values in parts:

@@ -24,6 +24,7 @@ _AUTH: Final = 100
 _GET_EPHEMERALS: Final = 103
 _CLOSE: Final = -11
 _EVENT_XID: Final = -1
+_CONTAINER_INTERVAL: Final = 0.2  # seconds
 _LONGEST_REQUEST: Final = 0xFFFFF  # ZooKeeper's jute.maxbuffer
 
 _CONNECT: Final = struct.Struct("!iqiq")  # protocol, last zxid, timeout in ms, session
@@ -55,11 +56,13 @@ class Server:
         self.sessions: dict[int, Session] = {}
         self.connections: set[Connection] = set()
         self.zxid = 0
+        self._emptied: set[str] = set()  # containers
 
     async def serve(self, listener: socket.socket, stopped: asyncio.Event) -> None:
         for session in self.sessions.values():
             self._begin_timeout(session)
         accepting = await asyncio.get_running_loop().create_server(lambda: Connection(self), sock=listener)
+        self._remove_containers()
         await stopped.wait()
         _shut_down(listener)
         accepting.close()
@@ -109,6 +112,17 @@ class Server:
         self._commit(transaction)
         return answer
 
+    def _remove_containers(self) -> None:
+        """Runs periodically. As in ZooKeeper, a container that this pass empties stays until the next one."""
+        paths, self._emptied = self._emptied, set()
+        for path in paths:
+            if path in self.nodes and self.nodes[path].is_removable:
+                self.zxid += 1
+                transaction = Transaction(self.nodes, self.zxid, 0)
+                transaction.delete(path, -1)
+                self._commit(transaction)
+        asyncio.get_running_loop().call_later(_CONTAINER_INTERVAL, self._remove_containers)
+
     def _begin(self, session: Session) -> Transaction:
         self.zxid += 1
         return Transaction(self.nodes, self.zxid, session.id)
@@ -119,6 +133,8 @@ class Server:
                 self.nodes.pop(path, None)
             else:
                 self.nodes[path] = node
+                if node.is_removable:
+                    self._emptied.add(path)
         for event, path in transaction.events:
             fired = {(watch, path) for watch in event.fires}
             for connection in self.connections:

@@ -19,6 +19,7 @@ from kazoo.exceptions import (
 
 _EPHEMERAL: Final = 1
 _SEQUENTIAL: Final = 2
+_CONTAINER: Final = 4
 _PART: Final = r"/(?!\.{1,2}(?:/|$))[^/\x00-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\uffff]+"
 _PATH: Final = re.compile(rf"/|(?:{_PART})+")
 
@@ -54,6 +55,12 @@ class Node(NamedTuple):
     aversion: int = 0
     births: int = 0  # children that there ever were: the number of the next sequential one
     children: frozenset[str] = frozenset()  # in no order, as in ZooKeeper: no test is to rely on one
+    is_container: bool = False
+
+    @property
+    def is_removable(self) -> bool:
+        """A container whose last child was deleted. ZooKeeper keeps one that never had a child."""
+        return self.is_container and self.births > 0 and not self.children
 
     @property
     def cversion(self) -> int:
@@ -95,7 +102,7 @@ class Transaction:
             raise NoChildrenForEphemeralsError
         owner = self._session if flags & _EPHEMERAL else 0
         node = Node(data, acl, owner, self._zxid, self._now, self._zxid, self._now, self._zxid)
-        self.changes[path] = node
+        self.changes[path] = node = node._replace(is_container=flags == _CONTAINER)
         self.changes[parent_path] = parent._replace(
             children=parent.children | {_name(path)}, births=parent.births + 1, pzxid=self._zxid
         )

@@ -82,6 +82,8 @@ class Sync(NamedTuple):
 
 class Transaction(NamedTuple):
     operations: Sequence[object]
+    @classmethod
+    def deserialize(cls, bytes: bytes, offset: int, /) -> list[object]: ...
 
 int_struct: Struct
 

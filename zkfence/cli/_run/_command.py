@@ -41,6 +41,7 @@ Permits = Annotated[
     int | None,
     typer.Option("--permits", min=1, metavar="N", show_default=False, help="Use a semaphore with N permits."),
 ]
+Temporary = Annotated[bool, typer.Option("--temporary", help="Let ZooKeeper remove the lock's nodes once it is idle.")]
 Info = Annotated[
     str | None,
     typer.Option(
@@ -105,6 +106,7 @@ def run(
     restart: Restart = False,
     hold_at_least: HoldAtLeast = 0,
     signal_main_only: SignalMainOnly = False,
+    temporary: Temporary = False,
 ) -> None:
     """Run a command while holding a lock.
 
@@ -144,6 +146,7 @@ def run(
         headers=headers,
         hold_at_least=hold_at_least,
         signal_main_only=signal_main_only,
+        temporary=temporary,
     )
     try:
         wish.check()

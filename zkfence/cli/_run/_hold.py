@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 from urllib.parse import parse_qsl, urlencode
 
 from zkfence_receivers._urls._open import gateway_key, open_url
@@ -39,6 +39,7 @@ class Wish:
     headers: Path
     hold_at_least: float
     signal_main_only: bool
+    temporary: bool
 
     def check(self) -> None:
         """Raise ValueError for what can never be held."""
@@ -58,10 +59,11 @@ class Hold:
         with ExitStack() as ends:
             self._client = ends.enter_context(open_client(wish.config))
             self.session_timeout = self._client.negotiated_timeout or wish.config.session_timeout
+            options: dict[str, Any] = {"info": wish.info, "acl": wish.config.acl, "temporary": wish.temporary}
             lock = (
-                FencedLock(self._client, wish.lock, info=wish.info, acl=wish.config.acl)
+                FencedLock(self._client, wish.lock, **options)
                 if wish.permits is None
-                else FencedSemaphore(self._client, wish.lock, permits=wish.permits, info=wish.info, acl=wish.config.acl)
+                else FencedSemaphore(self._client, wish.lock, permits=wish.permits, **options)
             )
             self.grant = ends.enter_context(lock.acquire(timeout=wish.timeout))
             self.acquired_at = time.monotonic()

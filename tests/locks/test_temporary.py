@@ -1,0 +1,212 @@
+"""ZooKeeper removes idle temporary locks, and their tokens still rise."""
+
+import asyncio
+from contextlib import suppress
+from itertools import count
+
+import pytest
+from kazoo.exceptions import NoNodeError
+
+import zkfence
+from tests.tools.shared_epoch import lose_race_for_epoch
+from tests.tools.waiting import PATIENCE, eventually
+from zkfence import FencedLock, FencedLocks, FencedReadLock, FencedSemaphore, aio
+from zkfence._core._operations import Batch, ConnectionLost, Multi, Replies
+from zkfence._session._driver import Driver
+from zkfence.testing import MemoryZooKeeper
+
+
+@pytest.fixture
+def options(zkfence_namespace):
+    return {"namespace": zkfence_namespace, "temporary": True}
+
+
+@pytest.fixture
+def token(options):
+    def token(client, name, **overrides):
+        with FencedLock(client, name, **options | overrides).acquire(timeout=PATIENCE) as grant:
+            return grant.token
+
+    return token
+
+
+@pytest.fixture
+def wait_for_removal(other_zk, zkfence_namespace):
+    def wait(*, kept=()):
+        locks = f"{zkfence_namespace}/locks"
+        eventually(lambda: sorted(other_zk.get_children(locks)) == sorted(kept), "the idle locks are removed")
+
+    return wait
+
+
+@pytest.fixture(params=["own epoch", "shared epoch", "renewed epoch"])
+def prepare(request, zk, other_zk, zkfence_namespace, token):
+    """Selects how ``zk`` opens its next lock."""
+    token(zk, "first")
+
+    def prepare():
+        if request.param != "own epoch":
+            lose_race_for_epoch(zk, zkfence_namespace)
+        if request.param == "renewed epoch":
+            delete_a_lock(other_zk, zkfence_namespace)
+
+    return prepare
+
+
+def delete_a_lock(client, namespace):
+    FencedLock(client, "deleted", namespace=namespace).acquire().release()
+    client.delete(f"{namespace}/locks/deleted", recursive=True)
+
+
+def test_every_kind_of_lock_is_removed_and_reopens_with_a_higher_token(zk, options, wait_for_removal):
+    async def acquire_in_a_task():
+        async with aio.FencedLock(zk, "task", **options) as grant:
+            return grant.token
+
+    def tokens():
+        with (
+            FencedLock(zk, "writer", **options) as writer,
+            writer.downgrade() as former_writer,
+            FencedReadLock(zk, "reader", **options) as reader,
+            FencedSemaphore(zk, "semaphore", permits=1, **options) as permit,
+            FencedLocks(zk, ["a", "b"], **options) as several,
+        ):
+            grants = [former_writer, reader, permit, *several.values()]
+            return [*(grant.token for grant in grants), asyncio.run(acquire_in_a_task())]
+
+    before = tokens()
+    wait_for_removal()
+    assert all(new > old for new, old in zip(tokens(), before, strict=True))
+    wait_for_removal()
+
+
+def test_held_and_permanent_locks_stay(zk, other_zk, options, token, wait_for_removal):
+    permanent = token(zk, "permanent", temporary=False)
+    assert token(other_zk, "permanent") == permanent + 1
+    with FencedLock(zk, "held", **options) as grant:
+        token(zk, "idle")
+        wait_for_removal(kept=["held", "permanent"])
+        assert FencedLock(other_zk, "held", **options).try_acquire() is None
+        assert token(zk, "permanent") == permanent + 2
+        grant.check()
+
+
+@pytest.mark.parametrize("temporary", [True, False])
+def test_a_lock_that_has_lost_only_its_counter_path_reopens(
+    zk, other_zk, zkfence_namespace, token, wait_for_removal, temporary
+):
+    lock = f"{zkfence_namespace}/locks/a"
+    with FencedLock(zk, "a", namespace=zkfence_namespace, temporary=True) as grant:
+        other_zk.create(f"{lock}/pin")  # keeps the server from removing the lock's node
+    eventually(lambda: other_zk.get_children(lock) == ["pin"], "the counter path is removed")
+    assert token(zk, "a", temporary=temporary) > grant.token
+    other_zk.delete(f"{lock}/pin")
+    token(zk, "idle")
+    wait_for_removal(kept=[] if temporary else ["a"])
+
+
+def test_a_lock_is_removed_after_its_counter_overflows(zk, token, wait_for_removal, monkeypatch):
+    monkeypatch.setattr(FencedLock, "_ceiling", 2)
+    tokens = [token(zk, "a") for _ in range(5)]
+    assert tokens == sorted(set(tokens))
+    wait_for_removal()
+
+
+@pytest.mark.parametrize("after_sending", [False, True])
+def test_an_interrupted_opening_leaves_nothing(zk, token, prepare, faults, wait_for_removal, after_sending):
+    for step in range(5):
+        prepare()
+        faults.effects.clear()
+        faults.raise_at, faults.after_sending = step, after_sending
+        with suppress(KeyboardInterrupt):
+            token(zk, f"lock-{step}")
+        faults.raise_at = None
+    wait_for_removal()
+
+
+@pytest.mark.parametrize("is_applied", [False, True])
+def test_an_opening_survives_a_lost_transaction(zk, token, prepare, wait_for_removal, monkeypatch, is_applied):
+    send, until_loss = Driver._send, count(1)
+
+    def lossy_send(driver, batch):
+        if not isinstance(batch.operations[0], Multi) or next(until_loss):
+            return send(driver, batch)
+        if is_applied:
+            send(driver, batch)
+        return Replies(0.0, (ConnectionLost(),) * len(batch.operations))
+
+    monkeypatch.setattr(Driver, "_send", lossy_send)
+    for step in range(3):
+        until_loss = count(1)
+        prepare()
+        until_loss = count(-step)
+        token(zk, f"lock-{step}")
+    wait_for_removal()
+
+
+def test_tokens_rise_when_the_name_is_used_and_removed_at_any_step(
+    zk, other_zk, zkfence_namespace, options, token, prepare, faults
+):
+    for step in range(1, 6):
+        prepare()
+        name, tokens = f"lock-{step}", []
+
+        def interfere(effect, name=name, step=step, tokens=tokens):
+            if len(faults.effects) == step:
+                faults.before = lambda effect: None
+                if grant := FencedLock(other_zk, name, **options).try_acquire():
+                    tokens.append(grant.token)
+                    grant.release()
+                    with suppress(NoNodeError):
+                        other_zk.delete(f"{zkfence_namespace}/locks/{name}", recursive=True)
+
+        faults.effects.clear()
+        faults.before = interfere
+        tokens.append(token(zk, name))
+        faults.before = lambda effect: None
+        with suppress(NoNodeError):
+            other_zk.delete(f"{zkfence_namespace}/locks/{name}", recursive=True)
+        tokens.append(token(other_zk, name))
+        assert tokens == sorted(set(tokens))
+
+
+def test_an_opening_is_not_retried_however_often_others_open_and_delete_locks(
+    zk, other_zk, zkfence_namespace, options, token, faults
+):
+    token(zk, "first")
+    lose_race_for_epoch(zk, zkfence_namespace)
+    round_trips = []
+
+    def compete(effect):
+        if isinstance(effect, Batch):
+            round_trips.append(effect)
+            assert len(round_trips) <= 3
+            faults.before = lambda effect: None
+            delete_a_lock(other_zk, zkfence_namespace)
+            faults.before = compete
+
+    faults.before = compete
+    for name in "abc":
+        round_trips.clear()
+        FencedLock(zk, name, **options).acquire(timeout=PATIENCE).release()
+
+
+def test_a_plain_client_with_a_chroot(zkfence_ensemble, zk, zkfence_namespace):
+    zk.ensure_path(zkfence_namespace)
+    with zkfence_ensemble.client(hosts=zkfence_ensemble.hosts + zkfence_namespace, session_timeout=30) as plain:
+        FencedLock(plain, "a", temporary=True).acquire().release()
+        eventually(lambda: not plain.get_children("/zkfence/locks"), "the lock is removed")
+
+
+def test_the_test_double_removes_idle_locks():
+    with MemoryZooKeeper() as server, zkfence.connect(server.hosts, session_timeout=30) as zk:
+        with FencedLock(zk, "held", temporary=True), FencedLock(zk, "a", temporary=True) as first:
+            first.release()
+            eventually(lambda: zk.get_children("/zkfence/locks") == ["held"], "the idle lock is removed")
+        with FencedLock(zk, "a", temporary=True) as second:
+            assert second.token > first.token
+
+
+def test_temporary_must_be_a_boolean(zk):
+    with pytest.raises((TypeError, ValueError), match="temporary"):
+        FencedLock(zk, "a", temporary=60)

@@ -1,0 +1,55 @@
+"""Creating a counter path together with its first contender."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ._attempt import Attempt
+from ._layout import contender_name
+from ._operations import (
+    Check,
+    ConnectionLost,
+    Create,
+    Created,
+    Delete,
+    Failure,
+    Get,
+    Multi,
+    Node,
+    NoNode,
+    SessionLost,
+    SessionView,
+    SetData,
+    Steps,
+    send,
+    unwrap,
+)
+from ._release import guid_of, own_node, remove_marker
+
+
+def open_as_first(
+    attempt: Attempt, session: SessionView, epoch: int, changes: Sequence[Create | Delete | SetData | Check]
+) -> Steps[None]:
+    """Apply ``changes``, which give the lock this epoch, in one transaction with the counter path and the own node.
+
+    If the attempt is not queued afterwards, raises the transaction's failure, or `NoNode` if the node was deleted.
+    """
+    attempt.creating(epoch)
+    connection = session.connection
+    path = f"{attempt.counter}/{contender_name(attempt.kind.prefix, 0)}"
+    nodes = Create(attempt.counter, container=attempt.temporary), Create(path, attempt.data, ephemeral=True)
+    failure, own = (yield from send(Multi((*changes, *nodes)), Get(path, watch=True))).results
+    if isinstance(failure, Failure) and not isinstance(failure, SessionLost):
+        attempt.lost_creates |= isinstance(failure, ConnectionLost) and not attempt.marker
+        yield from remove_marker(attempt)  # after this, a delayed transaction cannot succeed
+    else:
+        unwrap(failure)
+        attempt.marker = ""
+    if failure is None and isinstance(own, Node) and guid_of(own.data) == attempt.guid:
+        attempt.queued(Created(path, own.stat), session.session_id)
+        attempt.connection = connection
+    elif isinstance(failure, ConnectionLost | None) and (found := (yield from own_node(attempt, session))):
+        attempt.queued(found, session.session_id)
+    else:
+        attempt.gone()
+        raise failure or NoNode()
