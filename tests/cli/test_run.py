@@ -165,6 +165,13 @@ def test_a_nested_run_detects_the_deadlock_behind_other_waiters(zkfence_ensemble
     assert (status, "WouldDeadlock" in errors) == (125, True)
 
 
+def test_a_temporary_lock_is_removed_after_the_command(zkfence_ensemble, zkfence_zk, zkfence_namespace):
+    options = ("--namespace", zkfence_namespace, "--temporary")
+    with running(zkfence_ensemble.hosts, "a", *options, command=("true",)) as run:
+        assert run.end()[0] == 0
+    eventually(lambda: not zkfence_zk.get_children(f"{zkfence_namespace}/locks"), "the lock is removed")
+
+
 def test_nested_runs_deadlock_on_a_semaphore_only_when_they_hold_all_permits(zkfence_ensemble, zkfence_namespace):
     options = ("--namespace", zkfence_namespace, "--permits", "2")
     again = (ZKFENCE, "run", "a", *options, "--")

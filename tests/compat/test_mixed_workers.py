@@ -86,6 +86,20 @@ def test_tokens_rise_across_deletions(old, zk, lock, zkfence_namespace):
     assert tokens == sorted(set(tokens))
 
 
+def test_tokens_rise_when_an_old_worker_shares_a_temporary_lock(old, zk, zkfence_namespace):
+    tokens = []
+    with ThreadPoolExecutor() as pool:
+        for _ in range(2):
+            lock = FencedLock(zk, "a", namespace=zkfence_namespace, temporary=True)
+            with lock as grant:
+                waiter = pool.submit(old.token, zkfence_namespace, "a")
+                eventually(lambda lock=lock: len(lock.contenders()) == 2, "the old worker waits")
+            tokens += [grant.token, waiter.result()]
+            eventually(lambda: not zk.exists(f"{zkfence_namespace}/locks/a"), "the lock is removed")
+    tokens.append(old.token(zkfence_namespace, "a"))
+    assert tokens == sorted(set(tokens))
+
+
 def test_tokens_rise_across_an_old_tidy(old, zk, lock, zkfence_namespace):
     if old.name == "0.1.0":
         pytest.skip("this release has no tidy")

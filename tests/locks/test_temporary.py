@@ -6,6 +6,7 @@ from itertools import count
 
 import pytest
 from kazoo.exceptions import NoNodeError
+from kazoo.security import OPEN_ACL_UNSAFE, make_acl
 
 import zkfence
 from tests.tools.shared_epoch import lose_race_for_epoch
@@ -189,6 +190,34 @@ def test_an_opening_is_not_retried_however_often_others_open_and_delete_locks(
     for name in "abc":
         round_trips.clear()
         FencedLock(zk, name, **options).acquire(timeout=PATIENCE).release()
+
+
+def test_a_half_removed_lock_reopens_although_others_keep_taking_epochs(
+    zk, other_zk, zkfence_namespace, token, faults, wait_for_removal
+):
+    earlier = token(zk, "a", temporary=False)  # so that the server leaves the lock's node alone
+    other_zk.delete(f"{zkfence_namespace}/locks/a/{earlier.epoch}")
+    names = iter(range(20))
+
+    def compete(effect):
+        faults.before = lambda effect: None
+        token(other_zk, f"other-{next(names)}")
+        faults.before = compete
+
+    faults.before = compete
+    assert token(zk, "a") > earlier
+    wait_for_removal()
+
+
+def test_a_half_removed_lock_reopens_without_permission_to_delete_it(zk, zkfence_namespace, token):
+    earlier = token(zk, "a", temporary=False)
+    zk.delete(f"{zkfence_namespace}/locks/a/{earlier.epoch}")
+    locks = f"{zkfence_namespace}/locks"
+    zk.set_acls(locks, [make_acl("world", "anyone", read=True, create=True, admin=True)])
+    try:
+        assert token(zk, "a") > earlier
+    finally:
+        zk.set_acls(locks, OPEN_ACL_UNSAFE)
 
 
 def test_a_plain_client_with_a_chroot(zkfence_ensemble, zk, zkfence_namespace):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from .._errors import EpochExhausted, MissingChroot, NamespaceDamaged
+from .._errors import EpochExhausted, LockError, MissingChroot, NamespaceDamaged
 from .._logging import get_logger
 from ._attempt import Attempt
 from ._cache import LockFacts, Namespace, Prediction
@@ -36,6 +36,7 @@ from ._operations import (
     NoNode,
     NotEmpty,
     Seal,
+    SessionLost,
     SessionView,
     SetData,
     Steps,
@@ -139,6 +140,8 @@ def find_epoch(
             if current > issued and lock_node.data != PLACEHOLDER:
                 yield from _check_issued(attempt, current)
                 continue
+            if attempt.temporary and not lock_node.stat.numChildren and (yield from _remove_childless(lock)):
+                continue
             is_there_again = missing and found and not isinstance(found[0], NoNode)
             if current != closed or (is_there_again and not attempt.path):
                 return facts
@@ -185,8 +188,18 @@ def find_epoch(
         except ConnectionLost:
             continue  # applied or not: the next look tells
         else:
-            is_only_epoch = lock_node is None or not lock_node.stat.numChildren
-            return LockFacts(namespace, coming, is_only_epoch, prediction=Prediction.for_new_lock())
+            return LockFacts(namespace, coming, lock_node is None, prediction=Prediction.for_new_lock())
+
+
+def _remove_childless(lock: str) -> Steps[bool]:
+    """Delete a lock that the server has half removed, unless that is denied. Returns whether to look it up again.
+
+    A roll would have to win the compare-and-set of ``/epoch`` against all other openings. A new lock does not.
+    """
+    (result,) = (yield from send(Delete(lock))).results
+    if isinstance(result, SessionLost):
+        raise result
+    return not isinstance(result, LockError)
 
 
 def _open_counter(
