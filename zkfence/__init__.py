@@ -14,7 +14,7 @@ The implementation is in private modules:
 - ``_pending``: awaitables that also support ``async with``.
 - ``_clock``: the clock for deadlines. ``_signals``: graceful shutdown.
 - ``_logging``: the non-blocking logger, required in all code that can run while a lock is held.
-- ``_admin``, ``_repair``: inspection, cleanup and repair for operators.
+- ``_admin``, ``_repair``: inspection, cleanup and repair for operators. ``_retire``: deleting old marks.
 - ``_core``: the protocol without I/O. ``_session`` runs it over the ZooKeeper connection in ``_client``.
 - ``_etcd``: the locks exported by ``etcd``.
 
@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from ._leadership import Leadership, Term
     from ._lock import FencedLock, FencedReadLock, FencedSemaphore, FencedWriteLock
     from ._lock_set import FencedLocks, Grants
+    from ._retire import retire_marks
     from ._signals import exit_on_signals
 
 __all__ = [
@@ -102,6 +103,7 @@ __all__ = [
     "connect",
     "exit_on_signals",
     "is_current",
+    "retire_marks",
 ]
 
 # What needs kazoo is imported when it is asked for: everybody's pytest loads zkfence's plugin, and must neither wait
@@ -120,6 +122,7 @@ _ON_KAZOO = {
     "connect": "._connect",
     "exit_on_signals": "._signals",
     "is_current": "._admin",
+    "retire_marks": "._retire",
 }
 
 _exports.publish(__name__, __all__)

@@ -17,6 +17,7 @@ from .._receiver import Receiver, Reply, Request
 from .._secrets import Secret
 from .._telling import telling
 from ..words import Action, InvalidStamp, Stamp, StoreFailed, Token, ZkfenceError
+from ..words._admit import floor_of
 from ._endpoints import answer_refusal, check_lease
 from ._wire import (
     CLAIMED,
@@ -129,7 +130,9 @@ class _Endpoints:
     def _head(self, read: Request) -> Response:
         """What ``read`` would be answered with, but for the data, which may be large: the store knows its size."""
         size = self._receiver.size(read.resource)
-        read.judge(self._receiver.mark(read.resource), data_present=size is not None)
+        mark = self._receiver.mark(read.resource)
+        floor = floor_of(self._receiver._floors(), read.stamp.lock) if mark is None else None
+        read.judge(mark, data_present=size is not None, floor=floor)
         headers = reply_headers(Reply(existed=size is not None)) | FRESH
         if size is None:
             return Response(status_code=404, headers=headers)

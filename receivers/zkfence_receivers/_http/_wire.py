@@ -28,6 +28,7 @@ from ..words import (
     StaleToken,
     StoreBusy,
     StoreFailed,
+    Token,
     TokenCollision,
     Unfenced,
     UnsafeStore,
@@ -143,6 +144,10 @@ def problem(error: ZkfenceError) -> dict[str, Any]:
         fields["resource"] = error.resource
     if isinstance(error, Refused):
         fields["mark"] = None if error.mark is None else json.loads(error.mark.to_json())
+    if type(error) is StaleToken and error.mark is None:
+        # Clients from before floors need a mark with this error. One at the floor leads them to the same conclusions.
+        stand_in = Mark(error.floor or error.stamp.token, lock=error.stamp.lock)
+        fields |= {"mark": json.loads(stand_in.to_json()), "floor": error.floor and str(error.floor)}
     if isinstance(error, MarkCorrupt | OutcomeUnknown):
         fields["reason"] = error.reason
     if isinstance(error, MarkCorrupt):
@@ -173,6 +178,8 @@ def read_problem(body: bytes, resource: str, request: Request | None = None) -> 
             return MarkCorrupt(resource, fields["reason"], fields["advice"])
         if request is None:
             return None
+        if title == StaleToken.__name__ and "floor" in fields:
+            return StaleToken(resource, request.stamp, None, floor=fields["floor"] and Token.parse(fields["floor"]))
         if title in _REFUSALS:
             mark = None if fields["mark"] is None else Mark.from_json(json.dumps(fields["mark"]), resource)
             return _REFUSALS[title](resource, request.stamp, mark)

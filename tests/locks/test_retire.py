@@ -1,0 +1,184 @@
+"""Retiring marks: stale holders stay rejected, and no valid grant is. The simulator covers the races."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+
+import pytest
+from kazoo.security import make_acl
+
+import zkfence
+from tests.cli.tools.receiver_command import run
+from tests.receivers.http.tools.http_server import serving
+from zkfence import FencedLock, FencedSemaphore, _admin, _repair
+from zkfence._core._layout import PLACEHOLDER, Layout, marker_path
+from zkfence._core._shared_epoch import share_epoch
+from zkfence._lock import ask
+from zkfence._session._session import Session
+from zkfence.verify import Recorder, check, read_history
+from zkfence_receivers import (
+    FileReceiver,
+    HttpReceiver,
+    MemoryReceiver,
+    Mode,
+    ReceiverError,
+    SqliteReceiver,
+    StaleToken,
+    Stamp,
+    Token,
+    TokenRegressed,
+    aio,
+    gateway,
+)
+
+
+class Shop:
+    def __init__(self, zk, namespace):
+        self.zk, self.namespace, self.store = zk, namespace, MemoryReceiver()
+
+    def lock(self, name):
+        return FencedLock(self.zk, name, namespace=self.namespace)
+
+    def finish(self, name, store=None):
+        """Claim a resource, remove all idle locks, and return the delegate."""
+        with self.lock(name) as grant:
+            (store or self.store).claim(name, grant)
+            delegate = grant.delegate()
+        _admin.tidy(self.zk, _admin.find_idle(self.zk, 0, namespace=self.namespace))
+        return delegate
+
+    def retire(self, prefix="order-", **options):
+        return zkfence.retire_marks(self.zk, self.store, prefix, namespace=self.namespace, **options)
+
+
+@pytest.fixture
+def shop(zk, zkfence_namespace):
+    return Shop(zk, zkfence_namespace)
+
+
+def test_a_stale_holder_is_rejected_after_its_mark_is_gone(shop):
+    stale = shop.finish("order-1")
+    handle = shop.store.claim("order-1", stale)
+    shop.store.claim("with data", stale).write(b"kept")
+    shop.finish("user-1")
+    assert (shop.retire(dry_run=True).retired, shop.store._floors()) == (1, {})
+    done = shop.retire()
+    assert (done.retired, done.oldest_lock, shop.store.mark("order-1")) == (1, None, None)
+    assert None not in (shop.store.mark("with data"), shop.store.mark("user-1"))
+    assert shop.retire() == replace(done, retired=0)
+    for attempt in (handle.read, lambda: handle.write(b"late"), lambda: shop.store.claim("order-1", stale)):
+        with pytest.raises(StaleToken, match=f"below the floor {done.floor.dotted}"):
+            attempt()
+
+    shop.finish("order-1")
+    with pytest.raises(StaleToken):
+        shop.store.claim("order-1", replace(stale, mode=Mode.READ))
+    shop.retire()
+    shop.store.claim("order-1", Stamp(Token(1), "other/lock"))
+    with pytest.raises(StaleToken):
+        handle.write(b"late")
+
+
+def test_the_floor_stays_below_every_lock_that_exists(shop):
+    shop.finish("order-0")
+    with FencedSemaphore(shop.zk, "order-é/1", permits=2, namespace=shop.namespace) as grant:
+        shop.lock("order-2").acquire().release()
+        done = shop.retire()
+        assert (done.retired, done.oldest_lock, done.oldest_lock_in_use) == (1, "order-é/1", True)
+        assert shop.retire("order-é/1#").oldest_lock == grant.lock_name
+        shop.store.claim("late claim", grant)
+    assert not shop.retire("").oldest_lock_in_use
+
+
+def test_a_cached_shared_epoch_is_not_used_below_the_floor(shop, other_zk):
+    late = Shop(other_zk, shop.namespace)
+    late.lock("user-0").acquire().release()
+    session, layout = Session.of(other_zk), Layout(shop.namespace)
+    namespace = session.cache.namespace(shop.namespace)
+    ask(session, share_epoch, layout, layout.lock("other"), namespace)
+    assert namespace.shared is not None
+    shop.retire()
+    with late.lock("order-1") as grant:
+        shop.store.claim("order-1", grant)
+
+
+def test_a_placeholder_does_not_hold_the_floor_back(shop):
+    shop.finish("order-1")
+    for name in ("order-abandoned", "order-stalled"):
+        path = shop.zk.create(f"{shop.namespace}/locks/{name}", PLACEHOLDER)
+    marker = shop.zk.create(marker_path(path, "guid"), ephemeral=True)
+    assert shop.retire(dry_run=True).retired == 1
+    assert shop.zk.exists(marker)
+    assert shop.retire().retired == 1
+    assert not shop.zk.exists(marker)
+    shop.finish("order-stalled")
+
+
+def test_an_unreadable_lock_stops_the_retirement(shop):
+    shop.finish("order-1")
+    shop.zk.create(f"{shop.namespace}/locks/order-secret", acl=[make_acl("world", "anyone", delete=True)])
+    with pytest.raises(zkfence.AccessDenied, match="order-secret"):
+        shop.retire()
+    assert shop.store._floors() == {}
+
+
+def test_a_floor_above_zookeeper_is_diagnosed_and_repaired(shop):
+    namespace_id = shop.finish("order-1").lock.partition("/")[0]
+    floor = shop.store._raise_floor(f"{namespace_id}/order-", Token.of(50, 0), all_upgraded=False)
+    assert shop.retire().floor == floor
+    with pytest.raises(TokenRegressed, match=r"epoch raise --above 50\.0"):
+        shop.finish("order-2")
+    _repair.repair(shop.zk, floor, namespace=shop.namespace)
+    shop.finish("order-2")
+
+
+def test_bad_arguments_change_nothing(shop, tmp_path):
+    with pytest.raises(zkfence.RepairRefused, match="no namespace"):
+        shop.retire()
+    with pytest.raises(zkfence.InvalidName, match="use 'order-'"):
+        shop.retire("order-*")
+    with pytest.raises(TypeError, match="blocking"):
+        zkfence.retire_marks(shop.zk, aio.in_threads(shop.store), "order-")
+    with FileReceiver(tmp_path) as files, pytest.raises(ReceiverError, match="FileReceiver cannot retire marks"):
+        zkfence.retire_marks(shop.zk, files, "order-")
+    assert not shop.zk.exists(shop.namespace)
+
+
+def test_a_gateway_reports_the_floor(shop):
+    stale = shop.finish("order-1")
+    floor = shop.retire().floor
+    with serving(gateway(shop.store)) as url, HttpReceiver(url) as remote, pytest.raises(StaleToken) as caught:
+        remote.claim("order-1", stale)
+    assert (caught.value.mark, caught.value.floor) == (None, floor)
+
+
+def test_a_recorded_history_with_retired_marks_is_valid(shop, tmp_path):
+    with Recorder(tmp_path) as recorder:
+        store = recorder.receiver(shop.store)
+        stale = shop.finish("order-1", store)
+        shop.retire()
+        assert store.mark("order-1") is None
+        with pytest.raises(StaleToken):
+            store.claim("order-1", stale)
+        shop.finish("order-1", store)
+        with pytest.raises(StaleToken):
+            store.claim("order-1", replace(stale, mode=Mode.READ))
+    assert check(read_history(tmp_path)).violations == []
+
+
+def test_the_command_retires_marks(shop, zkfence_ensemble, tmp_path):
+    where = ("--zk", zkfence_ensemble.hosts, "--namespace", shop.namespace)
+    path = str(tmp_path / "shop.db")
+    with SqliteReceiver(path) as store:
+        shop.finish("order-1", store)
+        shop.lock("order-2").acquire().release()
+        assert json.loads(run("retire", path, "order-", "--dry-run", "--json", *where).stdout)["retired"] == 1
+        assert store.mark("order-1") is not None
+        ended = run("sqlite", "retire", path, "order-", *where)
+        assert ended.status == 0, ended.stderr
+        assert "1 retired" in ended.stdout
+        assert "'order-2' holds the floor back and is idle" in ended.stdout
+        assert store.mark("order-1") is None
+    assert "floor     token 2.0" in run("show", path, "order-1").stdout
+    assert run("retire", path, "order-*", *where).status == 2

@@ -1,0 +1,77 @@
+"""``zkfence receiver retire``."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Annotated
+
+import typer
+from rich.console import Console
+
+from zkfence_receivers.words import InvalidName
+
+from .. import _retire
+from .._config import Config
+from ._options import DryRun, Json
+from ._output import Output
+from ._stores import Store
+from ._zookeeper import with_config, zookeeper
+
+LockPrefix = Annotated[
+    str, typer.Argument(metavar="PREFIX", show_default=False, help="Start of the lock names, such as order-.")
+]
+AllUpgraded = Annotated[
+    bool,
+    typer.Option(
+        "--all-upgraded",
+        help="Confirm that every client of the store checks floors. Redis requires it: older ones accept stale writes.",
+    ),
+]
+
+
+@with_config
+def retire(
+    store: Store,
+    lock_prefix: LockPrefix,
+    config: Config,
+    all_upgraded: AllUpgraded = False,
+    dry_run: DryRun = False,
+    as_json: Json = False,
+) -> None:
+    """Delete the marks of finished locks whose names start with PREFIX. Stale writers are still rejected.
+
+    One floor replaces the marks: a resource without a mark rejects every token below it. Marks of resources that have
+    data are kept. It is safe to interrupt, to repeat, and to run while workers are active. It supports PostgreSQL,
+    MySQL, SQLite and Redis.
+
+    Exit status: 0 on success, 1 if it is rejected or fails, 2 for invalid arguments.
+    """
+    try:
+        _retire.check_prefix(lock_prefix)
+    except InvalidName as error:
+        raise typer.BadParameter(str(error)) from error
+    with store.open_to_read() if dry_run else store.open(as_it_is=True) as (receiver, where):
+        receiver._check_retirement(all_upgraded=all_upgraded or dry_run)  # without waiting for ZooKeeper
+        with zookeeper(config) as client, Console(stderr=True).status("listing locks") as status:
+            done = _retire.retire(
+                client,
+                receiver,
+                lock_prefix,
+                all_upgraded=all_upgraded,
+                dry_run=dry_run,
+                on_locks=lambda count, total: status.update(f"reading locks: {count:,} of {total:,}"),
+                on_marks=lambda count: status.update(f"retiring marks: {count:,}"),
+            )
+    output = Output(as_json)
+    output.put(asdict(done) | {"floor": str(done.floor), "dry_run": dry_run})
+    output.tell(f"floor    {done.floor.dotted} for locks that start with {lock_prefix!r}, in {where}")
+    output.tell(f"marks    {done.retired:,} {'can be retired' if dry_run else 'retired'}")
+    if done.oldest_lock is not None:
+        state = (
+            "is in use. If it is never idle, keep its name outside the prefix"
+            if done.oldest_lock_in_use
+            else "is idle. Unless it is temporary, remove it with `zkfence locks tidy`"
+        )
+        output.tell(f"oldest   lock {done.oldest_lock!r} holds the floor back and {state}")
+    if dry_run:
+        output.tell("Dry run. No changes were made.")
