@@ -101,6 +101,7 @@ class Operation:
         if self.action in _JUDGED:  # here, where the line is known, and not when they are needed
             _check_types(completion)
             _token(completion, "mark")
+            _token(completion, "floor")
             int(completion.get("session") or "0", 16)
         self.error = completion.get("error", "")
         if "value" in completion:
@@ -134,7 +135,7 @@ class Operation:
 
 _NONE: Final[dict[str, Any]] = {}
 _OUTCOMES: Final = ("ok", "fail", "info")
-_OF_COMPLETIONS: Final = ("mark", "deadline", "session", "node")
+_OF_COMPLETIONS: Final = ("mark", "floor", "deadline", "session", "node")
 _BARE: Final = 3  # event, time, id
 
 

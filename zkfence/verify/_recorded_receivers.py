@@ -17,8 +17,10 @@ from zkfence_receivers.words import (
     OutcomeUnknown,
     ReceiverError,
     Refused,
+    StaleToken,
     TransactionEnded,
 )
+from zkfence_receivers.words._token import SEQUENCES_PER_EPOCH
 
 from ._history import Invocation, Invoke
 from ._operation import NOTHING
@@ -56,10 +58,10 @@ class _Requests:
             yield answered
 
     @contextmanager
-    def recorded_mark(self, resource: str) -> Iterator[Callable[[Mark | None], None]]:
+    def recorded_mark(self, resource: str) -> Iterator[Callable[..., None]]:
         invocation = self._invoke("mark", resource=self._prefix + resource)
         with _told(invocation):
-            yield lambda mark: invocation.ok(mark=None if mark is None else str(mark.token))
+            yield lambda mark, **more: invocation.ok(mark=None if mark is None else str(mark.token), **more)
 
     def _fields(self, request: Request) -> dict[str, object]:
         stamp = request.stamp
@@ -113,7 +115,8 @@ def _told(invocation: Invocation) -> Iterator[None]:
         invocation.ok()
         raise
     except Refused as error:
-        invocation.fail(type(error).__name__, **({} if error.mark is None else {"mark": str(error.mark.token)}))
+        found = {"mark": error.mark and error.mark.token, "floor": _floor_behind(error)}
+        invocation.fail(type(error).__name__, **{name: str(token) for name, token in found.items() if token})
         raise
     except (OutcomeUnknown, TransactionEnded) as error:
         invocation.info(type(error).__name__)
@@ -124,6 +127,14 @@ def _told(invocation: Invocation) -> Iterator[None]:
     except BaseException as error:
         invocation.info(type(error).__name__)
         raise
+
+
+def _floor_behind(error: Refused) -> int | None:
+    """The floor that may explain a rejection. A mark that is created under one is ``written`` just below it."""
+    if error.mark is None:
+        return error.floor if isinstance(error, StaleToken) else None
+    after = (error.mark.written or 0) + 1
+    return None if after % SEQUENCES_PER_EPOCH else after
 
 
 class RecordedReceiver(Receiver):
@@ -143,7 +154,8 @@ class RecordedReceiver(Receiver):
     def mark(self, resource: str) -> Mark | None:
         with self._requests.recorded_mark(resource) as answered:
             mark = self._receiver.mark(resource)
-            answered(mark)
+            floors = self._receiver._floors() if mark is None else {}
+            answered(mark, **({"floor": str(max(floors.values()))} if floors else {}))
         return mark
 
     def size(self, resource: str) -> int | None:

@@ -44,6 +44,10 @@ def _number(operation: Operation) -> int:
     return operation.token << _OP_BITS | operation.op
 
 
+def _floor(operation: Operation) -> int:
+    return int(operation.fields.get("floor") or 0)
+
+
 class ResourceCheck:
     """All requests of one resource, in the order of time."""
 
@@ -129,7 +133,8 @@ class ResourceCheck:
     def _observed_mark(self, observer: Operation, before: _Known) -> None:
         """A mark that was asked for, or named by a refusal."""
         token = int(observer.fields.get("mark") or 0)
-        if token < before.mark >> _OP_BITS:
+        is_retired = not token and before.mark >> _OP_BITS < _floor(observer)
+        if token < before.mark >> _OP_BITS and not is_retired:
             text = f"the mark was {dotted(token)}, after {_what(before.marked_by)}"
             self._tell(Invariant.MARK_KEPT, text, before.marked_by, observer)
         self._raise_mark(token << _OP_BITS, observer)
@@ -149,6 +154,8 @@ class ResourceCheck:
     def _has_reason(self, request: Operation) -> bool:
         """Whether anything that was sent by now can be the reason for a refusal."""
         if request.error in _STALE:
+            if request.token < _floor(request):
+                return True
             times, highest = self._changed if request.reads or request.action == "read" else self._claimed
             sent = bisect_right(times, request.completed)
             return sent > 0 and request.token < highest[sent - 1]
