@@ -8,10 +8,12 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from zkfence._core import _operations as core
+from zkfence._core._floor import find_floor
 from zkfence._core._layout import dump, load_identity, parse_node_name
 from zkfence._core._repair import list_locks
 from zkfence._core._tidy import remove_idle
-from zkfence._errors import NamespaceDamaged
+from zkfence._errors import NamespaceDamaged, RepairRefused
+from zkfence_receivers.words import Token
 
 from .task import Steps, Task
 from .worker import LAYOUT
@@ -128,7 +130,7 @@ class Faults:
         kept[contenders[-1]] = before[contenders[-1]]._replace(data=dump(guid="other"), ephemeralOwner=owner)
         for path, entry in kept.items():
             children = tuple(name for name in entry.children if f"{path.rstrip('/')}/{name}" in kept)
-            draft.tree[path] = entry._replace(czxid=zxid, pzxid=zxid, children=children)
+            draft.tree[path] = entry._replace(czxid=zxid, pzxid=zxid, children=children, is_container=False)
         leader.commit(draft)
         world.follow()
         world.timeline.after(20.0, world.close, owner)
@@ -154,6 +156,22 @@ class Faults:
         with suppress(core.SessionLost, NamespaceDamaged):
             locks = yield from list_locks(LAYOUT)
             yield from remove_idle(LAYOUT, locks, self._world.leader.zxid)
+
+    def retire(self, task: Task) -> None:
+        """Somebody retires marks, over the connection of this worker. Several runs may overlap."""
+        retirer = Task(task.client, "retirer")
+        retirer.steps = self._retiring(self._chance.choice(("", "a")))
+        retirer.wake()
+
+    def _retiring(self, names: str) -> Steps:
+        store = self._world.store
+        with suppress(core.SessionLost, NamespaceDamaged, RepairRefused):
+            found = yield from find_floor(LAYOUT, names, lambda done, total: None)
+            prefix, floor = f"{found.namespace_id}/{names}", Token.of(found.epoch, 0)
+            yield core.Backoff(0)
+            store.raise_floor(prefix, floor)
+            while self._chance.happens(0.9) and store.retire_one(prefix, floor):  # it may be interrupted
+                yield core.Backoff(0)
 
     def _delete(self, paths: list[str]) -> None:
         if paths:

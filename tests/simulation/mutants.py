@@ -14,9 +14,21 @@ from contextlib import contextmanager
 from types import CodeType
 from typing import Any, Final, NamedTuple
 
-from zkfence._core import _acquire, _attempt, _cache, _downgrade, _epochs, _queue, _release, _shared_epoch
+from zkfence._core import (
+    _acquire,
+    _attempt,
+    _cache,
+    _downgrade,
+    _epochs,
+    _first_contender,
+    _floor,
+    _queue,
+    _release,
+    _shared_epoch,
+)
 from zkfence_receivers.words import _admit, _numbering
 
+from .faults import Faults
 from .store import Store
 from .worker import Worker
 
@@ -248,14 +260,14 @@ MUTANTS: Final = (
     ),
     Mutant(
         "shared epoch: deletions are ignored",
-        {_shared_epoch.reserve_name: {"deletions(locks) == shared.deletions and ": ""}},
+        {_shared_epoch.reserve_name: {" or deletions(locks) != shared.deletions": ""}},
     ),
     Mutant(
         "shared epoch: deletions are counted too early",
         {
             _shared_epoch.reserve_name: {
-                "placeholder, Exists(attempt.layout.locks)": "Exists(attempt.layout.locks), placeholder",
-                "created, locks =": "locks, created =",
+                "placeholder, Exists(layout.locks)": "Exists(layout.locks), placeholder",
+                "created, locks, node =": "locks, created, node =",
             }
         },
     ),
@@ -270,10 +282,26 @@ MUTANTS: Final = (
     ),
     Mutant(
         "shared epoch: it is not issued",
+        {_shared_epoch._issue: {"str(epoch).encode()": "node.data", "if is_issued else None": ""}},
+    ),
+    Mutant(
+        "shared epoch: it is renewed from a read before the placeholder",
         {
-            _shared_epoch.share_epoch: {"str(epoch).encode()": "node.data"},
-            _epochs.find_epoch: {" and shared.epoch <= issued": ""},
+            _shared_epoch.reserve_name: {
+                "placeholder, Exists(layout.locks), Get(layout.epoch)": (
+                    "Get(layout.epoch), placeholder, Exists(layout.locks)"
+                ),
+                "created, locks, node =": "node, created, locks =",
+            }
         },
+    ),
+    Mutant(
+        "temporary: the counter path is created without a contender",
+        {_epochs._open_counter: {"attempt.temporary and not attempt.path": "False"}},
+    ),
+    Mutant(
+        "temporary: a lost opening is taken for a failed one",
+        {_first_contender.open_as_first: {"isinstance(failure, ConnectionLost | None)": "False"}},
     ),
     Mutant(
         "shared epoch: a repair is ignored",
@@ -295,8 +323,46 @@ MUTANTS: Final = (
         "shared epoch: a recreated lock is opened",
         {
             _shared_epoch.opening: {"Delete(attempt.marker),": ""},
-            _acquire.Acquisition._open: {'attempt.marker = ""': "yield from remove_marker(attempt)"},
+            _first_contender.open_as_first: {'attempt.marker = ""': "yield from remove_marker(attempt)"},
         },
+    ),
+    Mutant(
+        "floor: a mark is deleted before the floor is raised",
+        {
+            Faults._retiring: {
+                "yield core.Backoff(0)\n        store.raise_floor": (
+                    "store.retire_one(prefix, floor); yield core.Backoff(6); store.raise_floor"
+                )
+            }
+        },
+    ),
+    Mutant(
+        "floor: it is not checked",
+        {_admit._admit_unmarked: {"stamp.token < floor": "False"}},
+    ),
+    Mutant(
+        "floor: a recreated mark readmits stale readers",
+        {_admit._admit_unmarked: {"written=Token(floor - 1)": "written=None"}},
+    ),
+    Mutant(
+        "floor: cached shared epochs are ignored",
+        {_floor.find_floor: {"yield from _end_shared_epochs(layout)": "pass"}},
+    ),
+    Mutant(
+        "floor: placeholders are ignored",
+        {_floor.find_floor: {"yield from _cancel_opening(lock, children)": "()"}},
+    ),
+    Mutant(
+        "floor: an opening that was faster is ignored",
+        {_floor._cancel_opening: {"return _children(listing)": "return ()"}},
+    ),
+    Mutant(
+        "floor: older counter paths are ignored",
+        {_floor.find_floor: {"for epoch in epochs_in(children):": "for epoch in epochs_in(children)[-1:]:"}},
+    ),
+    Mutant(
+        "floor: it is above the next epoch",
+        {_floor.find_floor: {".data) + 1,": ".data) + 2,"}},
     ),
     Mutant(
         "tokens are compared as floats",

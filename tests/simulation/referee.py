@@ -18,6 +18,7 @@ from zkfence._core._layout import (
     epochs_in,
     load_identity,
     load_namespace_id,
+    parse_node_name,
 )
 from zkfence._core._queue import Granted
 from zkfence_receivers._receiver import Request
@@ -68,11 +69,14 @@ class Referee:
         self._leader = leader
         self._ceiling = ceiling
         self.holdings: list[Holding] = []
-        self.grants = self.downgrades = self.zombies = self.refusals = self.changes = 0
+        self.grants = self.downgrades = self.zombies = self.refusals = self.changes = self.retirements = 0
         self._issued: defaultdict[int, int] = defaultdict(int)  # by the creation id of /epoch
         self._tokens: set[tuple[str, str, Token]] = set()
         self._highest: defaultdict[tuple[str, str, str], int] = defaultdict(int)  # by prefix, of those that lived
         self._claimed: defaultdict[str, int] = defaultdict(int)  # the highest token that a store has accepted
+        self._written: defaultdict[str, int] = defaultdict(int)
+        self._retired: dict[str, Token] = {}  # the token of each resource's last retired mark
+        self._floors: list[tuple[str, Token]] = []
         self._acknowledged: defaultdict[str, set[bytes]] = defaultdict(set)
         self._sent: set[bytes] = set()
         self._reads: defaultdict[str, set[bytes]] = defaultdict(set)
@@ -139,7 +143,25 @@ class Referee:
             if excludes and all(self._is_live(*node) for node in other_holding.nodes):
                 raise Violation("one holds at a time", f"{worker} and {other_holding.worker} hold")
         self.holdings.append(holding)
+        self._check_floors()
         return holding
+
+    def floor_raised(self, prefix: str, floor: Token) -> None:
+        self._floors.append((prefix, floor))
+        self._check_floors()
+
+    def _check_floors(self) -> None:
+        for holding in self._live_holdings():
+            granted = holding.granted
+            for prefix, floor in self._floors:
+                if f"{granted.namespace_id}/{granted.attempt.lock_name}".startswith(prefix) and granted.token < floor:
+                    raise Violation(
+                        "no valid grant is rejected",
+                        f"{holding.worker} holds with {granted.token.dotted}, below the floor {floor.dotted}",
+                    )
+
+    def _live_holdings(self) -> list[Holding]:
+        return [holding for holding in self.holdings if all(self._is_live(*node) for node in holding.nodes)]
 
     def _check_turn(self, worker: str, attempt: Attempt) -> None:
         """The node was there, with nobody in front, at one moment at least."""
@@ -190,12 +212,19 @@ class Referee:
         left = [path for path, entry in self._leader.tree.items() if entry.ephemeralOwner]
         if left:
             raise Violation("nothing stays behind", ", ".join(left))
+        for path, entry in self._leader.tree.items():
+            if entry.is_container and not entry.cversion and not self._is_rollover(entry.czxid):
+                raise Violation("a temporary lock is removed", f"{path} has never had a child")
+
+    def _is_rollover(self, zxid: int) -> bool:
+        """This transaction deleted a closing node, so it could not create the next counter path's first contender."""
+        return any(parse_node_name(path.rpartition("/")[2]) for path in self._leader.changes[zxid])
 
     # --- the receiver -------------------------------------------------------------------------------------------
 
     def check_mark(self, resource: str, mark: Mark | None, data: bytes | None) -> None:
         """After every step of the store, a restart too."""
-        token = 0 if mark is None else mark.token
+        token = self._retired.get(resource, 0) if mark is None else mark.token
         if token < self._claimed[resource]:
             raise Violation("a mark never falls", f"{resource} has {token}, {self._claimed[resource]} was acknowledged")
         if mark is not None and mark.op:
@@ -204,11 +233,18 @@ class Referee:
             if mark.digest not in [digest_of(action, payload) for action, payload in possible]:
                 raise Violation("an op is recorded with its data", f"{resource} has op {mark.op} without it")
 
+    def retired(self, resource: str, mark: Mark) -> None:
+        """The rules for requests stay the same: whatever the mark would have rejected, something else must."""
+        self.retirements += 1
+        self._retired[resource] = mark.token
+
     def accepted(self, request: Request, data: bytes | None) -> None:
         """The store has carried out this request, and has this data now."""
         resource, token, action = request.resource, request.stamp.token, request.action
         if request.claimed and token > self._claimed[resource]:
             raise Violation("a forgotten claim is noticed", f"{action} by {token.dotted}, and {resource} knows nothing")
+        if token < self._written[resource]:
+            raise Violation("a stale request is rejected", f"{action} by {token.dotted} after a newer write")
         if action is Action.READ:
             return
         if token < self._claimed[resource] and request.stamp.op is not None:
@@ -219,6 +255,7 @@ class Referee:
         self._claimed[resource] = max(self._claimed[resource], token)
         if action not in CLAIMS:
             self.changes += 1
+            self._written[resource] = token
             self._check_list(resource, data or b"")
 
     def _check_list(self, resource: str, data: bytes) -> None:
@@ -232,6 +269,7 @@ class Referee:
     def restored(self, disk: Mapping[str, Kept]) -> None:
         """The store is as it was at an earlier moment, and the rules count from there."""
         self._claimed.clear()
+        self._written.clear()
         self._excused = set(self._sent)
         for resource, kept in disk.items():
             self._claimed[resource] = 0 if kept.mark is None else kept.mark.token
@@ -255,6 +293,9 @@ class Referee:
         if isinstance(error, WrongNamespace):
             return
         if isinstance(error, StaleToken) and self._claimed[request.resource] > stamp.token:
+            return
+        is_valid = any(each.granted.attempt.guid == stamp.holder for each in self._live_holdings())
+        if isinstance(error, StaleToken) and error.floor is not None and not is_valid:
             return
         if isinstance(error, MarkCorrupt) and request.claimed and self._claimed[request.resource] < stamp.token:
             return

@@ -146,6 +146,8 @@ CONFIGURATIONS: Final = (
         rounds=2,
     ),
     _small("handoffs", 1, ["interrupt", "expire", "touch_contender"], workers=4, legacy=1, downgrades=1.0),
+    _small("temporary locks", 2, rounds=2, temporary=1.0),
+    _small("temporary locks in shared epochs", 1, ["cut", "interrupt"], rounds=2, shares=True, temporary=1.0),
     _small("somebody tidies", 2, ["tidy"], rounds=2),
     _small("a store", 2, uses_store=True, first_epoch=2**28),
     _small("a store that fails", 2, ["restart_store", "break_store"], uses_store=True),

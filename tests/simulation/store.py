@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from zkfence_receivers._receiver import Reply, Request
-from zkfence_receivers.words import Action, Decision, Mark, MarkCorrupt, Refused, Verdict
+from zkfence_receivers.words import Action, Decision, Mark, MarkCorrupt, Refused, Token, Verdict
+from zkfence_receivers.words._admit import floor_of
 
 from .task import Ask
 
@@ -49,6 +50,7 @@ class Store:
         self._disk: dict[str, Kept] = {}
         self._marks: dict[str, Mark | None] = {}  # what a running server goes by
         self._past: list[tuple[str, Kept]] = []  # every change of the disk
+        self._floors: dict[str, Token] = {}  # durable
         self.broken = 0  # so many of the next changes fail
 
     def data(self, resource: str) -> bytes | None:
@@ -68,8 +70,11 @@ class Store:
     def _arrive(self, letter: Letter) -> None:
         request = letter.request
         kept = self._disk.get(request.resource, Kept())
+        # Where marks are retired, the data is in the user's own tables, which outlive them.
+        data_present = kept.data is not None and not self._world.weather.retires
+        floor = floor_of(self._floors, request.stamp.lock)
         try:
-            decision = request.judge(self._marks.get(request.resource), data_present=kept.data is not None)
+            decision = request.judge(self._marks.get(request.resource), data_present=data_present, floor=floor)
         except (Refused, MarkCorrupt) as error:
             self._reply(letter, error)
             return
@@ -110,6 +115,21 @@ class Store:
         self._marks[resource] = mark
         self._disk[resource] = Kept(mark, data)
         self._past.append((resource, self._disk[resource]))
+
+    def raise_floor(self, prefix: str, floor: Token) -> None:
+        self._floors[prefix] = max(floor, self._floors.get(prefix, floor))
+        self._world.referee.floor_raised(prefix, floor)
+
+    def retire_one(self, prefix: str, floor: Token) -> bool:
+        """Delete one mark below the floor. Returns whether there was one."""
+        for resource, mark in self._marks.items():
+            if mark is not None and mark.lock.startswith(prefix) and mark.token < floor:
+                if self._world.trace is not None:
+                    self._world.tell(f"the store retires the mark of {resource}, below {floor.dotted}")
+                self._keep(resource, None, self.data(resource))
+                self._world.referee.retired(resource, mark)
+                return True
+        return False
 
     def check(self, resource: str) -> None:
         self._world.referee.check_mark(resource, self._marks.get(resource), self.data(resource))

@@ -71,11 +71,15 @@ class Weather:
     legacy: int = 0  # so many clients open locks, contend and downgrade as earlier releases do
     shares: bool = False  # the others open locks in shared epochs from the start
     names: str = ""  # each acquisition picks one of these locks
+    temporary: float = 0.0  # how many acquisitions create containers; none of the legacy clients' do
+    retires: bool = False  # the store's marks can be retired
 
 
-def draw(random: Random) -> Weather:
-    """Most seeds have a theme, the others whatever comes."""
+def draw(random: Random, seed: int) -> Weather:
+    """Most seeds have a theme, the others whatever comes. Every sixth is about retiring marks."""
     weather = _anything(random)
+    if seed % 6 == 5:
+        return replace(weather, retires=True, **random.choice((_floors, _retired))(random))
     themes = (
         _rolls,
         _pairs,
@@ -334,6 +338,48 @@ def _overtaken(random: Random) -> dict[str, Any]:
         "split": 1.0,
         "hesitation": 0.0,
         "faults": [Fault("delete_lock", "grant", 1, 0)],
+    }
+
+
+def _floors(random: Random) -> dict[str, Any]:
+    """Floors are computed again and again, while clients of very different speeds open, roll and lose locks."""
+    moments = ("multi", random.choice((*_REQUESTS, "grant", "step")))
+    return {
+        "clients": 3,
+        "workers": 3,
+        "rounds": 2,
+        "shares": random.choice((True, True, False)),
+        "names": random.choice(("a", "ab")),
+        "uses_store": False,
+        "links": [(random.choice((0.1, 1.0, 10.0)), random.choice((0.0, 0.0, 10.0))) for _ in range(3)],
+        "faults": [
+            *_faults(random, ["retire"], moments, 6, 8),
+            *_faults(random, ("tidy", "freeze", random.choice(FAULTS)), moments, random.choice((0, 2, 4)), 8),
+        ],
+    }
+
+
+def _retired(random: Random) -> dict[str, Any]:
+    """Holders wake up after their locks and marks are gone.
+
+    The namespace stays: a retired resource accepts another one, whose tokens cannot be compared.
+    """
+    trouble = random.choice((*_STILL, *_APART, *_STORE, "delete_lock", "repair_namespace"))
+    return {
+        "clients": 3,
+        "workers": 3,
+        "rounds": 3,
+        "locks": 1,
+        "kinds": random.choice(([EXCLUSIVE], [EXCLUSIVE, READ], [READ, EXCLUSIVE, READ], [semaphore(2)])),
+        "waits": random.choice((0.0, 0.5, 1.0)),
+        "uses_store": True,
+        "is_deaf": True,
+        "links": [(random.choice((0.1, 1.0)), 0.0)] * 3,
+        "faults": [
+            *_faults(random, ("oversleep", "oversleep", trouble), (*_USE, "grant"), 4, 6),
+            *_faults(random, ("tidy", "delete_lock"), ("delete", "write"), 8, 6),
+            *_faults(random, ["retire"], ("delete", "multi", "write"), 10, 8),
+        ],
     }
 
 

@@ -97,6 +97,8 @@ class Worker:
     def _acquisition(self, attempt: Attempt, *, wait: bool) -> Acquisition:
         world = self._world
         attempt.may_write = lambda: not self._client.is_legacy
+        if world.weather.temporary and not self._client.is_legacy:
+            attempt.temporary = world.chance.happens(world.weather.temporary)
         return Acquisition(attempt, self._client, fresh_id=world.fresh_id, wait=wait, ceiling=world.weather.ceiling)
 
     def _until_interrupted(self, steps: Steps) -> Steps:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 
 from zkfence._core import _operations as core
 from zkfence._core import _queue
@@ -35,6 +36,7 @@ class World:
         self.referee = Referee(self.leader, self.weather.ceiling)
         self.store = Store(self)
         self.patient: list[Task] = []
+        self._doomed: set[str] = set()  # containers that the server has selected for removal
         self._sessions = 100
         self._ids = 0
         self._faults = Faults(self)
@@ -80,6 +82,7 @@ class World:
             "zombies at birth": referee.zombies,
             "changes by the store": referee.changes,
             "refusals": referee.refusals,
+            "retired marks": referee.retirements,
             "faults": self._faults.count,
         }
 
@@ -97,6 +100,18 @@ class World:
         self.referee.check_epoch()
         for client in self.clients:
             client.follow()
+        if self.weather.temporary:
+            for path in self.leader.empty_containers():
+                if path not in self._doomed:
+                    self._doomed.add(path)
+                    self.timeline.after(self.chance.span((0.0, 1.0, 10.0, 100.0)), self._remove_container, path)
+
+    def _remove_container(self, path: str) -> None:
+        self._doomed.remove(path)
+        self.leader.remove_container(path)
+        if self.trace is not None:
+            self.tell(f"zxid {self.leader.zxid}: the server removes {path} if it is empty")
+        self.follow()
 
     def write_late(self, session_id: int) -> None:
         operation = self.leader.write_late(session_id)
@@ -170,7 +185,10 @@ class World:
 def seeded(seed: int, *, is_traced: bool = False) -> World:
     """The world of a seed, which replays exactly."""
     chance = Chance(seed)
-    return World(chance, draw(chance), is_traced=is_traced)
+    weather = draw(chance, seed)
+    if seed % 5 == 4:
+        weather = replace(weather, temporary=chance.choice((1.0, 1.0, 0.5)))
+    return World(chance, weather, is_traced=is_traced)
 
 
 @contextmanager
