@@ -42,10 +42,14 @@ class VersionedReceiver(Receiver):
         """Remove expired versions and what earlier holders left uncommitted. Returns the number of versions removed.
 
         Writers do this automatically; call it for resources that are no longer written. It needs no lock and is safe
-        at any time, except during `Receiver.reset_mark`. Raises `StoreFailed` if a deletion fails.
+        at any time, except during `Receiver.reset_mark`. If a deletion fails, it removes the other versions and then
+        raises `StoreFailed`.
         """
-        versions = self._versions(check_name(resource, "resource"), staged=True, bounded=False)
-        return versions.sweep(time.time() - self._retention)
+        return self._versions(check_name(resource, "resource"), staged=True).sweep(time.time(), self._retention)
+
+    def _sweep_stored(self, stored_name: str) -> int:
+        """`sweep` for one of `_stored_names`."""
+        return self._versions_at(stored_name).sweep(time.time(), self._retention)
 
     def perform(self, request: Request) -> Reply:
         reply = self._perform_single(request)
@@ -54,7 +58,7 @@ class VersionedReceiver(Receiver):
                 self._sweep_if_due(request.resource, None)
         elif request.action is Action.DELETE and not reply.duplicate:  # deleted data must not survive in old versions
             try:
-                self._versions(request.resource, staged=False, bounded=False).sweep(time.time())
+                self._versions(request.resource, staged=False).sweep(time.time(), 0)
             except ReceiverError as error:
                 warnings.warn(f"old versions of deleted data remain: {error}", RuntimeWarning, stacklevel=5)
         return reply
@@ -75,8 +79,15 @@ class VersionedReceiver(Receiver):
     def _open_current(self, request: Request) -> IO[bytes] | None: ...
 
     @abstractmethod
-    def _versions(self, resource: str, *, staged: bool, bounded: bool) -> Versions:
-        """``staged``: include what only streams and datasets leave behind. ``bounded``: the oldest ones suffice."""
+    def _versions(self, resource: str, *, staged: bool) -> Versions:
+        """``staged``: the caller may use streams or datasets, which need more permissions to clean up."""
+
+    @abstractmethod
+    def _stored_names(self) -> list[str]:
+        """The encoded names of all resources that may have versions. A long name cannot be decoded."""
+
+    @abstractmethod
+    def _versions_at(self, stored_name: str) -> Versions: ...
 
     @property
     def _can_stream(self) -> bool:
@@ -117,8 +128,11 @@ class VersionedReceiver(Receiver):
     def _try_sweep(self, resource: str, *, staged: bool) -> bool:
         """Returns whether there may be a backlog. A failure must not make a committed write look failed."""
         try:
-            versions = self._versions(resource, staged=staged, bounded=True)
-            return versions.sweep(time.time() - self._retention) > 0 and versions.is_truncated
+            versions, now = self._versions(resource, staged=staged), time.time()
+            if not versions.is_due(now, self._retention):
+                return False
+            versions.sweep(now, self._retention, bounded=True)
+            return versions.has_backlog
         except ReceiverError as error:
             _log.warning("could not remove old versions: %s", error)
             return False

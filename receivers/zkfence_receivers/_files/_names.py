@@ -19,7 +19,7 @@ class Names:
     """The names of one resource's files. ``data`` lies in the root, all others in our own folder.
 
     No two resources share a name, on any file system that tells upper from lower case: the encoding is reversible,
-    each file has exactly one of six suffixes, and "+" is only found where a name was too long and ends in its hash.
+    each file has exactly one of seven suffixes, and "+" is only found where a name was too long and ends in its hash.
     No stem starts with a dot, except the hash that replaces it in ``plain``.
     """
 
@@ -34,6 +34,10 @@ class Names:
     @property
     def is_encoded(self) -> bool:
         return self.plain.startswith(".")
+
+    @property
+    def swept(self) -> str:
+        return f"{self.data}.swept"
 
     @classmethod
     @lru_cache(maxsize=1024)

@@ -45,7 +45,7 @@ from ._recovery import FILES, current_state, kind_of, state_of
 from ._resource import Data, ResourceFiles, ResourceState
 from ._root import Root
 from ._staged import FileDataset, FileStream
-from ._versions import FileVersions, open_version, pin, pin_name, versions_path
+from ._versions import FileVersions, open_version, pin, pin_name, resource_at, stems_with_versions, versions_path
 
 T = TypeVar("T")
 
@@ -264,7 +264,13 @@ class FileReceiver(VersionedReceiver):
     def _stage_dataset(self, resource: str, stamp: Stamp) -> FileDataset:
         return FileDataset(self._root, resource, stamp)
 
-    def _versions(self, resource: str, *, staged: bool, bounded: bool) -> FileVersions:
+    def _stored_names(self) -> list[str]:
+        return stems_with_versions(self._root)
+
+    def _versions_at(self, stored_name: str) -> FileVersions:
+        return self._versions(resource_at(self._root, stored_name), staged=True)
+
+    def _versions(self, resource: str, *, staged: bool) -> FileVersions:
         def current(files: ResourceState) -> tuple[Mark | None, str]:
             names = Names.of(resource)
             if isinstance(files, DatasetFiles):

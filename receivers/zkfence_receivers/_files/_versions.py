@@ -17,6 +17,7 @@ direction: delta-rs resolves it, and 0.2.0 would remove it before the version's 
 from __future__ import annotations
 
 import io
+import json
 import os
 import shutil
 from collections.abc import Callable
@@ -26,7 +27,7 @@ from typing import IO, Final
 
 from .._snapshot import Snapshot
 from .._sweep import Versions, version_removed
-from ..words import Mark, StoreFailed, Token
+from ..words import Mark, MarkCorrupt, StoreFailed, Token, decode_component
 from ._directory import directory_mode
 from ._errors import translated
 from ._names import Names
@@ -110,32 +111,59 @@ def remove_all(resource: str, paths: list[Path]) -> None:
         raise StoreFailed(resource, f"{resource!r}: could not delete {', '.join(failures[:3])}")
 
 
+def stems_with_versions(root: Root) -> list[str]:
+    with translated(""):
+        root.check_place("")
+        return [path.stem for path in Path(root.ours.path).iterdir() if path.suffix == ".versions"]
+
+
+def resource_at(root: Root, stem: str) -> str:
+    """A name that ends in a hash is stored in full only in its mark file."""
+    try:
+        with translated(stem):
+            if "+" not in stem:
+                return decode_component(stem)
+            record = root.ours.read(Names.with_stem(stem).mark) or b""
+            return str(json.loads(record.partition(b"\n")[0])["resource"])
+    except (ValueError, TypeError, KeyError) as error:
+        raise MarkCorrupt(stem, f"cannot determine which resource owns {root.ours.path}/{stem}.versions") from error
+
+
 class FileVersions(Versions):
     def __init__(self, root: Root, resource: str, current: Callable[[], tuple[Mark | None, str]]) -> None:
-        self._path = versions_path(root, resource)
-        self._directories = plain_path(root, resource), self._path  # in the order of removal
         self._resource = resource
+        self._ours = root.ours
+        self._path = versions_path(root, resource)
         self._current = current
-
-    def names(self) -> list[str]:
-        with translated(self._resource):
-            return list({path.name for directory in self._existing() for path in directory.iterdir()})
-
-    def _existing(self) -> list[Path]:
-        with translated(self._resource):
-            return [path for path in self._directories if path.is_dir() and not path.is_symlink()]
-
-    def published(self) -> dict[str, float]:
-        times = {}
-        for name in self.names():
-            if name.startswith(_PIN) or not name.endswith((STAGE, SEALED)):
-                with translated(self._resource), suppress(FileNotFoundError):
-                    times[name] = (self._path / name).lstat().st_ctime
-        return times
+        with translated(resource):
+            in_order_of_removal = plain_path(root, resource), self._path
+            self._directories = [path for path in in_order_of_removal if path.is_dir() and not path.is_symlink()]
 
     def current(self) -> tuple[Mark | None, str]:
-        return self._current()
+        return self._current() if self._directories else (None, "")  # most plain files have none: spare the lock
 
-    def remove(self, names: list[str]) -> int:
-        remove_all(self._resource, [directory / name for directory in self._existing() for name in names])
+    def find(self) -> dict[str, float | None]:
+        with translated(self._resource):
+            found: dict[str, float | None] = {path.name: None for each in self._directories for path in each.iterdir()}
+            for name in found:
+                if name.startswith(_PIN) or not name.endswith((STAGE, SEALED)):
+                    with suppress(FileNotFoundError):
+                        found[name] = (self._path / name).lstat().st_ctime
+        return found
+
+    def remove(self, names: list[str], *, bounded: bool) -> int:
+        del bounded
+        remove_all(self._resource, [directory / name for directory in self._directories for name in names])
         return len(names)
+
+    def last_sweep(self) -> bytes | None:
+        with translated(self._resource):
+            record = self._ours.read(Names.of(self._resource).swept)
+            if record is None:
+                return None
+            disk = shutil.disk_usage(self._ours.path)
+        return None if disk.free < disk.total / 50 else record  # a crashed holder's stage may have filled it
+
+    def record_sweep(self, record: bytes) -> None:
+        with translated(self._resource):
+            self._ours.create(Names.of(self._resource).swept, record)

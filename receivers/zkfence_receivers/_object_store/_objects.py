@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, ClassVar, Final, Self, TypeVar
 
@@ -62,6 +63,9 @@ class Objects(ABC):
     no_etag: str
     """In the form of an ETag, and no object has it."""
 
+    keeps_directory_markers = False
+    """Whether the client lists objects whose keys end in a slash, but cannot delete them."""
+
     def __init__(self, backoff: Backoff) -> None:
         self.backoff = backoff
         self._answers = True
@@ -100,7 +104,7 @@ class Objects(ABC):
 
     @abstractmethod
     def entries(self, prefix: str) -> Iterator[tuple[str, Entry]]:
-        """The objects under ``prefix``, which ends with a slash, in key order. Pages are fetched on demand."""
+        """The objects under ``prefix``, which ends with a slash, in any order. Pages are fetched on demand."""
 
     @abstractmethod
     def children(self, prefix: str) -> list[str]:
@@ -126,16 +130,13 @@ class Objects(ABC):
         """Abort one of `uploads`."""
         raise NotImplementedError
 
-    def delete_all(self, keys: list[str]) -> None:
+    def delete_batches(self, keys: list[str]) -> Iterator[str]:
+        """Yields the keys that still need a `delete`, which also reports why a batch failed."""
         for start in range(0, len(keys), 1000):
             left = keys[start : start + 1000]
-            try:
+            with suppress(Failed):  # not every store has batches
                 left = self._delete_batch(left) if len(left) > 1 else left
-            except Failed as failed:  # not every store has batches
-                if failed.kind is Kind.TROUBLE:
-                    raise
-            for key in left:
-                self.delete(key)
+            yield from left
 
     @abstractmethod
     def _create_body(self, key: str, data: bytes) -> None:

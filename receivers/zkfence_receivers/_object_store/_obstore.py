@@ -38,6 +38,7 @@ _KINDS: Final[dict[type[Exception], Kind]] = {
 }
 # obstore tells these things in its texts only. Where a new one has other texts, more failures are held to be unclear.
 _STATUS: Final = re.compile(r"status code: ([0-9]{3})")
+_BATCH_STATUS: Final = re.compile(r"Generic MicrosoftAzure error: Bulk delete request failed .* \(code: ([0-9]{3})\)$")
 _SENT_ONCE: Final = re.compile(r"^\s*retries: 0,$", re.MULTILINE)
 _NO_BUCKET: Final = ("<Code>ContainerNotFound<", "<Code>NoSuchBucket<")
 _DETAILS: Final = "\n\nDebug source:"
@@ -54,6 +55,7 @@ class ObstoreObjects(Objects):
         # Google has conditions on an object's generation only, a number that rises with each write.
         self._condition: Literal["version", "e_tag"] = "version" if isinstance(store, GCSStore) else "e_tag"
         self.no_etag = "1" if isinstance(store, GCSStore) else '"0x0"'
+        self.keeps_directory_markers = isinstance(store, GCSStore)  # obstore strips a key's trailing slash
 
     def hasty(self) -> ObstoreObjects:
         return ObstoreObjects(self._store, Backoff(0))
@@ -114,7 +116,7 @@ class ObstoreObjects(Objects):
     def children(self, prefix: str) -> list[str]:
         listed = self._ask(lambda: obstore.list_with_delimiter(self._store, prefix))
         keys = [*listed["common_prefixes"], *(found["path"] for found in listed["objects"])]
-        return [key.removeprefix(prefix) for key in keys]
+        return [key[len(prefix) :] for key in keys]  # empty for the directory's own marker
 
     def url(self, key: str) -> str:
         store = self._store
@@ -144,7 +146,7 @@ class ObstoreObjects(Objects):
         # Only an HTTP error has a status and a response body. Its text starts with the key, which can contain anything.
         _, is_http, response = text.partition(_DETAILS)[0].rpartition("Server returned non-2xx ")
         response = response if is_http and not isinstance(self._store, MemoryStore) else ""
-        found = _STATUS.match(response)
+        found = _STATUS.match(response) or _BATCH_STATUS.match(text.partition(_DETAILS)[0])
         status = int(found[1]) if found else 0
         kind = next((kind for raised, kind in _KINDS.items() if isinstance(error, raised)), kind_of(status))
         code = type(error).__name__

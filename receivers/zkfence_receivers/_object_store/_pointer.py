@@ -8,6 +8,7 @@ import json
 import secrets
 from dataclasses import dataclass
 from typing import Final, Self
+from urllib.parse import unquote
 
 from .._sweep import VERSION, new_version
 from ..words import InvalidName, Mark, MarkCorrupt, Stamp, Token, encode_component
@@ -143,13 +144,23 @@ class Keys:
     resets: str
     replaced: str
     datasets: str
+    swept: str
 
     @classmethod
     def of(cls, prefix: str, resource: str) -> Self:
-        component = _component(resource)
+        return cls._of(prefix, resource, _component(resource))
+
+    @classmethod
+    def at(cls, prefix: str, component: str) -> Self:
+        """From the encoded name alone. For a long name, only the keys under ``.zkfence/`` are right."""
+        return cls._of(prefix, unquote(component), component)
+
+    @classmethod
+    def _of(cls, prefix: str, resource: str, component: str) -> Self:
         ours = f"{prefix}/.zkfence/{component}/"
         # Tools disagree on whether to decode percent signs in a URL, so a dataset's path has none.
-        in_urls = component if component == resource else f".{hashlib.sha256(resource.encode()).hexdigest()}"
+        digest = component.partition("!")[2] or hashlib.sha256(resource.encode()).hexdigest()
+        in_urls = f".{digest}" if "%" in component or "!" in component else component
         return cls(
             plain=f"{prefix}/{component}",
             unencoded=f"{prefix}/{resource}",
@@ -159,6 +170,7 @@ class Keys:
             resets=f"{ours}reset/",
             replaced=f"{ours}replaced/",
             datasets=f"{prefix}/.zkfence/{in_urls}/data/",
+            swept=f"{ours}swept.json",
         )
 
     def new_body(self, stamp: Stamp) -> str:

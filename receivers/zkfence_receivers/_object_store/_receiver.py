@@ -6,6 +6,7 @@ import threading
 import warnings
 from abc import abstractmethod
 from typing import IO, Literal
+from urllib.parse import unquote
 
 from .._durations import Duration, seconds
 from .._manifest import dataset_snapshot
@@ -31,8 +32,8 @@ from ._pointer import Body, Keys, Pointer, check_prefix
 from ._probe import Unfit, probe
 from ._reader import open_object
 from ._resource import Change, StoredResource
-from ._staged import ObjectDataset, ObjectStream, list_files
-from ._versions import ObjectVersions
+from ._staged import ObjectDataset, ObjectStream
+from ._versions import ObjectVersions, list_files
 
 Durability = Literal["verified", "unverified", "asserted"]
 
@@ -159,8 +160,17 @@ class BucketReceiver(VersionedReceiver):
     def _stage_dataset(self, resource: str, stamp: Stamp) -> ObjectDataset:
         return ObjectDataset(self._connect, self._keys(resource), resource, stamp)
 
-    def _versions(self, resource: str, *, staged: bool, bounded: bool) -> ObjectVersions:
-        return ObjectVersions(self._connect(), self._keys(resource), resource, staged=staged, bounded=bounded)
+    def _versions(self, resource: str, *, staged: bool) -> ObjectVersions:
+        return ObjectVersions(self._connect(), self._keys(resource), resource, staged=staged)
+
+    def _stored_names(self) -> list[str]:
+        with translated(""):
+            names = self._connect().children(f"{self._prefix}/.zkfence/")
+        return [name for name in set(names) if name and not name.startswith(".")]
+
+    def _versions_at(self, stored_name: str) -> ObjectVersions:
+        keys = Keys.at(self._prefix, stored_name)
+        return ObjectVersions(self._connect(), keys, unquote(stored_name), staged=True)
 
     @abstractmethod
     def _objects(self, backoff: Backoff) -> Objects:

@@ -6,14 +6,14 @@ import hashlib
 import io
 from collections.abc import Callable
 
-from .._manifest import Manifest, encode_manifest, has_data
+from .._manifest import encode_manifest, has_data
 from .._staged import StagedDataset, StagedStream
 from .._sweep import new_version
 from ..words import Stamp, StoreFailed
 from ._errors import Failed, Kind, translated
 from ._objects import MAX_PARTS, PART, Objects, Upload
 from ._pointer import Body, Keys
-from ._versions import ObjectVersions
+from ._versions import ObjectVersions, list_files
 
 
 class ObjectStream(StagedStream):
@@ -117,13 +117,4 @@ class ObjectDataset(StagedDataset):
         self.has_data = has_data(manifest)
 
     def discard(self) -> None:
-        versions = ObjectVersions(self._connect(), self._keys, self._resource, staged=True, bounded=False)
-        if self._version in versions.names():
-            versions.remove([self._version])
-
-
-def list_files(objects: Objects, directory: str) -> Manifest:
-    """Omits the empty objects that some tools create for directories. (obstore strips their trailing slash.)"""
-    found = {key[len(directory) + 1 :]: entry for key, entry in objects.entries(f"{directory}/")}
-    parents = {""} | {name.rpartition("/")[0] for name in found}
-    return {name: entry for name, entry in found.items() if entry.size or not (name in parents or name.endswith("/"))}
+        ObjectVersions(self._connect(), self._keys, self._resource, staged=True).discard(self._version)

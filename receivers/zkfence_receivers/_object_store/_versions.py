@@ -4,57 +4,34 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from itertools import islice
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
-from .._sweep import VERSION, Versions
+from .._manifest import Manifest
+from .._sweep import MANY, VERSION, Versions
 from ..words import Mark, StoreFailed
 from ._errors import Failed, Kind, translated
 from ._objects import Objects
 from ._pointer import Keys, Pointer
 
-_BATCH: Final = 500  # versions that an automatic sweep examines, so that it delays a write by a bounded time
+_MAX_SERVER_ERRORS: Final = 3  # the client retries each one, which can take minutes
 _log: Final = logging.getLogger("zkfence")
 
 
 class ObjectVersions(Versions):
-    def __init__(self, objects: Objects, keys: Keys, resource: str, *, staged: bool, bounded: bool) -> None:
+    def __init__(self, objects: Objects, keys: Keys, resource: str, *, staged: bool) -> None:
+        self._resource = resource
         self._objects = objects
         self._keys = keys
-        self._resource = resource
         self._staged = staged
-        self._limit = _BATCH if bounded else None
+        self._is_dataset = False
         self._bodies: set[str] = set()
         self._directories: set[str] = set()
         self._uploads: dict[str, list[tuple[str, str]]] = defaultdict(list)
-        self._markers: dict[str, set[str]] = defaultdict(set)
-        self._last = "~"  # sorts after every version
-
-    def names(self) -> list[str]:
-        objects, keys = self._objects, self._keys
-        with translated(self._resource):
-            listed = islice(objects.entries(keys.bodies), self._limit)
-            self._bodies = {key.removeprefix(keys.bodies) for key, _ in listed}
-            if len(self._bodies) == self._limit:
-                self.is_truncated, self._last = True, max(self._bodies)
-            if self._staged:
-                self._directories = set(objects.children(keys.datasets))
-                self._find_uploads()
-                self.published()  # finds markers that an interrupted sweep left behind
-        found = self._bodies.union(self._directories, self._uploads, self._markers)
-        return [name for name in found if VERSION.fullmatch(name) and name <= self._last]
-
-    def published(self) -> dict[str, float]:
-        times: dict[str, float] = {}
-        with translated(self._resource):
-            for key, _ in self._objects.entries(self._keys.replaced):
-                name, _dot, nanoseconds = key.removeprefix(self._keys.replaced).partition(".")
-                if name > self._last:
-                    break
-                if nanoseconds.isdecimal():
-                    self._markers[name].add(key)
-                    times[name] = max(times.get(name, 0), int(nanoseconds) / 1e9)
-        return times
+        self._markers: dict[str, list[str]] = defaultdict(list)
+        self._failures: dict[str, Failed] = {}  # by version
+        self._server_errors = 0
 
     def current(self) -> tuple[Mark | None, str]:
         with translated(self._resource):
@@ -62,32 +39,128 @@ class ObjectVersions(Versions):
         if found is None:
             return None, ""
         pointer = Pointer.from_json(found.data, self._resource)
+        self._is_dataset = pointer.is_dataset
         return pointer.mark, pointer.body.version if pointer.body else ""
 
-    def remove(self, names: list[str]) -> int:
+    def find(self) -> dict[str, float | None]:
         objects, keys = self._objects, self._keys
+        times: dict[str, float] = {}
+        with translated(self._resource):
+            self._bodies = {key.removeprefix(keys.bodies) for key, _ in objects.entries(keys.bodies)}
+            if self._is_dataset:
+                self._directories = set(objects.children(keys.datasets))
+            if self._staged or len(self._bodies) >= MANY:  # then this sweep postpones those of streaming writers
+                self._find_uploads(keys.datasets if self._is_dataset else keys.bodies)
+            for key, _ in objects.entries(keys.replaced):
+                name, _dot, nanoseconds = key.removeprefix(keys.replaced).partition(".")
+                if nanoseconds.isdecimal():
+                    self._markers[name].append(key)
+                    times[name] = max(times.get(name, 0), int(nanoseconds) / 1e9)
+        names = self._bodies.union(self._directories, self._uploads, times)
+        return {name: times.get(name) for name in names if VERSION.fullmatch(name)}
+
+    def discard(self, name: str) -> None:
+        """Remove a dataset's stage without listing the other versions."""
+        self._bodies = self._directories = {name}
+        with translated(self._resource):
+            self._find_uploads(self._keys.datasets)
+        self.remove([name], bounded=False)
+
+    def remove(self, names: list[str], *, bounded: bool) -> int:
+        """A version's marker is deleted last, so that the next sweep can finish an interrupted removal."""
         removed = self._bodies.union(self._uploads).intersection(names)
-        try:
-            for name in self._directories.intersection(names):
-                if files := [key for key, _ in objects.entries(f"{keys.datasets}{name}/")]:
-                    removed.add(name)
-                objects.delete_all([*reversed(files), keys.datasets + name])  # children before their directories
-            objects.delete_all([keys.bodies + name for name in self._bodies.intersection(names)])
-            objects.delete_all([key for name in names for key in self._markers[name]])
-            for name in names:
+        has_reached_remains = False
+        for name in sorted(names, reverse=True):
+            with self._attempt(name):
                 for key, upload in self._uploads[name]:
-                    objects.abort_upload(key, upload)
-        except Failed as failed:
-            message = f"{self._resource!r}: a deletion failed; check the permission to delete objects ({failed})"
-            raise StoreFailed(self._resource, message) from failed.error
+                    self._objects.abort_upload(key, upload)
+                if name in self._directories and (name in removed or not has_reached_remains):
+                    if self._remove_files(name):
+                        removed.add(name)
+                    # Undeletable directory markers outlast their versions. Abandoned stages are newer than those.
+                    has_reached_remains |= bounded and name not in removed
+        self._delete({self._keys.bodies + name: name for name in self._bodies.intersection(names)})
+        self._delete({key: name for name in names for key in self._markers[name]})
+        if self._failures:
+            raise self._failure()
         return len(removed)
 
-    def _find_uploads(self) -> None:
+    def last_sweep(self) -> bytes | None:
+        with translated(self._resource):
+            found = self._objects.get(self._keys.swept)
+        return None if found is None else found.data
+
+    def record_sweep(self, record: bytes) -> None:
+        if not self._server_errors:
+            with translated(self._resource):
+                found = self._objects.get(self._keys.swept)  # a bucket's policy may require conditional writes
+                self._objects.replace(self._keys.swept, record, None if found is None else found.etag)
+
+    def _remove_files(self, name: str) -> bool:
+        """Returns whether the directory had any data."""
+        objects, directory = self._objects, self._keys.datasets + name
+        if objects.keeps_directory_markers:
+            files = {f"{directory}/{file}": entry for file, entry in list_files(objects, directory).items()}
+        else:
+            files = dict(objects.entries(f"{directory}/"))
+        has_data = any(entry.size for entry in files.values())
+        if has_data or name in self._bodies or not objects.keeps_directory_markers:
+            self._delete(dict.fromkeys(sorted(files, reverse=True), name))  # children before their directories
+        if name not in self._failures:
+            self._remove_directory(directory)
+        return has_data
+
+    def _remove_directory(self, key: str) -> None:
+        """A hierarchical namespace omits directories from recursive listings, and deletes only empty ones."""
         try:
-            for prefix in (self._keys.bodies, self._keys.datasets):
-                for key, upload in self._objects.uploads(prefix):
-                    self._uploads[key.removeprefix(prefix).partition("/")[0]].append((key, upload))
+            self._objects.delete(key)
+        except Failed as failed:
+            if failed.kind is not Kind.CONDITION:
+                raise
+            for child in filter(None, self._objects.children(f"{key}/")):
+                self._remove_directory(f"{key}/{child}")
+            self._objects.delete(key)
+
+    def _delete(self, versions: dict[str, str]) -> None:
+        """``versions``: by key. Those with an earlier failure are left for the next sweep."""
+        for key in self._objects.delete_batches([key for key, name in versions.items() if name not in self._failures]):
+            with self._attempt(versions[key]):
+                self._objects.delete(key)
+
+    @contextmanager
+    def _attempt(self, name: str) -> Iterator[None]:
+        """Record a failure and continue, unless the store seems to be down."""
+        try:
+            yield
+        except Failed as failed:
+            self._failures[name] = failed
+            if failed.kind is Kind.TROUBLE:
+                self._server_errors += 1
+                if not failed.answered or self._server_errors >= _MAX_SERVER_ERRORS:
+                    raise self._failure() from failed.error
+
+    def _failure(self) -> StoreFailed:
+        name, failed = next(reversed(self._failures.items()))
+        advice = "retry later" if failed.kind is Kind.TROUBLE else "check the permission to delete objects"
+        error = StoreFailed(
+            self._resource, f"{self._resource!r}: a deletion failed; {advice} (version {name}: {failed})"
+        )
+        error.__cause__ = failed.error
+        return error
+
+    def _find_uploads(self, prefix: str) -> None:
+        try:
+            for key, upload in self._objects.uploads(prefix):
+                self._uploads[key.removeprefix(prefix).partition("/")[0]].append((key, upload))
         except Failed as failed:
             if failed.kind is not Kind.REJECTED:
                 raise
-            _log.warning("cannot find abandoned uploads; grant s3:ListBucketMultipartUploads (%s)", failed)
+            if self._staged:
+                _log.warning("cannot find abandoned uploads; grant s3:ListBucketMultipartUploads (%s)", failed)
+
+
+def list_files(objects: Objects, directory: str) -> Manifest:
+    """Omits the empty objects that some tools create for directories. (obstore strips their trailing slash.)"""
+    found = {key[len(directory) + 1 :]: entry for key, entry in objects.entries(f"{directory}/")}
+    parents = {""} | {name.rpartition("/")[0] for name in found}
+    return {name: entry for name, entry in found.items() if entry.size or not (name in parents or name.endswith("/"))}

@@ -72,16 +72,16 @@ def test_a_sweep_spares_what_can_still_be_committed(place, publish):
 
 def test_a_version_replaced_during_a_sweep_is_retained(store, publish, monkeypatch):
     first = publish(b"1")
-    versions = store._versions("r", staged=True, bounded=False)
+    versions = store._versions("r", staged=True)
     monkeypatch.setattr(versions, "current", lambda current=versions.current: publish(b"2", 6) and current())
-    versions.sweep(time.time() - 3600)
+    versions.sweep(time.time(), 3600)
     assert read(first) == b"1"
 
 
 def test_a_version_committed_during_a_sweep_is_not_removed(place, store, monkeypatch):
     block = store.claim_dataset("r", Grant(5)).stage()
     place.put(f"{block.__enter__().path}/a", b"1")
-    versions = store._versions("r", staged=True, bounded=False)
+    versions = store._versions("r", staged=True)
 
     def commit_afterwards(current=versions.current):
         found = current()
@@ -92,7 +92,7 @@ def test_a_version_committed_during_a_sweep_is_not_removed(place, store, monkeyp
         return found
 
     monkeypatch.setattr(versions, "current", commit_afterwards)
-    versions.sweep(time.time() + 3600)
+    versions.sweep(time.time() + 3600, 0)
     assert read(store.snapshot("r")) == b"1"
 
 

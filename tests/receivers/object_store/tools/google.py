@@ -66,7 +66,8 @@ class Request(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         if self.passes():
             if self.key == "":
-                return self.list(parse_qs(urlsplit(self.path).query).get("prefix", [""])[0])
+                query = parse_qs(urlsplit(self.path).query)
+                return self.list(query.get("prefix", [""])[0], has_delimiter="delimiter" in query)
             data, generation = self.server.objects.get(self.key, (b"", 0))
             if generation and "Range" in self.headers:
                 first, last = map(int, self.headers["Range"].removeprefix("bytes=").split("-"))
@@ -82,13 +83,19 @@ class Request(BaseHTTPRequestHandler):
         if self.passes():
             self.answer(204 if self.server.objects.pop(self.key, None) else 404)
 
-    def list(self, prefix: str) -> None:
+    def list(self, prefix: str, *, has_delimiter: bool) -> None:
+        objects = {
+            key[len(prefix) :]: data for key, (data, _) in [*self.server.objects.items()] if key.startswith(prefix)
+        }
+        directories = {name.partition("/")[0] for name in objects if has_delimiter and "/" in name}
         found = "".join(
-            f"<Contents><Key>{escape(key)}</Key><Size>{len(data)}</Size><ETag>{escape(SAME)}</ETag>"
+            f"<Contents><Key>{escape(prefix + name)}</Key><Size>{len(data)}</Size><ETag>{escape(SAME)}</ETag>"
             "<LastModified>2026-12-22T12:00:00.000Z</LastModified></Contents>"
-            for key, (data, _) in sorted(self.server.objects.items())
-            if key.startswith(prefix)
+            for name, data in sorted(objects.items())
+            if not (has_delimiter and "/" in name)
         )
+        for name in sorted(directories):
+            found += f"<CommonPrefixes><Prefix>{escape(prefix + name)}/</Prefix></CommonPrefixes>"
         self.answer(200, f"<ListBucketResult>{found}</ListBucketResult>".encode())
 
     @property

@@ -1,0 +1,228 @@
+"""What a sweep costs, and how it copes with the listings and deletions of different services."""
+
+import shutil
+import time
+from pathlib import Path
+from types import SimpleNamespace
+
+import obstore
+import pytest
+from obstore.exceptions import GenericError, PermissionDeniedError
+from obstore.store import MemoryStore
+
+from zkfence_receivers import ObjectStoreReceiver, StoreFailed
+from zkfence_receivers.conformance import Grant, stamp
+
+from ..object_store.tools.google import google
+from .tools.places import Obstore, commit, contents
+
+in_memory = pytest.mark.parametrize("place", ["obstore"], indirect=True)
+on_files_and_in_memory = pytest.mark.parametrize("place", ["xattr", "obstore"], indirect=True)
+
+
+def publish(place, store, form, claimant, data=b"x"):
+    if form == "dataset":
+        commit(place, store.claim_dataset("r", claimant), {"a": data})
+    elif form == "stream":
+        with store.claim("r", claimant).open("wb") as file:
+            file.write(data)
+    else:
+        store.claim("r", claimant).write(data)
+    return store.snapshot("r")
+
+
+def abandon(place, store, token):
+    """Leave a stage behind, as a killed holder does."""
+    place.put(store._stage_dataset("r", stamp(token, None)).create(keep_path=False) + "/a", b"abandoned")
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    clock = SimpleNamespace(now=time.time())
+    fake = SimpleNamespace(time=lambda: clock.now, monotonic=lambda: clock.now, time_ns=lambda: int(clock.now * 1e9))
+    for module in ("_versioned", "_object_store._resource"):
+        monkeypatch.setattr(f"zkfence_receivers.{module}.time", fake)
+    return clock
+
+
+@pytest.fixture
+def listed(monkeypatch):
+    """The names that listings have returned. Those of objects come in descending order."""
+    names, list_objects, list_directory = [], obstore.list, Path.iterdir
+
+    class Listing:
+        def __init__(self, *arguments, **options):
+            self.found = list_objects(*arguments, **options).collect()[::-1]
+            self.pages = iter([self.found] if self.found else [])
+            names.extend(self.found)
+
+        def __iter__(self):
+            return self
+
+        def __next__(self):
+            return next(self.pages)
+
+        def collect(self):
+            return self.found
+
+    def iterdir(path):
+        found = list(list_directory(path))
+        names.extend(found)
+        return iter(found)
+
+    monkeypatch.setattr(obstore, "list", Listing)
+    monkeypatch.setattr(Path, "iterdir", iterdir)
+    return names
+
+
+@in_memory
+@pytest.mark.parametrize(("form", "new_grants"), [("stream", False), ("write", True)])
+def test_storage_and_listings_follow_the_retention_in_any_order(place, clock, listed, form, new_grants):
+    store, retained, commits, snapshots = place.open(retention=6000), 600, 800, []
+    for number in range(commits):
+        snapshots.append(publish(place, store, form, stamp(5 + number * new_grants, None)))
+        clock.now += 10
+    assert len(listed) <= 15 * commits
+    assert place.versions() <= 1.15 * retained
+    assert all(contents(each) == {"": b"x"} for each in snapshots[-retained:])
+
+
+@on_files_and_in_memory
+@pytest.mark.parametrize("form", ["write", "stream", "dataset"])
+def test_a_commit_by_a_new_process_does_not_examine_the_retained_versions(place, clock, listed, form):
+    costs = []
+    for token in range(1, 26):
+        listed.clear()
+        with place.open() as store:
+            publish(place, store, form, Grant(token))
+        costs.append(len(listed))
+    assert costs[-1] == costs[14]
+
+
+@on_files_and_in_memory
+@pytest.mark.parametrize("change", [361, -3600], ids=["a-tenth-of-the-retention", "clock-set-back"])
+def test_an_abandoned_stage_is_removed_after_the_pause(place, store, clock, change):
+    for token in range(1, 13):
+        publish(place, store, "dataset", Grant(token))
+    abandon(place, store, 12)
+    clock.now += change
+    publish(place, store, "dataset", Grant(13))
+    assert place.versions() == 13
+
+
+@pytest.mark.parametrize("place", ["xattr"], indirect=True)
+def test_an_abandoned_stage_is_removed_immediately_from_a_full_disk(place, store, clock, monkeypatch):
+    for token in range(1, 13):
+        publish(place, store, "dataset", Grant(token))
+    abandon(place, store, 12)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=10**9, free=0))
+    with store.claim_dataset("r", Grant(13)).stage(allow_empty=True):
+        assert place.versions() == 13
+
+
+@on_files_and_in_memory
+@pytest.mark.parametrize("form", ["write", "dataset"])
+@pytest.mark.parametrize("token", [5, 6])
+@pytest.mark.parametrize("moment", ["before", "after"])
+def test_versions_replaced_around_the_listing_are_retained(place, store, monkeypatch, form, token, moment):
+    snapshots = [publish(place, store, form, stamp(5, None))]
+    if isinstance(place, Obstore):  # long ago, a writer recorded the replacement and died before its commit
+        marker = f"{store._keys('r').replaced}{snapshots[0].path.rpartition('/')[2]}.1"
+        obstore.put(place.store, marker, b"{}")
+    versions = store._versions("r", staged=True)
+
+    def replace_twice():
+        snapshots.extend(publish(place, store, form, stamp(token, None)) for _ in range(2))
+
+    def find(find=versions.find):
+        if moment == "before":
+            replace_twice()
+        found = find()
+        if moment == "after":
+            replace_twice()
+        return found
+
+    monkeypatch.setattr(versions, "find", find)
+    assert versions.sweep(time.time(), 3600) == 0
+    assert all(contents(each) for each in snapshots)
+
+
+@in_memory
+@pytest.mark.parametrize("form", ["write", "dataset"])
+def test_a_sweep_continues_after_a_version_that_cannot_be_deleted(place, store, monkeypatch, form):
+    held = [publish(place, store, form, Grant(token)) for token in range(1, 8)][3].path.rpartition("/")[2]
+
+    def delete(bucket, keys, delete=obstore.delete):
+        if held in str(keys) and "/replaced/" not in str(keys):
+            raise PermissionDeniedError("legal hold")
+        delete(bucket, keys)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(obstore, "delete", delete)
+        with pytest.raises(StoreFailed, match="legal hold"):
+            place.open(retention=0).sweep("r")
+    assert place.versions() == 2
+    assert (place.open(retention=0).sweep("r"), place.versions()) == (1, 1)
+
+
+@in_memory
+def test_a_sweep_stops_when_the_store_is_unreachable(place, store, monkeypatch):
+    for token in range(1, 8):
+        publish(place, store, "write", Grant(token))
+    attempts = []
+
+    def delete(_, keys):
+        attempts.append(keys)
+        raise GenericError("timed out")
+
+    monkeypatch.setattr(obstore, "delete", delete)
+    with pytest.raises(StoreFailed, match="timed out"):
+        place.open(retention=0).sweep("r")
+    assert len(attempts) <= 2
+
+
+def test_the_directories_of_a_hierarchical_namespace_are_removed(monkeypatch):
+    """As on Azure Data Lake Storage: only a listing with a delimiter shows them, and only empty ones can be deleted."""
+    place, directories = Obstore(MemoryStore()), set()
+
+    def delete(bucket, keys, delete=obstore.delete):
+        for key in [keys] if isinstance(keys, str) else keys:
+            if any(each.startswith(f"{key}/") for each in (*directories, *place.keys())):
+                raise GenericError(
+                    f"Generic MicrosoftAzure error: Bulk delete request failed for key {key}: not empty (code: 409)"
+                )
+            directories.discard(key)
+            delete(bucket, key)
+
+    def children(bucket, prefix, children=obstore.list_with_delimiter):
+        found = {each for each in directories if f"{each.rpartition('/')[0]}/" == prefix}
+        return {"objects": children(bucket, prefix)["objects"], "common_prefixes": sorted(found)}
+
+    monkeypatch.setattr(obstore, "delete", delete)
+    monkeypatch.setattr(obstore, "list_with_delimiter", children)
+    store = place.open(retention=0)
+    for token in (1, 2, 3):
+        with store.claim_dataset("r", Grant(token)).stage() as stage:
+            place.put(f"{stage.path}/day=1/a", b"rows")
+            root = stage.path.removeprefix("memory:///")
+            own = {root, f"{root}/day=1", f"{root}/_temporary", f"{root}/_temporary/0"}
+            directories |= own
+    assert (store.sweep("r"), place.versions(), directories) == (0, 1, own)
+
+
+def test_undeletable_directory_markers_do_not_slow_commits_or_hide_abandoned_stages():
+    with google() as server:
+        place, requests, costs = Obstore(server.store()), [], []
+        server.meddler = requests.append
+        store = ObjectStoreReceiver(place.store, prefix="p", retention=0, durability="asserted")
+        for token in range(1, 8):
+            requests.clear()
+            with store.claim_dataset("r", Grant(token)).stage() as stage:
+                root = stage.path.removeprefix("gs://bucket/")
+                server.objects |= {f"{root}/": (b"", 1), f"{root}/day=1/": (b"", 1), f"{root}/day=1/a": (b"rows", 1)}
+            costs.append(len(requests))
+        assert costs[-1] == costs[3]
+        abandon(place, store, 7)
+        commit(place, store.claim_dataset("r", Grant(8)), {"a": b"last"})
+        assert [data for key, (data, _) in server.objects.items() if key.endswith("/a")] == [b"last"]
+        assert store.sweep("r") == 0
