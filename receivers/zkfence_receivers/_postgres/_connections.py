@@ -64,6 +64,8 @@ LEFT_TO_PARENT: Final[list[Connection | AsyncConnection]] = []
 class Connections(ABC):
     """Shared by threads; what it gives is one thread's. Raises psycopg's errors."""
 
+    borrowed = True  # from the user, who expects autocommit to be restored
+
     @abstractmethod
     def take(self) -> Connection: ...
 
@@ -114,6 +116,8 @@ class PooledConnections(Connections):
 
 class OwnConnections(Connections):
     """Opens connections on demand, and keeps up to ``limit`` for reuse. The receiver limits how many are in use."""
+
+    borrowed = False
 
     def __init__(self, conninfo: Callable[[], str], limit: int) -> None:
         self._conninfo = conninfo
@@ -328,7 +332,7 @@ class BorrowedConnection:
                     connection.close()  # answers that nobody has read would be taken for others
                 if connection.pgconn.transaction_status != TransactionStatus.IDLE:
                     connection.rollback()
-                if connection.autocommit != self._autocommit:
+                if self._connections.borrowed and connection.autocommit != self._autocommit:
                     connection.autocommit = self._autocommit
         finally:
             if connection.pgconn.transaction_status != TransactionStatus.IDLE:

@@ -53,6 +53,8 @@ Cursor: TypeAlias = "psycopg.AsyncCursor[tuple[Any, ...]]"
 class Connections(ABC):
     """Shared by tasks; what it gives is one task's. Raises psycopg's errors."""
 
+    borrowed = True  # from the user, who expects autocommit to be restored
+
     @abstractmethod
     async def take(self) -> AsyncConnection: ...
 
@@ -103,6 +105,8 @@ class PooledConnections(Connections):
 
 class OwnConnections(Connections):
     """Opens connections on demand, and keeps up to ``limit`` for reuse. The receiver limits how many are in use."""
+
+    borrowed = False
 
     def __init__(self, conninfo: Callable[[], str], limit: int) -> None:
         self._conninfo = conninfo
@@ -265,7 +269,7 @@ class BorrowedConnection:
                     await connection.close()  # answers that nobody has read would be taken for others
                 if connection.pgconn.transaction_status != TransactionStatus.IDLE:
                     await connection.rollback()
-                if connection.autocommit != self._autocommit:
+                if self._connections.borrowed and connection.autocommit != self._autocommit:
                     await connection.set_autocommit(self._autocommit)
         finally:
             if connection.pgconn.transaction_status != TransactionStatus.IDLE:

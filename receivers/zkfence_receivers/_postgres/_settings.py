@@ -66,6 +66,7 @@ class Settings:
     idle_timeout: float
     durability: Durability
     warned: bool = False
+    _accepted: Row | None = None
 
     @classmethod
     def of(cls, lock_timeout: Duration, idle_timeout: Duration, durability: str) -> Settings:
@@ -101,7 +102,7 @@ class Settings:
     def judge(self, resource: str, row: Row) -> None:
         """Raises `UnsafeStore` where the server is known not to keep what it acknowledges; warns where it does not
         say."""
-        if not self.verify:
+        if not self.verify or row[:4] == self._accepted:
             return
         found = [None if text is None else text.decode() for text in row[:4]]
         *switches, version, standby = found
@@ -133,6 +134,7 @@ class Settings:
                 stacklevel=2,
             )
         self.durability = "unverified" if unknown else "verified"
+        self._accepted = row[:4]
 
 
 def before_commit(transaction: int, label: str | None) -> bytes:
