@@ -54,18 +54,18 @@ def install(sessions: Sessions) -> None:
 
 
 def protect_sql(table: str, resource: str, audit: bool) -> str:
-    return "".join(f"{each};\n" for each in _protecting(table, _default_prefix(table), resource, audit))
+    return "".join(f"{each};\n" for each in _protecting(table, _prefix(table), resource, audit))
 
 
 def unprotect_sql(table: str) -> str:
-    return "".join(f"{each};\n" for each in _unprotecting(table, _default_prefix(table)))
+    return "".join(f"{each};\n" for each in _unprotecting(table, _prefix(table)))
 
 
 def protect(sessions: Sessions, table: str, resource: str, audit: bool) -> None:
-    _run(sessions, _protecting(table, _prefix(sessions, table), resource, audit))
     protected = _triggers(sessions)
+    _run(sessions, _protecting(table, _prefix(table, protected.get(table, ())), resource, audit))
     for child, parent in _names(sessions, _CASCADES):
-        if child == table and parent not in protected:
+        if child == table and parent != table and parent not in protected:
             warnings.warn(
                 f"a foreign key cascades from {parent!r} to {table!r}, and cascades do not run triggers, so they are "
                 f"not fenced. Protect {parent!r} with the same resource, or change the foreign key to RESTRICT",
@@ -74,7 +74,7 @@ def protect(sessions: Sessions, table: str, resource: str, audit: bool) -> None:
 
 
 def unprotect(sessions: Sessions, table: str) -> None:
-    _run(sessions, _unprotecting(table, _prefix(sessions, table)))
+    _run(sessions, _unprotecting(table, _prefix(table, _triggers(sessions).get(table, ()))))
 
 
 def protected_tables(sessions: Sessions) -> list[ProtectedTable]:
@@ -83,7 +83,7 @@ def protected_tables(sessions: Sessions) -> list[ProtectedTable]:
     for table, triggers in sorted(_triggers(sessions).items()):
         settings = sorted(set(triggers.values()))
         resource, audit = settings[0]
-        prefix = _prefix(sessions, table)
+        prefix = _prefix(table, triggers)
         problem = None
         if len(settings) > 1 or triggers.keys() != {prefix + kind for kind in _TRIGGERS}:
             problem = "its triggers are incomplete or differ. Call protect() again"
@@ -128,8 +128,10 @@ def _unprotecting(table: str, prefix: str) -> list[str]:
 
 
 def _checking(table: str, prefix: str, template: Template) -> list[str]:
+    """The server would accept a trigger whose procedure is missing or forbidden, and then fail every write."""
     columns = [_literal(column) for column in template.columns] or ["''"]
-    return [f"CALL zkfence_check_table({_literal(table)}, '{prefix}', {column})" for column in columns]
+    checks = [f"CALL zkfence_check_table({_literal(table)}, '{prefix}', {column})" for column in columns]
+    return ["CALL zkfence_guard(NULL, NULL, FALSE, NULL, FALSE, NULL)", *checks]
 
 
 def _resource_of(template: Template, row: str) -> str:
@@ -154,17 +156,13 @@ def _quoted(name: str) -> str:
     return "`" + name.replace("`", "``") + "`"
 
 
-def _default_prefix(table: str) -> str:
-    """Trigger names are unique in a database, and too short to contain every table name."""
+def _prefix(table: str, triggers: Iterable[str] = ()) -> str:
+    """Trigger names are unique in a database, and too short to contain every table name. A renamed table keeps those
+    of its ``triggers``."""
     if table in _OWN_TABLES:
         raise ValueError(f"{table} belongs to the receiver and cannot be protected; pass one of your own tables")
-    return f"zkfence_{hashlib.sha256(_quoted(table).encode()).hexdigest()[:16]}_"
-
-
-def _prefix(sessions: Sessions, table: str) -> str:
-    """A renamed table keeps the names of its triggers."""
-    default = _default_prefix(table)
-    return next((found[0] for name in _triggers(sessions).get(table, ()) if (found := _PREFIX.match(name))), default)
+    default = f"zkfence_{hashlib.sha256(_quoted(table).encode()).hexdigest()[:16]}_"
+    return next((found[0] for name in triggers if (found := _PREFIX.match(name))), default)
 
 
 def _triggers(sessions: Sessions) -> dict[str, dict[str, tuple[str, bool]]]:

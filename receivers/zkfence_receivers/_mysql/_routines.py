@@ -2,8 +2,11 @@
 
 A trigger cannot identify its transaction, and user variables outlast it. So the fence appends
 ``,HEX(resource):SHA2(mark)`` to ``@zkfence_fenced``, and the trigger accepts that entry only while the locked mark is
-unchanged. Names are compared as bytes. The SQL has no backslashes, whose meaning depends on ``sql_mode``.
+unchanged. Names are compared as bytes. The SQL has no backslashes, whose meaning depends on ``sql_mode``, and no colon
+before a word, which Alembic would take for a parameter.
 """
+
+# ruff: noqa: S608  # the SQL is assembled from constants
 
 from __future__ import annotations
 
@@ -143,7 +146,7 @@ BEGIN
             MESSAGE_TEXT = 'zkfence: the resource changed after this transaction first read. Roll back and retry';
     END IF;
 
-    SET found = CONCAT('{{"v":1,"token":', s_token, ',"written":', s_token,
+    SET found = CONCAT('{{"v":', s_v, ',"token":', s_token, ',"written":', s_token,
         ',"lock":', JSON_QUOTE(CONVERT(own_lock USING utf8mb4)) COLLATE utf8mb4_bin,
         ',"holder":', JSON_QUOTE(CONVERT(own_holder USING utf8mb4)) COLLATE utf8mb4_bin,
         ',"op":', m_op, ',"digest":', m_digest, ',"reply":', m_reply, '}}');
@@ -206,10 +209,9 @@ CREATE PROCEDURE IF NOT EXISTS zkfence_guard(
 guard: BEGIN
     IF NOT needed THEN LEAVE guard; END IF;
     IF INSTR(CAST(@zkfence_fenced AS BINARY), CONCAT(',', HEX(name), ':')) THEN
-        SELECT COUNT(*) = 0 INTO needed FROM zkfence_resources r WHERE r.resource = name
-            AND INSTR(CAST(@zkfence_fenced AS BINARY), CONCAT(',', HEX(name), ':', SHA2(r.mark, 256)))
-        LOCK IN SHARE MODE;
-        IF NOT needed THEN LEAVE guard; END IF;
+        IF INSTR(CAST(@zkfence_fenced AS BINARY), CONCAT(',', HEX(name), ':',
+            SHA2((SELECT r.mark FROM zkfence_resources r WHERE r.resource = name LOCK IN SHARE MODE), 256)))
+        THEN LEAVE guard; END IF;
     END IF;
     BEGIN
         DECLARE word VARCHAR(32) CHARACTER SET ascii DEFAULT @zkfence_bypass;
@@ -232,7 +234,7 @@ guard: BEGIN
 END"""
 
 # In the server, so that exported SQL makes the same checks. ``prefix`` begins the names of the table's triggers.
-# Without ``key_column``, only those names are checked.
+# ``key_column`` is empty for a fixed resource, and NULL for `unprotect`, which accepts any engine.
 _CHECK_TABLE: Final = f"""\
 CREATE PROCEDURE IF NOT EXISTS zkfence_check_table(
     target VARCHAR(64) CHARACTER SET utf8mb4, prefix VARBINARY(64), key_column VARCHAR(64) CHARACTER SET utf8mb4
@@ -241,17 +243,19 @@ BEGIN
     DECLARE actual, stored_by, column_kind, misnamed VARBINARY(256);
     {_MESSAGE}
     SELECT MAX(table_name), MAX(engine) INTO actual, stored_by FROM information_schema.tables
-    WHERE table_schema = DATABASE() AND table_name = target;
+    WHERE table_schema = DATABASE() AND table_name = target
+        AND (@@lower_case_table_names OR CAST(table_name AS BINARY) = CAST(target AS BINARY));
     SELECT MAX(data_type) INTO column_kind FROM information_schema.columns
-    WHERE table_schema = DATABASE() AND table_name = target AND column_name = key_column;
+    WHERE table_schema = DATABASE() AND table_name = target AND CAST(table_name AS BINARY) = actual
+        AND column_name = key_column;
     SELECT MAX(event_object_table) INTO misnamed FROM information_schema.triggers
     WHERE trigger_schema = DATABASE() AND action_statement LIKE 'CALL zkfence_guard(%'
         AND (CAST(event_object_table AS BINARY) <=> actual) <> (INSTR(CAST(trigger_name AS BINARY), prefix) = 1);
     SET message = LEFT(CASE
         WHEN misnamed IS NOT NULL THEN CONCAT('zkfence: a protected table was renamed. Call the method ',
             'protect() or unprotect() for ', CONVERT(misnamed USING utf8mb4), ' first')
+        WHEN actual IS NULL THEN CONCAT('zkfence: pass the unquoted name of a table; not in this database: ', target)
         WHEN key_column IS NULL THEN NULL
-        WHEN actual IS NULL THEN 'zkfence: the table is not in this database. Create it, and pass its unquoted name'
         WHEN NOT (stored_by <=> 'InnoDB') THEN 'zkfence: not an InnoDB table. Run ALTER TABLE with ENGINE = InnoDB'
         WHEN LENGTH(key_column) = 0 THEN NULL
         WHEN column_kind IS NULL THEN CONCAT('zkfence: correct the template; the table has no column ', key_column)

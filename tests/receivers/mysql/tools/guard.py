@@ -1,0 +1,58 @@
+"""What the tests of the fence procedure and of protected tables share."""
+
+import contextlib
+import os
+import shutil
+import subprocess
+
+import MySQLdb
+import pymysql
+import pytest
+
+from zkfence_receivers._protection import REJECTIONS
+from zkfence_receivers.conformance._grant import stamp
+
+
+def run(connection, statement, *parameters):
+    with connection.cursor() as cursor:
+        cursor.execute(statement, parameters or None)
+        return cursor.fetchall()
+
+
+def fence(connection, resource, token, op=None, **changes):
+    run(connection, "CALL zkfence_fence(%s, %s)", resource, stamp(token, op, **changes).to_json())
+
+
+def number_of(reason):
+    return 31000 + int(REJECTIONS[reason].sqlstate[2:])
+
+
+@contextlib.contextmanager
+def rejected(reason="not-fenced"):
+    with pytest.raises((pymysql.OperationalError, MySQLdb.OperationalError)) as caught:
+        yield caught
+    number, message = caught.value.args
+    assert (number, message.endswith(REJECTIONS[reason].text)) == (number_of(reason), True), message
+
+
+@contextlib.contextmanager
+def account(bench, *grants):
+    """The options with which a user who has only ``grants`` connects."""
+    who = f"{bench.database}@'127.0.0.1'"
+    bench.sql(f"CREATE USER {who} IDENTIFIED BY 'secret'")
+    try:
+        for grant in grants:
+            bench.sql(f"GRANT {grant} TO {who}")
+        yield {"user": bench.database, "password": "secret"}
+    finally:
+        bench.sql(f"DROP USER {who}")
+
+
+def client(bench, *arguments, script="", program="mysql"):
+    """Run a command-line client in the bench's database."""
+    if not shutil.which(program):
+        pytest.skip(f"needs {program}")
+    server = bench.server
+    command = [program, "--no-defaults", f"-h{server.host}", f"-P{server.port}", "-uroot", *arguments, bench.database]
+    environment = {**os.environ, "MYSQL_PWD": server.password}
+    return subprocess.run(command, input=script, env=environment, capture_output=True, text=True, check=False)
