@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import select
 import threading
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 from weakref import WeakSet
@@ -24,7 +25,6 @@ from ._tables import TABLE
 
 Connection: TypeAlias = "pymysql.Connection[Any]"
 Connect: TypeAlias = "Callable[[], Any]"  # mysqlclient's has the same methods
-Statement: TypeAlias = tuple[str, *tuple[object, ...]]  # the arguments of `Session.run`
 T = TypeVar("T")
 
 ISOLATION: Final = "REPEATABLE READ"  # where nobody asks for another one, as the servers have it
@@ -69,32 +69,36 @@ class Session:
 
     def run(self, statement: str, *parameters: object) -> Cursor:
         """Raises `Lost`, and PyMySQL's errors where the server lives."""
-        connection: Any = self.connection
-        # Of PyMySQL's own class, whatever the user's connections make.
-        cursor = Cursor(connection) if isinstance(connection, pymysql.Connection) else connection.cursor()
         statement, parameters = _with_hex_literals(statement, parameters)
-        try:
-            cursor.execute(statement.format(*self._settings.names), parameters)
-        except Exception as error:
-            self._raise(error)
-        return cursor
+        return self._execute(statement.format(*self._settings.names), parameters)
 
-    def run_all(self, statements: Sequence[Statement]) -> list[tuple[Any, ...]]:
-        """Run statements until one fails, and return all their rows. This takes one round trip on MariaDB.
+    def run_all(self, *statements: str) -> list[tuple[Any, ...]]:
+        """Run rendered statements until one fails, and return all their rows. This takes one round trip on MariaDB.
 
         The client's multi-statement option would also apply to the user's SQL, where it makes injections worse.
         """
         if len(statements) < 2 or not self._settings.has_compound_statements:
-            return [row for statement in statements for row in self.run(*statement).fetchall()]
-        body = "".join([f"{statement[0]}; " for statement in statements])
-        cursor = self.run(f"BEGIN NOT ATOMIC {body}END", *[each for statement in statements for each in statement[1:]])
-        rows = list(cursor.fetchall())
+            return [row for statement in statements for row in self._execute(statement).fetchall()]
+        cursor = self._execute(f"BEGIN NOT ATOMIC {'; '.join(statements)}; END")
+        rows: list[tuple[Any, ...]] = []
         try:
-            while cursor.nextset():
+            while cursor.description:  # the last response has none
                 rows += cursor.fetchall()
+                if not cursor.nextset():
+                    break
         except Exception as error:
             self._raise(error)
         return rows
+
+    def _execute(self, statement: str, parameters: tuple[object, ...] | None = None) -> Cursor:
+        connection: Any = self.connection
+        # Of PyMySQL's own class, whatever the user's connections make.
+        cursor = Cursor(connection) if isinstance(connection, pymysql.Connection) else connection.cursor()
+        try:
+            cursor.execute(statement, parameters)
+        except Exception as error:
+            self._raise(error)
+        return cursor
 
     def _raise(self, error: Exception) -> NoReturn:
         known = driver_error(error)
@@ -113,13 +117,28 @@ class Session:
         poll.register(sock, select.POLLIN)
         return not poll.poll(0)
 
-    def release(self, *first: Statement) -> None:
+    def named_lock(self, resource: str, timeout: int, *, hold: bool) -> str:
+        """SQL that is true once no other block on ``resource`` is open. With ``hold``, others wait until `release`.
+
+        It must follow the lock of the row, as in earlier releases: the server would not detect a deadlock of the two.
+        """
+        if hold and self.named_locks is None:
+            self.named_locks = []
+        if not self._settings.needs_named_lock:
+            return "TRUE"
+        name = hashlib.sha256(f"zkfence {self._settings.database} {resource}".encode()).hexdigest()
+        if not hold:
+            return f"GET_LOCK('{name}', {timeout}) AND RELEASE_LOCK('{name}')"
+        self.named_locks = [*(self.named_locks or ()), name]
+        return f"GET_LOCK('{name}', {timeout})"
+
+    def release(self, *first: str) -> None:
         """Run ``first``, then give up what outlasts a block's transaction: its named locks and its variable."""
-        statements = list(first)
-        if self.named_locks is not None:
-            releases = ", @zkfence_released = RELEASE_LOCK(%s)" * len(self.named_locks)
-            statements.append((f"SET @zkfence_fenced = NULL{releases}", *self.named_locks))
-        self.run_all(statements)
+        if self.named_locks is None:
+            self.run_all(*first)
+            return
+        releases = "".join([f", @zkfence_unused = RELEASE_LOCK('{name}')" for name in self.named_locks])
+        self.run_all(*first, f"SET @zkfence_fenced = NULL{releases}")
         self.named_locks = None
 
     @property
@@ -136,7 +155,7 @@ class Session:
     def commit(self) -> None:
         """Raises `Lost` where it is not certain what has become of the transaction, whatever the server has said."""
         try:
-            self.run("COMMIT")
+            self._execute("COMMIT")
         except pymysql.Error as error:
             if may_be_done_again(error):
                 raise
@@ -146,7 +165,7 @@ class Session:
         """Tells whether the session is of use afterwards."""
         if self._connection is not None:
             with contextlib.suppress(Lost, pymysql.Error):
-                self.release(("ROLLBACK",))
+                self.release("ROLLBACK")
                 return True
         return False
 
@@ -207,6 +226,11 @@ class Session:
         values = {**self._settings.for_session(for_users=self.for_users), "autocommit": int(not self.for_users)}
         self.run(set_session(values))
         self.run(f"SET SESSION TRANSACTION ISOLATION LEVEL {ISOLATION}")
+
+
+def beginning(isolation: str) -> list[str]:
+    start = "START TRANSACTION READ WRITE"
+    return [start] if isolation == ISOLATION else [f"SET TRANSACTION ISOLATION LEVEL {isolation}", start]
 
 
 def _with_hex_literals(statement: str, parameters: tuple[object, ...]) -> tuple[str, tuple[object, ...]]:

@@ -61,7 +61,7 @@ class JoinedSession(Session):
         before, self._before = self._before, {}
         try:
             if not self._committed:
-                self.release(("ROLLBACK",))
+                self.release("ROLLBACK")
             if before:
                 self.run(set_session(before))
         except (Lost, pymysql.Error):
@@ -69,7 +69,7 @@ class JoinedSession(Session):
 
     def _select_if_idle(self, variables: list[str]) -> list[tuple[Any, ...]]:
         try:
-            return self.run_all([("SET TRANSACTION READ WRITE",), (f"SELECT @@{', @@'.join(variables)}",)])
+            return self.run_all("SET TRANSACTION READ WRITE", f"SELECT @@{', @@'.join(variables)}")
         except pymysql.Error as error:
             if code_of(error) != IN_A_TRANSACTION:
                 raise

@@ -14,7 +14,7 @@ from .._mark_cache import MarkCache
 from .._receiver import ABSENT, EXISTED, Reply, Request, Reset
 from ..words import Action, Mark, ReceiverError, StoreFailed, Verdict, with_reply
 from . import _tables
-from ._connections import ISOLATION, Session, Sessions, Statement
+from ._connections import ISOLATION, Session, Sessions, beginning
 from ._errors import LOCK_WAIT_TIMEOUT, has_waited, may_be_done_again, translate
 from ._settings import Settings, text_of
 
@@ -30,37 +30,19 @@ class Locked(NamedTuple):
 
 
 def lock_marks(
-    session: Session,
-    settings: Settings,
-    resources: Sequence[str],
-    isolation: str = ISOLATION,
-    block: Sequence[Statement] | None = None,
+    session: Session, settings: Settings, resources: Sequence[str], isolation: str = ISOLATION, *, block: bool = False
 ) -> list[Locked]:
     """Begin a transaction and lock the rows of ``resources`` in order, creating those that are missing.
 
-    Waits for blocks that have left their transaction but still hold a named lock. The statements of ``block`` run next,
-    and the session then keeps the named locks. Earlier releases also take a row before its named lock; the server would
-    not detect a deadlock between the two.
+    Waits for blocks that have left their transaction but still hold a named lock. A ``block`` keeps the named locks.
     """
 
     def begin() -> list[tuple[Any, ...]]:
-        statements: list[Statement] = []
-        if isolation != ISOLATION:
-            statements.append((f"SET TRANSACTION ISOLATION LEVEL {isolation}",))
-        statements.append(("START TRANSACTION READ WRITE",))
-        held = []
+        statements = beginning(isolation)
         for resource in resources:
-            key, name = resource.encode(), settings.named_lock(resource)
-            statements.append((_tables.MAKE, key))
-            if not settings.needs_named_lock:
-                statements.append((_tables.LOCK, key))
-            elif block is None:
-                statements.append((_tables.LOCK_AND_WAIT, name, settings.lock_timeout, name, key))
-            else:
-                statements.append((_tables.LOCK_AND_HOLD, name, settings.lock_timeout, key))
-                held.append(name)
-        session.named_locks = None if block is None else held
-        return session.run_all([*statements, *(block or ())])
+            key, wait = resource.encode(), session.named_lock(resource, settings.lock_timeout, hold=block)
+            statements += settings.render(_tables.MAKE, key), settings.render(_tables.LOCK, wait, key)
+        return session.run_all(*statements)
 
     rows = []
     for resource, (mark, facts) in zip(resources, session.start(begin), strict=True):
@@ -73,12 +55,12 @@ def lock_marks(
     return rows
 
 
-def _put_mark(resource: str, mark: Mark) -> Statement:
-    return _tables.PUT_MARK, mark.to_json().encode(), resource.encode()
+def _put_mark(session: Session, resource: str, mark: Mark) -> None:
+    session.run(_tables.PUT_MARK, mark.to_json().encode(), resource.encode())
 
 
-def _put_both(resource: str, mark: Mark, data: bytes | None) -> Statement:
-    return _tables.PUT_BOTH, mark.to_json().encode(), data, resource.encode()
+def _put_both(session: Session, resource: str, mark: Mark, data: bytes | None) -> None:
+    session.run(_tables.PUT_BOTH, mark.to_json().encode(), data, resource.encode())
 
 
 class Requests:
@@ -149,7 +131,7 @@ class Requests:
                 marks = [locked.mark for locked in lock_marks(session, self._settings, resources)]
                 for request, mark in zip(block.requests, marks, strict=True):
                     if mark is not None and request.shows_in(mark):
-                        session.run(*_put_mark(request.resource, mark))
+                        _put_mark(session, request.resource, mark)
                         break
                 else:
                     session.run("ROLLBACK")  # on Galera, a write would abort the holder's block on another node
@@ -207,15 +189,15 @@ class Requests:
                 reply = Reply()
                 if decision.verdict is Verdict.DUPLICATE:
                     reply = Reply(existed=mark.reply == EXISTED, duplicate=True)
-                    session.run(*_put_mark(resource, mark))
+                    _put_mark(session, resource, mark)
                 elif request.action is Action.WRITE:
-                    session.run(*_put_both(resource, mark, request.payload))
+                    _put_both(session, resource, mark, request.payload)
                 elif request.action is Action.DELETE:
                     reply = Reply(existed=locked.has_data)
                     mark = with_reply(mark, request.stamp, EXISTED if reply.existed else ABSENT)
-                    session.run(*_put_both(resource, mark, None))
+                    _put_both(session, resource, mark, None)
                 elif not (self._settings.is_galera and request.stamp.token < mark.token):  # an older reader's claim
-                    session.run(*_put_mark(resource, mark))
+                    _put_mark(session, resource, mark)
             session.commit()
         if request.stamp.op is not None:
             self.cache.put(resource, mark)
@@ -228,7 +210,7 @@ class Requests:
                 [locked] = lock_marks(session, self._settings, [resource])
                 if locked.mark != reset.before:
                     raise ReceiverError(resource, f"{resource!r}: the mark was changed concurrently; inspect it again")
-                session.run(*_put_mark(resource, reset.after))
+                _put_mark(session, resource, reset.after)
                 session.run(_tables.PUT_RESET, resource.encode(), reset.to_json().encode())
             session.commit()
 

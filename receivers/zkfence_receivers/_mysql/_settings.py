@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Final
 
 from .._durations import Duration, seconds
@@ -77,9 +77,6 @@ class Settings:
         unlock the mark's row and leave the connection writable. Galera has no named locks."""
         return not self.is_galera
 
-    def named_lock(self, resource: str) -> str:
-        return hashlib.sha256(f"zkfence {self.database} {resource}".encode()).hexdigest()
-
     @property
     def has_compound_statements(self) -> bool:
         """Only MariaDB runs ``BEGIN NOT ATOMIC … END``. Galera may abort a statement at any point, and its commits cost
@@ -90,6 +87,11 @@ class Settings:
     def names(self) -> tuple[str, ...]:
         """What the statements of `_tables` have in the place of ``{0}``, ``{1}`` and ``{2}``."""
         return self.database, self.columns, self.condition
+
+    def render(self, statement: str, *values: bytes | str | int) -> str:
+        """Fill in a statement of `_tables`, faster than a driver does. Strings are inserted as SQL, without quoting."""
+        literals = [f"X'{each.hex()}'" if isinstance(each, bytes) else each for each in values]
+        return _with_names(statement, self.names) % tuple(literals)
 
     @property
     def columns(self) -> str:
@@ -102,10 +104,13 @@ class Settings:
 
     @property
     def condition(self) -> str:
-        """What of it can change while the server is running."""
+        """What `judge` requires, in SQL."""
         if not self.verify:
             return "TRUE"
-        return "@@innodb_flush_log_at_trx_commit IN (1, 3) AND (@@sync_binlog = 1 OR NOT @@log_bin) AND NOT @@read_only"
+        return (
+            "@@innodb_flush_log_at_trx_commit IN (1, 3) AND (@@sync_binlog = 1 OR NOT @@log_bin) AND NOT @@read_only "
+            "AND CONCAT(@@innodb_doublewrite) NOT IN ('0', 'OFF', 'DETECT_ONLY')"
+        )
 
     def judge(self, resource: str, row: Sequence[object]) -> int:
         """How many bytes of data the server takes. Raises `UnsafeStore` where it does not keep what it acknowledges."""
@@ -118,6 +123,11 @@ class Settings:
                 "command line",
             )
         return (int(packet) - _OVERHEAD) // 2  # each byte is sent as two digits
+
+
+@lru_cache
+def _with_names(statement: str, names: tuple[str, ...]) -> str:
+    return statement.format(*names)
 
 
 def set_session(values: Mapping[str, object]) -> str:

@@ -29,15 +29,10 @@ MIGRATION_STEPS: Final = MIGRATION.split(";\n")[:-1]
 MAKE: Final = """
 INSERT INTO {0}.zkfence_resources (resource) VALUES (%s) ON DUPLICATE KEY UPDATE changes = changes"""
 # Only locking reads precede the user's SQL: any other would fix its snapshot before all marks are locked. The facts
-# share a column, because PyMySQL is slow to parse column definitions.
-_LOCK: Final = """
-SELECT mark, CONCAT_WS(',', (<wait>) IS TRUE, data IS NOT NULL, {1}) AS facts
+# share a column, because PyMySQL is slow to parse column definitions. The first says whether the named lock was free.
+LOCK: Final = """
+SELECT mark, CONCAT_WS(',', (%s) IS TRUE, data IS NOT NULL, {1}) AS facts
 FROM {0}.zkfence_resources WHERE resource = %s FOR UPDATE"""
-LOCK: Final = _LOCK.replace("<wait>", "TRUE")
-LOCK_AND_WAIT: Final = _LOCK.replace("<wait>", "GET_LOCK(%s, %s) AND RELEASE_LOCK(%s)")
-LOCK_AND_HOLD: Final = _LOCK.replace("<wait>", "GET_LOCK(%s, %s)")
-# For the triggers of protected tables.
-SET_FENCED: Final = "SET @zkfence_fenced = %s"
 # InnoDB shows a commit to others before it is on disk, and a commit that has changed nothing does not wait for the
 # disk. So every request changes something, even one that finds its mark as it should be.
 PUT_MARK: Final = "UPDATE {0}.zkfence_resources SET mark = %s, changes = changes + 1 WHERE resource = %s"
@@ -47,6 +42,21 @@ PUT_BOTH: Final = "UPDATE {0}.zkfence_resources SET mark = %s, data = %s, change
 PUT_NEXT: Final = """
 UPDATE {0}.zkfence_resources SET mark = %s, data = %s, changes = changes + 1
 WHERE resource = %s AND mark = %s AND @@binlog_format <> 'STATEMENT' AND {2}"""
+
+# A block's shortcuts. They admit only the usual cases; otherwise they fail, and `admit` decides. SQL has no assertion
+# outside stored programs, but ``~0 + 1`` overflows, which is an error in every ``sql_mode``.
+# The first applies if the resource is new, or was last written by an older holder of the same lock.
+TAKE_OVER: Final = """
+INSERT INTO {0}.zkfence_resources (resource, mark, changes) VALUES (%s, %s, 1) ON DUPLICATE KEY UPDATE
+changes = changes + (~0 + ((<token> BETWEEN 1 AND %s
+    AND INSTR(mark, CONCAT('{{"v":1,"token":"', <token>, '","written":"', <token>, %s)) = 1
+    AND mark LIKE '%%","op":%%,"digest":"%%","reply":%%}}') IS NOT TRUE) > 0),
+mark = %s""".replace("<token>", """CAST(SUBSTRING_INDEX(SUBSTRING(mark, 17), '"', 1) AS UNSIGNED)""")
+REPLACE_MARK: Final = f"{PUT_MARK} AND mark = %s"
+# Follows either of them, and takes the named lock.
+CONFIRM: Final = "SET @zkfence_unused = ~0 + ((ROW_COUNT() > 0 AND {2} AND %s) IS NOT TRUE)"
+FENCED: Final = "@zkfence_fenced = '%s'"  # for the triggers of protected tables
+
 READ: Final = "SELECT mark, data FROM {0}.zkfence_resources WHERE resource = %s"
 READ_MARK: Final = "SELECT mark FROM {0}.zkfence_resources WHERE resource = %s"
 READ_SIZE: Final = "SELECT OCTET_LENGTH(data) FROM {0}.zkfence_resources WHERE resource = %s"

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import hashlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, Literal
 
 import pymysql
@@ -12,12 +11,12 @@ import pymysql
 from .._delivery import Block, BlockRequest, Lost, noting
 from .._open_blocks import OpenBlock
 from .._orm import Joined, warning_of_orm_writes
-from ..words import Mark, OutcomeUnknown, ReceiverError, StoreFailed, admit
-from . import _tables
-from ._connections import Connection, Session, Sessions, Statement
+from ..words import OutcomeUnknown, ReceiverError, StoreFailed
+from ._connections import Connection, Session, Sessions
 from ._errors import NO_SAVEPOINT, READ_ONLY_TRANSACTION, code_of, driver_error, is_lost, may_be_done_again
 from ._joined import JoinedSession
-from ._protocol import Requests, lock_marks, translated
+from ._opening import Opening
+from ._protocol import Requests
 from ._settings import Settings
 
 IsolationLevel = Literal["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
@@ -39,7 +38,8 @@ class Transactions:
         block, resources = Block(requests), [request.resource for request in requests]
         borrowed = self._join(joined) if joined else self._sessions.borrow(resources, for_users=True)
         with borrowed as session:
-            marks = self._requests.repeat(block.resource, lambda: self._open(session, block, isolation))
+            opening = Opening(session, self._settings, self._requests.cache, block, isolation)
+            marks = self._requests.repeat(block.resource, opening.run)
             opened = OpenBlock(resources, session.connection)
             try:
                 with opened, warning_of_orm_writes(block.resource):
@@ -54,7 +54,7 @@ class Transactions:
             except pymysql.Error as error:
                 self._explain(session, block, error)
                 raise
-        for resource, mark in marks.items():
+        for resource, mark in zip(resources, marks, strict=True):
             self._requests.cache.put(resource, mark)
 
     def database(self) -> str:
@@ -68,36 +68,6 @@ class Transactions:
         self.database()  # not inside the slot, where it would bypass the limit
         with self._sessions.limit.slot(counted=False), contextlib.closing(JoinedSession(joined, self._settings)) as one:
             yield one
-
-    def _open(self, session: Session, block: Block, isolation: IsolationLevel) -> dict[str, Mark]:
-        """Lock the marks, record the requests in them, and return them.
-
-        To save a round trip, the marks are written before the rule is applied to those that they replace. No other
-        transaction sees that write, and **every failure here must be followed by a rollback**. An admitted request's
-        mark depends on the previous one only if the request has no number.
-
-        The request's number is there when the transaction is committed, and only then, whoever commits it. A savepoint
-        is gone once its transaction has ended, in whatever way.
-        """
-        requests = block.requests
-        expected = {
-            each.resource: mark for each in requests if (mark := admit(None, each.stamp, each.action, each.digest).mark)
-        }
-        resources = [request.resource for request in requests]
-        try:
-            with translated(block.resource):
-                rows = lock_marks(session, self._settings, resources, isolation, _recording(expected))
-                marks = {
-                    each.resource: each.admit(row.mark, data_present=row.mark is not None or row.has_data)
-                    for each, row in zip(requests, rows, strict=True)
-                }
-                if marks != expected:
-                    session.run_all(_recording(marks))
-        except pymysql.Error:  # will be retried on this session, whose START TRANSACTION would commit
-            with translated(block.resource):
-                session.release(("ROLLBACK",))
-            raise
-        return marks
 
     def _close(self, session: Session, block: Block) -> None:
         """Raises PyMySQL's error where the server has undone the transaction for the sake of another one.
@@ -160,23 +130,13 @@ class Transactions:
         block.decide(found, lost, by_hand=not committing, aborted=aborted)
 
 
-def _recording(marks: Mapping[str, Mark]) -> list[Statement]:
-    """Store the marks, and name them in the variable that the triggers of protected tables check."""
-    puts, fenced = [], ""
-    for resource, mark in marks.items():
-        key, stored = resource.encode(), mark.to_json().encode()
-        puts.append((_tables.PUT_MARK, stored, key))
-        fenced += f",{key.hex().upper()}:{hashlib.sha256(stored).hexdigest()}"
-    return [*puts, (_tables.SET_FENCED, fenced), ("SAVEPOINT zkfence",)]
-
-
 def _has_ended(session: Session) -> bool:
     """Whether the block has ended its transaction: the savepoint is gone with it. Raises `Lost`.
 
     If not, the row locks suffice from here on, and the named locks are released.
     """
     try:
-        session.release(("RELEASE SAVEPOINT zkfence",))
+        session.release("RELEASE SAVEPOINT zkfence")
     except pymysql.Error as error:
         if code_of(error) != NO_SAVEPOINT:
             raise

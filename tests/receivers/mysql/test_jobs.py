@@ -5,6 +5,7 @@
 import contextlib
 import hashlib
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 import MySQLdb
 import pymysql
@@ -80,7 +81,9 @@ def test_marks_rows_and_outbox_entries_commit_together_or_not_at_all(bench):
 
 def test_opening_a_block_follows_the_admission_rule(bench):
     store = bench.open()
-    for number, vector in enumerate(VECTORS):
+    # The upsert accepts only marks whose holder has written.
+    written = [replace(each, mark=replace(each.mark, written=each.mark.token)) for each in VECTORS if each.mark]
+    for number, vector in enumerate([*VECTORS, *written]):
         name, stamp = str(number), vector.stamp
         if vector.mark or vector.data_present:
             row = name, vector.mark and vector.mark.to_json(), "data" if vector.data_present else None
@@ -98,11 +101,32 @@ def test_opening_a_block_follows_the_admission_rule(bench):
         assert (type(caught), store.mark(name)) == (error, expected.mark), vector.name
 
 
+@pytest.mark.parametrize("mode", ["", "TRADITIONAL"])
+def test_a_job_does_not_replace_a_damaged_or_newer_format_mark(bench, mode):
+    store = bench.open(lambda: bench.connect(sql_mode=mode))
+    run(store, "a", Grant(7))
+    [(mark,)] = bench.sql("SELECT mark FROM zkfence_resources")
+    damage = [(b'"7"', b'"%s"' % each) for each in (b"7x", b"07", b"0", b"-7", b"", b"%d" % (2**64 + 7))]
+    damage += [(b'"v":1', b'"v":2'), (b'"written":"7"', b'"written":"9"'), (b"}", b""), (b'"op":1,', b""), (mark, b"")]
+    for old, new in damage:
+        bench.sql("UPDATE zkfence_resources SET mark = %s", mark.replace(old, new))
+        with pytest.raises(MarkCorrupt):
+            run(store, "a", Grant(8))
+
+
+def test_a_handles_block_does_not_recreate_a_forgotten_mark(bench):
+    handle = bench.open().claim("a", Grant(7))
+    bench.sql("DELETE FROM zkfence_resources")
+    with pytest.raises(MarkCorrupt, match="forgotten"), handle.transaction():
+        pass
+    assert bench.sql("SELECT * FROM zkfence_resources") == ()
+
+
 @pytest.mark.parametrize("joined", [False, True])
 @pytest.mark.parametrize("error", [StaleToken, MarkCorrupt, UnsafeStore])
 def test_a_rejected_job_leaves_no_mark_for_the_next_commit_on_its_connection(bench, error, joined):
     store, engine = bench.open(), engine_of(bench)
-    store.claim("b", Grant(8))
+    run(store, "b", Grant(6 if error is UnsafeStore else 8))
     if error is MarkCorrupt:
         bench.sql("UPDATE zkfence_resources SET mark = 'damaged'")
     before = bench.sql("SELECT * FROM zkfence_resources")
@@ -227,16 +251,16 @@ def test_a_commit_is_unknown_if_the_session_uses_another_server(bench):
 
 
 @pytest.mark.parametrize("joined", [False, True])
-@pytest.mark.parametrize("end", ["commit", "error", "rejection", "hidden commit"])
+@pytest.mark.parametrize("end", ["commit", "error", "rejection", "hidden commit", "delegate"])
 def test_the_variable_for_triggers_names_the_stored_marks_only_inside_the_block(bench, end, joined):
     opened = []
     store, engine = bench.open(lambda: opened.append(bench.connect()) or opened[-1]), engine_of(bench)
-    store.claim("ä", Grant(8 if end == "rejection" else 7))
-    delegate = stamp(7, op=None)  # keeps the claim's number
+    run(store, "ä", Grant({"rejection": 8, "delegate": 7}.get(end, 6)))
+    grant = stamp(7, op=None) if end == "delegate" else Grant(7)  # a delegate's mark keeps the last number
     with engine.connect() as given:
         with (
             contextlib.suppress(LookupError, StaleToken, TransactionEnded),
-            store.transaction({"a": Grant(7), "ä": delegate}, session=given if joined else None) as block,
+            store.transaction({"a": Grant(7), "ä": grant}, session=given if joined else None) as block,
         ):
             raw = given.connection.driver_connection if joined else block
             marks = select(raw, "SELECT mark FROM zkfence_resources ORDER BY resource")
@@ -271,11 +295,12 @@ def test_round_trips_without_multi_statements(bench):
 
     handle = store.claim("a", Grant(6))
     run(store, "b", Grant(6))
-    counts = count(handle.write, b""), count(store.claim, "c", Grant(7)), count(run, store, "d", Grant(7))
-    assert counts == ((1, 3, 4) if bench.is_mariadb else (1, 5, 10))
-    assert count(run, store, grants(7)) == (4 if bench.is_mariadb else 13)
+    claim, block, pair = (3, 4, 4) if bench.is_mariadb else (5, 8, 10)
+    assert (count(handle.write, b""), count(store.claim, "c", Grant(7))) == (1, claim)
+    assert count(run, handle) == count(run, store, "b", Grant(7)) == count(run, store, "new", Grant(7)) == block
+    assert count(run, store, grants(8)) == pair
     with pytest.raises(pymysql.ProgrammingError):
-        run(store, "a", Grant(8), statement="SELECT 1; SELECT 2")
+        run(store, "a", Grant(9), statement="SELECT 1; SELECT 2")
 
 
 @pytest.mark.parametrize("driver", [pymysql.connect, MySQLdb.connect])

@@ -1,0 +1,90 @@
+"""Opens a ``transaction()`` block: locks its marks in order and records its requests in them.
+
+The marks are written first, so that they are committed with the transaction, whoever commits it. The savepoint that
+follows is gone once the transaction has ended, in whatever way.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import dataclass
+from typing import Final
+
+import pymysql
+
+from .._delivery import Block
+from .._mark_cache import MarkCache
+from ..words import Mark, Mode
+from . import _tables
+from ._connections import Session, beginning
+from ._errors import has_waited, may_be_done_again
+from ._protocol import lock_marks, translated
+from ._settings import Settings
+
+_SAVEPOINT: Final = "SAVEPOINT zkfence"
+
+
+@dataclass(slots=True)
+class Opening:
+    session: Session
+    settings: Settings
+    cache: MarkCache
+    block: Block
+    isolation: str
+
+    def run(self) -> list[Mark]:
+        """Return the stored marks. Raises PyMySQL's error only if the opening can be retried."""
+        with translated(self.block.resource):
+            if self.session.named_locks is not None:  # a retry, and the server counts acquisitions
+                self.session.release("ROLLBACK")
+            return self.session.start(self._try_shortcut) or self._apply_rule()
+
+    def _try_shortcut(self) -> list[Mark] | None:
+        """Open without reading the marks. Returns ``None``, with nothing changed, in all but the usual cases."""
+        requests, render = self.block.requests, self.settings.render
+        changes, marks, fenced = {}, [], ""
+        for request in requests:
+            key, stamp = request.resource.encode(), request.stamp
+            if expected := self.cache.expected(request):
+                known, mark = expected
+                stored = mark.to_json().encode()
+                changes[request.resource] = render(_tables.REPLACE_MARK, stored, key, known.to_json().encode())
+            elif request.claimed or stamp.op is None or stamp.mode is Mode.READ:
+                return None
+            else:
+                mark = Mark(stamp.token, stamp.token, stamp.lock, stamp.holder, stamp.op, request.digest)
+                stored = mark.to_json().encode()
+                lock = stored[stored.index(b'","lock":') : stored.index(b',"holder":"')] + b',"holder":"'
+                changes[request.resource] = render(_tables.TAKE_OVER, key, stored, stamp.token - 1, lock, stored)
+            marks.append(mark)
+            fenced += _entry(request.resource, stored)
+        statements = beginning(self.isolation)
+        for resource, change in changes.items():
+            take_lock = self.session.named_lock(resource, 0, hold=True)
+            statements += change, render(_tables.CONFIRM, take_lock)
+        statements[-1] += ", " + render(_tables.FENCED, fenced)
+        try:
+            self.session.run_all(*statements, _SAVEPOINT)
+        except pymysql.Error as error:
+            if has_waited(error) or may_be_done_again(error):
+                raise
+            self.session.release("ROLLBACK")
+            return None
+        return marks
+
+    def _apply_rule(self) -> list[Mark]:
+        requests, render = self.block.requests, self.settings.render
+        rows = lock_marks(self.session, self.settings, [each.resource for each in requests], self.isolation, block=True)
+        marks, statements, fenced = [], [], ""
+        for request, row in zip(requests, rows, strict=True):
+            marks.append(request.admit(row.mark, data_present=row.mark is not None or row.has_data))
+            stored = marks[-1].to_json().encode()
+            statements.append(render(_tables.PUT_MARK, stored, request.resource.encode()))
+            fenced += _entry(request.resource, stored)
+        self.session.run_all(*statements, f"SET {render(_tables.FENCED, fenced)}", _SAVEPOINT)
+        return marks
+
+
+def _entry(resource: str, mark: bytes) -> str:
+    """What the triggers of protected tables look for in ``@zkfence_fenced``."""
+    return f",{resource.encode().hex().upper()}:{hashlib.sha256(mark).hexdigest()}"
