@@ -16,7 +16,7 @@ from zkfence_receivers import FileReceiver, MemoryReceiver, StaleToken, StoreFai
 from zkfence_receivers._durations import seconds
 from zkfence_receivers._secrets import secret
 from zkfence_receivers._urls._open import _RECEIVERS
-from zkfence_receivers._urls._parse import _OPTIONS
+from zkfence_receivers._urls._parse import _OPTIONS, absolute
 from zkfence_receivers.conformance import Grant
 from zkfence_receivers.testing import LocalMariaDB, LocalPostgres, LocalRedis, LocalRedisSentinel
 
@@ -88,6 +88,10 @@ def test_passwords_are_literal_but_for_a_final_newline(monkeypatch: pytest.Monke
         ("redis://HOST?client_name=a?prefix=b", "separate options"),
         ("redis://HOST#prefix=a", "invalid Redis URL"),
         ("redis://HOST/0&prefix=a", "invalid Redis URL"),
+        ("redis://HOST/0?db=5", "two databases"),
+        ("sqlite+pysqlcipher://:s3cret@/new.db", "redis://"),
+        ("postgresql+asyncpg://me:s3cret@HOST/db?shema=a", "did you mean schema"),
+        ("mysql+mysqldb://me:s3cret@HOST/db?ssl_mode=REQUIRED", "unknown option 'ssl_mode'"),
         ("redis://HOST?replicas=all", "integer"),
         ("redis://HOST?ssl_ca_certs=ca.pem", "require rediss"),
         ("redis://HOST,HOST", "sentinel="),
@@ -161,6 +165,36 @@ def test_postgres_separates_our_options_from_those_of_libpq(zkfence_postgres: Lo
         with store.claim("r", Grant(8)).transaction() as connection:
             found = connection.execute("SELECT token, current_setting('application_name') FROM by_url.marks")
             assert found.fetchall() == [(8, "a b")]
+
+
+@pytest.mark.parametrize(("driver", "query"), [("psycopg", ""), ("psycopg2", ""), ("asyncpg", "?ssl=disable")])
+def test_postgres_accepts_the_urls_of_sqlalchemy(zkfence_postgres: LocalPostgres, driver: str, query: str) -> None:
+    place = "{user}:{password}@{host}:{port}/{dbname}".format_map(conninfo_to_dict(zkfence_postgres.dsn))
+    for opening in (open_receiver, zkfence_receivers.PostgresReceiver):
+        with opening(f"postgresql+{driver}://{place}{query}") as store:
+            assert store.check() == "verified"
+
+
+def test_the_tls_requirement_of_an_asyncpg_url_is_enforced(zkfence_postgres: LocalPostgres) -> None:
+    url = f"postgresql+asyncpg://postgres@{zkfence_postgres.host}:{zkfence_postgres.port}/postgres?ssl=require"
+    with open_receiver(url) as store, pytest.raises(StoreFailed, match="SSL was required"):
+        store.check()
+
+
+@pytest.mark.parametrize("scheme", ["mysql+mysqldb", "mysql+aiomysql", "mariadb+pymysql"])
+def test_mysql_accepts_the_urls_of_sqlalchemy(zkfence_mariadb: LocalMariaDB, scheme: str) -> None:
+    for opening in (open_receiver, zkfence_receivers.MySQLReceiver):
+        with opening(zkfence_mariadb.url.replace("mysql", scheme, 1)) as store:
+            assert store.check()
+
+
+def test_sqlite_accepts_the_urls_of_sqlalchemy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    with open_receiver("sqlite+aiosqlite:///shop.db") as store:
+        store.claim("r", Grant(8)).write(b"data")
+    for url in (f"sqlite+pysqlite:///{tmp_path}/shop.db", absolute("sqlite+aiosqlite:///shop.db"), "shop.db"):
+        with open_receiver(url) as store:
+            assert store.size("r") == 4
 
 
 def test_mysql_takes_durations_and_a_password_file(zkfence_mariadb: LocalMariaDB, secret_file: Path) -> None:

@@ -51,7 +51,7 @@ def open_receiver(url: str | os.PathLike[str]) -> Receiver:
 
 def open_url(url: StoreUrl, *, verify: bool = True) -> Receiver:
     """With ``verify=False``, a store is not rejected for its durability settings."""
-    kind = getattr(import_module("zkfence_receivers"), _RECEIVERS[url.kind])  # reports which extra is missing
+    kind = receiver_class(url.kind)
     options = dict(url.options)  # the functions below remove the client's options, and the receiver gets the rest
     if not verify and url.kind != "gateway":
         options["durability"] = "asserted"
@@ -82,6 +82,11 @@ def open_url(url: StoreUrl, *, verify: bool = True) -> Receiver:
             clients.callback(receiver.close)
             receiver.close = clients.pop_all().close  # type: ignore[method-assign]
         return receiver
+
+
+def receiver_class(kind: str) -> Any:
+    """Raises an `ImportError` that names the missing extra."""
+    return getattr(import_module("zkfence_receivers"), _RECEIVERS[kind])
 
 
 def gateway_key(key_file: str | None = None) -> Secret | None:

@@ -17,11 +17,12 @@ from .._durations import seconds
 from .._paths import local_path
 from .._secrets import secret_file
 from .._settings_text import boolean, check_text
+from .._url_drivers import without_driver
 
 _SCHEMES: Final = {
     "redis": ("redis://", "rediss://", "unix://"),
     "postgres": ("postgresql://", "postgres://"),
-    "mysql": ("mysql://", "mariadb://", "mysql+pymysql://", "mariadb+pymysql://"),
+    "mysql": ("mysql://", "mariadb://"),
     "s3": ("s3://",),
     "objects": ("az://", "gs://"),
     "gateway": ("http://", "https://"),
@@ -31,8 +32,8 @@ _SCHEMES: Final = {
 _OPTIONS: Final = {
     "redis": "prefix durability replicas replicas_timeout password_file cluster sentinel sentinel_username "
     "sentinel_password_file socket_timeout socket_connect_timeout",
-    "postgres": "schema durability lock_timeout idle_timeout password_file",
-    "mysql": "durability lock_timeout idle_timeout password_file",
+    "postgres": "schema durability lock_timeout idle_timeout max_connections password_file",
+    "mysql": "durability lock_timeout idle_timeout max_connections password_file",
     "s3": "durability timeout retention put_options endpoint_url region",
     "objects": "durability timeout retention endpoint_url",
     "gateway": "timeout key_file ssl_ca ssl_cert ssl_key",
@@ -44,7 +45,7 @@ _TYPES: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
     "durability": ({"verify": "verify", "asserted": "asserted"}.__getitem__, "verify or asserted"),
     "file_mode": (partial(int, base=8), "an octal number such as 640"),
     "put_options": (lambda text: dict(json.loads(text)), "a JSON object"),
-    "replicas": (int, "an integer"),
+    **dict.fromkeys(("max_connections", "replicas"), (int, "an integer")),
 }
 _RELATIVE_FILE: Final = re.compile(
     r"(?:^|&)(?:\w+file|ssl_?(?:ca|ca_certs|ca_path|cert|rootcert|crl|key))=(?![/~&]|%2[fF]|$|system(?:&|$))"
@@ -63,6 +64,7 @@ class StoreUrl:
     """
 
     def __init__(self, text: str, kind: str | None = None, **flags: str | None) -> None:
+        text = without_driver(text)
         self.kind = kind or kind_of(text)
         _check(text, self.kind)
         self.options: dict[str, Any] = {}
@@ -124,7 +126,7 @@ class StoreUrl:
 def kind_of(text: str) -> str:
     """Detect the kind of store from the scheme, or from what exists at the path. Raises `ValueError`."""
     for kind, schemes in _SCHEMES.items():
-        if text.startswith(schemes):
+        if without_driver(text).startswith(schemes):
             return kind
     path = ""
     with suppress(ValueError):
@@ -145,7 +147,7 @@ def kind_of(text: str) -> str:
 def absolute(text: str) -> str:
     """Return an equivalent URL that is valid from any working directory. Secret files are not read."""
     kind = kind_of(text)
-    address, query = _split(text, kind)
+    address, query = _split(without_driver(text), kind)
     if kind in ("file", "sqlite"):
         address = _SCHEMES[kind][0] + quote(os.fsencode(Path(address).absolute()))
     query = _RELATIVE_FILE.sub(lambda option: f"{option[0]}{quote(str(Path.cwd()))}/", query)

@@ -37,6 +37,12 @@ def connect(address: str, password: Secret | None, options: dict[str, Any], clie
     service, cluster = options.pop("sentinel", None), options.pop("cluster", None)
     first, hosts = _hosts(address, 26379 if service else 6379)
     given = parse_url(first)
+    in_path = "" if first.startswith("unix:") else urlsplit(first).path.strip("/")
+    if in_path and int(in_path) != given["db"]:
+        raise ValueError(
+            f"the Redis URL names two databases, /{in_path} and db={given['db']}: remove one. Redis clients use "
+            f"db={given['db']}, so any existing marks are there"
+        )
     password = password or ((lambda: given["password"]) if "password" in given else secret("ZKFENCE_REDIS_PASSWORD"))
     if password:  # redis-py rejects credentials in the URL in addition to a provider
         first = _CREDENTIALS.sub("", first)
