@@ -8,15 +8,15 @@ import re
 import sys
 import time
 import uuid
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib import import_module
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, cast, overload
 
-from ._orm import driver_connection
+from ._orm import async_block_of, async_driver_connection, driver_connection
 from ._receiver import check_payload
 from .words import (
     Claimant,
@@ -32,14 +32,21 @@ from .words import (
 if TYPE_CHECKING:
     from ._mysql import MySQLHandle, MySQLReceiver
     from ._postgres import PostgresHandle, PostgresReceiver
+    from ._postgres._receiver_async import PostgresReceiver as AsyncPostgresReceiver
     from ._sqlite import SqliteHandle, SqliteReceiver
 
     Handle: TypeAlias = PostgresHandle | MySQLHandle | SqliteHandle
+    Store: TypeAlias = PostgresReceiver | MySQLReceiver | SqliteReceiver
 
 _log: Final = logging.getLogger("zkfence")
 
 _RELAY: Final = "zkfence.outbox"  # the resource that a relay claims
-_STORES: Final = {"_postgres": "PostgresReceiver", "_mysql": "MySQLReceiver", "_sqlite": "SqliteReceiver"}
+_STORES: Final = {
+    "_postgres": "PostgresReceiver",
+    "_postgres._receiver_async": "PostgresReceiver",
+    "_mysql": "MySQLReceiver",
+    "_sqlite": "SqliteReceiver",
+}
 _PAUSE: Final = 1.0  # seconds between two looks where nothing is to be sent
 _MOST_DOUBLINGS: Final = 12  # of the pause between two tries: 4096 seconds
 _LONGEST_ERROR: Final = 1000
@@ -106,6 +113,12 @@ class Term(Protocol):
     def lasts(self, seconds: float = 0.0) -> bool: ...
 
 
+class AsyncConnection(Protocol):
+    """A connection or session for asyncio, of psycopg or SQLAlchemy."""
+
+    async def commit(self) -> None: ...
+
+
 class Database(Protocol):
     """What an outbox needs of a store: the class of this name in the module ``_outbox`` of the store's folder.
 
@@ -143,7 +156,7 @@ class Outbox:
     ::
 
         outbox = Outbox(store)                              # a PostgresReceiver, MySQLReceiver or SqliteReceiver
-        with order.transaction() as connection:
+        with store.transaction("order-7", grant) as connection:
             connection.execute("UPDATE orders …")
             outbox.add(connection, "order-7", b"…")         # commits atomically with the update
 
@@ -156,26 +169,38 @@ class Outbox:
 
     Entries and responses stay in the table ``outbox`` (PostgreSQL) or ``zkfence_outbox`` until you delete them. The
     receiver's ``migrate()`` creates the table; in SQLite it is created on first use.
+
+    With an ``aio.PostgresReceiver``, only `add` is available; the other methods need a blocking receiver.
     """
 
-    def __init__(self, store: PostgresReceiver | MySQLReceiver | SqliteReceiver) -> None:
+    def __init__(self, store: PostgresReceiver | AsyncPostgresReceiver | MySQLReceiver | SqliteReceiver) -> None:
         database = _database_of(store)
         if database is None:
             kind = f"{type(store).__module__}.{type(store).__qualname__}"
             raise TypeError(
-                "an outbox requires a synchronous SQL receiver: pass a zkfence_receivers."
+                "an outbox requires a SQL receiver: pass a zkfence_receivers."
                 f"PostgresReceiver, MySQLReceiver or SqliteReceiver, not {kind}"
             )
         self._store = store
         self._database = database
-        self._table = _Table(database)
 
-    def add(self, connection: object, resource: str, body: bytes) -> str:
+    @overload
+    def add(  # type: ignore[overload-overlap]
+        self, connection: AsyncConnection, resource: str, body: bytes
+    ) -> Coroutine[Any, Any, str]: ...
+    @overload
+    def add(self, connection: object, resource: str, body: bytes) -> str: ...
+
+    def add(self, connection: object, resource: str, body: bytes) -> str | Coroutine[Any, Any, str]:
         """Add an entry that is sent if the transaction commits, and return its key.
 
-        ``connection`` is the object that the ``transaction()`` of ``resource`` yielded: a driver connection, a Django
+        ``connection`` is the object that a ``transaction()`` of ``resource`` yielded: a driver connection, a Django
         connection or a SQLAlchemy session. Raises `ReceiverError` if it is not in a transaction of that resource.
+
+        In an asyncio block, await the result. If you forget to, the block raises `TypeError` and commits nothing.
         """
+        if inspect.iscoroutinefunction(getattr(connection, "commit", None)):
+            return self._add_later(connection, check_name(resource, "resource"), check_payload(body))
         raw = driver_connection(connection)
         if not self._database.is_connection(raw):
             raise TypeError(f"expected the connection that transaction() yielded, got {type(connection).__name__}")
@@ -188,13 +213,40 @@ class Outbox:
             )
         key = str(uuid.uuid4())
         if not self._database.add(raw, check_name(resource, "resource"), key, body):
-            raise ReceiverError(
-                resource,
-                f"this connection is not in a transaction() of {resource!r}, so the entry could be committed "
-                "without the data or out of order. Nothing was added. Call add() inside the block, with the block's "
-                "connection and the name of the claimed resource",
-            )
+            raise _outside_block(resource)
         return key
+
+    def _add_later(self, connection: object, resource: str, body: bytes) -> Coroutine[Any, Any, str]:
+        """Not a coroutine function: the block must know of the entry even if the result is never awaited."""
+        insert = getattr(self._database, "async_add", None)
+        if insert is None:
+            raise TypeError("an asyncio connection requires the outbox of a PostgresReceiver")
+        block = async_block_of(connection)
+        if block is None or resource not in block.resources:
+            raise _outside_block(resource)
+        block.unfinished.append(call := f"outbox.add() for {resource!r}")
+
+        async def add() -> str:
+            key = str(uuid.uuid4())
+            try:
+                if async_block_of(connection) is block:  # by now, the connection may be in another block
+                    raw = await async_driver_connection(connection)
+                    if await insert(raw, resource, key, body):
+                        return key
+                raise _outside_block(resource)
+            finally:
+                block.unfinished.remove(call)
+
+        return add()
+
+    @property
+    def _table(self) -> _Table:
+        if inspect.iscoroutinefunction(self._store.claim):
+            raise TypeError(
+                "relay(), failed() and retry() block, so they require Outbox(zkfence_receivers.PostgresReceiver(…)) "
+                "instead of the asyncio receiver. Call them in a thread or a separate process"
+            )
+        return _Table(cast("Store", self._store), self._database)
 
     def relay(self, leadership: Iterable[Term], send: Sender, *, tries: int = 15) -> None:
         """Send entries whenever this process is the leader, until ``leadership`` is stopped.
@@ -224,18 +276,19 @@ class Outbox:
             raise TypeError(f"send must be a function that sends an entry, got {send!r}")
         if tries < 1:
             raise ValueError(f"tries must be at least 1, got {tries}")
-        if hasattr(self._store, "check"):  # SQLite's was looked at when it was opened
-            self._store.check()
-        self._table.ask(_MAY_RECORD)  # or else each start of a relay would send the first entry again
+        table = self._table
+        if hasattr(table.store, "check"):  # SQLite's was looked at when it was opened
+            table.store.check()
+        table.ask(_MAY_RECORD)  # or else each start of a relay would send the first entry again
         for term in leadership:
             try:
                 with term as grant:
-                    self._store.claim(_RELAY, grant)  # where it is refused, the grant knows why
+                    table.store.claim(_RELAY, grant)  # where it is refused, the grant knows why
                     # A bare stamp never says that the lock is lost. What was sent by then is recorded all the same, if
                     # no other relay has claimed the outbox.
                     stamp = grant.stamps(_RELAY).take()
-                    _Relay(self._table, term, self._store.claim(_RELAY, stamp), send, tries).run()
-            except self._table.transient as error:
+                    _Relay(table, term, table.store.claim(_RELAY, stamp), send, tries).run()
+            except table.transient as error:
                 _log.warning("outbox relay: database error, will retry: %s", error)
 
     def failed(self) -> list[OutboxEntry]:
@@ -260,7 +313,8 @@ class Outbox:
 class _Table:
     """Runs the queries above in one database's dialect."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, store: Store, database: Database) -> None:
+        self.store = store
         self.database = database
         self.transient = (database.errors, OutcomeUnknown, StoreBusy, StoreFailed, UnsafeStore)
 
@@ -388,6 +442,15 @@ class _Relay:
         return bytes(answer)[: self.table.database.most_bytes]
 
 
+def _outside_block(resource: str) -> ReceiverError:
+    return ReceiverError(
+        resource,
+        f"this connection is not in a transaction() of {resource!r}, so the entry could be committed without the data "
+        "or out of order. Nothing was added. Call add() inside the block, with the block's connection and the name of "
+        "one of its resources",
+    )
+
+
 def _completed(response: object) -> object:
     """Return the result of ``send``, which must not count as delivered while its work is still pending."""
     if isinstance(response, Future):
@@ -407,7 +470,8 @@ def _database_of(store: object) -> Database | None:
     for folder, receiver in _STORES.items():
         package = sys.modules.get(f"{__package__}.{folder}")  # where it was not imported, there is no store of it
         if package is not None and isinstance(store, getattr(package, receiver)):
-            database: Database = import_module(f"{package.__name__}._outbox").Database(store, _RELAY)
+            module = import_module(f"{__package__}.{folder.partition('.')[0]}._outbox")
+            database: Database = module.Database(store, _RELAY)
             return database
     return None
 

@@ -9,6 +9,7 @@ from inspect import iscoroutinefunction
 from typing import Any, Protocol
 
 from .._job import Job
+from .._open_blocks import OpenBlock, open_block_on
 from ._block import Fence, Joined, OrmBlock
 from ._guard import Guard
 
@@ -124,3 +125,17 @@ def driver_connection(given: Any) -> Any:
         given = given.connection()
     pooled = getattr(given, "connection", given)
     return getattr(pooled, "driver_connection", pooled)
+
+
+def async_block_of(given: Any) -> OpenBlock | None:
+    """The block that an ``AsyncSession`` or either kind of ``AsyncConnection`` is in. Performs no I/O."""
+    if hasattr(given, "run_sync"):
+        from ._sqlalchemy import fenced_connection
+
+        given = fenced_connection(given.sync_session if hasattr(given, "sync_session") else given.sync_connection)
+    return open_block_on(given)
+
+
+async def async_driver_connection(given: Any) -> Any:
+    """Like `driver_connection`, it makes a session send the SAVEPOINT that ``begin_nested()`` has deferred."""
+    return await given.run_sync(driver_connection) if hasattr(given, "run_sync") else given

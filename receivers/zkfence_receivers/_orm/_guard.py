@@ -34,6 +34,7 @@ class Guard:
         self.resource = resource
         self.strict = strict
         self.ended: BaseException | None = None  # why the fenced transaction has ended before its block
+        self.connection: object = None  # the driver's, in a SQLAlchemy block
         self._process: int | None = None
 
     def __enter__(self) -> Self:

@@ -28,6 +28,12 @@ def _guard_of(owner: object) -> Guard | None:
     return guard if guard is not None and guard.active else None
 
 
+def fenced_connection(owner: object) -> object:
+    """The driver connection of the block that a ``Session`` or ``Connection`` is in, if any."""
+    guard = None if owner is None else _guard_of(owner)
+    return guard and guard.connection
+
+
 @event.listens_for(Engine, "before_cursor_execute")
 def _check_statement(connection: Any, cursor: Any, statement: str, parameters: Any, context: Any, many: bool) -> None:
     guard = _guard_of(connection) or current_guard()
@@ -67,6 +73,7 @@ class ConnectionBlock(OrmBlock):
 
     def _watch(self, listeners: contextlib.ExitStack) -> None:
         _guards[self._given] = _guards[self._connection] = self._guard
+        self._guard.connection = self._joined.connection
         # A failed flush rolls back while it handles the error, from which the fence may learn that it is stale.
         _listen(listeners, self._connection, "rollback", lambda _: self._abort_fence(sys.exception()))
         if not self._joined.commits:

@@ -9,6 +9,7 @@ from psycopg.rows import tuple_row
 
 from ._errors import translate
 from ._receiver import PostgresReceiver
+from ._receiver_async import PostgresReceiver as AsyncReceiver
 from ._schema import from_ascii, to_ascii
 from ._steps import Row
 
@@ -33,7 +34,7 @@ class Database:
     errors: Final = psycopg.Error
     most_bytes: Final = None
 
-    def __init__(self, store: PostgresReceiver, relay: str) -> None:
+    def __init__(self, store: PostgresReceiver | AsyncReceiver, relay: str) -> None:
         """``relay``: the resource that it claims, for errors."""
         self._store = store
         self._relay = relay
@@ -42,6 +43,7 @@ class Database:
         return isinstance(thing, psycopg.Connection)
 
     def ask(self, statement: str, *parameters: str | bytes | None) -> list[Row]:
+        assert isinstance(self._store, PostgresReceiver)
         protocol = self._store._protocol
         return self._store._run(protocol.look(self._relay, protocol.tables.statement(statement, *parameters)))
 
@@ -55,6 +57,15 @@ class Database:
         try:
             # Within a pipeline, there is no rowcount yet, and a row is waited for.
             return self.execute(connection, _ADD, key, body, to_ascii(resource)).fetchone() is not None
+        except psycopg.ProgrammingError as error:
+            raise translate(resource, error) from error
+
+    async def async_add(self, connection: Any, resource: str, key: str, body: bytes) -> bool:
+        full = self._store._protocol.tables.statement(_ADD, key, body, to_ascii(resource))
+        cursor = psycopg.AsyncCursor(connection, row_factory=tuple_row)
+        try:
+            await cursor.execute(full.query, full.parameters, prepare=False)
+            return await cursor.fetchone() is not None
         except psycopg.ProgrammingError as error:
             raise translate(resource, error) from error
 
