@@ -9,6 +9,9 @@ from collections.abc import Sequence
 from importlib.metadata import version
 
 import pytest
+from typer.testing import CliRunner
+
+from zkfence.cli._app import app
 
 MAIN = "from zkfence.cli import main; main()"
 
@@ -51,6 +54,18 @@ def test_a_word_that_is_no_command_is_a_usage_error_and_may_be_a_slip() -> None:
     ended = run(MAIN, "verfiy")
     assert ended.returncode == 2
     assert "'verify'" in ended.stderr
+
+
+@pytest.mark.parametrize("url", ["postgresql://me:s3cret@127.0.0.1/db", "host=127.0.0.1 password='s3cret a\\b'"])
+@pytest.mark.parametrize(
+    "arguments",
+    ["{}", "receiver {}", "receiver check a {}", "run a --timeout={} -- true", "run -- psql {}", "run a {} -- true"],
+)
+def test_a_misplaced_store_url_is_shown_without_its_password(arguments: str, url: str) -> None:
+    words = [word.format(url) for word in arguments.split()]
+    ended = CliRunner(env={"ZKFENCE_ZK": "127.0.0.1:1"}).invoke(app, words)
+    assert ended.exit_code in (2, 127)
+    assert "s3cret" not in ended.output
 
 
 @pytest.mark.parametrize("arguments", [["--help"], ["demo", "--help"]])

@@ -136,6 +136,13 @@ def test_what_can_never_run_is_told_before_anybody_waits(arguments: list[str], s
     assert said in ended.stderr
 
 
+def test_a_missing_chroot_ends_the_restart_loop(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
+    with running(zkfence_ensemble.hosts + zkfence_namespace, "a", "--restart", command=("true",)) as run:
+        status, _, errors = run.end()
+    [line] = errors.splitlines()
+    assert (status, "MissingChroot" in line) == (125, True)
+
+
 def test_a_program_that_takes_the_lock_that_it_runs_under_is_told(zkfence_ensemble: LocalEnsemble) -> None:
     """It would wait for itself for ever, without a word."""
     program = (

@@ -12,6 +12,7 @@ import typer.core
 import typer.main
 
 from . import _docs
+from ._output import without_secrets
 
 # Where each is: a function, whose docstring is its help, or a `typer.Typer` with commands of its own.
 _COMMANDS: Final = {
@@ -27,6 +28,7 @@ _COMMANDS: Final = {
     "namespace": ("._repair", "namespace"),
     "receiver": ("._receiver", "receiver"),
 }
+_ARGUMENTS: Final = "zkfence.arguments"
 
 
 def show_page(page: Annotated[str | None, typer.Argument(metavar="PAGE", show_default=False)] = None) -> None:
@@ -64,6 +66,18 @@ class _Group(typer.core.TyperGroup):
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
         self.commands = _Imported()  # type: ignore[assignment]  # none is added
+
+    def invoke(self, ctx: Any) -> Any:
+        try:
+            return super().invoke(ctx)
+        except Exception as error:
+            if hasattr(error, "message"):  # a usage error; typer does not export their base class
+                error.message = without_secrets(error.message, ctx.meta[_ARGUMENTS])
+            raise
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        ctx.meta[_ARGUMENTS] = tuple(args)
+        return super().parse_args(ctx, args)
 
 
 app: Final = typer.Typer(

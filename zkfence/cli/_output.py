@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import re
+import shlex
+from collections.abc import Iterable
 from typing import Any, NoReturn
 
 import typer
@@ -33,3 +36,15 @@ def confirm(yes: bool) -> None:
 def refuse(reason: str) -> NoReturn:
     typer.echo(reason, err=True)
     raise typer.Exit(REFUSED)
+
+
+def without_secrets(message: str, arguments: Iterable[str]) -> str:
+    """Mask the store URLs among ``arguments`` in a message that may quote them: one may be in the wrong place."""
+    from zkfence_receivers._urls._parse import masked
+
+    for argument in arguments:
+        value = re.sub(r"^--[\w-]+=", "", argument)
+        if re.search(r"://.*@|password\s*=", value, re.DOTALL):
+            for quoted in (repr(value), shlex.quote(value), value):
+                message = message.replace(quoted, repr(masked(value)))
+    return message

@@ -8,6 +8,7 @@ import shutil
 import signal
 import tempfile
 import uuid
+import warnings
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -15,8 +16,9 @@ import typer
 
 from ..._config import Config
 from .._options import WrapperCommand, read_duration
+from .._output import without_secrets
 from .._zookeeper import with_config
-from ._front import FAILED, Front, tell
+from ._front import FAILED, Front, Turn, tell
 from ._hold import Wish
 from ._keeper import LOST, Keeper
 from ._processes import NOT_STARTED
@@ -126,7 +128,8 @@ def run(
         raise typer.BadParameter("--resource requires --store")
     if shutil.which(words[0]) is None:
         known = Path(words[0]).exists()
-        tell(f"{words[0]!r} cannot be executed" if known else f"command not found: {words[0]!r}{_shell_for(words[0])}")
+        why = f"{words[0]!r} cannot be executed" if known else f"command not found: {words[0]!r}{_shell_for(words[0])}"
+        tell(without_secrets(why, words[:1]))
         raise typer.Exit(NOT_STARTED if known else _NOT_FOUND)
     try:
         headers = Path(tempfile.gettempdir(), f"zkfence-{uuid.uuid4().hex}.headers")
@@ -153,6 +156,7 @@ def run(
     logging.getLogger("zkfence").setLevel(logging.WARNING)
     logging.getLogger("kazoo.client").setLevel(logging.WARNING)  # why a standby cannot connect
     logging.getLogger("zkfence.exposure").setLevel(logging.ERROR)  # cron would send it by mail, after each run
+    warnings.filterwarnings("ignore", "the chroot does not exist")  # MissingChroot follows
     status = _take_turns(words, wish, restart=restart)
     if status == 128 + signal.SIGINT:  # a shell ends its loop or script only if this process dies of Ctrl-C as well
         signal.signal(signal.SIGINT, signal.SIG_DFL)
@@ -175,7 +179,8 @@ def _take_turns(words: list[str], wish: Wish, *, restart: bool) -> int:
     while True:
         status = front.attend(keep, restart=restart)
         wish.headers.unlink(missing_ok=True)  # which a keeper that was killed has left, perhaps with a gateway's key
-        if not restart or front.shutdown.is_requested(lock_lost=status == LOST):
+        if not restart or front.turn is Turn.MISCONFIGURED or front.shutdown.is_requested(lock_lost=status == LOST):
             return status
-        tell(f"exited with status {status}; waiting for the lock again")
+        what = f"exited with status {status}" if front.turn is Turn.STARTED else "the command was not started"
+        tell(f"{what}; waiting for the lock again")
         pause = _PAUSE

@@ -10,6 +10,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Set
+from enum import IntEnum
 from typing import Final
 
 from ..._logging import flush_log, get_logger
@@ -19,6 +20,14 @@ from ._signals import HANDLED, SUSPENDING, Shutdown
 FAILED: Final = 125
 _RESUME_DELAY: Final = 0.1  # seconds; a command that stops again immediately must not cause a busy loop
 _OUTPUT_TIMEOUT: Final = 1.0  # seconds
+
+
+class Turn(IntEnum):
+    """How far a keeper has come."""
+
+    WAITING = 0
+    STARTED = 1
+    MISCONFIGURED = 2  # another turn would fail in the same way
 
 
 class Front:
@@ -33,14 +42,24 @@ class Front:
                 os.open(os.devnull, os.O_RDWR)
         self.pid = os.getpid()
         self._command_runs = mmap.mmap(-1, 1)  # shared with the keeper
+        self._turn = mmap.mmap(-1, 1)
         self._others = descendants()  # of a shell that has become this process: `sidecar & exec zkfence run …`
         adopt_orphans()
+
+    @property
+    def turn(self) -> Turn:
+        return Turn(self._turn[0])
+
+    @turn.setter
+    def turn(self, turn: Turn) -> None:
+        self._turn[0] = turn
 
     def attend(self, keep: Callable[[int], int], *, restart: bool) -> int:
         """Fork a keeper, and return its exit status. It gets the end of a pipe that is closed when this process is
         gone."""
         self.shutdown = Shutdown()
         self._command_runs[0] = False
+        self.turn = Turn.WAITING
         alive, lifeline = os.pipe()
         keeper = os.fork()
         if keeper == 0:

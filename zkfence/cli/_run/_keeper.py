@@ -13,10 +13,10 @@ from typing import Final
 
 from zkfence_receivers.words import ZkfenceError
 
-from ..._errors import LockTimeout, NotConnected
+from ..._errors import LockTimeout, MissingChroot, NotConnected
 from ..._logging import get_logger
 from ..._signals import Closer
-from ._front import FAILED, Front
+from ._front import FAILED, Front, Turn
 from ._hold import Hold, Wish
 from ._processes import Command, adopt_orphans, descendants, disconnect, reap, rename, running_names, signal_each
 from ._signals import HANDLED, SUSPENDING
@@ -146,6 +146,8 @@ class Keeper:
             if event.timeout:  # who does not wait takes it as it comes, and cron would send a mail
                 _log.error("%s", event)
             raise _Ended(NOT_GRANTED)
+        if isinstance(event, MissingChroot):
+            self._front.turn = Turn.MISCONFIGURED
         if isinstance(event, BaseException):
             _log.error("%s: %s", type(event).__name__, event)
             raise _Ended(FAILED)
@@ -157,6 +159,7 @@ class Keeper:
         hold.grant.on_lost(lambda _: self._events.put(_Event.LOST))
         disconnect(self._front.pipes)
         if _safe_for(hold) > 0:  # a claim may have taken long
+            self._front.turn = Turn.STARTED
             self._front.report(running=True)
             self._watchdog.command_runs = True
             self._command.start(hold.environment | handed_over(self._front.pid, self._command.pid))
