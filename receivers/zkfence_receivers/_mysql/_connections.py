@@ -226,6 +226,7 @@ class Session:
         values = {**self._settings.for_session(for_users=self.for_users), "autocommit": int(not self.for_users)}
         self.run(set_session(values))
         self.run(f"SET SESSION TRANSACTION ISOLATION LEVEL {ISOLATION}")
+        self.connection.autocommit(not self.for_users)  # sends nothing, but the driver restores it if it reconnects
 
 
 def beginning(isolation: str) -> list[str]:

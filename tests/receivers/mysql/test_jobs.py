@@ -317,3 +317,21 @@ def test_jobs_work_in_any_sql_mode(bench, driver, mode):
         run(store, grants(6, names))
     store.claim(names[0], Grant(8))
     assert tokens(store, names) == [8, 7]
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_writes_after_the_driver_has_reconnected_are_not_committed(bench):
+    with pytest.raises(TransactionEnded), bench.open().transaction("a", Grant(7)) as connection:
+        connection.close()
+        connection.ping(reconnect=True)
+        add(connection, 1)
+    assert bench.numbers == []
+
+
+def test_a_session_needs_no_default_database(bench):
+    engine = sqlalchemy.create_engine("mysql+pymysql://", creator=lambda: bench.server.connect(database=None))
+    store = bench.open()
+    with engine.connect() as given, store.transaction(grants(7), session=given):
+        pass
+    engine.dispose()
+    assert tokens(store) == [7, 7]
