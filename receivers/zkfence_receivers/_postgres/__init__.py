@@ -8,6 +8,8 @@
 - ``_transaction``: ``transaction()`` blocks with the user's SQL.
 - ``_joined``, ``_joined_async``: those blocks on a SQLAlchemy or Django connection.
 - ``_schema``: tables and SQL statements.
+- ``_routines``: ``fence()`` and the other functions that run in the server.
+- ``_triggers``: protected tables.
 - ``_settings``: timeouts and durability checks.
 - ``_errors``: translates psycopg errors.
 - ``_outbox``: the outbox's SQL dialect.

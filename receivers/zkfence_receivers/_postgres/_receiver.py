@@ -15,8 +15,10 @@ from .._health import RESOURCE, trial_claim
 from .._job import Grants, Job
 from .._open_blocks import OpenBlock
 from .._orm import DjangoConnection, Joined, Session, orm_block, warning_of_orm_writes, watch_orms
+from .._protection import ProtectedTable
 from .._receiver import Handle, Receiver, Reply, Request, Reset
 from ..words import Action, Claimant, Mark, Stamp, Stamps, check_name
+from . import _triggers
 from ._connections import BorrowedConnection, Given, connections_of, drive, limit_of
 from ._joined import JoinedConnection
 from ._lock import IsolationLevel, check_isolation_level
@@ -61,7 +63,7 @@ class PostgresReceiver(Receiver):
     receiver overrides ``synchronous_commit = off`` for its transactions.
 
     Marks are only as durable as the server: a failover to an asynchronous standby can lose them. Writes that bypass the
-    receiver are not fenced.
+    receiver are not fenced, unless you `protect` the table.
 
     Driver errors propagate only from your own SQL in ``transaction()``. Other failures raise `StoreFailed` if nothing
     was changed, or `OutcomeUnknown` if that is uncertain. After a lost response, the receiver reconnects and looks up
@@ -101,12 +103,39 @@ class PostgresReceiver(Receiver):
 
     @staticmethod
     def migration(*, schema: str = "zkfence") -> str:
-        """Return the idempotent SQL that creates the receiver's tables and function."""
+        """Return the idempotent SQL that creates the receiver's tables and functions."""
         return Tables(schema).migration()
 
     def migrate(self) -> None:
         """Run `migration`. The role must have CREATE on the database, or own the existing schema."""
         self._run(self._protocol.migrate())
+
+    @staticmethod
+    def protect_sql(table: str, *, resource: str, audit: bool = False, schema: str = "zkfence") -> str:
+        """Return the SQL of `protect` as one statement, for a migration tool. It requires `migration`."""
+        return _triggers.protect_sql(schema, table, resource, audit=audit)
+
+    @staticmethod
+    def unprotect_sql(table: str, *, schema: str = "zkfence") -> str:
+        """Return the SQL of `unprotect`, which is the same for every ``schema``."""
+        return _triggers.unprotect_sql(table)
+
+    def protect(self, table: str, *, resource: str, audit: bool = False) -> None:
+        """Make the database reject changes to ``table`` from any transaction that is not fenced for the row's resource.
+
+        ``table`` is written as in SQL. ``resource`` is a template with column names in braces, such as
+        ``"order-{id}"``, or one name for the whole table. With ``audit``, unfenced changes succeed and are recorded in
+        the table ``unfenced_writes``. An earlier protection is replaced. See ``zkfence docs protected-tables``.
+
+        The role must own the table. Raises ValueError for an unsuitable table or template, and `StoreBusy` if the
+        table cannot be locked within ``lock_timeout``.
+        """
+        sql = self.protect_sql(table, resource=resource, audit=audit, schema=self._protocol.tables.schema)
+        self._run(_triggers.alter(self._protocol, sql))
+
+    def unprotect(self, table: str) -> None:
+        """Undo `protect`. Does nothing if the table is not protected."""
+        self._run(_triggers.alter(self._protocol, self.unprotect_sql(table)))
 
     def check(self) -> Durability:
         """Check the server's settings, as each request does, and return `durability`.
@@ -179,6 +208,13 @@ class PostgresReceiver(Receiver):
     def put_reset(self, reset: Reset) -> None:
         self._run(self._protocol.put_reset(reset))
 
+    def _protected_tables(self) -> list[ProtectedTable]:
+        return self._run(_triggers.protected_tables(self._protocol))
+
+    def _database(self) -> str:
+        [[name]] = self._run(self._protocol.look("", self._protocol.tables.statement("SELECT current_database()")))
+        return (name or b"").decode()
+
     def _check_health(self) -> None:
         trial_claim(self)  # inserts a row only the first time, so that privilege is checked separately
         insert = self._protocol.tables.statement("EXPLAIN INSERT INTO {marks} (resource) VALUES (%s)", RESOURCE)
@@ -200,7 +236,7 @@ class PostgresReceiver(Receiver):
         def fence(joined: Joined | None = None) -> contextlib.AbstractContextManager[Connection]:
             return job.run(partial(self._block, isolation=isolation, joined=joined))
 
-        return fence() if session is None else orm_block(session, job, fence)
+        return fence() if session is None else orm_block(session, job, fence, self._database)
 
     @contextlib.contextmanager
     def _block(

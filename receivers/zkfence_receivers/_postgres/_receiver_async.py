@@ -17,6 +17,7 @@ from .._orm import AsyncSession, Joined, async_orm_block, warning_of_orm_writes,
 from .._receiver import Reply, Request, Reset
 from .._receiver_async import Handle, Receiver
 from ..words import Action, Claimant, Mark, Stamp, Stamps, check_name
+from . import _triggers
 from ._connections import limit_of
 from ._connections_async import BorrowedConnection, Given, connections_of, drive
 from ._joined_async import JoinedConnection
@@ -70,6 +71,25 @@ class PostgresReceiver(Receiver):
     async def migrate(self) -> None:
         """See `zkfence_receivers.PostgresReceiver.migrate`."""
         await self._run(self._protocol.migrate())
+
+    @staticmethod
+    def protect_sql(table: str, *, resource: str, audit: bool = False, schema: str = "zkfence") -> str:
+        """See `zkfence_receivers.PostgresReceiver.protect_sql`."""
+        return _triggers.protect_sql(schema, table, resource, audit=audit)
+
+    @staticmethod
+    def unprotect_sql(table: str, *, schema: str = "zkfence") -> str:
+        """See `zkfence_receivers.PostgresReceiver.unprotect_sql`."""
+        return _triggers.unprotect_sql(table)
+
+    async def protect(self, table: str, *, resource: str, audit: bool = False) -> None:
+        """See `zkfence_receivers.PostgresReceiver.protect`."""
+        sql = self.protect_sql(table, resource=resource, audit=audit, schema=self._protocol.tables.schema)
+        await self._run(_triggers.alter(self._protocol, sql))
+
+    async def unprotect(self, table: str) -> None:
+        """See `zkfence_receivers.PostgresReceiver.unprotect`."""
+        await self._run(_triggers.alter(self._protocol, self.unprotect_sql(table)))
 
     async def check(self) -> Durability:
         """See `zkfence_receivers.PostgresReceiver.check`."""
@@ -191,7 +211,7 @@ class PostgresHandle(Handle):
         """Run your own SQL in a fenced transaction: ``async with handle.transaction() as conn:``.
 
         Works like the synchronous version, but yields a ``psycopg.AsyncConnection``, and ``session`` is a SQLAlchemy
-        ``AsyncSession``. Cancellation rolls the transaction back. If the commit is already in progress, it may still
-        succeed.
+        ``AsyncSession`` or ``AsyncConnection``. Cancellation rolls the transaction back. If the commit is already in
+        progress, it may still succeed.
         """
         return self._receiver._transaction(self._job, session, isolation_level)

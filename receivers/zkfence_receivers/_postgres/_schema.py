@@ -12,6 +12,7 @@ from psycopg import sql
 
 from .._receiver import Request
 from ..words import MAX_OP, Mark, MarkCorrupt, Token
+from ._routines import ROUTINES
 from ._settings import GO_ON, KEEP_DURABLE, MOMENT, SERVER
 from ._steps import Row, Statement
 
@@ -100,7 +101,7 @@ BEGIN
     END IF;
     RETURN true;
 END $$;
-END $migration$;
+{routines}END $migration$;
 """
 
 _COLUMNS: Final = "m.v::text, m.token::text, m.written::text, m.lock, m.holder, m.op::text, m.digest, m.reply"
@@ -166,6 +167,7 @@ class Tables:
     def __init__(self, schema: str) -> None:
         if not schema or "\0" in schema:
             raise ValueError(f"schema must be a non-empty string without NUL characters, got {schema!r}")
+        self.schema = schema
         quoted = {name: sql.Identifier(schema, name).as_string(None) for name in _NAMES}
         name = sql.Literal(schema).as_string(None)
         self._names = {"schema": sql.Identifier(schema).as_string(None), "name": name, **quoted}
@@ -180,7 +182,8 @@ class Tables:
 
     def migration(self) -> str:
         """Plain SQL that makes the tables where they are not there yet."""
-        return _MIGRATION.format_map(self._names)
+        marks = sql.Literal(self._names["marks"]).as_string(None)
+        return _MIGRATION.format(routines=ROUTINES.format(marks_literal=marks, **self._names), **self._names)
 
     def mark(self, resource: str) -> Statement:
         return self.statement(_MARK, to_ascii(resource))

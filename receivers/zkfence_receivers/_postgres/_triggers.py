@@ -1,0 +1,177 @@
+"""Protected tables: creates, drops and lists their triggers.
+
+The check is each trigger's WHEN condition. PostgreSQL stores that as a parsed expression, so it follows renamed columns
+and needs no function per table. The row triggers are AFTER triggers, which see the final key, whatever a default or
+another trigger has made of it. Their condition is evaluated immediately, so a bulk update queues no events.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import psycopg
+from psycopg import errors
+
+from .._delivery import Lost, Unreachable
+from .._protection import REJECTIONS, ProtectedTable, Template
+from ..words import StoreBusy, StoreFailed
+from ._protocol import Protocol
+from ._schema import from_ascii, to_ascii
+from ._steps import Send, Statement, Steps
+
+_INVALID: Final = REJECTIONS["invalid"].sqlstate
+_EVENTS: Final = "unnest(ARRAY['insert', 'update', 'delete', 'truncate'])"
+
+# One statement, so it is atomic with or without a migration tool's transaction.
+_REPLACE: Final = f"""\
+DO $zkfence$
+DECLARE
+    target regclass;
+    members regclass[];
+    member regclass;
+    event text;{{declarations}}
+BEGIN
+    BEGIN
+        target := to_regclass({{table}});
+    EXCEPTION WHEN invalid_name OR syntax_error OR feature_not_supported THEN
+        NULL;
+    END;
+    IF NOT EXISTS (SELECT FROM pg_class WHERE oid = target AND relkind IN ('r', 'p')) THEN
+        RAISE SQLSTATE '{_INVALID}' USING MESSAGE = {{table}} || ' is not a table. Name an existing table, not a view, '
+            'as you would in SQL: with its schema if that is not on the search path, and in double quotes if it has '
+            'capital letters';
+    END IF;
+    IF EXISTS (SELECT FROM pg_inherits JOIN pg_trigger ON tgrelid = inhparent
+            WHERE inhrelid = target AND tgname = 'zkfence_update') THEN
+        RAISE SQLSTATE '{_INVALID}' USING MESSAGE = target || ' is protected through its parent table. Name that one';
+    END IF;{{checks}}
+    EXECUTE 'LOCK TABLE ' || target;
+    members := ARRAY(WITH RECURSIVE tree (id, depth) AS (
+        SELECT target::oid, 0 UNION SELECT inhrelid, depth + 1 FROM tree JOIN pg_inherits ON inhparent = id
+    ) SELECT id FROM tree ORDER BY depth);
+    FOR member, event IN SELECT * FROM unnest(members) AS m, {_EVENTS} AS e ORDER BY array_position(members, m) LOOP
+        IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND tgname = 'zkfence_' || event) THEN
+            EXECUTE format('DROP TRIGGER zkfence_%s ON %s', event, member);
+        END IF;
+    END LOOP;{{create}}
+END $zkfence$;
+"""  # noqa: S608
+_DECLARATIONS: Final = """
+    store text := quote_ident({schema});
+    key text;
+    old_name text := {old};
+    new_name text := {new};"""
+_CHECKS: Final = f"""
+    IF to_regproc(store || '.check_write') IS NULL THEN
+        RAISE undefined_function USING MESSAGE = 'schema ' || store || ' lacks the functions for protected tables. '
+            'Call migrate(), or run the SQL from PostgresReceiver.migration()';
+    END IF;
+    IF target IN (SELECT to_regclass(store || '.' || own)
+            FROM unnest(ARRAY['marks', 'data', 'resets', 'outbox', 'unfenced_writes']) AS own) THEN
+        RAISE SQLSTATE '{_INVALID}' USING MESSAGE = target || ' belongs to the receiver. Name one of your own tables';
+    END IF;
+    FOREACH key IN ARRAY ARRAY[{{columns}}]::text[] LOOP
+        -- The text of other types depends on session settings, or differs from what a worker would write.
+        IF NOT EXISTS (SELECT FROM pg_attribute JOIN pg_type AS t ON t.oid = atttypid
+                WHERE attrelid = target AND attname = key AND attnum > 0 AND (typcategory IN ('S', 'E')
+                    OR ARRAY[t.oid, typbasetype]::regtype[] && '{{{{int2,int4,int8,numeric,uuid}}}}')) THEN
+            RAISE SQLSTATE '{_INVALID}' USING MESSAGE = format('%s has no column %I of an integer, numeric, string, '
+                'uuid or enum type. Check the name; for a key of another type, add a generated text column',
+                target, key);
+        END IF;
+    END LOOP;"""  # noqa: S608
+# Partitions inherit the row triggers of their parent, but not the one for TRUNCATE.
+_CREATE: Final = f"""
+    FOR member, event IN SELECT * FROM unnest(members) AS m, {_EVENTS} AS e ORDER BY array_position(members, m) LOOP
+        CONTINUE WHEN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND tgname = 'zkfence_' || event);
+        EXECUTE format('CREATE TRIGGER zkfence_%s %s %1$s ON %3$s FOR EACH %s '
+                'WHEN (%s.check_write(%3$L, %6$s, %s, %s)) EXECUTE FUNCTION %5$s.protected(%9$L, %6$L)',
+            event, CASE event WHEN 'truncate' THEN 'BEFORE' ELSE 'AFTER' END, member,
+            CASE event WHEN 'truncate' THEN 'STATEMENT' ELSE 'ROW' END, store, '{{audit}}',
+            CASE event WHEN 'truncate' THEN {{whole}} WHEN 'insert' THEN new_name ELSE old_name END,
+            CASE event WHEN 'truncate' THEN {{whole}} WHEN 'delete' THEN old_name ELSE new_name END, {{template}});
+    END LOOP;"""  # noqa: S608
+# Each protected table that is not part of another one, its triggers' arguments, and those that do not fire.
+_LIST: Final = f"""
+    WITH RECURSIVE ours AS (
+        SELECT tgrelid, tgname, tgargs, tgenabled FROM pg_trigger JOIN pg_proc AS p ON p.oid = tgfoid
+        WHERE proname = 'protected' AND pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = {{name}})
+    ), tree (root, member) AS (
+        SELECT tgrelid, tgrelid FROM ours WHERE NOT EXISTS (
+            SELECT FROM pg_inherits WHERE inhrelid = tgrelid AND inhparent IN (SELECT tgrelid FROM ours))
+        UNION SELECT root, inhrelid FROM tree JOIN pg_inherits ON inhparent = member
+    )
+    SELECT root::regclass::text, (SELECT encode(tgargs, 'hex') FROM ours WHERE tgrelid = root LIMIT 1),
+        string_agg('zkfence_' || event || ' on ' || member::regclass || CASE WHEN tgname IS NULL THEN ' is missing'
+            ELSE ' is disabled' END, ', ' ORDER BY member, event)
+            FILTER (WHERE tgname IS NULL OR tgenabled IN ('D', 'R'))
+    FROM tree CROSS JOIN {_EVENTS} AS event LEFT JOIN ours ON tgrelid = member AND tgname = 'zkfence_' || event
+    GROUP BY root ORDER BY 1"""  # noqa: S608
+
+
+def protect_sql(schema: str, table: str, resource: str, *, audit: bool) -> str:
+    template = Template.parse(resource)
+    return _REPLACE.format(
+        table=_literal(table, "table"),
+        declarations=_DECLARATIONS.format(
+            schema=_literal(schema, "schema"),
+            old=_literal(_resource_of("OLD", template)),
+            new=_literal(_resource_of("NEW", template)),
+        ),
+        checks=_CHECKS.format(columns=", ".join(map(_literal, template.columns))),
+        create=_CREATE.format(
+            audit="true" if audit else "false",
+            whole="'NULL'" if template.columns else "new_name",
+            template=_literal(to_ascii(resource)),
+        ),
+    )
+
+
+def unprotect_sql(table: str) -> str:
+    return _REPLACE.format(table=_literal(table, "table"), declarations="", checks="", create="")
+
+
+def alter(protocol: Protocol, sql: str) -> Steps[None]:
+    """Run `protect_sql` or `unprotect_sql`. The wait is limited, because all of the table's users queue behind it."""
+    limit = Statement(b"SELECT set_config('lock_timeout', %s, true)", protocol.settings.timeouts[:1])
+    try:
+        yield Send((limit, Statement(sql.encode())), commit=True)
+    except errors.LockNotAvailable as error:
+        raise StoreBusy("", "the table was in use for longer than lock_timeout; nothing was changed") from error
+    except psycopg.Error as error:
+        reason = error.diag.message_primary or str(error)
+        if error.sqlstate == _INVALID:
+            raise ValueError(reason) from None
+        raise StoreFailed("", f"the table's protection was not changed: {reason}") from error
+    except (Lost, Unreachable) as error:
+        raise StoreFailed("", f"the database did not respond ({error}). It is safe to repeat the call") from error
+
+
+def protected_tables(protocol: Protocol) -> Steps[list[ProtectedTable]]:
+    tables = []
+    for row in (yield from protocol.look("", protocol.tables.statement(_LIST))):
+        table, arguments, inactive = (b"" if column is None else column for column in row)
+        resource, audit, _ = bytes.fromhex(arguments.decode()).decode().split("\0")
+        problem = f"trigger {inactive.decode()}. Protect the table again" if inactive else None
+        tables.append(ProtectedTable(table.decode(), from_ascii(resource), audit == "true", problem))
+    return tables
+
+
+def _resource_of(row: str, template: Template) -> str:
+    """The SQL expression for the resource of ``row``. It is NULL if a key is."""
+    terms = []
+    for text, column in template.parts:
+        if text:
+            terms.append(_literal(text))
+        if column is not None:
+            quoted = column.replace('"', '""')
+            terms.append(f'{row}."{quoted}"::text COLLATE "C"')
+    return " || ".join(terms)
+
+
+def _literal(text: str, what: str = "name") -> str:
+    """Also escapes what would end the DO block, and what drivers and migration tools would take for a parameter."""
+    if not isinstance(text, str) or not text or "\0" in text:
+        raise ValueError(f"{what} must be a non-empty string without NUL characters, got {text!r}")
+    return "E'" + re.sub(r"[\\$%:]", lambda found: f"\\x{ord(found[0]):02x}", text).replace("'", "''") + "'"

@@ -1,0 +1,51 @@
+"""What the tests of the fence routine and of protected tables share."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+
+from zkfence_receivers import Stamp, Token
+from zkfence_receivers.testing._postgres import find_postgres
+
+from .bench import LOCK, Bench
+
+
+def stamp(token: int, **changes: Any) -> Stamp:
+    """A delegate of the bench's grant with this token."""
+    return Stamp(Token(token), **{"lock": LOCK, "holder": f"guid-{token}", **changes})
+
+
+def fence(
+    bench: Bench, resource: str | None, sender: Stamp | str | None, on: psycopg.Connection[Any] | None = None, more=""
+) -> None:
+    text = sender.to_json() if isinstance(sender, Stamp) else sender
+    (on or bench.connection).execute(bench.filled(f"SELECT {{}}.fence(%s, %s{more})"), [resource, text])
+
+
+@contextlib.contextmanager
+def fenced(bench: Bench, *resources: str, token: int = 7) -> Iterator[None]:
+    """A transaction of the bench's connection."""
+    with bench.connection.transaction():
+        for resource in resources:
+            fence(bench, resource, stamp(token))
+        yield
+
+
+@contextlib.contextmanager
+def rejected(sqlstate: str = "ZK001", match: str | None = None) -> Iterator[None]:
+    with pytest.raises(psycopg.Error, match=match) as raised:
+        yield
+    assert raised.value.sqlstate == sqlstate, raised.value
+
+
+def run_tool(name: str, *arguments: str, script: str | None = None) -> subprocess.CompletedProcess[str]:
+    """Run psql or pg_dump in the server's version."""
+    tool = Path(find_postgres()).resolve().with_name(name)
+    return subprocess.run([tool, *arguments], input=script, capture_output=True, text=True, check=False)
