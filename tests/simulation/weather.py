@@ -76,10 +76,25 @@ class Weather:
 
 
 def draw(random: Random, seed: int) -> Weather:
-    """Most seeds have a theme, the others whatever comes. Every sixth is about retiring marks."""
-    weather = _anything(random)
+    """Every sixth seed retires marks, and every fifth has temporary locks."""
     if seed % 6 == 5:
-        return replace(weather, retires=True, **random.choice((_floors, _retired))(random))
+        weather = replace(_anything(random), retires=True, **random.choice((_floors, _retired))(random))
+    else:
+        weather = _themed(random)
+    return _temporary(random, weather) if seed % 5 == 4 else weather
+
+
+def _temporary(random: Random, weather: Weather) -> Weather:
+    weather = replace(weather, temporary=random.choice((1.0, 1.0, 0.5)))
+    if random.random() < 0.8:
+        return weather
+    # Few names are used twice, so what an interrupted opening leaves behind stays.
+    return replace(weather, names="abcdef", faults=[*weather.faults, *_faults(random, ["interrupt"], ["multi"], 2, 6)])
+
+
+def _themed(random: Random) -> Weather:
+    """Most seeds have a theme, the others whatever comes."""
+    weather = _anything(random)
     themes = (
         _rolls,
         _pairs,

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 
 from zkfence._core import _operations as core
 from zkfence._core import _queue
@@ -185,10 +184,7 @@ class World:
 def seeded(seed: int, *, is_traced: bool = False) -> World:
     """The world of a seed, which replays exactly."""
     chance = Chance(seed)
-    weather = draw(chance, seed)
-    if seed % 5 == 4:
-        weather = replace(weather, temporary=chance.choice((1.0, 1.0, 0.5)))
-    return World(chance, weather, is_traced=is_traced)
+    return World(chance, draw(chance, seed), is_traced=is_traced)
 
 
 @contextmanager
