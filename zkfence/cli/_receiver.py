@@ -16,30 +16,40 @@ import typer
 
 from zkfence_receivers import Receiver, Reset, StoreFailed
 from zkfence_receivers.words import Mark, Mode, Stamp, Token, ZkfenceError
+from zkfence_receivers.words._admit import floor_of
 
 from . import _options as options
 from ._output import REFUSED, Output, confirm, refuse
+from ._retire import retire
 from ._serve import serve
 from ._stores import STORES, AddressError, Store, store_at
+from ._sweep import SWEEPING, sweep
 
 _NOTHING: Final = 3
 _NO_DATA: Final = {"bytes": None, "instead": None}
 _LOWEST: Final = "1"
+_ONLY_FOR: Final = {"retire": ("mysql", "postgres", "redis", "sqlite"), "sweep": SWEEPING}
 
 
 def show(store: Store, resource: options.Resource, as_json: options.Json = False) -> None:
     """Show a resource's mark and the size of its data. Your own keys and tables are not counted.
+
+    If marks were retired, the store's floors are shown too.
 
     Exit status: 0 on success, 1 if the store cannot be read, 2 for invalid arguments, 3 if the resource has no mark.
     """
     output = Output(as_json)
     with store.open_to_read() as (receiver, where):
         mark, data = receiver.mark(resource), _data(store, receiver, resource)
-    output.put({"resource": resource, "mark": None if mark is None else _fields(mark), "data": data})
+        floors = receiver._floors()
+    fields = {"resource": resource, "mark": None if mark is None else _fields(mark), "data": data}
+    output.put(fields | ({"floors": {prefix: str(floor) for prefix, floor in floors.items()}} if floors else {}))
     output.tell(f"resource  {resource!r} in {where}")
-    for line in _described(mark):
+    for line in _described(mark, may_be_retired=bool(floors)):
         output.tell(line)
     output.tell(f"data      {_text(data)}")
+    for prefix, floor in sorted(floors.items()):
+        output.tell(f"floor     token {floor.dotted} ({floor}) for locks that start with {prefix}")
     if mark is None:
         raise typer.Exit(_NOTHING)
 
@@ -101,6 +111,11 @@ def adopt(
             refuse(f"{resource!r} already has a mark (token {mark.token.dotted}, lock {mark.lock!r}). Nothing changed.")
         if data == _NO_DATA:
             refuse(f"{resource!r} has no data to adopt; workers can claim it directly. Nothing changed.")
+        if (floor := floor_of(receiver._floors(), using.lock)) is not None and using.token < floor:
+            refuse(
+                f"Marks of {using.lock!r} are retired, so tokens below {floor.dotted} are rejected. Acquire the lock, "
+                "and pass the grant's stamp as --stamp or call adopt(). Nothing changed."
+            )
         output.tell(f"resource  {resource!r} in {where}")
         output.tell(f"data      {_text(data)} (unchanged)")
         output.tell(f"lock      {using.lock}: from now on, only its grants are accepted. This cannot be changed later")
@@ -188,9 +203,9 @@ def _fields(mark: Mark) -> dict[str, Any]:
     return {**json.loads(mark.to_json()), "dotted": mark.token.dotted}
 
 
-def _described(mark: Mark | None) -> Iterator[str]:
+def _described(mark: Mark | None, *, may_be_retired: bool) -> Iterator[str]:
     if mark is None:
-        yield "mark      none (never claimed)"
+        yield f"mark      none (never claimed{', or retired' if may_be_retired else ''})"
         return
     written = "not written yet" if mark.written is None else f"last written by {mark.written.dotted}"
     yield f"mark      token {mark.token.dotted} ({mark.token}), {written}"
@@ -206,6 +221,8 @@ _COMMANDS: Final[dict[str, tuple[Callable[..., None], str]]] = {
     "check": (check, ""),
     "adopt": (adopt, "report-7 --lock NAMESPACE-ID/report-7"),
     "reset-mark": (reset_mark, "report-7 --expect 9.1 --to 7.41 --reason 'a forged token'"),
+    "retire": (retire, "order-"),
+    "sweep": (sweep, "--retention 1h"),
     "serve": (serve, ""),
 }
 
@@ -245,7 +262,10 @@ def _add_commands(group: typer.Typer, words: str, kind: type[Store] | None = Non
             if kind.adopts is None:
                 continue
             summary += f" The data is {kind.adopts}."
-        example = f"{words} {name} {kind.example if kind else '/srv/reports'} {rest}".rstrip()
+        elif kind is not None and name in _ONLY_FOR and kind.kind not in _ONLY_FOR[name]:
+            continue
+        address = STORES["postgres"].example if command is retire else "/srv/reports"
+        example = f"{words} {name} {kind.example if kind else address} {rest}".rstrip()
         run = _refusing()(_with_store(command, kind or store_at))
         group.command(name, help=f"{summary}\n\n{more}\n\n\b\nExample:\n  {example}")(run)
 
