@@ -194,6 +194,9 @@ class Referee:
         floor = load_identity("/z", tree["/z"].data).floor
         if not floor < attempt.epoch <= int(tree["/z/epoch"].data):
             raise Violation("a lock opens between the floor and /epoch", f"{worker} has {attempt.path}")
+        counter = tree[attempt.counter]
+        if counter.is_container and not counter.cversion and not self._is_rollover(counter.czxid):
+            raise Violation("a temporary lock is removed", f"{attempt.counter} was created without a child")
 
     def released(self, holding: Holding) -> None:
         if holding in self.holdings:
@@ -212,9 +215,6 @@ class Referee:
         left = [path for path, entry in self._leader.tree.items() if entry.ephemeralOwner]
         if left:
             raise Violation("nothing stays behind", ", ".join(left))
-        for path, entry in self._leader.tree.items():
-            if entry.is_container and not entry.cversion and not self._is_rollover(entry.czxid):
-                raise Violation("a temporary lock is removed", f"{path} has never had a child")
 
     def _is_rollover(self, zxid: int) -> bool:
         """This transaction deleted a closing node, so it could not create the next counter path's first contender."""
