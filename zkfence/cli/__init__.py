@@ -8,7 +8,7 @@
 - ``_check``, ``_demo``, ``_docs``, ``_locks``, ``_receiver``, ``_run``, ``_verify``: the commands of the same name.
 - ``_transfer``: ``zkfence put`` and ``zkfence get``.
 - ``_repair``: ``zkfence epoch`` and ``zkfence namespace``.
-- ``_retire``: ``zkfence receiver retire``.
+- ``_retire``, ``_sweep``: ``zkfence receiver retire`` and ``zkfence receiver sweep``.
 - ``_serve``, ``_crowd``, ``_metrics``: the gateway, its connection limit and its Prometheus metrics.
 """
 
