@@ -20,6 +20,7 @@ from .words import (
     ReceiverError,
     Refused,
     StoreFailed,
+    Token,
     TransactionEnded,
     Verdict,
     ZkfenceError,
@@ -80,9 +81,9 @@ class BlockRequest(Request):
 
     check: Callable[[], None] = lambda: None
 
-    def admit(self, mark: Mark | None, *, data_present: bool) -> Mark:
+    def admit(self, mark: Mark | None, *, data_present: bool, floor: Token | None = None) -> Mark:
         """Return the mark to store, or raise the rejection. A duplicate raises `AlreadyApplied`."""
-        decision = self.judge(mark, data_present=data_present)
+        decision = self.judge(mark, data_present=data_present, floor=floor)
         if decision.verdict is Verdict.DUPLICATE:
             raise AlreadyApplied(self.resource, self.stamp)
         assert decision.mark is not None
@@ -95,10 +96,15 @@ class BlockRequest(Request):
             return False
         return (found.token, found.holder, found.op, found.digest) == (stamp.token, stamp.holder, stamp.op, self.digest)
 
-    def is_absent_from(self, found: Mark | None) -> bool:
-        """Whether this mark proves that the block was not committed. Its lock, ``written`` and ``op`` never go back."""
+    def is_absent_from(self, found: Mark | None, floor: Token | None) -> bool:
+        """Whether this mark proves that the block was not committed. ``written`` and ``op`` never go back, but the
+        block's mark may have been retired, and its resource claimed under another lock since."""
         stamp = self.stamp
-        if found is None or found.lock != stamp.lock or (found.written or 0) < stamp.token:
+        if found is None:
+            return floor is None or stamp.token >= floor
+        if found.lock != stamp.lock:
+            return False
+        if (found.written or 0) < stamp.token:
             return True
         return found.token == stamp.token and stamp.op is not None and found.op <= stamp.op and not self.shows_in(found)
 
@@ -121,23 +127,31 @@ class Block:
     def unknown(self, reason: str) -> OutcomeUnknown:
         return OutcomeUnknown(self.resource, self.requests[0].stamp, reason, block=True)
 
-    def decide(self, found: Sequence[Mark | None], lost: Lost | None, *, by_hand: bool, aborted: bool = False) -> None:
+    def decide(
+        self,
+        found: Sequence[Mark | None],
+        floors: Sequence[Token | None],
+        lost: Lost | None,
+        *,
+        by_hand: bool,
+        aborted: bool = False,
+    ) -> None:
         """Return where the transaction was committed, and raise what has become of it otherwise.
 
-        ``found``: the marks, now that the transaction has ended. ``by_hand``: the block itself may have ended it.
-        ``aborted``: it is known that nothing of it has stayed.
+        ``found``: the marks, now that the transaction has ended. ``floors``: those of the missing marks, read after
+        them. ``by_hand``: the block itself may have ended it. ``aborted``: it is known that nothing of it has stayed.
         """
         resource = self.resource
         committed = self.shows_in(found)
-        if not (committed or aborted or any(map(BlockRequest.is_absent_from, self.requests, found))):
+        if not (committed or aborted or any(map(BlockRequest.is_absent_from, self.requests, found, floors))):
             raise self.unknown("the transaction has ended, and the mark does not show whether it was committed")
         if by_hand and (committed or lost is None):
             raise TransactionEnded(resource, committed=committed)
         if not committed:
             assert lost is not None
             try:
-                for request, mark in zip(self.requests, found, strict=True):
-                    request.judge(mark, data_present=False)
+                for request, mark, floor in zip(self.requests, found, floors, strict=True):
+                    request.judge(mark, data_present=False, floor=floor)
                     request.check()
             except ZkfenceError as replaced:
                 raise replaced from lost.error

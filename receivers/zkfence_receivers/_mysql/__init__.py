@@ -10,6 +10,7 @@
 - ``_routines``: the stored procedures, which fence any client and guard protected tables.
 - ``_protected``: creates, removes and lists the triggers of protected tables.
 - ``_tables``, ``_outbox_table``: tables and SQL statements.
+- ``_floors``: the triggers that enforce floors, and the retirement of marks.
 - ``_settings``: timeouts and durability checks.
 - ``_errors``: translates driver errors.
 - ``_outbox``: the outbox's SQL dialect.

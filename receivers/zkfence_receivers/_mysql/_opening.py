@@ -18,6 +18,7 @@ from ..words import Mark, Mode
 from . import _tables
 from ._connections import Session, beginning
 from ._errors import has_waited, may_be_done_again
+from ._floors import floor_above
 from ._protocol import lock_marks, translated
 from ._settings import Settings
 
@@ -77,7 +78,8 @@ class Opening:
         rows = lock_marks(self.session, self.settings, [each.resource for each in requests], self.isolation, block=True)
         marks, statements, fenced = [], [], ""
         for request, row in zip(requests, rows, strict=True):
-            marks.append(request.admit(row.mark, data_present=row.mark is not None or row.has_data))
+            floor = None if row.mark else floor_above(self.session, self.settings, request)
+            marks.append(request.admit(row.mark, data_present=row.mark is not None or row.has_data, floor=floor))
             stored = marks[-1].to_json().encode()
             statements.append(render(_tables.PUT_MARK, stored, request.resource.encode()))
             fenced += _entry(request.resource, stored)

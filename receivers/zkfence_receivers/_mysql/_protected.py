@@ -14,6 +14,7 @@ import pymysql
 from .._delivery import Lost, Unreachable
 from .._protection import ProtectedTable, Template
 from ..words import StoreFailed
+from . import _floors
 from ._connections import Sessions
 from ._errors import code_of
 from ._routines import STATEMENTS, UNSUITABLE_TABLE
@@ -50,7 +51,7 @@ _PREFIX: Final = re.compile(r"zkfence_[0-9a-f]{16}_")
 
 
 def install(sessions: Sessions) -> None:
-    _run(sessions, STATEMENTS)
+    _run(sessions, (*STATEMENTS, *_floors.STATEMENTS))
 
 
 def protect_sql(table: str, resource: str, audit: bool) -> str:

@@ -12,10 +12,12 @@ import pymysql
 from .._delivery import Block, Delivery, Lost, Unreachable
 from .._mark_cache import MarkCache
 from .._receiver import ABSENT, EXISTED, Reply, Request, Reset
-from ..words import Action, Mark, ReceiverError, StoreFailed, Verdict, with_reply
+from ..words import Action, Mark, ReceiverError, StoreFailed, Token, Verdict, with_reply
+from ..words._admit import floor_of
 from . import _tables
 from ._connections import ISOLATION, Session, Sessions, beginning
 from ._errors import LOCK_WAIT_TIMEOUT, has_waited, may_be_done_again, translate
+from ._floors import floor_above, floors
 from ._settings import Settings, text_of
 
 T = TypeVar("T")
@@ -98,7 +100,10 @@ class Requests:
     def perform(self, request: Request) -> Reply:
         if request.action is Action.READ:
             mark, data = self._look(_tables.READ, request.resource) or (None, None)
-            request.judge(mark_of(request.resource, mark), data_present=data is not None)
+            floor = None
+            if mark is None and data is None and request.stamp.lock:
+                floor = floor_of(floors(self._sessions), request.stamp.lock)
+            request.judge(mark_of(request.resource, mark), data_present=data is not None, floor=floor)
             return Reply(data=data, existed=data is not None)
         lost = None
         try:
@@ -123,21 +128,26 @@ class Requests:
                 resource, f"{resource!r}: whether the mark was reset is unknown ({error}); inspect it again"
             ) from error.error
 
-    def settled(self, block: Block) -> list[Mark | None]:
-        """The marks once the block's transaction has ended. If they show the block as committed, that is durable."""
+    def settled(self, block: Block) -> tuple[list[Mark | None], list[Token | None]]:
+        """The marks once the block's transaction has ended, and the floors that reject its requests. If the marks show
+        the block as committed, that is durable."""
         resources = [request.resource for request in block.requests]
         with self._sessions.borrow(resources) as session:
             with translated(block.resource):
                 marks = [locked.mark for locked in lock_marks(session, self._settings, resources)]
+                lowest = [
+                    None if mark else floor_above(session, self._settings, request)
+                    for request, mark in zip(block.requests, marks, strict=True)
+                ]
                 for request, mark in zip(block.requests, marks, strict=True):
                     if mark is not None and request.shows_in(mark):
                         _put_mark(session, request.resource, mark)
                         break
                 else:
                     session.run("ROLLBACK")  # on Galera, a write would abort the holder's block on another node
-                    return marks
+                    return marks, lowest
             session.commit()
-            return marks
+            return marks, lowest
 
     def repeat(self, resource: str, attempt: Callable[[], T]) -> T:
         """Do it again where the server has undone it for the sake of somebody else's transaction."""
@@ -183,7 +193,8 @@ class Requests:
                 [locked] = lock_marks(session, self._settings, [resource])
                 self.most_bytes = locked.most_bytes
                 request.check_fits(locked.most_bytes)
-                decision = request.judge(locked.mark, data_present=locked.mark is not None or locked.has_data)
+                floor = None if locked.mark else floor_above(session, self._settings, request)
+                decision = request.judge(locked.mark, data_present=bool(locked.mark or locked.has_data), floor=floor)
                 mark = decision.mark
                 assert mark is not None
                 reply = Reply()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
 from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
@@ -12,8 +13,8 @@ from .._job import Grants, Job
 from .._orm import OWN_LEVEL, DjangoConnection, Joined, Session, orm_block, watch_orms
 from .._protection import ProtectedTable
 from .._receiver import Handle, Receiver, Reply, Request, Reset
-from ..words import Action, Claimant, Mark, Stamp, Stamps, check_name
-from . import _protected, _routines, _tables
+from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
+from . import _floors, _protected, _routines, _tables
 from ._connections import ISOLATION, Connect, Connection, Sessions
 from ._protocol import Requests
 from ._settings import Settings
@@ -89,16 +90,19 @@ class MySQLReceiver(Receiver):
     def migration(*, routines: bool = False) -> str:
         """Return the idempotent SQL that creates the receiver's tables.
 
-        With ``routines``, it also creates what ``CALL zkfence_fence(…)`` and `protect` need. That script sets the
-        ``mysql`` client's DELIMITER; for a driver, ``script.split("$$\\n")[1:-1]`` is the list of its statements.
+        With ``routines``, it also creates what ``CALL zkfence_fence(…)``, `protect` and retiring marks need. That
+        script sets the ``mysql`` client's DELIMITER; for a driver, ``script.split("$$\\n")[1:-1]`` is the list of its
+        statements.
         """
-        return _routines.script(_tables.MIGRATION_STEPS) if routines else _tables.MIGRATION
+        if not routines:
+            return _tables.MIGRATION
+        return _routines.script(*_tables.MIGRATION_STEPS, *_routines.STATEMENTS, *_floors.STATEMENTS)
 
     def migrate(self, *, routines: bool = False) -> None:
         """Run `migration`. The user needs CREATE on the database.
 
-        ``routines=True`` is an administrator's step: it needs CREATE ROUTINE, and the routines run with that user's
-        privileges.
+        ``routines=True`` is an administrator's step: it needs CREATE ROUTINE and the privileges of `protect`, and the
+        routines run with that user's privileges.
         """
         self._requests.migrate()
         if routines:
@@ -203,6 +207,22 @@ class MySQLReceiver(Receiver):
 
     def put_reset(self, reset: Reset) -> None:
         self._requests.put_reset(reset)
+
+    def _check_retirement(self, *, all_upgraded: bool) -> None:
+        self.check()
+        _floors.check_triggers(self._sessions)
+
+    def _floors(self) -> dict[str, Token]:
+        return _floors.floors(self._sessions)
+
+    def _raise_floor(self, prefix: str, floor: Token, *, all_upgraded: bool) -> Token:
+        return _floors.raise_floor(self._sessions, prefix, floor)
+
+    def _retire(self, prefix: str) -> Iterator[int]:
+        return _floors.retire(self._sessions, prefix)
+
+    def _count_retirable(self, prefix: str, floor: Token) -> int:
+        return sum(map(len, _floors.retirable(self._sessions, prefix, floor)))
 
     def _protected_tables(self) -> list[ProtectedTable]:
         return _protected.protected_tables(self._sessions)

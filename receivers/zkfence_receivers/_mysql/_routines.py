@@ -272,6 +272,6 @@ END"""
 STATEMENTS: Final = (_BYPASSES, _UNFENCED_WRITES, _FENCE, _END, _BYPASS, _GUARD, _CHECK_TABLE)
 
 
-def script(tables: list[str]) -> str:
-    """The statements ``tables``, then `STATEMENTS`, for the ``mysql`` client."""
-    return "".join(f"{each}$$\n" for each in ("DELIMITER ", *tables, *STATEMENTS)) + "DELIMITER ;\n"
+def script(*statements: str) -> str:
+    """The statements for the ``mysql`` client."""
+    return "".join(f"{each}$$\n" for each in ("DELIMITER ", *statements)) + "DELIMITER ;\n"

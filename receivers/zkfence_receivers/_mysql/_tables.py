@@ -9,8 +9,8 @@ from ._outbox_table import TABLE as _OUTBOX
 TABLE: Final = "zkfence_resources"
 
 MIGRATION: Final = f"""\
--- zkfence: marks, data and the reset log. This migration is idempotent. Never delete a mark: stale holders would be
--- accepted again. Names are UTF-8 in binary columns, because a collation treats 'a', 'A' and 'a ' as equal.
+-- zkfence: marks, data and the reset log. This migration is idempotent. Never delete a mark by hand: stale holders
+-- would return. Names are UTF-8 in binary columns, because a collation treats 'a', 'A' and 'a ' as equal.
 CREATE TABLE IF NOT EXISTS zkfence_resources (
     resource varbinary(255) NOT NULL PRIMARY KEY,
     mark     blob,

@@ -121,13 +121,13 @@ class Transactions:
         under_way = session.under_way
         session.close()  # it may have a transaction of the block's own by now
         try:
-            found = self._requests.repeat(block.resource, lambda: self._requests.settled(block))
+            found, floors = self._requests.repeat(block.resource, lambda: self._requests.settled(block))
         except (Lost, ReceiverError) as error:
             raise block.unknown(f"the connection was lost, and checking the outcome failed: {error}") from error
         aborted = lost is not None and under_way and not committing
         if session.is_elsewhere and not (aborted or block.shows_in(found)):
             raise block.unknown("the transaction has ended, and the session and the receiver use different servers")
-        block.decide(found, lost, by_hand=not committing, aborted=aborted)
+        block.decide(found, floors, lost, by_hand=not committing, aborted=aborted)
 
 
 def _has_ended(session: Session) -> bool:

@@ -10,6 +10,7 @@
 - ``_schema``: tables and SQL statements.
 - ``_routines``: ``fence()`` and the other functions that run in the server.
 - ``_triggers``: protected tables.
+- ``_floors``, ``_retirement``: the triggers that enforce floors, and the retirement of marks.
 - ``_settings``: timeouts and durability checks.
 - ``_errors``: translates psycopg errors.
 - ``_outbox``: the outbox's SQL dialect.

@@ -11,8 +11,9 @@ from psycopg import Error, errors
 
 from .._delivery import Lost
 from .._orm import OWN_LEVEL
-from ..words import Mark, MarkCorrupt, Stamp, StoreFailed
+from ..words import Mark, MarkCorrupt, StaleToken, Stamp, StoreFailed
 from ._errors import busy
+from ._floors import floor_in
 from ._schema import Tables, mark_of
 from ._settings import GOING_ON, Settings
 from ._steps import Reconnect, Restart, Send, Statement, Steps
@@ -119,7 +120,12 @@ def _lock_once(
     if stamp is None:
         return Locked(None)
     reserve = tables.reserve(resource, Mark(stamp.token, None, stamp.lock, stamp.holder))
-    made, found, present = yield Send((reserve, tables.lock(resource), tables.present(resource)))
+    try:
+        made, found, present = yield Send((reserve, tables.lock(resource), tables.present(resource)))
+    except Error as error:
+        if (floor := floor_in(error)) is None:
+            raise
+        raise StaleToken(resource, stamp, None, floor=floor) from None
     if made.tag == "INSERT 0 1":
         return Locked(None, data_present=bool(present.rows))
     if not found.rows:

@@ -15,16 +15,20 @@ from ..words import (
     Mark,
     ReceiverError,
     StoreFailed,
+    Token,
     Verdict,
     with_reply,
 )
+from ..words._admit import floor_of
 from ._errors import translate
 from ._lock import lock
-from ._schema import Tables, mark_of
+from ._schema import Tables, from_ascii, mark_of
 from ._settings import GOING_ON, LOOK, MOMENT, Settings
 from ._steps import LostWhileIdle, Reconnect, Result, Row, Send, Statement, Steps
 
 MAX_VALUE: Final = 10**9  # bytes; no field, and no message to the server, reaches 2**30
+_HAS_FLOORS: Final = "SELECT FROM pg_tables WHERE schemaname = {name} AND tablename = 'floors'"
+_FLOORS: Final = "SELECT prefix, token::text FROM {floors} WHERE prefix <> ''"
 
 
 class Protocol:
@@ -54,6 +58,13 @@ class Protocol:
         rows = yield from self.look(resource, self.tables.mark(resource))
         return mark_of(resource, rows[0]) if rows else None
 
+    def floors(self) -> Steps[dict[str, Token]]:
+        """By prefix. The schema of an earlier release has no such table."""
+        if not (yield from self.look("", self.tables.statement(_HAS_FLOORS))):
+            return {}
+        rows = yield from self.look("", self.tables.statement(_FLOORS))
+        return {from_ascii((prefix or b"").decode()): Token(int(token or 0)) for prefix, token in rows}
+
     def size(self, resource: str) -> Steps[int | None]:
         rows = yield from self.look(resource, self.tables.size(resource))
         return int(rows[0][0] or b"0") if rows else None
@@ -62,7 +73,8 @@ class Protocol:
         if request.action is Action.READ:
             [[*columns, data]] = yield from self.look(request.resource, self.tables.select(request.resource))
             mark = None if columns[0] is None else mark_of(request.resource, columns)
-            request.judge(mark, data_present=data is not None)
+            floors = (yield from self.floors()) if mark is None else {}
+            request.judge(mark, data_present=data is not None, floor=floor_of(floors, request.stamp.lock))
             return Reply(data=data, existed=data is not None)
         request.check_fits(MAX_VALUE)
         lost: Lost | None = None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
@@ -17,8 +17,8 @@ from .._open_blocks import OpenBlock
 from .._orm import DjangoConnection, Joined, Session, orm_block, warning_of_orm_writes, watch_orms
 from .._protection import ProtectedTable
 from .._receiver import Handle, Receiver, Reply, Request, Reset
-from ..words import Action, Claimant, Mark, Stamp, Stamps, check_name
-from . import _triggers
+from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
+from . import _retirement, _triggers
 from ._connections import BorrowedConnection, Given, connections_of, drive, limit_of
 from ._joined import JoinedConnection
 from ._lock import IsolationLevel, check_isolation_level
@@ -207,6 +207,24 @@ class PostgresReceiver(Receiver):
 
     def put_reset(self, reset: Reset) -> None:
         self._run(self._protocol.put_reset(reset))
+
+    def _check_retirement(self, *, all_upgraded: bool) -> None:
+        self._run(_retirement.check_triggers(self._protocol))
+
+    def _floors(self) -> dict[str, Token]:
+        return self._run(self._protocol.floors())
+
+    def _raise_floor(self, prefix: str, floor: Token, *, all_upgraded: bool) -> Token:
+        return self._run(_retirement.raise_floor(self._protocol, prefix, floor))
+
+    def _retire(self, prefix: str) -> Iterator[int]:
+        after: str | None = ""
+        while after is not None:
+            after, deleted = self._run(_retirement.delete_batch(self._protocol, prefix, after))
+            yield deleted
+
+    def _count_retirable(self, prefix: str, floor: Token) -> int:
+        return self._run(_retirement.count_retirable(self._protocol, prefix, floor))
 
     def _protected_tables(self) -> list[ProtectedTable]:
         return self._run(_triggers.protected_tables(self._protocol))

@@ -12,12 +12,13 @@ from psycopg import sql
 
 from .._receiver import Request
 from ..words import MAX_OP, Mark, MarkCorrupt, Token
+from . import _floors
 from ._routines import ROUTINES
 from ._settings import GO_ON, KEEP_DURABLE, MOMENT, SERVER
 from ._steps import Row, Statement
 
 MARK_FORMAT: Final = 1
-_NAMES: Final = ("marks", "data", "resets", "outbox", "write_next")
+_NAMES: Final = ("marks", "data", "resets", "outbox", "floors", "write_next")
 
 _MIGRATION: Final = """\
 -- zkfence: marks, data and the reset log. This migration is idempotent. It is a single statement, so it is atomic both
@@ -28,8 +29,8 @@ PERFORM pg_advisory_xact_lock(7305450180911529061);  -- serializes concurrent mi
 -- CREATE SCHEMA IF NOT EXISTS requires the CREATE privilege even if the schema exists.
 IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {name}) THEN CREATE SCHEMA {schema}; END IF;
 
--- The high-water marks. Never delete a row: stale holders would be accepted again. In names, '%' and everything outside
--- printable ASCII is percent-encoded UTF-8. Names are compared bytewise in every locale. There are no CHECK
+-- The high-water marks. Never delete a row by hand: stale holders would be accepted again. In names, '%' and all
+-- outside printable ASCII is percent-encoded UTF-8. Names are compared bytewise in every locale. There are no CHECK
 -- constraints, because the server recompiles them for every write. Instead, a receiver rejects all requests if it reads
 -- an invalid mark.
 CREATE TABLE IF NOT EXISTS {marks} (
@@ -183,7 +184,9 @@ class Tables:
     def migration(self) -> str:
         """Plain SQL that makes the tables where they are not there yet."""
         marks = sql.Literal(self._names["marks"]).as_string(None)
-        return _MIGRATION.format(routines=ROUTINES.format(marks_literal=marks, **self._names), **self._names)
+        return _MIGRATION.format(
+            routines=(_floors.MIGRATION + ROUTINES).format(marks_literal=marks, **self._names), **self._names
+        )
 
     def mark(self, resource: str) -> Statement:
         return self.statement(_MARK, to_ascii(resource))

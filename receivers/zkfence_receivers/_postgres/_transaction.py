@@ -15,6 +15,7 @@ from psycopg.pq import TransactionStatus
 from .._delivery import Block, BlockRequest, Lost, Unreachable, noting
 from .._orm import Joined
 from ..words import Mark, Mode, OutcomeUnknown, ReceiverError, StoreFailed, TransactionEnded
+from ..words._admit import floor_of
 from ._errors import translate
 from ._lock import IsolationLevel, lock
 from ._protocol import Protocol
@@ -196,6 +197,7 @@ def _decide(protocol: Protocol, block: NumberedBlock, lost: Lost | None, *, by_h
     """Whether the transaction was committed; if not, why. ``by_hand``: the block itself may have ended it."""
     tables, stamps = protocol.tables, {each.resource: each.stamp for each in block.requests}
     marks: list[Mark | None] = []
+    floors = {}
     try:
         if lost is not None:
             # Only a claim shows that an ORM uses the receiver's database. In another one, a commit would look absent.
@@ -204,12 +206,16 @@ def _decide(protocol: Protocol, block: NumberedBlock, lost: Lost | None, *, by_h
         if status.rows:
             for resource in stamps:
                 marks.append((yield from protocol.mark(resource)))
+            if lost is not None and None in marks:
+                floors = yield from protocol.floors()
         else:
-            # Once the marks are locked, it has ended. With stamps, this also waits for a mark that it has inserted.
+            # Once the marks are locked, it has ended. With stamps, this also waits for a mark that it has inserted,
+            # and fails if that mark may have been retired.
             marks = [row.mark for row in (yield from lock(tables, protocol.settings, stamps, "READ COMMITTED"))]
             [status] = yield Send((tables.aborted(block.transaction),))
             # The primary shows a commit that no synchronous standby has yet. A later commit waits for both.
             yield Send((), commit=True) if block.shows_in(marks) else Rollback()
     except (psycopg.Error, Lost, Unreachable, ReceiverError) as error:
         raise block.unknown(f"the connection was lost, and checking the outcome failed: {error}") from error
-    block.decide(marks, lost, by_hand=by_hand, aborted=bool(status.rows))
+    lowest = [floor_of(floors, stamp.lock) for stamp in stamps.values()]
+    block.decide(marks, lowest, lost, by_hand=by_hand, aborted=bool(status.rows))

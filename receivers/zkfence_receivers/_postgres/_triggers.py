@@ -68,7 +68,7 @@ _CHECKS: Final = f"""
             'Call migrate(), or run the SQL from PostgresReceiver.migration()';
     END IF;
     IF target IN (SELECT to_regclass(store || '.' || own)
-            FROM unnest(ARRAY['marks', 'data', 'resets', 'outbox', 'unfenced_writes']) AS own) THEN
+            FROM unnest(ARRAY['marks', 'data', 'resets', 'outbox', 'floors', 'unfenced_writes']) AS own) THEN
         RAISE SQLSTATE '{_INVALID}' USING MESSAGE = target || ' belongs to the receiver. Name one of your own tables';
     END IF;
     FOREACH key IN ARRAY ARRAY[{{columns}}]::text[] LOOP

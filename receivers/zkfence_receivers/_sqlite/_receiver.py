@@ -29,12 +29,14 @@ from ..words import (
     ReceiverError,
     Stamp,
     Stamps,
+    Token,
     UnsafeStore,
     Verdict,
     check_name,
     with_reply,
 )
-from . import _tables
+from ..words._admit import floor_of
+from . import _floors, _tables
 from ._authorizer import Authorizer
 from ._connections import BorrowedConnection, Connections, WriteTransaction
 from ._database import Database, Prepare
@@ -149,7 +151,8 @@ class SqliteReceiver(Receiver):
         resource = request.resource
         if request.action is Action.READ:
             seen = self._read(resource, partial(_tables.look, data=True))
-            request.judge(seen.mark, data_present=seen.data_present)
+            floor = None if seen.mark else floor_of(self._floors(), request.stamp.lock)
+            request.judge(seen.mark, data_present=seen.data_present, floor=floor)
             return Reply(data=seen.data, existed=seen.data_present)
         with translated(resource), self._writing(resource) as connection:
             if request.action is Action.WRITE and _tables.put_next_mark(connection, request):
@@ -157,7 +160,8 @@ class SqliteReceiver(Receiver):
                 _commit(connection, request)
                 return Reply()
             seen = _tables.look(connection, resource)
-            decision = request.judge(seen.mark, data_present=seen.data_present)
+            floor = _floor(connection, request, seen.mark)
+            decision = request.judge(seen.mark, data_present=seen.data_present, floor=floor)
             mark = decision.mark
             assert mark is not None
             if decision.verdict is Verdict.DUPLICATE:
@@ -215,7 +219,8 @@ class SqliteReceiver(Receiver):
             with translated(resource):
                 for request in requests:  # first, so whoever commits, commits the marks too
                     seen = _tables.look(connection, request.resource)
-                    mark = request.admit(seen.mark, data_present=seen.data_present)
+                    floor = _floor(connection, request, seen.mark)
+                    mark = request.admit(seen.mark, data_present=seen.data_present, floor=floor)
                     _tables.put_mark(connection, request.resource, mark)
                 connection.execute(_BEGIN_BLOCK)
             with (
@@ -230,8 +235,32 @@ class SqliteReceiver(Receiver):
                     connection.execute(_END_BLOCK)
                 except sqlite3.OperationalError:  # the guard was taken off
                     connection.rollback()
-                    block.decide([_tables.look(connection, name).mark for name in resources], None, by_hand=True)
+                    marks = [_tables.look(connection, name).mark for name in resources]
+                    block.decide(marks, list(map(partial(_floor, connection), requests, marks)), None, by_hand=True)
                 _commit(connection, requests[0])
+
+    def _check_retirement(self, *, all_upgraded: bool) -> None:
+        pass  # a trigger enforces the floors
+
+    def _floors(self) -> dict[str, Token]:
+        return self._read("", lambda connection, _: _floors.floors(connection))
+
+    def _raise_floor(self, prefix: str, floor: Token, *, all_upgraded: bool) -> Token:
+        with translated(""), self._writing("") as connection:
+            floor = _floors.raise_floor(connection, prefix, floor)
+            connection.execute("COMMIT")
+        return floor
+
+    def _retire(self, prefix: str) -> Iterator[int]:
+        after: str | None = ""
+        while after is not None:
+            with translated(""), self._writing("") as connection:
+                after, deleted = _floors.delete_batch(connection, prefix, after)
+                connection.execute("COMMIT")
+            yield deleted
+
+    def _count_retirable(self, prefix: str, floor: Token) -> int:
+        return self._read("", lambda connection, _: _floors.count_retirable(connection, prefix, floor))
 
     def _read(self, resource: str, question: Callable[[sqlite3.Connection, str], T]) -> T:
         deadline = self._deadline()
@@ -301,6 +330,10 @@ class SqliteHandle(Handle):
         may have taken effect. ``sqlite3`` errors come from your own SQL.
         """
         return Job(self._store, {self.resource: self._stamps}).run(self._store._block, deduplicate=True)
+
+
+def _floor(connection: sqlite3.Connection, request: Request, mark: Mark | None) -> Token | None:
+    return None if mark else floor_of(_floors.floors(connection), request.stamp.lock)
 
 
 def _leave_alone(connection: sqlite3.Connection) -> None:

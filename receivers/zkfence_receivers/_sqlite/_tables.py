@@ -15,7 +15,7 @@ from .._receiver import Request, Reset
 from ..words import MAX_OP, InvalidToken, Mark, MarkCorrupt, Mode, Token, encode_component
 
 FORMAT: Final = 1
-TABLES: Final = frozenset({"zkfence_format", "zkfence_marks", "zkfence_data", "zkfence_resets"})
+TABLES: Final = frozenset({"zkfence_format", "zkfence_marks", "zkfence_data", "zkfence_resets", "zkfence_floors"})
 
 MIGRATION: Final = """\
 -- zkfence: marks and data of fenced resources. A resource's name is percent-encoded: 'reports/7' is 'reports%2F7'.

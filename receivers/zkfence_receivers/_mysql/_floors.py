@@ -1,0 +1,151 @@
+"""Floors, which replace retired marks. Triggers enforce them, so workers of every release obey."""
+
+# ruff: noqa: S608  # the SQL is assembled from constants
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+import pymysql
+from pymysql.constants import ER
+
+from .._delivery import Lost, Unreachable
+from .._protection import REJECTIONS
+from .._receiver import Request
+from ..words import Mark, MarkCorrupt, StoreFailed, Token
+from . import _tables
+from ._connections import Session, Sessions
+from ._errors import code_of, may_be_done_again
+from ._routines import FIRST_ERROR
+from ._settings import Settings
+
+_SQLSTATE: Final = REJECTIONS["stale-token"].sqlstate
+_STALE: Final = FIRST_ERROR + int(_SQLSTATE[2:])
+
+_TABLE: Final = """\
+CREATE TABLE IF NOT EXISTS zkfence_floors (
+    prefix varbinary(512) NOT NULL PRIMARY KEY,
+    token  bigint NOT NULL
+) ENGINE = InnoDB"""
+# The row is locked by now, so the deletion of an earlier mark, and therefore its floor, is committed. A locking read
+# sees that floor at every isolation level.
+_CHECK: Final = f"""\
+CREATE PROCEDURE IF NOT EXISTS zkfence_check_floor(INOUT mark BLOB) READS SQL DATA SQL SECURITY DEFINER
+BEGIN
+    DECLARE document TEXT CHARACTER SET utf8mb4 DEFAULT CONVERT(mark USING utf8mb4);
+    DECLARE own_lock BLOB DEFAULT JSON_UNQUOTE(JSON_EXTRACT(document, '$.lock'));
+    DECLARE lowest BIGINT;
+    DECLARE message VARCHAR(128);
+    SELECT MAX(f.token) INTO lowest FROM zkfence_floors f WHERE LEFT(own_lock, LENGTH(f.prefix)) = f.prefix
+    LOCK IN SHARE MODE;
+    IF CAST(JSON_UNQUOTE(JSON_EXTRACT(document, '$.token')) AS UNSIGNED) < lowest THEN
+        SET message = CONCAT('zkfence: stale token, below the floor ', lowest, '. Discard this result');
+        SIGNAL SQLSTATE '{_SQLSTATE}' SET MYSQL_ERRNO = {_STALE}, MESSAGE_TEXT = message;
+    ELSEIF lowest > 1 THEN
+        -- The retired mark may have recorded a write, which older readers must not miss.
+        SET mark = REPLACE(mark, CONCAT('"written":', 'null'), CONCAT('"written":"', lowest - 1, '"'));
+    END IF;
+END"""
+# A claim inserts an empty row and then updates it. Only a block, which counts as a write, inserts a complete mark.
+_TRIGGERS: Final = (
+    """\
+CREATE TRIGGER IF NOT EXISTS zkfence_floor_insert AFTER INSERT ON zkfence_resources FOR EACH ROW
+BEGIN
+    DECLARE mark BLOB DEFAULT NEW.mark;
+    IF mark IS NOT NULL THEN CALL zkfence_check_floor(mark); END IF;
+END""",
+    """\
+CREATE TRIGGER IF NOT EXISTS zkfence_floor_update BEFORE UPDATE ON zkfence_resources FOR EACH ROW
+IF OLD.mark IS NULL AND NEW.mark IS NOT NULL THEN CALL zkfence_check_floor(NEW.mark); END IF""",
+)
+STATEMENTS: Final = (_TABLE, _CHECK, *_TRIGGERS)
+
+_INSTALLED: Final = """
+SELECT trigger_name FROM information_schema.triggers WHERE trigger_schema = DATABASE()
+    AND event_object_table = 'zkfence_resources' AND trigger_name IN ('zkfence_floor_insert', 'zkfence_floor_update')"""
+_READ: Final = "SELECT prefix, token FROM {0}.zkfence_floors"
+_RAISE: Final = "INSERT INTO {0}.zkfence_floors VALUES (%s, %s) ON DUPLICATE KEY UPDATE token = GREATEST(token, %s)"
+_PAGE: Final = """
+SELECT resource, mark FROM {0}.zkfence_resources WHERE resource > %s AND mark IS NOT NULL AND data IS NULL
+ORDER BY resource LIMIT 200"""
+_DELETE: Final = "DELETE FROM {0}.zkfence_resources WHERE resource IN (<list>) AND mark IN (<list>) AND data IS NULL"
+_CLEAR: Final = "UPDATE {0}.zkfence_resources SET mark = NULL WHERE resource = %s"
+
+
+def floor_above(session: Session, settings: Settings, request: Request) -> Token | None:
+    """The floor, if the request is below it. The resource's row must be locked and have no mark.
+
+    This asks the trigger, because workers may have no privilege on the floors.
+    """
+    stamp, key = request.stamp, request.resource.encode()
+    mark = Mark(stamp.token, None, stamp.lock, stamp.holder).to_json().encode()
+    try:
+        session.run_all(settings.render(_tables.PUT_MARK, mark, key), settings.render(_CLEAR, key))
+    except pymysql.Error as error:
+        if code_of(error) != _STALE or not (found := re.search(r"floor (\d+)", error.args[1])):
+            raise
+        return Token(int(found[1]))
+    return None
+
+
+def check_triggers(sessions: Sessions) -> None:
+    if len(_run(sessions, _INSTALLED).fetchall()) != len(_TRIGGERS):
+        raise StoreFailed(
+            "",
+            "marks cannot be retired, because the triggers that enforce floors are missing, or this user lacks TRIGGER "
+            "on zkfence_resources and cannot see them. An administrator creates them with migrate(routines=True)",
+        )
+
+
+def floors(sessions: Sessions) -> dict[str, Token]:
+    try:
+        return {bytes(prefix).decode(): Token(int(token)) for prefix, token in _run(sessions, _READ).fetchall()}
+    except StoreFailed as error:
+        cause = error.__cause__
+        if isinstance(cause, pymysql.Error) and code_of(cause) in (ER.NO_SUCH_TABLE, ER.TABLEACCESS_DENIED_ERROR):
+            return {}
+        raise
+
+
+def raise_floor(sessions: Sessions, prefix: str, floor: Token) -> Token:
+    _run(sessions, _RAISE, prefix.encode(), int(floor), int(floor))
+    return max(floor, floors(sessions).get(prefix, floor))
+
+
+def retirable(sessions: Sessions, prefix: str, floor: int) -> Iterator[dict[bytes, bytes]]:
+    """Yield batches of marks, by resource, that are below ``floor`` and have no data."""
+    after = b""
+    while rows := _run(sessions, _PAGE, after).fetchall():
+        batch = {}
+        after = rows[-1][0]
+        for resource, stored in rows:
+            with contextlib.suppress(MarkCorrupt):
+                mark = Mark.from_json(stored, "")
+                if mark.token < floor and mark.lock.startswith(prefix):
+                    batch[resource] = stored
+        if batch:
+            yield batch
+
+
+def retire(sessions: Sessions, prefix: str) -> Iterator[int]:
+    for batch in retirable(sessions, prefix, floors(sessions).get(prefix, 0)):
+        statement = _DELETE.replace("<list>", ", ".join(["%s"] * len(batch)))
+        yield _run(sessions, statement, *batch, *batch.values()).rowcount
+
+
+def _run(sessions: Sessions, statement: str, *parameters: object, attempts: int = 5) -> Any:
+    """Commit one statement that is safe to repeat."""
+    try:
+        with sessions.borrow() as session:
+            return session.first(statement, *parameters)
+    except (pymysql.Error, Lost, Unreachable) as error:
+        if may_be_done_again(error) and attempts > 1:
+            return _run(sessions, statement, *parameters, attempts=attempts - 1)
+        raise StoreFailed(
+            "",
+            "the retirement was interrupted, and is safe to repeat. The user needs SELECT, INSERT and UPDATE on "
+            f"zkfence_floors, and DELETE on zkfence_resources ({error})",
+        ) from error

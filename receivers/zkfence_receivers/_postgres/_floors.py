@@ -1,0 +1,67 @@
+"""Floors, which replace retired marks. Triggers enforce them, so workers of every release obey."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import psycopg
+
+from .._protection import REJECTIONS
+from ..words import Token
+
+_STALE: Final = REJECTIONS["stale-token"]
+
+MIGRATION: Final = f"""\
+-- A resource without a mark rejects every token below the highest floor whose prefix matches the lock. The row with
+-- the empty prefix matches nothing; it is rewritten whenever a floor rises. Never lower or delete a floor.
+CREATE TABLE IF NOT EXISTS {{floors}} (
+    prefix text COLLATE "C" PRIMARY KEY,
+    token  bigint NOT NULL
+);
+INSERT INTO {{floors}} VALUES ('', 0) ON CONFLICT DO NOTHING;
+GRANT SELECT ON {{floors}} TO PUBLIC;
+
+-- Runs after the insertion, which may have waited for the deletion of the old mark. That mark's floor is committed.
+CREATE OR REPLACE FUNCTION {{schema}}.check_floor() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    lowest bigint;
+BEGIN
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        -- A serialization failure if a floor has risen since the snapshot. Unlike FOR SHARE, this leaves no lock.
+        INSERT INTO {{floors}} VALUES ('', 0) ON CONFLICT DO NOTHING;
+    END IF;
+    SELECT max(f.token) INTO lowest FROM {{floors}} AS f WHERE starts_with(new.lock, f.prefix);
+    IF new.token < lowest THEN
+        RAISE SQLSTATE '{_STALE.sqlstate}' USING DETAIL = 'The token is below the floor ' || lowest || '.',
+            MESSAGE = 'zkfence: ' || quote_literal(new.resource) || ': {_STALE.text}';
+    ELSIF new.written IS NULL AND lowest > 1 THEN
+        -- The retired mark may have recorded a write, which older readers must not miss.
+        UPDATE {{marks}} AS m SET written = lowest - 1 WHERE m.resource = new.resource;
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- A claim first inserts its mark and then rewrites it, without knowing of the floor.
+CREATE OR REPLACE FUNCTION {{schema}}.keep_written() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    new.written := least(old.written, new.token);
+    RETURN new;
+END $$;
+
+IF NOT EXISTS (SELECT FROM pg_trigger JOIN pg_class AS c ON c.oid = tgrelid
+        JOIN pg_namespace AS n ON n.oid = relnamespace
+        WHERE nspname = {{name}} AND relname = 'marks' AND tgname = 'check_floor') THEN
+    CREATE TRIGGER check_floor AFTER INSERT ON {{marks}} FOR EACH ROW EXECUTE FUNCTION {{schema}}.check_floor();
+    DROP TRIGGER IF EXISTS keep_written ON {{marks}};
+    CREATE TRIGGER keep_written BEFORE UPDATE OF written ON {{marks}}
+        FOR EACH ROW WHEN (new.written IS NULL AND old.written IS NOT NULL) EXECUTE FUNCTION {{schema}}.keep_written();
+END IF;
+"""  # noqa: S608
+
+
+def floor_in(error: psycopg.Error) -> Token | None:
+    """The floor, if this is the trigger's rejection."""
+    found = re.search(r"below the floor (\d+)", error.diag.message_detail or "")
+    return Token(int(found[1])) if found and error.sqlstate == _STALE.sqlstate else None

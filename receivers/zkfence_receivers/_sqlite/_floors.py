@@ -1,0 +1,51 @@
+"""Floors, which replace retired marks. They are created on first use, with a trigger for earlier releases."""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Final
+
+from ..words import Token
+
+_FLOOR: Final = "(SELECT max(token) FROM zkfence_floors WHERE instr(CAST(new.lock AS BLOB), CAST(prefix AS BLOB)) = 1)"
+_CREATE: Final = (
+    "CREATE TABLE IF NOT EXISTS main.zkfence_floors (prefix TEXT NOT NULL PRIMARY KEY, token INTEGER NOT NULL)",
+    f"""CREATE TRIGGER IF NOT EXISTS main.zkfence_check_floor AFTER INSERT ON zkfence_marks BEGIN
+        SELECT RAISE(ABORT, 'zkfence: stale token, below the floor of retired marks') WHERE new.token < {_FLOOR};
+        UPDATE zkfence_marks SET written = {_FLOOR} - 1 WHERE resource = new.resource AND written IS NULL;
+    END""",  # noqa: S608
+)
+_EXISTS: Final = "SELECT 1 FROM main.sqlite_master WHERE name = 'zkfence_floors'"
+_READ: Final = "SELECT prefix, token FROM main.zkfence_floors"
+_RAISE: Final = (
+    "INSERT INTO main.zkfence_floors VALUES (?1, ?2) ON CONFLICT (prefix) DO UPDATE SET token = max(token, ?2)"
+)
+_RETIRABLE: Final = """v = 1 AND instr(CAST(lock AS BLOB), CAST(?1 AS BLOB)) = 1 AND token < ?2
+    AND NOT EXISTS (SELECT 1 FROM main.zkfence_data AS d WHERE d.resource = zkfence_marks.resource)"""
+_COUNT: Final = f"SELECT count(*) FROM main.zkfence_marks WHERE {_RETIRABLE}"  # noqa: S608
+_LAST: Final = """
+SELECT max(resource) FROM (SELECT resource FROM main.zkfence_marks WHERE resource > ?1 ORDER BY resource LIMIT 1000)"""
+_DELETE: Final = f"DELETE FROM main.zkfence_marks WHERE resource > ?3 AND resource <= ?4 AND {_RETIRABLE}"  # noqa: S608
+
+
+def floors(connection: sqlite3.Connection) -> dict[str, Token]:
+    if connection.execute(_EXISTS).fetchone() is None:
+        return {}
+    return {prefix: Token(token) for prefix, token in connection.execute(_READ)}
+
+
+def raise_floor(connection: sqlite3.Connection, prefix: str, floor: Token) -> Token:
+    for statement in _CREATE:
+        connection.execute(statement)
+    connection.execute(_RAISE, (prefix, int(floor)))
+    return floors(connection)[prefix]
+
+
+def delete_batch(connection: sqlite3.Connection, prefix: str, after: str) -> tuple[str | None, int]:
+    """Examine the next marks after the encoded name ``after``. Return the last one, and how many were deleted."""
+    [(last,)] = connection.execute(_LAST, (after,))
+    return last, connection.execute(_DELETE, (prefix, int(floors(connection).get(prefix, 0)), after, last)).rowcount
+
+
+def count_retirable(connection: sqlite3.Connection, prefix: str, floor: Token) -> int:
+    return int(connection.execute(_COUNT, (prefix, int(floor))).fetchone()[0])
