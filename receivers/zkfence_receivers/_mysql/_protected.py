@@ -150,7 +150,7 @@ def _literal(text: str) -> str:
     return f"'{text}'" if re.fullmatch(r"[\w./{} -]+", text, re.ASCII) else f"X'{text.encode().hex()}'"
 
 
-def _quoted(name: str) -> str:
+def _quoted(name: object) -> str:
     if not isinstance(name, str) or not 1 <= len(name) <= 64 or not name.isprintable():
         raise ValueError(f"a table or column name must be a string of 1 to 64 printable characters, got {name!r}")
     return "`" + name.replace("`", "``") + "`"
@@ -182,7 +182,7 @@ def _run(sessions: Sessions, statements: Iterable[str]) -> Any:
     """Return the rows of the last statement."""
     try:
         with sessions.borrow() as session:
-            session.first("DO 0")
+            cursor = session.first("DO 0")
             for statement in statements:
                 # `run` applies both kinds of formatting, and the driver one more.
                 cursor = session.run(statement.replace("%", "%%%%").replace("{", "{{").replace("}", "}}"))

@@ -167,6 +167,15 @@ def test_a_stamp_left_on_a_connection_stops_working(bench, store, caller, ending
         run(caller, UPDATE)
 
 
+def test_a_write_under_a_leftover_stamp_locks_the_mark(bench, caller):
+    run(caller, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+    fence(caller, "order-1", 7)
+    caller.commit()
+    run(caller, UPDATE)
+    with pytest.raises(pymysql.OperationalError, match=r"1205|3572"):
+        bench.sql("SELECT * FROM zkfence_resources FOR UPDATE NOWAIT")
+
+
 def test_a_block_that_rolled_back_by_hand_cannot_write(bench, store):
     with pytest.raises(TransactionEnded), store.claim("order-1", Grant(7)).transaction() as connection:  # noqa: PT012
         run(connection, "ROLLBACK AND CHAIN")
