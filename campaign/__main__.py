@@ -89,6 +89,7 @@ def _campaign(options: Options, facts: dict[str, str], screen: Console) -> Notes
             disk,
             loses_packets=packets,
             programs=options.programs,
+            triggers=not options.drop_triggers,
             library=options.library,
             mix=options.mix,
         ) as env,

@@ -12,14 +12,14 @@ from typing import Final
 
 from tests.tools.gateway_server import LocalGateways
 from tests.tools.proxy import Proxy
-from zkfence.testing import LocalEnsemble, LocalPostgres, LocalRedis
+from zkfence.testing import LocalEnsemble, LocalMariaDB, LocalPostgres, LocalRedis
 from zkfence.testing._installation import Installation
-from zkfence_receivers import PostgresReceiver
+from zkfence_receivers import MySQLReceiver, PostgresReceiver
 from zkfence_receivers.testing._process import Workspace
 from zkfence_receivers.testing._wait import wait_until
 
 from ._clocks import Clocks, open_clocks
-from ._programs import _ledgers, workers_of
+from ._programs import _bank, _ledgers, workers_of
 from ._programs._journal import Journal
 from ._stale_write import Breakpoint
 from ._worker_options import WorkerOptions
@@ -27,7 +27,7 @@ from ._workers import Workers, link_library
 
 SESSION: Final = 2.0  # seconds
 RACKS: Final = 3
-STORES: Final = ("files", "small disk", "redis", "postgres", "gateway")
+STORES: Final = ("files", "small disk", "redis", "postgres", "mariadb", "gateway")
 _DISK_SIZE: Final = 16 * 2**20
 # Small logs: they are kept.
 _JVM_OPTIONS: Final = ("-Dzookeeper.preAllocSize=256",)
@@ -50,6 +50,7 @@ class Environment:
     breakpoint: Breakpoint
     redis: LocalRedis | None
     postgres: LocalPostgres | None
+    mariadb: LocalMariaDB | None
     gateway: LocalGateways | None
     disk: Path | None
     clocks: Clocks | None
@@ -91,12 +92,13 @@ def open_environment(
     *,
     loses_packets: bool,
     programs: Sequence[str],
+    triggers: bool,
     library: Path,
     mix: Path | None,
 ) -> Iterator[Environment]:
     """Start all of it; nothing stays. ``disk``: a folder on which a small disk may be mounted. ``loses_packets``:
     whether the network is the campaign's own. ``library``: the checkout whose packages the workers import.
-    ``mix``: another checkout, for half of the plain workers."""
+    ``mix``: another checkout, for half of the plain workers. ``triggers``: whether the accounts stay protected."""
     names = [f"worker-{number}" for number in range(workers)]
     nodes = [f"node-{number}" for number in range(1, servers + 1)]
     with ExitStack() as ends:
@@ -105,6 +107,7 @@ def open_environment(
         ensemble = ends.enter_context(kind(servers, jvm_options=_JVM_OPTIONS))
         redis = ends.enter_context(LocalRedis()) if "redis" in stores else None
         postgres = ends.enter_context(LocalPostgres()) if "postgres" in stores else None
+        mariadb = ends.enter_context(LocalMariaDB()) if "mariadb" in stores else None
         gateway = ends.enter_context(LocalGateways()) if "gateway" in stores else None
         if disk is not None:
             ends.enter_context(_mounted(disk))
@@ -118,6 +121,10 @@ def open_environment(
             addresses["postgres"] = postgres.dsn
             with PostgresReceiver(postgres.dsn) as receiver:
                 receiver.migrate()
+        if mariadb is not None:
+            addresses["mariadb"] = mariadb.url
+            with MySQLReceiver(mariadb.url) as mysql:
+                mysql.migrate()
         if gateway is not None:
             addresses["gateway"] = gateway.url("pages")
         shared = workspace.path / "shared"
@@ -131,6 +138,8 @@ def open_environment(
         for program in programs:
             Journal(history.parent, program).create()
             _ledgers.create(worker_options, program)
+        for store in _bank.stores_of(programs):
+            _bank.create(worker_options, store, triggers=triggers)
         packages = link_library(library, workspace.path / "library")
         mixed = dict.fromkeys(names[: workers // 2], link_library(mix, workspace.path / "mixed")) if mix else {}
 
@@ -148,6 +157,7 @@ def open_environment(
             Breakpoint(shared),
             redis,
             postgres,
+            mariadb,
             gateway,
             disk,
             clocks,

@@ -15,8 +15,9 @@ from zkfence_receivers import ZkfenceError
 from zkfence_receivers.testing._wait import wait_until
 
 from ._environment import Environment
-from ._programs import _ledgers, program_of
+from ._programs import _bank, _ledgers, program_of
 from ._programs._journal import Journal
+from ._programs._oracle import audit_books
 from ._worker_options import Place
 
 _PATIENCE: Final = 60.0  # seconds, for a loaded machine
@@ -39,6 +40,8 @@ def final_checks(env: Environment, recorder: Recorder) -> Iterator[str]:
     yield from _read_everything(env, recorder)
     for program in env.programs:
         _ledgers.save(env.worker_options, program, env.folder)
+    for store in _bank.stores_of(env.programs):
+        yield from (f"{store}: {each}" for each in audit_books(_bank.read(env.worker_options, store)))
     for workers in (env.workers, env.program_workers):
         workers.restart_crashed()
         yield from workers.crashes

@@ -28,6 +28,7 @@ class Options:
     seed: str
     stores: Sequence[str]
     programs: Sequence[str]
+    drop_triggers: bool
     library: Path
     mix: Path | None
     faults: Sequence[Fault]
@@ -67,6 +68,7 @@ def _parser() -> argparse.ArgumentParser:
         metavar="NAMES",
         help=f"application workloads to run: {','.join(PROGRAMS)}; or none",
     )
+    add("--drop-triggers", action="store_true", help="unprotect the accounts; the rogue program must then fail the run")
     add("--library", type=_checkout, default=ROOT, metavar="CHECKOUT", help="run the workers on another version")
     add("--mix", type=_checkout, metavar="CHECKOUT", help="run half of --workers on another version")
     add("--faults", type=list_of(_fault), default=[*_KINDS.values()], metavar="NAMES", help=",".join(_KINDS))

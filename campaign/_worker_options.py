@@ -82,6 +82,10 @@ def _open(address: str, ends: ExitStack) -> Receiver:
         return FileReceiver(address)
     if address.startswith("http:"):
         return HttpReceiver(address, timeout=5.0)
+    if address.startswith("mysql:"):
+        from zkfence_receivers import MySQLReceiver  # the oldest checkouts (--mix) lack it
+
+        return MySQLReceiver(address)
     if address.startswith("redis:"):
         import redis
 

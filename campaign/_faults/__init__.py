@@ -81,9 +81,11 @@ LANES: Final[Mapping[str, Lane]] = {
         (
             _stores.killed_redis,
             _stores.killed_postgres,
+            _stores.killed_mariadb,
             _stores.killed_gateway,
             _stores.paused_redis,
             _stores.paused_postgres,
+            _stores.paused_mariadb,
             _stores.paused_gateway,
             _stores.full_disk,
         ),
@@ -108,7 +110,7 @@ def name_of(fault: Fault) -> str:
 def missing(fault: Fault, env: Environment) -> str | None:
     """What a fault needs and the environment does not have."""
     redis, postgres = (env.redis, "no such store"), (env.postgres, "no such store")
-    gateway = env.gateway, "no such store"
+    mariadb, gateway = (env.mariadb, "no such store"), (env.gateway, "no such store")
     programs = env.programs or None, "no programs"
     clocks = env.clocks, "needs Linux and a C compiler"
     packets = env.loses_packets or None, "needs root, a separate network namespace and nftables"
@@ -118,6 +120,8 @@ def missing(fault: Fault, env: Environment) -> str | None:
         _stores.paused_redis: [redis],
         _stores.killed_postgres: [postgres],
         _stores.paused_postgres: [postgres],
+        _stores.killed_mariadb: [mariadb],
+        _stores.paused_mariadb: [mariadb],
         _stores.killed_gateway: [gateway],
         _stores.paused_gateway: [gateway],
         _stores.full_disk: [(env.disk, "needs root, and a small disk among the stores")],

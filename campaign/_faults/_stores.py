@@ -21,6 +21,11 @@ def killed_postgres(env: Environment, choose: random.Random) -> Iterator[None]:
     yield from _killed(env, choose, env.postgres)
 
 
+def killed_mariadb(env: Environment, choose: random.Random) -> Iterator[None]:
+    assert env.mariadb is not None
+    yield from _killed(env, choose, env.mariadb)
+
+
 def killed_gateway(env: Environment, choose: random.Random) -> Iterator[None]:
     assert env.gateway is not None
     yield from _killed(env, choose, env.gateway)
@@ -34,6 +39,11 @@ def paused_redis(env: Environment, choose: random.Random) -> Iterator[None]:
 def paused_postgres(env: Environment, choose: random.Random) -> Iterator[None]:
     assert env.postgres is not None
     yield from _paused(env, choose, env.postgres)
+
+
+def paused_mariadb(env: Environment, choose: random.Random) -> Iterator[None]:
+    assert env.mariadb is not None
+    yield from _paused(env, choose, env.mariadb)
 
 
 def paused_gateway(env: Environment, choose: random.Random) -> Iterator[None]:

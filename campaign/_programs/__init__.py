@@ -11,6 +11,10 @@ from typing import Final
 PROGRAMS: Final[Mapping[str, str | None]] = {
     "sqlalchemy": "postgres",
     "django": "postgres",
+    "transfer": "postgres",
+    "psycopg2": "postgres",
+    "rogue": "postgres",
+    "mariadb": "mariadb",
     "pool": "redis",
     "fcall": "redis",
     "stream": "files",
@@ -18,6 +22,9 @@ PROGRAMS: Final[Mapping[str, str | None]] = {
     "run": None,
 }
 """The store that each program needs."""
+
+BANKING: Final = ("transfer", "psycopg2", "rogue", "mariadb")
+"""These programs use the protected tables of `_bank`."""
 
 UNFENCED: Final = "run"
 """Its command is protected only by being terminated in time, which a paused machine cannot do: never pause it."""

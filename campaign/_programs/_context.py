@@ -13,7 +13,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 import zkfence
-from zkfence_receivers import FileReceiver, PostgresReceiver
+from zkfence_receivers import FileReceiver, MySQLReceiver, PostgresReceiver
 
 from .._stale_write import Breakpoint
 from .._worker_options import WorkerOptions
@@ -55,6 +55,9 @@ class Context:
     def postgres(self) -> PostgresReceiver:
         """With short timeouts, so that a worker paused inside a transaction is replaced quickly."""
         return PostgresReceiver(self.options.stores["postgres"], idle_timeout=2.0, lock_timeout=5.0)
+
+    def mariadb(self) -> MySQLReceiver:
+        return MySQLReceiver(self.options.stores["mariadb"], idle_timeout=2, lock_timeout=5)
 
     def redis(self) -> redis.Redis:
         """Without retries: an unnumbered FCALL must not be sent twice."""

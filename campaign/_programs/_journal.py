@@ -14,10 +14,13 @@ DIRECTORY: Final = "programs"
 
 
 class Record(NamedTuple):
-    """An attempt that has only its ``started`` record was killed: its outcome is unknown."""
+    """An attempt that has only its ``started`` record was killed: its outcome is unknown.
+
+    ``unfenced``: a write that had to be rejected was committed.
+    """
 
     job: str
-    event: Literal["started", "acknowledged", "rejected", "unknown"]
+    event: Literal["started", "acknowledged", "rejected", "unknown", "unfenced"]
     token: int = 0
     error: str = ""
 

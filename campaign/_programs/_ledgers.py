@@ -12,7 +12,7 @@ import psycopg
 import redis
 
 from .._worker_options import WorkerOptions
-from . import PROGRAMS
+from . import BANKING, PROGRAMS, _bank
 from ._journal import DIRECTORY
 
 _TABLES: Final = """
@@ -39,6 +39,8 @@ def ledger_file(options: WorkerOptions, program: str) -> Path:
 
 
 def create(options: WorkerOptions, program: str) -> None:
+    if program in BANKING:
+        return  # they share the tables of `_bank.create`
     if PROGRAMS[program] == "postgres":
         with psycopg.connect(options.stores["postgres"]) as connection:
             connection.execute(_TABLES)
@@ -59,7 +61,11 @@ def load(folder: Path) -> dict[str, list[Entry]]:
 
 def _read(options: WorkerOptions, program: str) -> Iterator[Entry]:
     """The entries of each resource in the order in which they were stored."""
-    if PROGRAMS[program] == "postgres":
+    if program in BANKING:
+        for account, job, token, _ in _bank.read(options, str(PROGRAMS[program])).postings:
+            if account == _bank.account_of(program) and job.startswith(f"{program}-"):
+                yield Entry(account, job, token)
+    elif PROGRAMS[program] == "postgres":
         with psycopg.connect(options.stores["postgres"]) as connection:
             query = "SELECT program, job, token, total FROM entries WHERE program = %s ORDER BY id"
             yield from map(Entry._make, connection.execute(query, [program]))

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 
 from . import _ledgers
+from ._bank import ACCOUNTS, OPENING_BALANCE, Books
 from ._journal import Journal, Record
 from ._ledgers import Entry
 
@@ -34,15 +36,36 @@ class Audit:
         return cls(
             events["acknowledged"],
             events["rejected"],
-            events["started"] - events["acknowledged"] - events["rejected"],
+            events["started"] - events["acknowledged"] - events["rejected"] - events["unfenced"],
             overtaken,
             dict(Counter(each.error for each in records if each.error).most_common()),
-            [*_stale_writes(entries), *_wrong_outcomes(records, entries), *_lost_updates(entries)],
+            [
+                *_unfenced_writes(records),
+                *_stale_writes(entries),
+                *_wrong_outcomes(records, entries),
+                *_lost_updates(entries),
+            ],
         )
 
 
 def audit(folder: Path) -> dict[str, Audit]:
     return {name: Audit.of(Journal(folder, name).read(), entries) for name, entries in _ledgers.load(folder).items()}
+
+
+def audit_books(books: Books) -> Iterator[str]:
+    """Violations in the accounts of one database, whichever program caused them."""
+    total, opening = sum(books.balances.values()), OPENING_BALANCE * len(ACCOUNTS)
+    if total != opening:
+        yield f"wrong total: the accounts hold {total:,} instead of {opening:,}"
+    for account, balance in books.balances.items():
+        expected = OPENING_BALANCE + sum(each.amount for each in books.postings if each.account == account)
+        if balance != expected:
+            yield f"lost update: {account} holds {balance:,}, but its postings add up to {expected:,}"
+    yield from islice(_stale_writes([Entry(each.account, each.job, each.token) for each in books.postings]), 1)
+
+
+def _unfenced_writes(records: Sequence[Record]) -> Iterator[str]:
+    return (f"unfenced write: {each.job}: {each.error}" for each in records if each.event == "unfenced")
 
 
 def _stale_writes(entries: Sequence[Entry]) -> Iterator[str]:

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from campaign._programs import PROGRAMS
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -53,8 +55,19 @@ def test_every_program_works_and_is_overtaken_without_a_violation(tmp_path):
     ended = campaign(tmp_path, "--once", "--workers", "4", "--faults", faults)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     programs = json.loads((tmp_path / "results.json").read_text())["programs"]
-    assert set(programs) == {"sqlalchemy", "django", "pool", "fcall", "stream", "dataset", "run"}
+    assert set(programs) == set(PROGRAMS)
     assert all(each["acknowledged"] and each["overtaken"] for each in programs.values())
+    assert any(error.endswith(" fence") for error in programs["rogue"]["errors"])
+
+
+@pytest.mark.long
+def test_the_rogue_writer_fails_the_campaign_if_the_triggers_are_dropped(tmp_path):
+    options = ["--stores", "postgres", "--programs", "rogue", "--faults", "overtaken-programs", "--drop-triggers"]
+    ended = campaign(tmp_path, "--minutes", "0.25", "--workers", "1", *options)
+    assert ended.returncode == 1, ended.stdout + ended.stderr
+    results = json.loads((tmp_path / "results.json").read_text())
+    assert any(each.startswith("unfenced write") for each in results["programs"]["rogue"]["violations"])
+    assert any(each.startswith("postgres: lost update") for each in results["complaints"])
 
 
 def test_two_campaigns_do_not_share_a_folder(tmp_path: Path) -> None:

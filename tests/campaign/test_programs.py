@@ -5,9 +5,10 @@ from contextlib import suppress
 import pytest
 
 from campaign._options import Options
+from campaign._programs._bank import ACCOUNTS, OPENING_BALANCE, Books, Posting
 from campaign._programs._journal import Journal, Record, Rejected
 from campaign._programs._ledgers import Entry
-from campaign._programs._oracle import Audit
+from campaign._programs._oracle import Audit, audit_books
 from zkfence_receivers import OutcomeUnknown
 from zkfence_receivers.conformance import stamp
 
@@ -49,6 +50,29 @@ def test_the_outcome_of_a_second_attempt_decides_how_many_entries_may_be_stored(
 )
 def test_tokens_and_counters_only_rise(second, expected):
     assert kinds([Record("a", "started"), Record("b", "started")], [Entry("r", "a", 7, 1), second]) == expected
+
+
+def test_an_unfenced_write_that_commits_is_a_violation():
+    assert kinds([Record("a", "started"), Record("a", "unfenced")], []) == ["unfenced write"]
+
+
+@pytest.mark.parametrize(
+    ("changes", "token", "expected"),
+    [
+        ((-3, 3), 8, []),
+        ((-3, 4), 8, ["wrong total", "lost update"]),
+        ((-5, 5), 8, ["lost update", "lost update"]),
+        ((-3, 3), 6, ["stale write"]),
+    ],
+)
+def test_balances_must_match_the_total_and_the_postings(changes, token, expected):
+    one, other = ACCOUNTS[:2]
+    postings = [Posting(one, "a", 7, -5), Posting(other, "a", 1, 5), Posting(one, "b", token, 2)]
+    postings.append(Posting(other, "b", 2, -2))
+    balances = dict.fromkeys(ACCOUNTS, OPENING_BALANCE)
+    balances[one] += changes[0]
+    balances[other] += changes[1]
+    assert [violation.partition(":")[0] for violation in audit_books(Books(balances, postings))] == expected
 
 
 def test_an_attempt_is_overtaken_only_by_an_earlier_success():

@@ -1,0 +1,94 @@
+"""Accounts in protected tables, which several programs share. Each account has a lock of the same name.
+
+A transfer moves money between the program's own account and a random other one, and adds a posting to each.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from typing import Any, Final, NamedTuple
+
+import psycopg
+
+from zkfence_receivers import MySQLReceiver, PostgresReceiver
+
+from .._worker_options import WorkerOptions
+from . import BANKING, PROGRAMS
+
+# The spare accounts keep transfers going while a paused holder has two locks.
+ACCOUNTS: Final = tuple(f"account-{name}" for name in (*BANKING, *range(4)))
+OPENING_BALANCE: Final = 10**9
+NOT_FENCED: Final = "ZK001"  # the SQLSTATE of a write that a protected table rejects
+
+_TABLES: Final = {
+    "accounts": "account varchar(64) PRIMARY KEY, balance bigint NOT NULL",
+    "postings": "id serial PRIMARY KEY, account varchar(64), job varchar(64), token bigint, amount bigint",
+}
+
+
+class Posting(NamedTuple):
+    """``token``: of the account's lock."""
+
+    account: str
+    job: str
+    token: int
+    amount: int
+
+
+class Books(NamedTuple):
+    """``postings`` are in the order in which they were stored."""
+
+    balances: Mapping[str, int]
+    postings: list[Posting]
+
+
+def stores_of(programs: Sequence[str]) -> list[str]:
+    return sorted({str(PROGRAMS[name]) for name in programs if name in BANKING})
+
+
+def account_of(program: str) -> str:
+    return f"account-{program}"
+
+
+def random_amount() -> int:
+    """From a wide range, so that two errors do not cancel out."""
+    return random.randint(1, 10**6)  # noqa: S311
+
+
+def post(cursor: Any, posting: Posting) -> None:
+    cursor.execute("INSERT INTO postings (account, job, token, amount) VALUES (%s, %s, %s, %s)", posting)
+
+
+def create(options: WorkerOptions, store: str, *, triggers: bool) -> None:
+    with closing(_connect(options, store)) as connection:
+        cursor = connection.cursor()
+        for table, columns in _TABLES.items():
+            cursor.execute(f"CREATE TABLE {table} ({columns})")
+        cursor.executemany("INSERT INTO accounts VALUES (%s, %s)", [(name, OPENING_BALANCE) for name in ACCOUNTS])
+        connection.commit()
+    address = options.stores[store]
+    receiver = PostgresReceiver(address) if store == "postgres" else MySQLReceiver(address)
+    with receiver:
+        if isinstance(receiver, MySQLReceiver):
+            receiver.migrate(routines=True)
+        for table in _TABLES:
+            receiver.protect(table, resource="{account}")
+            if not triggers:
+                receiver.unprotect(table)
+
+
+def read(options: WorkerOptions, store: str) -> Books:
+    with closing(_connect(options, store)) as connection:
+        cursor = connection.cursor()
+        cursor.execute("SELECT account, balance FROM accounts")
+        balances = dict(cursor.fetchall())
+        cursor.execute("SELECT account, job, token, amount FROM postings ORDER BY id")
+        return Books(balances, [Posting(*row) for row in cursor.fetchall()])
+
+
+def _connect(options: WorkerOptions, store: str) -> Any:
+    if store == "mariadb":
+        return MySQLReceiver(options.stores[store])._connect()
+    return psycopg.connect(options.stores[store])

@@ -1,0 +1,61 @@
+"""Moves money between two accounts with `FencedLocks` and ``store.transaction(grants)``."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any
+
+import psycopg
+import pymysql
+
+import zkfence
+from zkfence_receivers import Stamp
+
+from . import PROGRAMS
+from ._bank import ACCOUNTS, NOT_FENCED, Posting, account_of, post, random_amount
+from ._context import Context
+
+
+def lock_accounts(context: Context, client: zkfence.Client) -> zkfence.Grants:
+    """The program's own account and a random other one. Without a timeout, all would queue behind a paused holder."""
+    own = account_of(context.program)
+    other = random.choice([name for name in ACCOUNTS if name != own])  # noqa: S311
+    return zkfence.FencedLocks(client, [own, other]).acquire(timeout=0.5)
+
+
+def transfer(context: Context, grants: Mapping[str, zkfence.Grant | Stamp], block: AbstractContextManager[Any]) -> None:
+    """``block`` is a fenced transaction that yields its connection."""
+    name, token, amount = context.new_job(), int(grants[account_of(context.program)].token), random_amount()
+    with context.journal.attempt(name, token):
+        # The first breakpoint that a worker reaches stops it, so the second one needs a chance.
+        if random.random() < 0.5:  # noqa: S311
+            context.slow_work(token)
+        with block as connection:
+            cursor = connection.cursor()
+            cursor.execute("SELECT account, balance FROM accounts")  # no row locks: only the fence protects this
+            balances = dict(cursor.fetchall())
+            context.slow_work(token)
+            for (account, grant), change in zip(grants.items(), (-amount, amount), strict=True):
+                balance = balances[account] + change
+                cursor.execute("UPDATE accounts SET balance = %s WHERE account = %s", [balance, account])
+                post(cursor, Posting(account, name, int(grant.token), change))
+
+
+@contextmanager
+def jobs(context: Context) -> Iterator[Callable[[], None]]:
+    def job() -> None:
+        with lock_accounts(context, client) as held:
+            # A delegate never learns that the lock is lost, so only the store can stop it.
+            delegates = {name: grant.delegate() for name, grant in held.items()}
+            grants: Mapping[str, zkfence.Grant | Stamp] = delegates if random.random() < 0.5 else held  # noqa: S311
+            try:
+                transfer(context, grants, store.transaction(grants))
+            except (psycopg.Error, pymysql.Error) as error:
+                if getattr(error, "sqlstate", None) == NOT_FENCED:
+                    raise  # the write was fenced, so this is a violation
+
+    store = context.postgres() if PROGRAMS[context.program] == "postgres" else context.mariadb()
+    with context.options.connect() as client, store:
+        yield job
