@@ -11,7 +11,7 @@ from typing import ClassVar
 
 from zkfence_receivers import FileReceiver
 
-from ._pair import FOLDER, Pair, Place, Write, claimed_write
+from ._pair import FOLDER, Pair, Place, Write, claimed_write, whole_job
 
 
 class FilePair(Pair):
@@ -56,6 +56,17 @@ class FilePair(Pair):
             yield write
         finally:
             os.close(folder)
+
+
+class FileJobPair(FilePair):
+    name = "file-job"
+    title = "files, whole job"
+    alone = True
+
+    @contextmanager
+    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
+        with FileReceiver(Path(place["folder"], "fenced")) as store:
+            yield whole_job(store, resource)
 
 
 class SidecarPair(FilePair):

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from typing import Final
+from typing import Any, Final
 
 from zkfence_receivers import MySQLReceiver
 from zkfence_receivers.testing import LocalMariaDB, ServerNotFound
 
-from ._pair import Pair, Place, Write, claim_stamp, claimed_write
+from ._pair import Pair, Place, Write, claimed_write
+from ._sql_jobs import BULK, ProtectedPair, SqlJobPair
 
 _TABLE: Final = "CREATE TABLE plain (resource varbinary(255) PRIMARY KEY, data longblob NOT NULL) ENGINE = InnoDB"
 _UPSERT: Final = "INSERT INTO plain VALUES (%s, %s) ON DUPLICATE KEY UPDATE data = VALUES(data)"
@@ -30,7 +31,7 @@ class MySQLPair(Pair):
     @contextmanager
     def serve(self) -> Iterator[Place]:
         with LocalMariaDB() as server, MySQLReceiver(server.url) as store:
-            store.migrate()
+            store.migrate(routines=True)
             with closing(server.connect()) as connection:
                 connection.cursor().execute(_TABLE)
             yield {"url": server.url}
@@ -48,30 +49,27 @@ class MySQLPair(Pair):
             yield lambda payload: cursor.execute(_UPSERT, (resource, payload))
 
 
-class MySQLTransactionPair(MySQLPair):
-    name = "mysql-transaction"
-    title = "MariaDB, own SQL"
-    rival = "BEGIN, an upsert, COMMIT"
-    alone = True  # transaction() is for whoever has claimed the resource
+class MySQLJobPair(SqlJobPair, MySQLPair):
+    name = "mysql-job"
+    title = "MariaDB, whole job"
+    blob = "longblob"
 
-    @contextmanager
-    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
-        with MySQLReceiver(place["url"]) as store:
-            handle = store.claim(resource, claim_stamp())
+    def receiver(self, place: Place) -> MySQLReceiver:
+        return MySQLReceiver(place["url"])
 
-            def write(payload: bytes) -> None:
-                with handle.transaction() as connection:
-                    connection.cursor().execute(_UPSERT, (resource, payload))
+    def connect(self, place: Place) -> Any:
+        connection = self.receiver(place)._connect()
+        connection.autocommit(False)  # saves the round trip of BEGIN
+        return connection
 
-            yield write
 
-    @contextmanager
-    def unfenced(self, place: Place, resource: str) -> Iterator[Write]:
-        with closing(MySQLReceiver(place["url"])._connect()) as connection:
+class MySQLProtectedPair(ProtectedPair, MySQLJobPair):
+    name = "mysql-protected"
+    title = "MariaDB, job on a protected / unprotected table"
 
-            def write(payload: bytes) -> None:
-                connection.begin()
-                connection.cursor().execute(_UPSERT, (resource, payload))
-                connection.commit()
 
-            yield write
+class MySQLBulkPair(MySQLProtectedPair):
+    name = "mysql-bulk"
+    title = f"MariaDB, the same with {BULK:,} rows"
+    per_write = BULK
+    sized = False

@@ -33,6 +33,7 @@ class Pair(ABC):
     rival: ClassVar[str]  # what the unfenced side does, for people
     per_write: ClassVar[int] = 1
     alone: ClassVar[bool] = False  # only with one client
+    sized: ClassVar[bool] = True  # otherwise it writes 8 bytes per row, and runs only with the first size
 
     @abstractmethod
     def missing(self) -> str:
@@ -54,6 +55,11 @@ class Pair(ABC):
 def claim_stamp() -> Stamp:
     """Of a holder who is newer than all before."""
     return Stamp(Token(time.time_ns()), "bench/lock", uuid.uuid4().hex, op=1)
+
+
+def whole_job(receiver: Receiver, resource: str) -> Write:
+    """A fresh grant's claim, and its write."""
+    return lambda payload: receiver.claim(resource, claim_stamp()).write(payload)
 
 
 def claimed_write(receiver: Receiver, resource: str, *, shared: bool) -> Write:

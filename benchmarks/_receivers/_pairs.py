@@ -4,26 +4,33 @@ from __future__ import annotations
 
 from typing import Final
 
-from ._file import FilePair, SidecarPair
-from ._mysql import MySQLPair, MySQLTransactionPair
+from ._file import FileJobPair, FilePair, SidecarPair
+from ._mysql import MySQLBulkPair, MySQLJobPair, MySQLPair, MySQLProtectedPair
 from ._pair import Pair
-from ._postgres import PostgresPair, PostgresTransactionPair
-from ._redis import RedisBatchPair, RedisPair, RedisPipelinedPair, RedisSaturatedPair
+from ._postgres import PostgresBulkPair, PostgresJobPair, PostgresPair, PostgresProtectedPair
+from ._redis import RedisBatchPair, RedisJobPair, RedisPair, RedisPipelinedPair, RedisSaturatedPair
 from ._s3 import S3Pair
-from ._sqlite import SqlitePair
+from ._sqlite import SqliteJobPair, SqlitePair
 
 PAIRS: Final[tuple[Pair, ...]] = (
     FilePair(),
+    FileJobPair(),
     SidecarPair(),
     RedisPair(),
+    RedisJobPair(),
     RedisBatchPair(),
     RedisPipelinedPair(),
     RedisSaturatedPair(),
     PostgresPair(),
-    PostgresTransactionPair(),
+    PostgresJobPair(),
+    PostgresProtectedPair(),
+    PostgresBulkPair(),
     MySQLPair(),
-    MySQLTransactionPair(),
+    MySQLJobPair(),
+    MySQLProtectedPair(),
+    MySQLBulkPair(),
     SqlitePair(),
+    SqliteJobPair(),
     S3Pair(),
 )
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
 import psycopg
 
@@ -11,7 +12,8 @@ from zkfence_receivers import PostgresReceiver
 from zkfence_receivers.testing import LocalPostgres, ServerNotFound
 from zkfence_receivers.testing._postgres import find_postgres
 
-from ._pair import Pair, Place, Write, claim_stamp, claimed_write
+from ._pair import Pair, Place, Write, claimed_write
+from ._sql_jobs import BULK, ProtectedPair, SqlJobPair
 
 _TABLE = "CREATE TABLE IF NOT EXISTS plain (resource text PRIMARY KEY, data bytea NOT NULL)"
 _UPSERT = "INSERT INTO plain VALUES (%s, %s) ON CONFLICT (resource) DO UPDATE SET data = excluded.data"
@@ -49,29 +51,25 @@ class PostgresPair(Pair):
             yield lambda payload: connection.execute(_UPSERT, (resource, payload))
 
 
-class PostgresTransactionPair(PostgresPair):
-    name = "postgres-transaction"
-    title = "PostgreSQL, own SQL"
-    rival = "BEGIN, an upsert, COMMIT"
-    alone = True  # transaction() is for whoever has claimed the resource
+class PostgresJobPair(SqlJobPair, PostgresPair):
+    name = "postgres-job"
+    title = "PostgreSQL, whole job"
+    blob = "bytea"
 
-    @contextmanager
-    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
-        with PostgresReceiver(place["dsn"]) as store:
-            handle = store.claim(resource, claim_stamp())
+    def receiver(self, place: Place) -> PostgresReceiver:
+        return PostgresReceiver(place["dsn"])
 
-            def write(payload: bytes) -> None:
-                with handle.transaction() as connection:
-                    connection.execute(_UPSERT, (resource, payload))
+    def connect(self, place: Place) -> Any:
+        return psycopg.connect(place["dsn"])
 
-            yield write
 
-    @contextmanager
-    def unfenced(self, place: Place, resource: str) -> Iterator[Write]:
-        with psycopg.connect(place["dsn"], autocommit=True) as connection:
+class PostgresProtectedPair(ProtectedPair, PostgresJobPair):
+    name = "postgres-protected"
+    title = "PostgreSQL, job on a protected / unprotected table"
 
-            def write(payload: bytes) -> None:
-                with connection.transaction():
-                    connection.execute(_UPSERT, (resource, payload))
 
-            yield write
+class PostgresBulkPair(PostgresProtectedPair):
+    name = "postgres-bulk"
+    title = f"PostgreSQL, the same with {BULK:,} rows"
+    per_write = BULK
+    sized = False

@@ -16,7 +16,7 @@ from zkfence_receivers import RedisReceiver, Stamp
 from zkfence_receivers.testing import LocalRedis, ServerNotFound
 from zkfence_receivers.testing._redis import find_redis_server
 
-from ._pair import Pair, Place, Write, claim_stamp, claimed_write
+from ._pair import Pair, Place, Write, claim_stamp, claimed_write, whole_job
 
 _BATCH: Final = 10
 _DEPTH: Final = 100
@@ -49,6 +49,17 @@ class RedisPair(Pair):
     def unfenced(self, place: Place, resource: str) -> Iterator[Write]:
         with _client(place) as client:
             yield lambda payload: client.set(f"unfenced:{resource}", payload)
+
+
+class RedisJobPair(RedisPair):
+    name = "redis-job"
+    title = "Redis, whole job"
+    alone = True
+
+    @contextmanager
+    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
+        with _client(place) as client:
+            yield whole_job(RedisReceiver(client), resource)
 
 
 class RedisBatchPair(RedisPair):

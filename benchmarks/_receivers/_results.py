@@ -48,7 +48,12 @@ class Results:
 
     @classmethod
     def empty(cls, pairs: Sequence[Pair], rows: Sequence[Row]) -> Results:
-        wanted = [(pair, row) for pair in pairs for row in rows if row.clients == 1 or not pair.alone]
+        wanted = [
+            (pair, row)
+            for pair in pairs
+            for row in rows
+            if (row.clients == 1 or not pair.alone) and (pair.sized or row.size == rows[0].size)
+        ]
         return cls(pairs, rows, {key: Series() for key in wanted})
 
     def to_json(self) -> dict[str, Any]:

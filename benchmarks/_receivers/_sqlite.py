@@ -11,6 +11,7 @@ from pathlib import Path
 from zkfence_receivers import SqliteReceiver
 
 from ._pair import FOLDER, Pair, Place, Write, claimed_write
+from ._sql_jobs import SqlJobPair
 
 _TABLE = "CREATE TABLE IF NOT EXISTS plain (resource TEXT PRIMARY KEY, data BLOB NOT NULL) WITHOUT ROWID"
 _UPSERT = "INSERT INTO plain VALUES (?, ?) ON CONFLICT (resource) DO UPDATE SET data = excluded.data"
@@ -42,3 +43,24 @@ class SqlitePair(Pair):
             connection.execute("PRAGMA synchronous = FULL")
             connection.execute(_TABLE)
             yield lambda payload: connection.execute(_UPSERT, (resource, payload))
+
+
+class SqliteJobPair(SqlJobPair, SqlitePair):
+    name = "sqlite-job"
+    title = "SQLite, whole job"
+    placeholder = "?"
+
+    @contextmanager
+    def serve(self) -> Iterator[Place]:
+        with super().serve() as place:
+            with closing(self.connect(place)) as connection:
+                connection.execute("PRAGMA journal_mode = WAL")  # here, because two workers would race
+            yield place
+
+    def receiver(self, place: Place) -> SqliteReceiver:
+        return SqliteReceiver(Path(place["folder"], "jobs.db"))
+
+    def connect(self, place: Place) -> sqlite3.Connection:
+        connection = sqlite3.connect(Path(place["folder"], "jobs.db"), timeout=60)
+        connection.execute("PRAGMA synchronous = FULL")
+        return connection

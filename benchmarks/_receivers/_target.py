@@ -16,6 +16,10 @@ _TARGETS: Final = {
     ("file", "1"): 0.95,
     ("file", "4-many"): 0.95,
     ("postgres", _ANY): 0.7,
+    ("postgres-job", "1"): 0.6,
+    ("postgres-protected", "1"): 0.91,
+    ("mysql-job", "1"): 0.45,
+    ("mysql-protected", "1"): 0.91,
     ("sqlite", _ANY): 0.9,
 }
 

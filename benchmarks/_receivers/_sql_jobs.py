@@ -1,0 +1,84 @@
+"""Jobs on any SQL store: a fresh grant and one UPDATE in ``store.transaction(resource, grant)``."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from typing import Any, ClassVar, Final
+
+from ._pair import Pair, Place, Side, Write, claim_stamp
+
+BULK: Final = 10_000  # rows
+
+
+class SqlJobPair(Pair):
+    """Each side has its own table, and updates all ``per_write`` rows of it."""
+
+    rival = "a transaction with the same UPDATE"
+    alone = True
+    blob: ClassVar[str] = "blob"
+    placeholder: ClassVar[str] = "%s"
+
+    @abstractmethod
+    def receiver(self, place: Place) -> Any: ...
+
+    @abstractmethod
+    def connect(self, place: Place) -> Any:
+        """A durable DB-API connection to the receiver's database, without autocommit."""
+
+    @contextmanager
+    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
+        with self._jobs(place, Side.FENCED, resource) as write:
+            yield write
+
+    @contextmanager
+    def unfenced(self, place: Place, resource: str) -> Iterator[Write]:
+        update = self._create_table(place, Side.UNFENCED, resource)
+        with closing(self.connect(place)) as connection:
+
+            def write(payload: bytes) -> None:
+                connection.cursor().execute(update, [payload])
+                connection.commit()
+
+            yield write
+
+    @contextmanager
+    def _jobs(self, place: Place, table: str, account: str, *, protect: bool = False) -> Iterator[Write]:
+        update, resource = self._create_table(place, table, account), f"{table}-{account}"
+        with self.receiver(place) as store:
+            if protect:
+                store.protect(table, resource=f"{table}-{{account}}")
+
+            def write(payload: bytes) -> None:
+                with store.transaction(resource, claim_stamp()) as connection:
+                    connection.cursor().execute(update, [payload if self.sized else payload[:8]])
+
+            yield write
+
+    def _create_table(self, place: Place, table: str, account: str) -> str:
+        """Returns the UPDATE."""
+        with closing(self.connect(place)) as connection:
+            cursor, value = connection.cursor(), self.placeholder
+            cursor.execute(f"DROP TABLE IF EXISTS {table}")
+            cursor.execute(f"CREATE TABLE {table} (id integer PRIMARY KEY, account varchar(64), data {self.blob})")
+            rows = [(number, account) for number in range(self.per_write)]
+            cursor.executemany(f"INSERT INTO {table} (id, account) VALUES ({value}, {value})", rows)  # noqa: S608
+            connection.commit()
+        return f"UPDATE {table} SET data = {value}" + (" WHERE id = 0" if self.per_write == 1 else "")  # noqa: S608
+
+
+class ProtectedPair(SqlJobPair):
+    """Both sides run fenced jobs, so the ratio is the cost of the trigger alone."""
+
+    rival = "the same job on an unprotected table"
+
+    @contextmanager
+    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
+        with self._jobs(place, Side.FENCED, resource, protect=True) as write:
+            yield write
+
+    @contextmanager
+    def unfenced(self, place: Place, resource: str) -> Iterator[Write]:
+        with self._jobs(place, Side.UNFENCED, resource) as write:
+            yield write
