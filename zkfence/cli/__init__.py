@@ -7,6 +7,7 @@
 - ``_output``, ``_table``, ``_plain``: text and JSON output, tables, and terminals without UTF-8.
 - ``_check``, ``_demo``, ``_docs``, ``_locks``, ``_receiver``, ``_run``, ``_verify``: the commands of the same name.
 - ``_transfer``: ``zkfence put`` and ``zkfence get``.
+- ``_protect``: ``zkfence receiver protect`` and ``unprotect``.
 - ``_repair``: ``zkfence epoch`` and ``zkfence namespace``.
 - ``_serve``, ``_crowd``, ``_metrics``: the gateway, its connection limit and its Prometheus metrics.
 """

@@ -19,6 +19,7 @@ from zkfence_receivers.words import Mark, Mode, Stamp, Token, ZkfenceError
 
 from . import _options as options
 from ._output import REFUSED, Output, confirm, refuse
+from ._protect import protect, unprotect
 from ._serve import serve
 from ._stores import STORES, AddressError, Store, store_at
 
@@ -47,7 +48,9 @@ def show(store: Store, resource: options.Resource, as_json: options.Json = False
 def check(store: Store, as_json: options.Json = False) -> None:
     """Check that a store is durable and accepts claims.
 
-    The check claims the reserved resource zkfence-health, so run it with the workers' URL and credentials.
+    The check claims the reserved resource zkfence-health, so run it with the workers' URL and credentials. It also
+    lists protected tables, and fails if their triggers are disabled or damaged. MariaDB and MySQL show those only to a
+    user with the TRIGGER privilege.
 
     Exit status: 0 if the store is healthy, 1 if it is unsafe or the claim fails, 2 for invalid arguments, 3 if some
     settings could not be verified.
@@ -66,7 +69,7 @@ def check(store: Store, as_json: options.Json = False) -> None:
         for text in texts:
             output.tell(f"  {word}: {text}")
     if not safe:
-        output.tell("Unhealthy: workers cannot use this store.")
+        output.tell("Unhealthy: workers cannot use this store safely.")
         raise typer.Exit(REFUSED)
     if found.unknown:
         output.tell("The store accepts claims, but its durability could not be fully verified.")
@@ -206,6 +209,8 @@ _COMMANDS: Final[dict[str, tuple[Callable[..., None], str]]] = {
     "check": (check, ""),
     "adopt": (adopt, "report-7 --lock NAMESPACE-ID/report-7"),
     "reset-mark": (reset_mark, "report-7 --expect 9.1 --to 7.41 --reason 'a forged token'"),
+    "protect": (protect, "orders --resource 'order-{id}'"),
+    "unprotect": (unprotect, "orders"),
     "serve": (serve, ""),
 }
 
@@ -245,7 +250,12 @@ def _add_commands(group: typer.Typer, words: str, kind: type[Store] | None = Non
             if kind.adopts is None:
                 continue
             summary += f" The data is {kind.adopts}."
-        example = f"{words} {name} {kind.example if kind else '/srv/reports'} {rest}".rstrip()
+        address = kind.example if kind else "/srv/reports"
+        if command in (protect, unprotect):
+            if kind is not None and not kind.protects:
+                continue
+            address = (kind or STORES["postgres"]).example
+        example = f"{words} {name} {address} {rest}".rstrip()
         run = _refusing()(_with_store(command, kind or store_at))
         group.command(name, help=f"{summary}\n\n{more}\n\n\b\nExample:\n  {example}")(run)
 

@@ -15,19 +15,26 @@ Url = Annotated[
         metavar="URL", help="mysql://user@host/database. Pass the password in MYSQL_PWD or ?password_file=."
     ),
 ]
+Routines = Annotated[
+    bool,
+    typer.Option(
+        "--routines", help="Also create the routines for protected tables and zkfence_fence. Needs an administrator."
+    ),
+]
 
 
-def migration() -> None:
+def migration(routines: Routines = False) -> None:
     """Print the SQL that creates the tables, for mysql or your migration tool. It is idempotent."""
     from zkfence_receivers import MySQLReceiver
 
-    typer.echo(MySQLReceiver.migration(), nl=False)
+    typer.echo(MySQLReceiver.migration(routines=routines), nl=False)
 
 
 class MySQLStore(Store):
     kind = "mysql"
     summary = "MySQLReceiver: a MariaDB or MySQL database."
     example = "mysql://db.example/shop"
+    protects = True
     commands = (migration,)
 
     def __init__(self, url: Url, asserted: Asserted = False) -> None:

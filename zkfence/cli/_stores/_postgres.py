@@ -50,6 +50,7 @@ class PostgresStore(Store):
     kind = "postgres"
     summary = "PostgresReceiver: a PostgreSQL database."
     example = "postgresql://db.example/reports"
+    protects = True
     commands = (migration,)
 
     def __init__(self, url: Url, schema: Schema = None, asserted: Asserted = False) -> None:

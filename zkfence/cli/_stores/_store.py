@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 from zkfence_receivers import Receiver, ReceiverError
 from zkfence_receivers._health import check_health
@@ -55,13 +55,14 @@ class Store(ABC):
     options, which all have defaults.
 
     ``summary`` and ``example``, an address, are for the help. ``adopts``: the data of others that can be put under a
-    lock. ``commands``: what only this kind of store has.
+    lock. ``protects``: whether it has protected tables. ``commands``: what only this kind of store has.
     """
 
     kind: ClassVar[str]
     summary: ClassVar[str]
     example: ClassVar[str]
     adopts: ClassVar[str | None] = None
+    protects: ClassVar[bool] = False
     commands: ClassVar[tuple[Callable[..., None], ...]] = ()
 
     def __init__(self, address: str, **flags: str | None) -> None:
@@ -105,6 +106,8 @@ class Store(ABC):
             try:
                 with self._trial() as (receiver, _):
                     check_health(receiver)
+                    if self.protects:
+                        _add_protected_tables(receiver, found)
             except ReceiverError as error:
                 found.problems.append(f"a test claim failed with {type(error).__name__}: {error}")
         return found
@@ -120,6 +123,18 @@ class Store(ABC):
     def instead(self, resource: str) -> str | None:
         """What ``resource`` has in the place of plain data, for people."""
         return None
+
+
+def _add_protected_tables(receiver: Any, found: Findings) -> None:
+    try:
+        tables = receiver._protected_tables()
+    except ReceiverError as error:
+        found.unknown.append(f"the protected tables could not be listed: {error}")
+        return
+    for each in tables:
+        found.facts[f"protected table {each.table}"] = each.resource + (" (audit only)" if each.audit else "")
+        if each.problem:
+            found.problems.append(f"protected table {each.table}: {each.problem}")
 
 
 def for_reading(url: StoreUrl) -> StoreUrl:
