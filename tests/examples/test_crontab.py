@@ -9,6 +9,8 @@ import sysconfig
 
 import psycopg
 
+from zkfence_receivers import Stamp, Token
+
 from ..tools.pages import ROOT
 
 EXAMPLES = ROOT / "examples"
@@ -21,7 +23,9 @@ def test_the_job_runs_under_its_token_and_changes_nothing_with_an_old_one(zookee
     with psycopg.connect(database, autocommit=True) as connection:
         subprocess.run(["sh", "-c", line.replace("least 1m", "least 1ms")], env=environment, check=True)
         connection.execute("UPDATE sales SET amount = 8")
-        old = {**environment, "ZKFENCE_TOKEN": "1", "ZKFENCE_HOLDER": "another"}
-        assert subprocess.run([EXAMPLES / "daily-sales.sh"], env=old).returncode == 3
+        [(lock,)] = connection.execute("SELECT lock FROM zkfence.marks")
+        old = {**environment, "ZKFENCE_STAMP": Stamp(Token(1), lock, "another").to_json()}
+        stale = subprocess.run([EXAMPLES / "daily-sales.sh"], env=old, capture_output=True, text=True)
+        assert (stale.returncode, "stale token" in stale.stderr) == (3, True)
 
         assert connection.execute("SELECT amount FROM daily_sales").fetchall() == [(7,)]

@@ -75,6 +75,7 @@ class Hold:
                 "ZKFENCE_LOCK": stamp.lock,
                 "ZKFENCE_HOLDER": stamp.holder,
                 "ZKFENCE_SENDER": _sender(stamp),
+                "ZKFENCE_STAMP": stamp.to_json(),
                 "ZKFENCE_SLOT": slot,
                 "ZKFENCE_RESOURCE": resource,
                 "ZKFENCE_RUN_STORE": absolute(wish.store) if wish.store else "",
