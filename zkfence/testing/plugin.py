@@ -9,6 +9,8 @@
 ``zkfence_moto``            session   `LocalMoto`, moto's S3 server with a bucket
 ``zkfence_postgres``        session   `LocalPostgres`, a durable PostgreSQL server
 ``zkfence_mariadb``         session   `LocalMariaDB`, a durable MariaDB server
+``zkfence_postgres_store``  function  a migrated, empty ``PostgresReceiver`` at ``zkfence_postgres.dsn``
+``zkfence_mariadb_store``   function  a migrated, empty ``MySQLReceiver`` at ``zkfence_mariadb.url``
 ``zkfence_namespace``       function  a unique path, ``"/t-…"``, for ``namespace=`` or as a prefix
 ``zkfence_memory``          function  `MemoryZooKeeper`, a new one for each test: needs no Java
 ``zkfence_zk``              function  a started KazooClient on ``zkfence_ensemble``, stopped after the test
@@ -34,6 +36,8 @@ import pytest
 
 if TYPE_CHECKING:
     from kazoo.client import KazooClient
+
+    from zkfence_receivers import MySQLReceiver, PostgresReceiver
 
     from . import LocalEnsemble, LocalEtcd, LocalMariaDB, LocalMoto, LocalPostgres, LocalRedis, LocalS3, MemoryZooKeeper
 
@@ -102,6 +106,32 @@ def zkfence_mariadb() -> Iterator[LocalMariaDB]:
     from . import LocalMariaDB
 
     yield from _served(LocalMariaDB())
+
+
+@pytest.fixture
+def zkfence_postgres_store(zkfence_postgres: LocalPostgres) -> Iterator[PostgresReceiver]:
+    """A receiver with no marks, data or outbox entries. Your own tables and their protection are left alone."""
+    from zkfence_receivers import PostgresReceiver
+
+    with PostgresReceiver(zkfence_postgres.dsn) as store:
+        store.migrate()
+        with zkfence_postgres.connect() as connection:
+            for table in ("outbox", "resets", "data", "marks", "unfenced_writes"):  # DROP would remove triggers too
+                connection.execute(f"DELETE FROM zkfence.{table}")  # noqa: S608
+        yield store
+
+
+@pytest.fixture
+def zkfence_mariadb_store(zkfence_mariadb: LocalMariaDB) -> Iterator[MySQLReceiver]:
+    """A receiver with no marks, data or outbox entries. Your own tables and their protection are left alone."""
+    from zkfence_receivers import MySQLReceiver
+
+    with MySQLReceiver(zkfence_mariadb.url) as store:
+        store.migrate(routines=True)
+        with zkfence_mariadb.connect(autocommit=True) as connection, connection.cursor() as cursor:
+            for table in ("outbox", "resets", "resources", "unfenced_writes"):
+                cursor.execute(f"DELETE FROM zkfence_{table}")  # noqa: S608
+        yield store
 
 
 @pytest.fixture
