@@ -9,11 +9,9 @@ from zkfence_receivers import Outbox, OutboxEntry, PostgresReceiver
 
 
 def set_price(zk: zkfence.Client, store: PostgresReceiver, item: int, price: int) -> None:
-    with zkfence.FencedLock(zk, "prices") as grant:
-        prices = store.claim("prices", grant)
-        with prices.transaction() as connection:
-            connection.execute("UPDATE prices SET price = %s WHERE item = %s", [price, item])
-            Outbox(store).add(connection, "prices", f"Item {item} costs {price} now.".encode())
+    with zkfence.FencedLock(zk, "prices") as grant, store.transaction("prices", grant) as connection:
+        connection.execute("UPDATE prices SET price = %s WHERE item = %s", [price, item])
+        Outbox(store).add(connection, "prices", f"Item {item} costs {price} now.".encode())
 
 
 def send(entry: OutboxEntry) -> None:

@@ -82,8 +82,9 @@ class DjangoBlock(OrmBlock):
 
     def _check_test_database(self) -> None:
         """Only a warning: on MySQL, the marks may be in another database on purpose."""
-        name, chosen = self._connection.settings_dict["NAME"], self._connection.settings_dict["TEST"].get("NAME")
-        if self._database is None or not name or not name.startswith((_TEST_PREFIX, chosen or _TEST_PREFIX)):
+        configured = self._connection.settings_dict
+        name, chosen = str(configured["NAME"]), str(configured["TEST"].get("NAME") or _TEST_PREFIX)
+        if self._database is None or not name.startswith((_TEST_PREFIX, chosen)):
             return
         if (database := self._database()) != name and not database.startswith(_TEST_PREFIX):
             warnings.warn(

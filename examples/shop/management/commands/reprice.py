@@ -26,7 +26,5 @@ class Command(BaseCommand):
             grant = zkfence.FencedLock(zk, "prices").try_acquire()
             if grant is None:
                 raise CommandError("it is running already")
-            with grant:
-                prices = store.claim("prices", grant)
-                with prices.transaction(connection):  # is refused if another machine has taken over
-                    Price.objects.update(price=F("price") * Decimal("0.9"))
+            with grant, store.transaction("prices", grant, connection):  # rejected if another machine has taken over
+                Price.objects.update(price=F("price") * Decimal("0.9"))

@@ -59,6 +59,9 @@ class Orm:
     def block(self, handle):
         return handle.transaction(self.given)
 
+    def job(self, grants):
+        return self.database.store.transaction(grants, session=self.given)
+
     def call(self, function):
         """Run ``function`` with the blocking form of ``given``."""
         return function(self.given)
@@ -141,6 +144,10 @@ class Asyncio(SyncSession):
 
     def block(self, handle):
         return self._blocking(super().block(handle))
+
+    def job(self, grants):
+        self.stores.append(aio.PostgresReceiver(self.database.server.dsn, schema=self.database.schema))
+        return self._blocking(self.stores[-1].transaction(grants, session=self.given))
 
     def savepoint(self):
         return self._blocking(super().savepoint())

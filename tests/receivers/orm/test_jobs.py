@@ -1,0 +1,125 @@
+"""``store.transaction(grants, session=…)``: the claims and the ORM's writes commit together or not at all."""
+
+# ruff: noqa: PT012  # it is the end of a block that raises
+
+import warnings
+
+import pytest
+
+from zkfence_receivers import Outbox, ReceiverError, StaleToken
+
+from .tools.databases import Grant, MariaDB
+from .tools.orms import SESSIONS, Django, SyncSession, only
+
+
+def grants(a=7, b=7):
+    return {"b": Grant(b), "a": Grant(a)}
+
+
+def transfer(orm):
+    orm.run("UPDATE things SET value = value - 30 WHERE id = 1")
+    orm.run("INSERT INTO things (id, value) VALUES (2, 30)")
+
+
+def test_a_transfer_commits_with_both_claims_or_not_at_all(db, orm):
+    with pytest.raises(LookupError), orm.job(grants()):
+        transfer(orm)
+        raise LookupError
+    assert (db.things, db.store.mark("a"), db.store.mark("b")) == ({1: 0}, None, None)
+
+    db.store.claim("b", Grant(8))
+    with pytest.raises(StaleToken, match="'b'"), orm.job(grants()):
+        transfer(orm)
+    assert (db.things, db.store.mark("a")) == ({1: 0}, None)
+
+    with orm.job(grants(b=9)) as same:
+        assert same is orm.given
+        transfer(orm)
+    assert (db.things, db.store.mark("a").written, db.store.mark("b").written) == ({1: -30, 2: 30}, 7, 9)
+
+
+@only(SyncSession, Django)
+def test_the_outbox_takes_entries_for_each_resource_of_a_job(db, orm):
+    with orm.job(grants()):
+        for resource in "ab":
+            Outbox(db.store).add(orm.given, resource, resource.encode())
+        with pytest.raises(ReceiverError, match="not in a transaction"):
+            Outbox(db.store).add(orm.given, "c", b"c")
+    assert list(db.sql(f"SELECT body FROM {db.outbox} ORDER BY id")) == [(b"a",), (b"b",)]
+
+
+def test_nested_blocks_point_to_one_block_for_both_resources(db, orm):
+    first, second = orm.claim(resource="a"), orm.claim(resource="b")
+    with pytest.raises(TypeError, match=r"store\.transaction\(grants, session=session\)"), orm.block(first):
+        transfer(orm)
+        with orm.block(second):
+            pass
+    assert db.things == {1: 0}
+
+
+@only(*SESSIONS)
+def test_sqlalchemy_checks_an_object_loaded_before_the_job(db, open_orm):
+    orm = open_orm(expire_on_commit=False)
+    thing = orm.get()
+    orm.end("commit")
+    db.take_over(token=5)  # the previous holder can write until the job claims
+    with orm.job({"r": Grant(7)}):
+        thing.value += 1
+    assert db.things == {1: 223}
+
+    thing.value += 1
+    db.take_over(token=8)
+    with pytest.raises(ReceiverError, match="inside the block"), orm.job({"r": Grant(9)}):
+        pass
+    assert db.things == {1: 222}
+
+
+@only(Django)
+def test_django_checks_an_instance_loaded_before_the_job(db, orm):
+    job = orm.job({"r": Grant(7)})  # the claim is made on entry, not here
+    thing = orm.objects.get()
+    db.take_over(token=5)
+    with pytest.raises(ReceiverError, match="inside the block"), job:
+        thing.value += 1
+        thing.save()
+    with orm.job({"r": Grant(7)}):
+        thing.refresh_from_db()
+        thing.value += 1
+        thing.save()
+    assert db.things == {1: 223}
+
+
+@only(SyncSession, Django)
+def test_a_lost_commit_response_of_a_first_job_is_resolved(db, proxy, open_orm):
+    orm = open_orm(proxy.port)
+    with orm.job(grants()):
+        transfer(orm)
+        proxy.lose_reply(db.commit)
+    assert (proxy.lost, db.things) == (1, {1: -30, 2: 30})
+
+
+@only(Django)
+@pytest.mark.parametrize("chosen", [False, True])
+def test_a_django_test_with_the_ordinary_store_gets_a_warning_before_the_claim(db, open_orm, stack, chosen):
+    name = f"{'ci' if chosen else 'test'}_{db.database if isinstance(db, MariaDB) else db.schema}"
+    db.sql(f"CREATE DATABASE {name}")
+    stack.callback(db.sql, f"DROP DATABASE {name}")
+    orm = open_orm(NAME=name, TEST={"NAME": name if chosen else None})
+    with warnings.catch_warnings(action="error"), pytest.raises(RuntimeWarning, match=name), orm.job(grants()):
+        pass
+    assert db.store.mark("a") is None
+
+    address = db.server.url_at(db.server.port, name) if isinstance(db, MariaDB) else f"{db.server.dsn} dbname={name}"
+    with type(db.store)(address) as store:
+        store.migrate()
+        with store.transaction(grants(), session=orm.given):
+            pass
+
+
+@only(Django, on=MariaDB)
+def test_marks_in_another_mysql_database_get_no_warning_outside_tests(db, open_orm, stack):
+    db.sql(f"CREATE DATABASE {db.database}_shop")
+    stack.callback(db.sql, f"DROP DATABASE {db.database}_shop")
+    with open_orm(NAME=f"{db.database}_shop").job(grants()):
+        pass
+    assert db.store.mark("a").written == 7
