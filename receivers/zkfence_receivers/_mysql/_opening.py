@@ -35,7 +35,7 @@ class Opening:
     def run(self) -> list[Mark]:
         """Return the stored marks. Raises PyMySQL's error only if the opening can be retried."""
         with translated(self.block.resource):
-            if self.session.named_locks is not None:  # a retry, and the server counts acquisitions
+            if self.session.named_locks is not None:  # a retry: the deadlock's winner waits for them
                 self.session.release("ROLLBACK")
             return self.session.start(self._try_shortcut) or self._apply_rule()
 

@@ -161,6 +161,8 @@ def test_a_deadlock_while_opening_is_retried_and_leaves_nothing_locked(bench, th
         waiting = thread(run, store, grants(7))
         eventually(bench.waiting, "the job waits for the second mark")
         select(other, lock.format("a"))
+        named_lock = f"SHA2('zkfence `{bench.database}` a', 256)"  # as every worker computes it
+        assert select(other, f"SELECT GET_LOCK({named_lock}, 30) AND RELEASE_LOCK({named_lock})") == [1]
     waiting.result()
     assert tokens(store) == [7, 7]
     run(bench.open(lock_timeout=2, idle_timeout=1), grants(8))
