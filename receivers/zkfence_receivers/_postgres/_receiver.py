@@ -212,7 +212,8 @@ class PostgresReceiver(Receiver):
         return self._run(_triggers.protected_tables(self._protocol))
 
     def _database(self) -> str:
-        [[name]] = self._run(self._protocol.look("", self._protocol.tables.statement("SELECT current_database()")))
+        query = self._protocol.tables.statement("SELECT convert_to(current_database(), 'UTF8')")
+        [[name]] = self._run(self._protocol.look("", query))
         return (name or b"").decode()
 
     def _check_health(self) -> None:

@@ -186,15 +186,19 @@ END $$;
 CREATE OR REPLACE FUNCTION {{schema}}.check_write(protected regclass, audit boolean, old_name text, new_name text)
 RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
+    own text := pg_current_xact_id();
+    passed text := own || {{marks_literal}} || old_name;  -- consecutive rows of one resource need one lookup
     missing text;
     reported text;
     ignored text;
 BEGIN
-    IF current_setting('zkfence.bypass', true) = pg_current_xact_id()::text THEN
+    IF current_setting('zkfence.bypass', true) = own
+            OR old_name = new_name AND current_setting('zkfence.passed', true) = passed THEN
         RETURN false;
     ELSIF {{schema}}.is_fenced({{schema}}.encode_name(old_name)) IS NOT TRUE THEN
         missing := old_name;
     ELSIF old_name = new_name OR {{schema}}.is_fenced({{schema}}.encode_name(new_name)) THEN
+        ignored := set_config('zkfence.passed', passed, true);
         RETURN false;
     ELSE
         missing := new_name;

@@ -102,10 +102,10 @@ _LIST: Final = f"""
             SELECT FROM pg_inherits WHERE inhrelid = tgrelid AND inhparent IN (SELECT tgrelid FROM ours))
         UNION SELECT root, inhrelid FROM tree JOIN pg_inherits ON inhparent = member
     )
-    SELECT root::regclass::text, (SELECT encode(tgargs, 'hex') FROM ours WHERE tgrelid = root LIMIT 1),
-        string_agg('zkfence_' || event || ' on ' || member::regclass || CASE WHEN tgname IS NULL THEN ' is missing'
-            ELSE ' is disabled' END, ', ' ORDER BY member, event)
-            FILTER (WHERE tgname IS NULL OR tgenabled IN ('D', 'R'))
+    SELECT convert_to(root::regclass::text, 'UTF8'), (SELECT tgargs FROM ours WHERE tgrelid = root LIMIT 1),
+        convert_to(string_agg('zkfence_' || event || ' on ' || member::regclass || CASE WHEN tgname IS NULL
+            THEN ' is missing' WHEN tgenabled IN ('D', 'R') THEN ' is disabled' END, ', ' ORDER BY member, event
+        ), 'UTF8')
     FROM tree CROSS JOIN {_EVENTS} AS event LEFT JOIN ours ON tgrelid = member AND tgname = 'zkfence_' || event
     GROUP BY root ORDER BY 1"""  # noqa: S608
 
@@ -152,7 +152,7 @@ def protected_tables(protocol: Protocol) -> Steps[list[ProtectedTable]]:
     tables = []
     for row in (yield from protocol.look("", protocol.tables.statement(_LIST))):
         table, arguments, inactive = (b"" if column is None else column for column in row)
-        resource, audit, _ = bytes.fromhex(arguments.decode()).decode().split("\0")
+        resource, audit, _ = arguments.decode().split("\0")
         problem = f"trigger {inactive.decode()}. Protect the table again" if inactive else None
         tables.append(ProtectedTable(table.decode(), from_ascii(resource), audit == "true", problem))
     return tables
@@ -171,7 +171,9 @@ def _resource_of(row: str, template: Template) -> str:
 
 
 def _literal(text: str, what: str = "name") -> str:
-    """Also escapes what would end the DO block, and what drivers and migration tools would take for a parameter."""
+    """An ASCII literal, which means the same in every client encoding. It also escapes what would end the DO block,
+    and what drivers and migration tools would take for a parameter."""
     if not isinstance(text, str) or not text or "\0" in text:
         raise ValueError(f"{what} must be a non-empty string without NUL characters, got {text!r}")
-    return "E'" + re.sub(r"[\\$%:]", lambda found: f"\\x{ord(found[0]):02x}", text).replace("'", "''") + "'"
+    escaped = re.sub(r"[\\$%:]|[^ -~]", lambda found: f"\\U{ord(found[0]):08x}", text)
+    return "E'" + escaped.replace("'", "''") + "'"

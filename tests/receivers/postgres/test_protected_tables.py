@@ -8,6 +8,7 @@ from pathlib import Path
 
 import asyncpg
 import django.db
+import psycopg
 import psycopg2
 import pytest
 import sqlalchemy
@@ -142,6 +143,7 @@ def test_a_fence_ends_with_its_transaction_or_savepoint(bench: Bench, store: Pos
     with rejected(), bench.connection.transaction():
         with bench.connection.transaction(force_rollback=True):
             fence(bench, "order-1", stamp(7))
+            bench.sql(UPDATE)
         bench.sql(UPDATE)
     with bench.connection.transaction():
         with fenced(bench, "order-1"):
@@ -186,7 +188,7 @@ def test_a_frozen_mark_does_not_pass_when_its_transaction_number_recurs() -> Non
 
 def test_each_kind_of_change_needs_the_resources_of_its_rows(bench: Bench, store: PostgresReceiver) -> None:
     needs(bench, "INSERT INTO orders VALUES (5)", "order-5")
-    needs(bench, "UPDATE orders SET id = 6 WHERE id = 5", "order-5", "order-6")
+    needs(bench, "UPDATE orders SET n = 1 WHERE id = 5; UPDATE orders SET id = 6 WHERE id = 5", "order-5", "order-6")
     needs(bench, "INSERT INTO orders VALUES (6), (7) ON CONFLICT (id) DO UPDATE SET n = 1", "order-6", "order-7")
     needs(bench, "DELETE FROM orders WHERE id = 7", "order-7")
     bench.sql("CREATE VIEW recent AS SELECT * FROM orders WHERE id > 5")
@@ -312,6 +314,19 @@ def test_keys_are_compared_as_their_exact_text(bench: Bench, store: PostgresRece
             connection.execute(insert, [key, uuid.upper()])
         with store.transaction(right, stamp(7)) as connection:
             connection.execute(insert, [key, uuid.upper()])
+
+
+def test_names_mean_the_same_in_a_database_that_is_not_utf8(bench: Bench) -> None:
+    bench.sql("CREATE DATABASE {} ENCODING 'LATIN1' TEMPLATE template0")
+    dsn = f"{bench.server.dsn} dbname={bench.schema}"
+    store = bench.open(dsn)
+    store.migrate()
+    with psycopg.connect(dsn) as connection:
+        connection.execute("CREATE TABLE maße (größe text)")
+    store.protect("maße", resource="maß-{größe}")
+    assert store._protected_tables() == [ProtectedTable('"maße"', "maß-{größe}", False)]
+    with store.transaction("maß-é", stamp(7)) as connection:
+        connection.execute("INSERT INTO maße VALUES ('é')")
 
 
 def test_a_bypass_lasts_for_one_transaction(bench: Bench, store: PostgresReceiver) -> None:
