@@ -16,8 +16,8 @@ Source layout, for maintainers:
 - SQL: ``_job`` holds the resources and grants of a transaction, ``_protection`` describes protected tables, ``_outbox``
   is the transactional outbox, ``_orm`` integrates SQLAlchemy and Django, ``_delivery`` handles lost responses,
   ``_open_blocks`` tracks open transactions, and ``_connection_limit`` queues requests for connections.
-- Configuration: ``_urls``, ``_paths`` and ``_durations`` parse arguments, ``_settings_text`` checks text and
-  booleans, and ``_secrets`` reads secrets.
+- Configuration: ``_urls``, ``_paths`` and ``_durations`` parse arguments, ``_url_drivers`` translates SQLAlchemy's
+  URL schemes, ``_settings_text`` checks text and booleans, and ``_secrets`` reads secrets.
 - Monitoring: ``events`` defines events, ``_telling`` emits them for requests, ``_listeners`` delivers them, and
   ``_health`` is the health check.
 - Support: ``_mark_cache`` caches recent marks, ``_http_connections`` pools HTTP connections, ``_fork`` handles forked
