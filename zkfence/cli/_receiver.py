@@ -20,6 +20,7 @@ from zkfence_receivers.words._admit import floor_of
 
 from . import _options as options
 from ._output import REFUSED, Output, confirm, refuse
+from ._protect import protect, unprotect
 from ._retire import retire
 from ._serve import serve
 from ._stores import STORES, AddressError, Store, store_at
@@ -28,7 +29,12 @@ from ._sweep import SWEEPING, sweep
 _NOTHING: Final = 3
 _NO_DATA: Final = {"bytes": None, "instead": None}
 _LOWEST: Final = "1"
-_ONLY_FOR: Final = {"retire": ("mysql", "postgres", "redis", "sqlite"), "sweep": SWEEPING}
+_ONLY_FOR: Final = {
+    "protect": ("postgres", "mysql"),
+    "unprotect": ("postgres", "mysql"),
+    "retire": ("mysql", "postgres", "redis", "sqlite"),
+    "sweep": SWEEPING,
+}
 
 
 def show(store: Store, resource: options.Resource, as_json: options.Json = False) -> None:
@@ -57,7 +63,9 @@ def show(store: Store, resource: options.Resource, as_json: options.Json = False
 def check(store: Store, as_json: options.Json = False) -> None:
     """Check that a store is durable and accepts claims.
 
-    The check claims the reserved resource zkfence-health, so run it with the workers' URL and credentials.
+    The check claims the reserved resource zkfence-health, so run it with the workers' URL and credentials. It also
+    lists protected tables, and fails if their triggers are disabled or damaged. MariaDB and MySQL show those only to a
+    user with the TRIGGER privilege.
 
     Exit status: 0 if the store is healthy, 1 if it is unsafe or the claim fails, 2 for invalid arguments, 3 if some
     settings could not be verified.
@@ -76,7 +84,7 @@ def check(store: Store, as_json: options.Json = False) -> None:
         for text in texts:
             output.tell(f"  {word}: {text}")
     if not safe:
-        output.tell("Unhealthy: workers cannot use this store.")
+        output.tell("Unhealthy: workers cannot use this store safely.")
         raise typer.Exit(REFUSED)
     if found.unknown:
         output.tell("The store accepts claims, but its durability could not be fully verified.")
@@ -221,6 +229,8 @@ _COMMANDS: Final[dict[str, tuple[Callable[..., None], str]]] = {
     "check": (check, ""),
     "adopt": (adopt, "report-7 --lock NAMESPACE-ID/report-7"),
     "reset-mark": (reset_mark, "report-7 --expect 9.1 --to 7.41 --reason 'a forged token'"),
+    "protect": (protect, "orders --resource 'order-{id}'"),
+    "unprotect": (unprotect, "orders"),
     "retire": (retire, "order-"),
     "sweep": (sweep, "--retention 1h"),
     "serve": (serve, ""),
@@ -264,7 +274,7 @@ def _add_commands(group: typer.Typer, words: str, kind: type[Store] | None = Non
             summary += f" The data is {kind.adopts}."
         elif kind is not None and name in _ONLY_FOR and kind.kind not in _ONLY_FOR[name]:
             continue
-        address = STORES["postgres"].example if command is retire else "/srv/reports"
+        address = STORES["postgres"].example if command in (protect, unprotect, retire) else "/srv/reports"
         example = f"{words} {name} {kind.example if kind else address} {rest}".rstrip()
         run = _refusing()(_with_store(command, kind or store_at))
         group.command(name, help=f"{summary}\n\n{more}\n\n\b\nExample:\n  {example}")(run)
