@@ -17,8 +17,8 @@ def work_off(
 ) -> None:
     """Do the jobs that are open, and that no other worker is at."""
     for (job,) in database.execute(OPEN).fetchall():
-        name = f"job-{job % 1000}"  # not one for each job: ZooKeeper and the store keep all names
-        grant = zkfence.FencedLock(zk, name).try_acquire()
+        name = f"job-{job}"  # schedule `zkfence receiver retire STORE job-` to remove the marks
+        grant = zkfence.FencedLock(zk, name, temporary=True).try_acquire()
         if grant is None:
             continue
         with grant:
