@@ -14,7 +14,7 @@ from .._receiver import Request
 from ..words import MAX_OP, Mark, MarkCorrupt, Token
 from . import _floors
 from ._routines import ROUTINES
-from ._settings import GO_ON, KEEP_DURABLE, MOMENT, SERVER
+from ._settings import GO_ON, KEEP_DURABLE, MOMENT, SENTINEL, SERVER
 from ._steps import Row, Statement
 
 MARK_FORMAT: Final = 1
@@ -123,9 +123,10 @@ _RESERVE: Final = """
     INSERT INTO {marks} (resource, v, token, lock, holder, op, digest, reply)
     VALUES (%s, %s::integer, %s::bigint, %s, %s, 0, '', '') ON CONFLICT (resource) DO NOTHING"""
 _PRESENT: Final = "SELECT 1 FROM {data} WHERE resource = %s"
-# Lists the resource for the triggers of protected tables, until the transaction ends.
-_ANNOUNCE: Final = """set_config('zkfence.resources',
-        concat(current_setting('zkfence.resources', true), chr(10), resource, chr(10)), true)"""
+# Lists the resource for the triggers of protected tables, until the transaction ends. Also sets `SENTINEL`.
+_ANNOUNCE: Final = f"""set_config('zkfence.resources',
+        concat(current_setting('zkfence.resources', true), chr(10), resource, chr(10)), true),
+        set_config('{SENTINEL}', 'on', true)"""
 # Fails, and takes the transaction with it, where a trigger, a rule or a policy of somebody's keeps the row as it is.
 _UPDATE: Final = f"""
     WITH done AS (UPDATE {{marks}} SET v = %s::integer, token = %s::bigint, written = %s::bigint, lock = %s,

@@ -40,6 +40,9 @@ _BEGIN_WITH_LIMIT: Final = f"""
         set_config('statement_timeout', %s, true)""".encode()
 GO_ON: Final = "set_config('statement_timeout', current_setting('zkfence.statement_timeout'), true)"
 GOING_ON: Final = Statement(f"SELECT {GO_ON}".encode())  # where more is to be done before the mark is changed
+# A block turns this on, which has no effect inside a transaction. Since version 14, the server tells the client when it
+# reverts, so the end of the block's transaction shows without a round trip.
+SENTINEL: Final = "default_transaction_read_only"
 # Milliseconds that a request waits for a row that should be free, before it is done in full.
 MOMENT: Final = "100"
 # Sessions that have a resource's number, and wait for a client that says or takes nothing.

@@ -19,7 +19,7 @@ from ..words._admit import floor_of
 from ._errors import translate
 from ._lock import IsolationLevel, lock
 from ._protocol import Protocol
-from ._settings import JOIN, before_commit
+from ._settings import JOIN, SENTINEL, before_commit
 from ._steps import (
     AsyncConnection,
     Commit,
@@ -149,10 +149,16 @@ def close_block(protocol: Protocol, block: NumberedBlock, connection: Connection
             protocol, block, Lost(psycopg.OperationalError("disconnected inside the block")), by_hand=True
         )
         return
+    same = status is TransactionStatus.INTRANS
+    check, committing = before_commit(block.transaction, block.label), False
     try:
-        same = status is TransactionStatus.INTRANS and (yield from _commit(block, connection))
+        # If check and COMMIT were lost together, an earlier explicit COMMIT would look like that of the whole block.
+        if same and connection.pgconn.parameter_status(SENTINEL.encode()) != b"on":
+            same = yield from _passes(Send((Statement(check),)), connection)
+        committing = True
+        same = same and (yield from _passes(Commit(check), connection))
     except Lost as error:
-        yield from _decide(protocol, block, error, by_hand=False)
+        yield from _decide(protocol, block, error, by_hand=not committing)
         return
     if not same:
         yield Rollback()
@@ -162,10 +168,10 @@ def close_block(protocol: Protocol, block: NumberedBlock, connection: Connection
         protocol.cache.put(resource, Mark(stamp.token, stamp.token, stamp.lock, stamp.holder, stamp.op, request.digest))
 
 
-def _commit(block: NumberedBlock, connection: Connection | AsyncConnection) -> Steps[bool]:
-    """Return false, without committing, if the open transaction is no longer the block's."""
+def _passes(step: Send | Commit, connection: Connection | AsyncConnection) -> Steps[bool]:
+    """Run a step that starts with `before_commit`. Return false if the open transaction is no longer the block's."""
     try:
-        yield Commit(before_commit(block.transaction, block.label))
+        yield step
     except DivisionByZero:
         if status_of(connection) is not TransactionStatus.INERROR:  # from a deferred trigger, at COMMIT
             raise

@@ -237,6 +237,14 @@ class TestLostCommit:
             proxy.lose_reply(COMMIT, then=lambda: [bench.open().claim(name, Grant(8)) for name in taken_over])
         assert (proxy.lost, bench.rows) == (True, [1])
 
+    def test_partial_commit_is_not_mistaken_for_the_whole_block(self, bench, proxy, job):
+        with pytest.raises(TransactionEnded), job as connection:
+            bench.add(connection, 1)
+            connection.execute("COMMIT AND CHAIN")
+            bench.add(connection, 2)
+            proxy.lose_request("pg_current_xact_id_if_assigned")
+        assert (proxy.lost, bench.rows) == (True, [1])
+
     def test_lookup_waits_for_a_commit_that_is_still_inserting_the_marks(self, bench, job):
         bench.sql(
             "CREATE FUNCTION {}.wait() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN LOCK {}.resets; RETURN new; END'"
