@@ -11,6 +11,20 @@ from ..words import MAX_OP, Action, digest_of
 _DIGEST: Final = digest_of(Action.CHANGE, b"")
 _REJECTIONS: Final = ",\n        ".join(f"('{name}', '{code}', '{text}')" for name, (code, text) in REJECTIONS.items())
 
+
+def announce(name: str) -> str:
+    """SQL that lists the encoded resource ``name`` as fenced. A rollback reverts the setting together with the mark."""
+    return f"""set_config('zkfence.resources',
+        concat(current_setting('zkfence.resources', true), {_entry(name)}), true)"""
+
+
+def _entry(name: str) -> str:
+    """It names the transaction and the store, so it counts for no other."""
+    return f"chr(10) || pg_current_xact_id()::text || {{marks_literal}} || {name} || chr(10)"
+
+
+_IS_LISTED: Final = f"strpos(current_setting('zkfence.resources', true), {_entry('name')}) > 0"
+
 # Stored triggers call check_write and protected, so their signatures are as permanent as those of fence and bypass.
 # Migration tools read a colon before a word as a parameter, so none may appear here.
 ROUTINES: Final = rf"""
@@ -41,33 +55,30 @@ CREATE OR REPLACE FUNCTION {{schema}}.advisory_key(name text) RETURNS bigint LAN
     SELECT ('x' || encode(sha256(convert_to({{marks_literal}} || ' ' || name, 'UTF8')), 'hex'))::bit(64)::bigint
 $$;
 
--- Whether this transaction was admitted to change the resource. A claim does not count.
+-- Whether this transaction was admitted to change the resource.
 CREATE OR REPLACE FUNCTION {{schema}}.is_fenced(name text) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     writer xid;
     own bigint;
-    listed text := coalesce(current_setting('zkfence.resources', true), '');
-    entry text := chr(10) || name || chr(10);
 BEGIN
+    IF {_IS_LISTED} THEN
+        RETURN true;
+    END IF;
+    -- A block of an earlier release is not listed, but it has written the mark, and not only claimed it. xmin alone
+    -- proves nothing, because a frozen row keeps it while the numbers wrap around, so check the advisory lock too.
     SELECT m.xmin INTO writer FROM {{marks}} AS m WHERE m.resource = name AND m.written = m.token;
     IF NOT FOUND OR age(writer) > 0 THEN
         RETURN false;
+    ELSIF NOT EXISTS (SELECT FROM pg_locks AS l WHERE l.pid = pg_backend_pid() AND l.locktype = 'advisory'
+            AND l.objsubid = 1 AND (l.classid::bigint << 32 | l.objid::bigint) = {{schema}}.advisory_key(name)) THEN
+        RETURN false;
     END IF;
-    -- xmin alone proves nothing, because a frozen row keeps it and the numbers wrap around. Blocks of earlier releases
-    -- do not list their resource, but they hold its advisory lock.
-    IF strpos(listed, entry) = 0 THEN
-        IF NOT EXISTS (SELECT FROM pg_locks AS l WHERE l.pid = pg_backend_pid() AND l.locktype = 'advisory'
-                AND l.objsubid = 1 AND (l.classid::bigint << 32 | l.objid::bigint) = {{schema}}.advisory_key(name)) THEN
-            RETURN false;
-        END IF;
-        listed := set_config('zkfence.resources', listed || entry, true);
-    END IF;
-    IF writer = pg_current_xact_id()::xid THEN
-        RETURN true;
-    END IF;
-    -- A visible row whose writer is still in progress comes from one of this transaction's savepoints.
+    -- A visible row whose writer is still in progress comes from this transaction or one of its savepoints.
     own := pg_current_xact_id()::text;
-    RETURN pg_xact_status((own + ((writer::text::bigint - own) & 4294967295))::text::xid8) = 'in progress';
+    IF pg_xact_status((own + ((writer::text::bigint - own) & 4294967295))::text::xid8) = 'in progress' THEN
+        RETURN {announce("name")} IS NOT NULL;
+    END IF;
+    RETURN false;
 END $$;
 
 CREATE OR REPLACE FUNCTION {{schema}}.reject(verdict text, resource text, detail text) RETURNS void
@@ -153,7 +164,8 @@ BEGIN
         WHEN mark.token > its_token THEN 'stale-token'
         WHEN mark.token < its_token OR its_op IS NULL OR its_op > mark.op THEN NULL
         WHEN its_op < mark.op OR mark.digest <> '{_DIGEST}' THEN 'out-of-order'
-        WHEN NOT {{schema}}.is_fenced(name) THEN 'duplicate'  -- a second call in one transaction is not a retry
+        WHEN {_IS_LISTED} THEN NULL  -- a second call in one transaction is not a retry
+        ELSE 'duplicate'
     END;
     IF verdict IS NOT NULL THEN
         ignored := {{schema}}.reject(verdict, resource, concat('The stamp has token ', its_token, ' of lock ', its_lock,
@@ -170,8 +182,7 @@ BEGIN
     IF NOT FOUND THEN
         ignored := {{schema}}.reject('mark-corrupt', resource, 'A trigger, rule or policy suppresses its update.');
     END IF;
-    ignored := set_config('zkfence.resources',
-        concat(current_setting('zkfence.resources', true), chr(10), name, chr(10)), true);
+    ignored := {announce("name")};
 END $$;
 
 -- Lets this transaction change protected tables without a fence. The setting names the transaction, so that even a
@@ -186,19 +197,15 @@ END $$;
 CREATE OR REPLACE FUNCTION {{schema}}.check_write(protected regclass, audit boolean, old_name text, new_name text)
 RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    own text := pg_current_xact_id();
-    passed text := own || {{marks_literal}} || old_name;  -- consecutive rows of one resource need one lookup
     missing text;
     reported text;
     ignored text;
 BEGIN
-    IF current_setting('zkfence.bypass', true) = own
-            OR old_name = new_name AND current_setting('zkfence.passed', true) = passed THEN
+    IF current_setting('zkfence.bypass', true) = pg_current_xact_id()::text THEN
         RETURN false;
     ELSIF {{schema}}.is_fenced({{schema}}.encode_name(old_name)) IS NOT TRUE THEN
         missing := old_name;
     ELSIF old_name = new_name OR {{schema}}.is_fenced({{schema}}.encode_name(new_name)) THEN
-        ignored := set_config('zkfence.passed', passed, true);
         RETURN false;
     ELSE
         missing := new_name;

@@ -12,7 +12,7 @@ from psycopg import sql
 
 from .._receiver import Request
 from ..words import MAX_OP, Mark, MarkCorrupt, Token
-from ._routines import ROUTINES
+from ._routines import ROUTINES, announce
 from ._settings import GO_ON, KEEP_DURABLE, MOMENT, SERVER
 from ._steps import Row, Statement
 
@@ -122,14 +122,12 @@ _RESERVE: Final = """
     INSERT INTO {marks} (resource, v, token, lock, holder, op, digest, reply)
     VALUES (%s, %s::integer, %s::bigint, %s, %s, 0, '', '') ON CONFLICT (resource) DO NOTHING"""
 _PRESENT: Final = "SELECT 1 FROM {data} WHERE resource = %s"
-# Lists the resource for the triggers of protected tables, until the transaction ends.
-_ANNOUNCE: Final = """set_config('zkfence.resources',
-        concat(current_setting('zkfence.resources', true), chr(10), resource, chr(10)), true)"""
+_ANNOUNCE: Final = announce("resource")  # for the triggers of protected tables
 # Fails, and takes the transaction with it, where a trigger, a rule or a policy of somebody's keeps the row as it is.
 _UPDATE: Final = f"""
     WITH done AS (UPDATE {{marks}} SET v = %s::integer, token = %s::bigint, written = %s::bigint, lock = %s,
         holder = %s, op = %s::bigint, digest = %s, reply = %b::bytea
-        WHERE resource = %s RETURNING {_ANNOUNCE})
+        WHERE resource = %s RETURNING CASE WHEN written = token THEN {_ANNOUNCE} END)
     SELECT pg_current_xact_id()::text, 1 / count(*), {GO_ON} FROM done"""  # noqa: S608
 # Opens a block, and returns one row for each request that `admit` accepts. An op of 0 means an unnumbered request.
 # ON CONFLICT locks the mark even if it rejects the request, so idle_timeout is set before the insertion. The statement
@@ -171,6 +169,7 @@ class Tables:
         quoted = {name: sql.Identifier(schema, name).as_string(None) for name in _NAMES}
         name = sql.Literal(schema).as_string(None)
         self._names = {"schema": sql.Identifier(schema).as_string(None), "name": name, **quoted}
+        self._names["marks_literal"] = sql.Literal(quoted["marks"]).as_string(None)
         # In a statement with parameters a "%" is doubled.
         self._escaped = {name: text.replace("%", "%%") for name, text in self._names.items()}
         self._queries: dict[str, bytes] = {}
@@ -182,8 +181,7 @@ class Tables:
 
     def migration(self) -> str:
         """Plain SQL that makes the tables where they are not there yet."""
-        marks = sql.Literal(self._names["marks"]).as_string(None)
-        return _MIGRATION.format(routines=ROUTINES.format(marks_literal=marks, **self._names), **self._names)
+        return _MIGRATION.format(routines=ROUTINES.format_map(self._names), **self._names)
 
     def mark(self, resource: str) -> Statement:
         return self.statement(_MARK, to_ascii(resource))

@@ -170,7 +170,7 @@ def _resource_of(row: str, template: Template) -> str:
     return " || ".join(terms)
 
 
-def _literal(text: str, what: str = "name") -> str:
+def _literal(text: object, what: str = "name") -> str:
     """An ASCII literal, which means the same in every client encoding. It also escapes what would end the DO block,
     and what drivers and migration tools would take for a parameter."""
     if not isinstance(text, str) or not text or "\0" in text:

@@ -133,10 +133,13 @@ def test_a_block_covers_only_its_own_connection_and_resources(bench: Bench, stor
 def test_a_block_of_another_store_does_not_count(bench: Bench, store: PostgresReceiver) -> None:
     with contextlib.closing(Bench(bench.server)) as other, rejected(), fenced(other, "order-1"):
         fence(bench, "order-1", stamp(7))  # committed meanwhile, by a later transaction
+        other.sql("SELECT pg_advisory_xact_lock_shared(%s)", Tables(bench.schema).number("order-1"))
         other.sql(bench.filled(UPDATE))
 
 
 def test_a_fence_ends_with_its_transaction_or_savepoint(bench: Bench, store: PostgresReceiver) -> None:
+    with fenced(bench, "order-1"):
+        bench.sql("SELECT set_config('zkfence.resources', current_setting('zkfence.resources'), false)")
     fence(bench, "order-1", stamp(7))  # in autocommit
     with rejected():
         bench.sql(UPDATE)
