@@ -90,6 +90,16 @@ def test_check_tells_a_safe_server_from_an_unsafe_one(client: redis.Redis, url: 
     assert "UNKNOWN: " in blind.stdout
 
 
+def test_retire_rejects_a_server_that_could_evict_the_floor(client: redis.Redis, url: str, nobody: str) -> None:
+    client.config_set("maxmemory-policy", "allkeys-lru")
+    try:
+        refused = run("retire", url, "order-", "--all-upgraded", "--zk", nobody)
+    finally:
+        client.config_set("maxmemory-policy", "noeviction")
+    assert refused.status == 1
+    assert "maxmemory-policy is 'allkeys-lru'" in refused.stderr
+
+
 def test_check_looks_at_every_master_of_a_cluster() -> None:
     with LocalRedis(config={"cluster-enabled": "yes"}) as server, server.client() as node:
         node.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)

@@ -50,7 +50,8 @@ def retire(
         _retire.check_prefix(lock_prefix)
     except InvalidName as error:
         raise typer.BadParameter(str(error)) from error
-    with store.open_to_read() if dry_run else store.open(as_it_is=True) as (receiver, where):
+    as_it_is = store.kind != "redis"  # opening Redis creates no store, and an evicted floor would admit stale writes
+    with store.open_to_read() if dry_run else store.open(as_it_is=as_it_is) as (receiver, where):
         receiver._check_retirement(all_upgraded=all_upgraded or dry_run)  # without waiting for ZooKeeper
         with zookeeper(config) as client, Console(stderr=True).status("listing locks") as status:
             done = _retire.retire(

@@ -36,6 +36,11 @@ def further_key(prefix: str, resource: str, name: str) -> str:
         raise InvalidName(f"key name must be valid Unicode, got {name!r}") from error
 
 
+def floors_key(prefix: str) -> bytes:
+    """The key of the store's floors. core.lua derives the same name from a mark's key."""
+    return f"{prefix}:{{}}:floors".encode()
+
+
 def unencoded_mark(prefix: str, resource: str) -> bytes | None:
     """The mark key of a client that does not encode names; ``None`` if that is the regular key of some resource."""
     try:
@@ -64,6 +69,7 @@ class AllowedKeys:
         self.resource = resource
         self.data = keys.data
         self._reserved = {keys.mark, keys.resets}
+        self._floors = floors_key(prefix)
         self._own = keys.data.removesuffix(b"data")
         self._all = f"{prefix}:{{".encode()
         self._slot = key_slot(keys.mark) if one_slot else None
@@ -72,6 +78,8 @@ class AllowedKeys:
         """Why ``key`` may not be touched; ``None`` where it may."""
         if key in self._reserved:
             return f"{key!r} is reserved for the resource's mark or its reset log"
+        if key == self._floors:
+            return f"{key!r} is reserved for the floors of retired marks"
         if key.startswith(self._all) and not key.startswith(self._own):
             return f"{key!r} belongs to another resource; claim that resource and use its handle"
         if self._slot is not None and key_slot(key) != self._slot:

@@ -18,8 +18,10 @@ from ._errors import may_not_ask
 from ._wire import Ask, Steps, pack
 
 PROTOCOL: Final = 1
-REVISION: Final = 8  # raise it with every change of the Lua code: a server's older revision gives way to a newer one
+REVISION: Final = 9  # raise it with every change of the Lua code: a server's older revision gives way to a newer one
 NAME: Final = f"zkfence_{PROTOCOL}"  # of the library, and the beginning of its functions' names
+FLOORS_SINCE: Final = 9  # the first revision that obeys floors
+WITH_FLOORS: Final = "_with_floors"  # ends a second name of each function, which earlier revisions lack
 OUTDATED: Final = (
     f"the function library {NAME} is outdated: pipelines may fail or be rolled back incompletely, and revisions "
     "before 6 may admit stale writes from clients that do not percent-encode resource names. Run `zkfence receiver "
@@ -38,6 +40,7 @@ _FUNCTIONS: Final = f"""#!lua name={NAME}
 local IS_SCRIPT = false
 local function define(action, flags, call)
   redis.register_function{{function_name = '{NAME}_' .. action, callback = call, flags = flags}}
+  redis.register_function{{function_name = '{NAME}_' .. action .. '{WITH_FLOORS}', callback = call, flags = flags}}
 end
 """
 _SCRIPT: Final = """local wanted
@@ -133,6 +136,8 @@ LIBRARY: Final = (_FUNCTIONS + RULE + "".join(_BODIES.values())).encode()
 SCRIPTS: Final = {
     action: Script.of(action, RULE + _BODIES[names]) for names, actions in _CALLS.items() for action in actions
 }
+RAISE_FLOOR: Final = Script.of("floor", RULE + _text("retire.lua"))
+RETIRE: Final = Script.of("retire", RULE + _text("retire.lua"))
 
 
 @lru_cache(maxsize=256)

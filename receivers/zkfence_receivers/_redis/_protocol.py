@@ -24,7 +24,7 @@ from ..words import (
     Verdict,
 )
 from ._errors import ANSWERS, explain, refusing_master, translate
-from ._keys import Keys, unencoded_mark
+from ._keys import Keys, floors_key, unencoded_mark
 from ._library import Script
 from ._server import Server
 from ._settings import DurabilityOptions, ask_largest_value
@@ -89,11 +89,13 @@ class Call(Exchange[T]):
         *,
         resend: bool,
         script: Script | None = None,
+        floors: bytes | None = None,
     ) -> None:
         super().__init__(resource, keys[0], resend=resend)
         self._options = options
         self._action = action
         self._script = script
+        self._floors = floors
         self._words = [b"%d" % len(keys), *keys, *words]
         self._waits = bool(options.replicas) and action != Action.READ
         self._confirmations: Answers = []
@@ -102,7 +104,7 @@ class Call(Exchange[T]):
         if new_connection:
             yield from server.check(self.resource)
         answers = yield from server.call(
-            self.resource, self._action, self._send, checked=new_connection, script=self._script
+            self.resource, self._action, self._send, checked=new_connection, script=self._script, floors=self._floors
         )
         answer, *self._confirmations = answers
         if isinstance(answer, ResponseError) and _NOT_COMPILED.search(str(answer)):
@@ -124,28 +126,33 @@ class Call(Exchange[T]):
         if not self._waits:
             return self._ask(packed, checked=True)
         # Behind the call on the same connection: the server waits for what that one has changed.
-        replicas = b"%d" % self._options.replicas
-        timeout = b"%d" % max(1, round(self._options.replicas_timeout * 1000))
-        wait = pack(b"WAITAOF", b"1", replicas, timeout) if waits_for_files else pack(b"WAIT", replicas, timeout)
-        return self._ask(packed + wait, 2, checked=True)
+        return self._ask(packed + confirmation(self._options, waits_for_files), 2, checked=True)
 
     def _unconfirmed(self) -> str | None:
-        """What is missing where too few replicas have it."""
-        if not self._waits:
-            return None
-        [confirmations] = self._confirmations
-        if isinstance(confirmations, Exception):
-            return f"the master applied it, but waiting for replicas failed: {confirmations}"
-        # WAITAOF answers two numbers, of which the first tells of the server's own file.
-        answered = confirmations if isinstance(confirmations, list) else [1, confirmations]
-        local, found = (int(str(number)) for number in answered)
-        if local == 1 and found >= self._options.replicas:
-            return None
-        return (
-            f"the master applied it, but only {found} of {self._options.replicas} replicas confirmed it within "
-            f"{self._options.replicas_timeout:g} s: a failover may lose it"
-            + (f". {_IN_FILES}" if answered is confirmations else "")
-        )
+        return unconfirmed(self._options, self._confirmations[0]) if self._waits else None
+
+
+def confirmation(options: DurabilityOptions, waits_for_files: bool) -> bytes:
+    """The command that waits for the replicas."""
+    replicas = b"%d" % options.replicas
+    timeout = b"%d" % max(1, round(options.replicas_timeout * 1000))
+    return pack(b"WAITAOF", b"1", replicas, timeout) if waits_for_files else pack(b"WAIT", replicas, timeout)
+
+
+def unconfirmed(options: DurabilityOptions, confirmations: object) -> str | None:
+    """What is missing where too few replicas have it."""
+    if isinstance(confirmations, Exception):
+        return f"the master applied it, but waiting for replicas failed: {confirmations}"
+    # WAITAOF answers two numbers, of which the first tells of the server's own file.
+    answered = confirmations if isinstance(confirmations, list) else [1, confirmations]
+    local, found = (int(str(number)) for number in answered)
+    if local == 1 and found >= options.replicas:
+        return None
+    return (
+        f"the master applied it, but only {found} of {options.replicas} replicas confirmed it within "
+        f"{options.replicas_timeout:g} s: a failover may lose it"
+        + (f". {_IN_FILES}" if answered is confirmations else "")
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,6 +195,7 @@ class Perform(Call[Reply]):
             (*words, request.payload) if request.action in _WITH_PAYLOAD else words,
             resend=request.stamp.op is not None or request.action not in _CHANGES,
             script=request.script if isinstance(request, Change) else None,
+            floors=None if request.claimed else floors_key(prefix),  # without a mark, a claimed request always fails
         )
         self._request = request
 
@@ -204,9 +212,9 @@ class Perform(Call[Reply]):
     def read(self, answer: object) -> Reply:
         if isinstance(self._request, Change):
             self._request.raise_failed(answer)
-        outcome = answer.pop() if self._script and isinstance(answer, list) and answer[2:] else ()
+        outcome = answer.pop() if self._script and isinstance(answer, list) and isinstance(answer[-1], list) else ()
         found = read_answer(self.resource, answer)
-        self._request.raise_refusal(found.verdict, found.mark)
+        self._request.raise_refusal(found.verdict, found.mark, floor=found.floor)
         missing = self._unconfirmed()
         if missing is not None:
             raise self._unknown(missing)

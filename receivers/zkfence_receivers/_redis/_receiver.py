@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any, Literal, TypeVar
 
 import redis
@@ -12,13 +12,14 @@ from redis.exceptions import RedisError
 from .._durations import Duration
 from .._health import trial_claim
 from .._receiver import Handle, Receiver, Reply, Request, Reset
-from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, check_name
+from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, Token, check_name
 from ._admin import health_resources
 from ._connections import ClusterConnections, Connections
 from ._keys import AllowedKeys, check_prefix, further_key
 from ._pipelines._pipeline import DEFAULT_UNDO_LIMIT, Pipeline
 from ._pipelines._recorder import Encoder, encoder_of
 from ._protocol import MAX_VALUE, CheckServer, CheckSpelling, Exchange, Perform, PutReset, ReadMark, ReadSize
+from ._retirement import CLUSTER, UNCONFIRMED, CheckRetirement, RaiseFloor, ReadFloors, RetireBatch
 from ._scripts import Scripts, Source
 from ._settings import Durability, DurabilityOptions
 
@@ -120,6 +121,34 @@ class RedisReceiver(Receiver):
     def put_reset(self, reset: Reset) -> None:
         """Apply a mark reset and append its record to the list ``<prefix>:{<encoded name>}:resets``."""
         self._carry_out(PutReset(self._options, self._prefix, reset))
+
+    def _check_retirement(self, *, all_upgraded: bool) -> None:
+        if isinstance(self._client, RedisCluster):
+            raise ReceiverError("", CLUSTER)
+        if not all_upgraded:
+            raise ReceiverError("", UNCONFIRMED)
+        self._carry_out(CheckRetirement(self._options, self._prefix))
+
+    def _floors(self) -> dict[str, Token]:
+        return {} if isinstance(self._client, RedisCluster) else self._carry_out(ReadFloors(self._prefix))
+
+    def _raise_floor(self, prefix: str, floor: Token, *, all_upgraded: bool) -> Token:
+        self._check_retirement(all_upgraded=all_upgraded)
+        return Token(self._carry_out(RaiseFloor(self._options, self._prefix, prefix, floor)))
+
+    def _retire(self, prefix: str) -> Iterator[int]:
+        return self._scan(prefix, None) if prefix in self._floors() else iter(())
+
+    def _count_retirable(self, prefix: str, floor: Token) -> int:
+        return sum(self._scan(prefix, floor))
+
+    def _scan(self, prefix: str, count_below: Token | None) -> Iterator[int]:
+        cursor = b"0"
+        while True:
+            cursor, count = self._carry_out(RetireBatch(self._options, self._prefix, prefix, cursor, count_below))
+            yield count
+            if cursor == b"0":
+                return
 
     def _stream_limit(self) -> int:
         return MAX_VALUE

@@ -77,6 +77,7 @@ class Answer:
     verdict: Verdict
     mark: Mark | None = None
     rest: Sequence[bytes | None] = ()
+    floor: Token | None = None
 
 
 _DONE: Final = Answer(Verdict.ADMITTED)
@@ -110,6 +111,8 @@ def read_answer(resource: str, answer: object) -> Answer:
         verdict = Verdict(word)
     except ValueError:
         raise _misunderstood(resource, word, reason) from None
+    if len(rest) == 2 and rest[0] is None and rest[1] is not None:
+        return Answer(verdict, floor=Token.parse(rest[1].decode()))
     return Answer(verdict, read_mark(resource, rest[0]) if rest and rest[0] is not None else None)
 
 

@@ -16,6 +16,11 @@
 --
 -- A mark of any other format is refused.
 --
+-- THE FLOORS
+--
+-- <prefix>:{}:floors is a JSON object of tokens by lock prefix. It is a string, so reading it needs no other command
+-- than reading a mark. No resource has an empty name, so pipelines and scripts treat it as another resource's key.
+--
 -- CALLS OF ONE'S OWN (calls.lua has the simple ones)
 --
 --   local after, answer = judge('change', keys, argv)
@@ -188,6 +193,9 @@ local function raised(mark, request)
     if mark.token == request.token then
       after.op, after.digest, after.reply = mark.op, mark.digest, mark.reply
     end
+  elseif request.floor then -- a retired mark may have recorded a write by any token below the floor
+    local lower = request.floor:gsub('([1-9])(0*)$', function(digit, zeros) return digit - 1 .. ('9'):rep(#zeros) end)
+    after.written = lower:match('^0?(.*)')
   end
   return after
 end
@@ -226,6 +234,8 @@ local function admit(mark, request, data_present)
   if not mark then
     if data_present and request.action ~= 'adopt' then
       return 'unfenced'
+    elseif request.floor and older(request.token, request.floor) then
+      return 'stale-token'
     end
   elseif mark.lock ~= request.lock then
     return namespace(mark.lock) == namespace(request.lock) and 'wrong-lock' or 'wrong-namespace'
@@ -278,19 +288,25 @@ local function decode(name)
   return (name:gsub('%%(%x%x)', function(hex) return string.char(tonumber(hex, 16)) end))
 end
 
--- Whether a key that the call did not declare exists; nil if it cannot be read. Every failed attempt would count in the
--- server's error statistics, so a cluster is remembered.
+-- Reads a key that the call did not declare; nil and the error, if any, when that fails. Every failed attempt would
+-- count in the server's error statistics, so a cluster is remembered.
 local clustered = false
-local function exists(key)
-  if clustered or redis.acl_check_cmd and not redis.acl_check_cmd('EXISTS', key) then
+local function peek(command, key)
+  if clustered or redis.acl_check_cmd and not redis.acl_check_cmd(command, key) then
     return nil
   end
-  local found = redis.pcall('EXISTS', key)
+  local found = redis.pcall(command, key)
   if error_of(found) then
     clustered = found.err:find('same slot', 1, true) or found.err:find('non local key', 1, true)
-    return nil
+    return nil, found.err
   end
-  return found == 1
+  return found
+end
+
+-- nil if the key cannot be read.
+local function exists(key)
+  local found = peek('EXISTS', key)
+  return found and found == 1
 end
 
 -- The key of a mark under the unencoded name that this call has to respect, if any; or nil and why the call is rejected.
@@ -332,6 +348,41 @@ local function merged(mark, key)
   return checked(mark)
 end
 
+-- The floors by lock prefix; nil if the key is out of reach, with a reason if that must fail the request. A cluster has
+-- no floors, and none is raised while an ACL hides the key. For ACLs that change later, a library remembers the keys
+-- in which any user has found floors.
+local has_floors = {}
+local function load_floors(key)
+  local text, err = peek('GET', key)
+  if text == false then
+    return {}
+  elseif not text and not (err and err:find('WRONGTYPE', 1, true)) then
+    return nil, has_floors[key] and 'marks were retired, but the ACL does not let this user read ' .. key
+  end
+  has_floors[key] = true
+  local valid, floors = pcall(cjson.decode, text)
+  valid = valid and type(floors) == 'table'
+  for prefix, floor in pairs(valid and floors or {}) do
+    valid = valid and type(prefix) == 'string' and type(floor) == 'string' and is_token(floor)
+  end
+  if not valid then
+    return nil, key .. ' does not hold valid floors'
+  end
+  return floors
+end
+
+-- The highest floor that applies to the lock, if any; or nil and why the request must fail.
+local function floor_of(mark_key, lock)
+  local floors, corrupt = load_floors(mark_key:match('^[^{]*') .. '{}:floors')
+  local highest
+  for prefix, floor in pairs(floors or {}) do
+    if lock:sub(1, #prefix) == prefix and older(highest or '', floor) then
+      highest = floor
+    end
+  end
+  return highest, corrupt
+end
+
 local function judge_in_full(action, keys, argv, unencoded)
   local request, refused = read_request(action, keys, argv)
   if refused then
@@ -341,11 +392,18 @@ local function judge_in_full(action, keys, argv, unencoded)
   if unencoded and not corrupt then
     mark, corrupt = merged(mark, unencoded)
   end
+  local behind = not mark or request.mode.claimed and older(mark.token, request.token)
+  if behind and not corrupt then
+    request.floor, corrupt = floor_of(keys[1], request.lock)
+  end
   if corrupt then
     return nil, {'mark-corrupt', corrupt}
   end
   local data_present = not mark and redis.call('EXISTS', keys[2]) == 1
-  if request.mode.claimed and (not mark and not data_present or mark and older(mark.token, request.token)) then
+  if request.mode.claimed and behind and not data_present then
+    if request.floor and older(request.token, request.floor) then -- retired, and perhaps claimed under another lock since
+      return nil, {'stale-token', false, request.floor}
+    end
     return nil, {'mark-corrupt', 'the store has forgotten a claim that it had acknowledged'}
   end
   local verdict, after = admit(mark, request, data_present)
@@ -354,7 +412,9 @@ local function judge_in_full(action, keys, argv, unencoded)
     -- waits for those of the first copy.
     redis.pcall('SET', keys[1], mark.text)
   end
-  if verdict ~= 'admitted' then
+  if verdict == 'stale-token' and not mark then
+    return nil, {verdict, false, request.floor}
+  elseif verdict ~= 'admitted' then
     return nil, {verdict, mark and mark.text}
   end
   if unencoded then

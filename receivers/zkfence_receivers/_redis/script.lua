@@ -26,7 +26,7 @@ end
 define('script', {}, function(keys, argv)
   local after, answer = judge('change', keys, argv)
   if answer then
-    answer[3] = answer[1] == 'duplicate' and cmsgpack.unpack(parse(answer[2]).reply:sub(2)) or nil
+    answer[3] = answer[1] == 'duplicate' and cmsgpack.unpack(parse(answer[2]).reply:sub(2)) or answer[3]
     return answer
   end
   -- The mark goes first: the script's writes cannot be rolled back, so it must not start unless the request is recorded.

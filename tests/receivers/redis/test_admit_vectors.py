@@ -19,6 +19,7 @@ from zkfence_receivers.words import Action, Mark, Mode, Stamp, Token, Verdict, a
 from .tools.wire import RESOURCE, Fields, Wire, number, sender, serving, stamp_sender
 
 TABLE = json.loads(files("zkfence_receivers").joinpath("admit_vectors.json").read_text(encoding="utf-8"))
+VECTORS = TABLE["vectors"] + TABLE["floor_vectors"]
 CALLS = {action: action for action in ("claim", "adopt", "read", "write", "delete")} | {"change": "own"}
 DIGEST = "ab" * 32
 
@@ -43,7 +44,7 @@ def read_mark(fields: Fields | None) -> Mark | None:
 @pytest.mark.parametrize("action", CALLS)
 def test_the_server_answers_as_the_table_says(wire: Wire, action: str) -> None:
     base = wire.prefix
-    for index, vector in enumerate(vector for vector in TABLE["vectors"] if vector["action"] == action):
+    for index, vector in enumerate(vector for vector in VECTORS if vector["action"] == action):
         fresh = Wire(wire.client, f"{base}-{index}", scripts=wire.scripts)
         judge_vector(fresh, vector)
 
@@ -52,6 +53,8 @@ def judge_vector(wire: Wire, vector: Fields) -> None:
     name, action, stamp = vector["name"], vector["action"], vector["stamp"]
     if vector["mark"] is not None:
         wire.put_mark(vector["mark"])
+    if "floor" in vector:
+        wire.store._raise_floor("0f3c9a1e/order-", Token.parse(vector["floor"]), all_upgraded=True)
     if vector["data_present"]:
         wire.client.set(wire.data_key, "old")
     op = stamp.get("op")
@@ -74,7 +77,10 @@ def judge_vector(wire: Wire, vector: Fields) -> None:
             expected = {**expected, "reply": base64.b64encode(existed).decode()}
     else:
         assert answer[0] == vector["verdict"].encode(), name
-        assert len(answer) == (1 if vector["mark"] is None else 2), name
+        if vector["mark"] is None and vector["verdict"] == "stale-token":
+            assert answer[1:] == [None, vector["floor"].encode()], name
+        else:
+            assert len(answer) == (1 if vector["mark"] is None else 2), name
         assert data == before, name
     assert wire.store.mark(RESOURCE) == read_mark(expected), name
 

@@ -45,6 +45,14 @@ def node_of(cluster: LocalRedisCluster, client: RedisCluster, key: str) -> Local
     return next(node for node in cluster.nodes if node.port == port)
 
 
+def test_a_cluster_refuses_to_retire_marks(cluster: LocalRedisCluster, client: RedisCluster) -> None:
+    with cluster.nodes[0].client() as node:
+        for each in (client, node):
+            with pytest.raises(ReceiverError, match="another hash slot"):
+                RedisReceiver(each)._check_retirement(all_upgraded=True)
+    assert RedisReceiver(client)._floors() == {}
+
+
 def test_resources_are_on_every_node_and_each_has_its_keys_in_one_slot(
     cluster: LocalRedisCluster, client: RedisCluster, prefix: str
 ) -> None:

@@ -32,7 +32,7 @@ from zkfence_receivers.testing import LocalRedis
 from .tools.documented import WORKER, make_worker
 from .tools.hanging import PATIENT, hanging
 
-CLAIM_CALL = "zkfence_1_claim\r\n"
+CLAIM_CALL = "zkfence_1_claim_with_floors\r\n"
 
 
 @pytest.fixture(autouse=True)

@@ -1,0 +1,168 @@
+"""Retiring marks: the preconditions, the floors and the batches. retire.lua is the server's side."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any, Final
+
+from redis.exceptions import ClusterCrossSlotError, NoPermissionError, RedisError, ResponseError
+
+from ..words import MarkCorrupt, ReceiverError, StoreFailed, Token
+from ._errors import explain, may_not_ask
+from ._keys import Keys, floors_key
+from ._library import FLOORS_SINCE, RAISE_FLOOR, RETIRE, ask_revision
+from ._protocol import Exchange, Question, confirmation, unconfirmed
+from ._server import Server
+from ._settings import DurabilityOptions
+from ._wire import Steps, pack, read_answer
+
+CLUSTER: Final = (
+    "Redis Cluster cannot retire marks: a request cannot read a shared floor atomically, because the floor is in "
+    "another hash slot. Keep the marks, or use a Redis server without cluster mode"
+)
+UNCONFIRMED: Final = (
+    "Redis cannot make earlier releases of zkfence obey a floor, and they would accept stale writes once marks are "
+    "retired. Upgrade every client of this store, then confirm it with all_upgraded=True or --all-upgraded"
+)
+_BATCH: Final = b"200"  # keys that one SCAN examines
+_WILDCARD: Final = re.compile(r"[*?\[\]\\]")
+
+
+class ReadFloors(Question[dict[str, Token]]):
+    def __init__(self, prefix: str) -> None:
+        super().__init__("", floors_key(prefix))
+
+    def steps(self, server: Server, *, new_connection: bool) -> Steps[dict[str, Token]]:
+        [text] = yield from self._ask(pack(b"GET", self.key))
+        if text is None or isinstance(text, NoPermissionError):  # `CheckRetirement` refuses while such a user exists
+            return {}
+        if isinstance(text, Exception):
+            raise text
+        try:
+            assert isinstance(text, bytes)
+            return {prefix: Token.parse(floor) for prefix, floor in json.loads(text).items()}
+        except (ValueError, TypeError, AttributeError) as error:
+            raise MarkCorrupt("", f"{self.key.decode()} does not hold valid floors") from error
+
+
+class _Step(Exchange[Any]):
+    """A step of a retirement. Each is safe to repeat."""
+
+    def __init__(self, options: DurabilityOptions, prefix: str) -> None:
+        super().__init__("", floors_key(prefix))
+        self._options, self._prefix = options, prefix
+
+    def outcome(self, error: RedisError | ReceiverError) -> ReceiverError:
+        if isinstance(error, ReceiverError):
+            return error
+        return StoreFailed("", f"retiring marks stopped, and is safe to repeat: {explain(error)}")
+
+    def _command(self, *words: bytes) -> Steps[Any]:
+        [answer] = yield from self._ask(pack(*words))
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+
+class CheckRetirement(_Step):
+    """Refuses if some client could not read the floors. Such a client cannot tell whether there are any."""
+
+    def steps(self, server: Server, *, new_connection: bool) -> Steps[None]:
+        try:  # a client for a single server may be connected to a cluster node
+            yield from self._command(b"EXISTS", self.key, *(Keys.of(self._prefix, name).mark for name in "ab"))
+        except ClusterCrossSlotError:
+            raise ReceiverError("", CLUSTER) from None
+        except NoPermissionError:
+            pass  # the ACL check explains it
+        try:
+            users = yield from self._command(b"ACL", b"LIST")
+        except ResponseError as error:
+            if not may_not_ask(error):
+                raise
+            if self._options.durability == "asserted":
+                return
+            raise ReceiverError(
+                "",
+                f"cannot check that every Redis user can read {self.key.decode()} ({error}). Retire marks as a user "
+                'who may run ACL LIST, or check it yourself and pass durability="asserted" (?durability=asserted)',
+            ) from error
+        rules = [user.decode(errors="replace") for user in users]
+        if names := [user.split()[1] for user in rules if any(map(self._hides_floors, user.split(" (")))]:
+            raise ReceiverError(
+                "",
+                f"these Redis users may write marks but cannot read the floors, so they would accept stale writes: "
+                f"{', '.join(names)}. Add the key {self.key.decode()} to their ACL rules. Nothing was changed",
+            )
+
+    def _hides_floors(self, selector: str) -> bool:
+        """Whether ACL rules may allow writing a mark but not reading the floors. In doubt, they do."""
+        start, writes = f"{self._prefix}:{{", False
+        for access, pattern in re.findall(r"(?:^| )(%R|%W|%RW|)~(\S+)", selector.removesuffix(")")):
+            if access != "%W" and re.fullmatch(_regex(pattern), self.key.decode()):
+                return False
+            parts = _WILDCARD.split(pattern)
+            head, tail = parts[0], parts[-1]
+            writes |= access != "%R" and start.startswith(head[: len(start)]) and "}:mark".endswith(tail[-6:])
+        return writes
+
+
+def _regex(glob: str) -> str:
+    """Translate a Redis pattern. Character classes match nothing."""
+    special = {"*": ".*", "?": ".", "[": "(?!)"}
+    return "".join(special.get(part) or re.escape(part[-1]) for part in re.findall(r"\\?.", glob))
+
+
+class RaiseFloor(_Step):
+    def __init__(self, options: DurabilityOptions, prefix: str, locks: str, floor: Token) -> None:
+        super().__init__(options, prefix)
+        self._call = pack(b"EVAL", RAISE_FLOOR.source, b"1", self.key, locks.encode(), b"%d" % floor)
+
+    def steps(self, server: Server, *, new_connection: bool) -> Steps[Token]:
+        yield from server.check("", anew=True)  # also replaces an older library, if the user may
+        yield from self._check_library()
+        wait = confirmation(self._options, server.waits_for_files) if self._options.replicas else b""
+        answer, *confirmations = yield from self._ask(self._call + wait, 2 if wait else 1)
+        if isinstance(answer, Exception):
+            raise answer
+        if not isinstance(answer, bytes):
+            read_answer("", answer)  # raises MarkCorrupt
+        if wait and (missing := unconfirmed(self._options, confirmations[0])):
+            raise ReceiverError("", f"no mark was retired, because the floor is not durable: {missing}")
+        assert isinstance(answer, bytes)
+        return Token.parse(answer.decode())
+
+    def _check_library(self) -> Steps[None]:
+        """Clients in other languages run whichever library is loaded."""
+        try:
+            revision = yield from ask_revision("")
+        except ResponseError as error:
+            if "unknown command" not in str(error).lower():
+                raise
+        else:
+            if 0 < revision < FLOORS_SINCE:
+                raise ReceiverError(
+                    "",
+                    "the server's function library ignores floors, so no mark was retired. Run `zkfence receiver "
+                    "redis deploy URL` as a user who may load functions",
+                )
+
+
+class RetireBatch(_Step):
+    """Returns the next cursor and the number of marks deleted. With ``count_below``, they are only counted."""
+
+    def __init__(
+        self, options: DurabilityOptions, prefix: str, locks: str, cursor: bytes, count_below: Token | None
+    ) -> None:
+        super().__init__(options, prefix)
+        self._cursor = cursor
+        self._arguments = [locks.encode(), *([] if count_below is None else [b"%d" % count_below])]
+
+    def steps(self, server: Server, *, new_connection: bool) -> Steps[tuple[bytes, int]]:
+        pattern = _WILDCARD.sub(r"\\\g<0>", self._prefix).encode() + b":{*}:mark"
+        cursor, marks = yield from self._command(b"SCAN", self._cursor, b"MATCH", pattern, b"COUNT", _BATCH)
+        if not marks:
+            return cursor, 0
+        # No wait for replicas: a deletion follows its floor in the replication stream, and losing it is harmless.
+        keys = [self.key, *marks]
+        return cursor, (yield from self._command(b"EVAL", RETIRE.source, b"%d" % len(keys), *keys, *self._arguments))

@@ -1,0 +1,238 @@
+"""Retiring marks: what is deleted, what the floor rejects afterwards, and when it is refused."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import redis
+import redis.asyncio
+
+from zkfence_receivers import MarkCorrupt, Mode, ReceiverError, RedisReceiver, StaleToken, Token, UnsafeStore, aio
+from zkfence_receivers.testing import LocalRedis
+from zkfence_receivers.words import Stamp
+
+from .tools.documented import WORKER, make_worker
+from .tools.places import Place
+
+FLOOR = Token.of(5, 0)  # its decimal form ends with a zero
+FLOORS = "zkfence:{}:floors"
+[EARLIER] = json.loads((Path(__file__).parents[2] / "compat" / "071ce48" / "redis.stored").read_text())["functions"]
+
+
+def stamp(token: int, lock: str = "n/order-1", mode: Mode = Mode.WRITE) -> Stamp:
+    return Stamp(Token(token), lock, f"holder-{token}", mode)
+
+
+def retire(store: RedisReceiver, prefix: str = "n/order-", floor: Token = FLOOR) -> int:
+    store._raise_floor(prefix, floor, all_upgraded=True)
+    return sum(store._retire(prefix))
+
+
+def add_user(client: redis.Redis, *rules: str) -> None:
+    client.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "+@all", *rules)
+
+
+@pytest.fixture
+def client(server: LocalRedis) -> Iterator[redis.Redis]:
+    with server.client() as client:
+        client.flushall()
+        client.function_flush()
+        client.acl_deluser("worker")
+        yield client
+
+
+@pytest.fixture
+def store(place: Place) -> Iterator[RedisReceiver]:
+    with place.client() as client:
+        client.flushall()
+        yield RedisReceiver(client)
+
+
+@pytest.fixture
+def admin(place: Place) -> Iterator[RedisReceiver]:
+    with place.server.client() as client:
+        yield RedisReceiver(client)
+
+
+def test_every_request_of_a_retired_holder_is_stale(store: RedisReceiver, admin: RedisReceiver, place: Place) -> None:
+    handle = store.claim("r", stamp(7))
+    handle.run_script("redis.call('SET', KEYS[1], 'kept')", ["own"])
+    assert retire(admin) == 1
+
+    def pipeline() -> None:
+        with handle.pipeline() as pipe:
+            pipe.set("own", "stale")
+
+    async def claim() -> None:
+        async with redis.asyncio.Redis(host=place.server.host, port=place.server.port, protocol=3) as client:
+            await aio.RedisReceiver(client).claim("r", stamp(7))
+
+    for request in (
+        handle.read,
+        handle.delete,
+        pipeline,
+        lambda: handle.write(b"stale"),
+        lambda: handle.run_script("redis.call('SET', KEYS[1], 'stale')", ["own"]),
+        lambda: store.claim("r", stamp(FLOOR - 1)),
+        lambda: store.adopt("r", stamp(7)),
+        lambda: store.apply_stamped("r", b"stale", stamp(7)),
+        lambda: asyncio.run(claim()),
+    ):
+        with pytest.raises(StaleToken) as caught:
+            request()
+        assert caught.value.floor == FLOOR
+    assert store.mark("r") is None
+    current = store.claim("r", stamp(FLOOR))
+    assert current.run_script("return redis.call('GET', KEYS[1])", ["own"]) == b"kept"
+
+
+def test_a_recreated_mark_still_rejects_the_old_holders(store: RedisReceiver, admin: RedisReceiver) -> None:
+    handle = store.claim("other", stamp(7))
+    retire(admin)
+    store.claim("r", stamp(FLOOR))
+    with pytest.raises(StaleToken):
+        store.claim("r", stamp(FLOOR - 2, mode=Mode.READ))
+    store.claim("other", stamp(3, "n/user-1"))
+    with pytest.raises(StaleToken):
+        handle.write(b"stale")
+
+
+def test_only_matching_marks_below_the_floor_without_data_are_deleted(place: Place) -> None:
+    with place.server.client() as client:
+        client.flushall()
+        store, neighbor = RedisReceiver(client, prefix="[a]*"), RedisReceiver(client, prefix="a")
+        for number in range(450):
+            client.set(f"[a]*:{{{number}}}:mark", "2 7 6 1 n/é%* h 0 - - +")
+        store.claim("data", stamp(7, "n/é%*")).write(b"")
+        store.claim("current", stamp(FLOOR, "n/é%*"))
+        store.claim("other-lock", stamp(7, "n/éa"))
+        store.claim("two:spellings", stamp(8, "n/é%*"))
+        client.set("[a]*:{two:spellings}:mark", "2 7 6 1 n/é%* h 0 - - +")
+        client.set("[a]*:{corrupt}:mark", "?")
+        neighbor.claim("r", stamp(7, "n/é%*"))
+        assert store._count_retirable("n/é%", FLOOR) == 450
+        assert sum(store._retire("n/é%")) == 0
+        assert store._raise_floor("n/é%", FLOOR, all_upgraded=True) == FLOOR
+        batches = list(store._retire("n/é%"))
+        assert max(batches) < sum(batches) == 450
+        assert len(client.keys("*:mark")) == 7
+        assert (store._floors(), neighbor._floors()) == ({"n/é%": FLOOR}, {})
+
+
+def test_floors_only_rise_and_the_highest_match_counts(store: RedisReceiver, admin: RedisReceiver) -> None:
+    highest = Token.of(2**32 - 1, 0)
+    retire(admin, "n/", highest)
+    retire(admin)
+    assert admin._raise_floor("n/", FLOOR, all_upgraded=True) == highest
+    with pytest.raises(StaleToken):
+        store.claim("r", stamp(highest - 1))
+    store.claim("r", stamp(1, "m/order-1"))
+
+
+def test_pipelines_and_scripts_cannot_change_the_floors(client: redis.Redis) -> None:
+    handle = RedisReceiver(client).claim("r", stamp(7))
+    with pytest.raises(ReceiverError, match="reserved"), handle.pipeline() as pipe:
+        pipe.delete(FLOORS)
+    with pytest.raises(redis.ResponseError, match="must not use"):
+        handle.run_script("redis.call('DEL', ARGV[1])", args=[FLOORS])
+
+
+@pytest.mark.parametrize("damage", [("SET", "?"), ("SET", '{"n/": 5}'), ("SET", '["5"]'), ("RPUSH", "5")])
+def test_damaged_floors_fail_only_resources_without_a_mark(client: redis.Redis, damage: tuple[str, str]) -> None:
+    store = RedisReceiver(client)
+    store.claim("marked", stamp(7))
+    client.execute_command(damage[0], FLOORS, damage[1])
+    store.claim("marked", stamp(8)).write(b"data")
+    for request in (lambda: store.claim("r", stamp(7)), lambda: retire(store)):
+        with pytest.raises(MarkCorrupt, match="valid floors"):
+            request()
+
+
+def test_retiring_needs_the_confirmation_and_safe_settings(client: redis.Redis) -> None:
+    store = RedisReceiver(client)
+    store.claim("r", stamp(7))
+    with pytest.raises(ReceiverError, match="--all-upgraded"):
+        store._raise_floor("n/", FLOOR, all_upgraded=False)
+    client.config_set("maxmemory-policy", "allkeys-lru")
+    try:
+        with pytest.raises(UnsafeStore):
+            retire(store)
+    finally:
+        client.config_set("maxmemory-policy", "noeviction")
+    assert store._floors() == {}
+    with pytest.raises(ReceiverError, match="only 0 of 1 replicas"):
+        retire(RedisReceiver(client, replicas=1, replicas_timeout=0.01))
+    assert store.mark("r") is not None
+
+
+def test_marks_can_be_retired_at_maxmemory(client: redis.Redis) -> None:
+    store = RedisReceiver(client)
+    store.claim("r", stamp(7))
+    client.config_set("maxmemory", 1)
+    try:
+        assert retire(store) == 1
+    finally:
+        client.config_set("maxmemory", 0)
+
+
+@pytest.mark.parametrize("keys", ["~zkfence:{r}:*", "~*{r*", "(~zkfence:{r}:* +@all)"])
+def test_a_user_who_cannot_read_floors_works_until_there_are_some(
+    server: LocalRedis, client: redis.Redis, keys: str
+) -> None:
+    store = RedisReceiver(client)
+    add_user(client, keys)
+    with server.client(**WORKER) as worker:
+        RedisReceiver(worker).claim("r", stamp(7))
+        with pytest.raises(ReceiverError, match=r"cannot read the floors.*: worker\."):
+            retire(store)
+        add_user(client, "~zkfence:{r}:*", f"%R~{FLOORS}")
+        assert retire(store) == 1
+        with pytest.raises(StaleToken):
+            RedisReceiver(worker).claim("r", stamp(7))
+        add_user(client, keys)
+        with pytest.raises(MarkCorrupt, match="ACL"):
+            RedisReceiver(worker).claim("r", stamp(7))
+
+
+def test_unrelated_users_do_not_prevent_retirement(client: redis.Redis) -> None:
+    add_user(client, "~cache:*", "~*:session", "%R~zkfence:{r}:*")
+    assert retire(RedisReceiver(client)) == 0
+
+
+def test_the_documented_user_obeys_floors_but_cannot_check_the_acl(server: LocalRedis, client: redis.Redis) -> None:
+    make_worker(client)
+    retire(RedisReceiver(client))
+    with server.client(**WORKER) as worker:
+        with pytest.raises(StaleToken):
+            RedisReceiver(worker).claim("r", stamp(7))
+        with pytest.raises(ReceiverError, match="ACL LIST"):
+            retire(RedisReceiver(worker))
+
+
+@pytest.mark.parametrize("rules", [[], ["-function"], ["-function|list"]])
+def test_a_library_that_ignores_floors_is_not_used_once_there_are_some(
+    server: LocalRedis, client: redis.Redis, rules: list[str]
+) -> None:
+    add_user(client, "~*", *rules)
+    client.function_load(EARLIER)
+    with server.client(**WORKER) as worker:
+        store = RedisReceiver(worker)
+        store.claim("r", stamp(7))
+        assert retire(RedisReceiver(client)) == 1
+        client.function_load(EARLIER, replace=True)
+        with pytest.raises(StaleToken):
+            store.claim("r", stamp(7))
+        store.claim("r", stamp(FLOOR))
+
+
+@pytest.mark.filterwarnings("ignore:the function library")
+def test_retiring_is_refused_while_the_library_ignores_floors(server: LocalRedis, client: redis.Redis) -> None:
+    client.function_load(EARLIER)
+    add_user(client, "~*", "-function|load")
+    with server.client(**WORKER) as worker, pytest.raises(ReceiverError, match="redis deploy"):
+        retire(RedisReceiver(worker))
+    assert not client.exists(FLOORS)
