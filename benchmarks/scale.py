@@ -7,24 +7,29 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import io
 import json
 import math
 import sys
 import tempfile
 import time
+import uuid
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, redirect_stdout
+from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
 from statistics import median
 from typing import Final, NamedTuple
 
+from kazoo.security import make_digest_acl
 from rich.console import Console
 from rich.table import Table
 
 import zkfence
 from zkfence import aio
+from zkfence.cli._app import app
 from zkfence.testing import LocalEnsemble
 from zkfence.verify import check, read_history
 from zkfence_receivers import FileReceiver, Token
@@ -141,6 +146,36 @@ def _events(turns: int) -> Iterator[dict[str, object]]:
             yield {"event": "ok", "time": next(now), "id": each, **ended}
 
 
+def command(line: str, hosts: str, number: int) -> Work:
+    """A `zkfence` command runs in a protected namespace with so many idle locks, named after UUIDs."""
+
+    def run(namespace: str) -> None:
+        arguments = [*line.split(), "--zk", hosts, "--namespace", namespace, "--zk-auth", "digest:worker:secret"]
+        with redirect_stdout(io.StringIO()) as output:
+            assert not app(arguments, standalone_mode=False), output.getvalue()
+
+    _add_locks(hosts, f"/warm-up-{number}", 1)
+    _add_locks(hosts, f"/idle-{number}", number)
+    run(f"/warm-up-{number}")  # imports are not part of the measurement
+    yield
+    run(f"/idle-{number}")
+
+
+def _add_locks(hosts: str, namespace: str, number: int) -> None:
+    """Create the nodes that an acquisition of each name leaves behind, but much faster."""
+    acl = [make_digest_acl("worker", "secret", all=True)]
+    with zkfence.connect(hosts, session_timeout=30.0, auth=[("digest", "worker:secret")], acl=acl) as zk:
+        zkfence.FencedLock(zk, "first", namespace=namespace).acquire().release()
+        data, _ = zk.get(f"{namespace}/locks/first")
+        for start in range(1, number, 100):
+            transaction = zk.transaction()
+            for _ in range(min(100, number - start)):
+                path = f"{namespace}/locks/order-{uuid.uuid4()}"
+                transaction.create(path, data, acl)
+                transaction.create(f"{path}/1", b"", acl)
+            assert not any(isinstance(result, Exception) for result in transaction.commit())
+
+
 class Subject(NamedTuple):
     work: Callable[[str, int], Work]
     least: int
@@ -155,6 +190,10 @@ SUBJECTS: Final = {
     "data": Subject(data, 10_000_000),
     "resources": Subject(resources, 100),
     "history": Subject(history, 10_000),
+    "check": Subject(partial(command, "check"), 10_000),
+    "list": Subject(partial(command, "locks list"), 10_000),
+    "tidy": Subject(partial(command, "locks tidy --idle 0s --yes"), 10_000),
+    "raise": Subject(partial(command, "epoch raise --above 5.0 --yes"), 10_000),
 }
 
 
@@ -214,7 +253,7 @@ def _costs(name: str, least: int, rounds: int) -> Sequence[Cost]:
     """The medians for N and for ten times as much. Each round has servers of its own: both begin with nothing."""
     costs: dict[int, list[Cost]] = {least: [], least * _MORE: []}
     for _ in range(rounds):
-        with LocalEnsemble(durable=False) as ensemble:
+        with LocalEnsemble(durable=False, heap="512m") as ensemble:
             for number, measured in costs.items():
                 with ProcessPoolExecutor(1, get_context("spawn")) as process:
                     measured.append(process.submit(measure, name, ensemble.hosts, number).result())

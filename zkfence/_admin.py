@@ -5,7 +5,8 @@ No function here needs the lock object of anybody: a client and a name are enoug
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from array import array
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from time import time
@@ -20,20 +21,15 @@ from ._contender import Contender
 from ._core._contenders import is_stamp_current, list_contenders, list_holders, slots_of
 from ._core._eviction import evict, holding_name
 from ._core._layout import Layout
-from ._core._lock_nodes import LockNodes, read_lock_nodes
-from ._core._repair import list_locks, survey
-from ._core._tidy import last_before, leave_date, remove_idle, without_date
+from ._core._lock_nodes import LockNodes, Place, read_lock_nodes
+from ._core._repair import list_lock_nodes, survey
+from ._core._tidy import Dates, leave_date, remove_idle
 from ._errors import LockError, RepairRefused
 from ._lock import ask
-from ._repair import audit, name_of
+from ._repair import Progress, audit, in_batches, name_of, no_progress
 from ._session._session import Session
 
-_READ_AT_ONCE: Final = 1000  # locks, between two reports of progress
-_REMOVE_AT_ONCE: Final = 100  # a transaction for each
 _NOW: Final = 2**63 - 1  # later than any transaction
-
-Progress = Callable[[int, int], object]
-"""Told how many locks of how many are done."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +50,9 @@ class Overview:
     in_use: Sequence[LockInUse]
 
 
-def overview(client: KazooClient, *, namespace: str | None = None, pattern: str = "*") -> Overview:
+def overview(
+    client: KazooClient, *, namespace: str | None = None, pattern: str = "*", on_progress: Progress = no_progress
+) -> Overview:
     """Who holds which lock, and how many wait for it; of the locks whose names fit the pattern (``report-*``).
 
     First comes the lock that keeps most others waiting, and of several the one that is held for longest.
@@ -62,15 +60,19 @@ def overview(client: KazooClient, *, namespace: str | None = None, pattern: str 
     Raises `NotConnected` if ZooKeeper does not answer within the session timeout, `NamespaceDamaged`.
     """
     session, layout = _session_of(client), Layout(namespace_of(client, namespace))
-    found = _read_locks(session, layout, pattern)
-    lines = {name: lock.line for name, lock in found.items() if isinstance(lock, LockNodes)}
+    names = denied = 0
+    lines: dict[str, Sequence[Place]] = {}
+    for name, lock in _read_locks(session, layout, pattern, on_progress):
+        names += 1
+        denied += isinstance(lock, LockError)
+        if isinstance(lock, LockNodes) and (line := lock.line):
+            lines[name] = line
     slots = {path for name, line in lines.items() for path in slots_of(layout, name, line)}
-    lines = {name: line for name, line in lines.items() if line and layout.lock(name) not in slots}
+    lines = {name: line for name, line in lines.items() if layout.lock(name) not in slots}
     holders = ask(session, list_holders, layout, lines)
     in_use = [LockInUse(name, holders[name], len(line) - len(holders[name])) for name, line in lines.items()]
     in_use.sort(key=lambda lock: (-lock.waiting, min((held_since(each) for each in lock.holders), default=time())))
-    denied = sum(isinstance(lock, LockError) for lock in found.values())
-    return Overview(len(found), denied, in_use)
+    return Overview(names, denied, in_use)
 
 
 def held_since(holder: Contender) -> float:
@@ -149,26 +151,24 @@ class IdleLocks:
     """The locks of a namespace that nobody has used for a while: ``lock_names``, of ``names`` in all.
 
     ``last`` is the transaction since which nobody has. Of the ``undated`` nothing in ZooKeeper tells how long ago it
-    was; the first one has been idle for longest.
+    was; ``oldest_undated`` has been idle for longest. The ``unreadable`` ones may or may not be idle.
     """
 
     namespace: str
     names: int
     lock_names: Sequence[str]
     last: int
-    undated: Sequence[LockNodes]
+    undated: Sequence[str]
+    oldest_undated: str | None
+    unreadable: Sequence[str]
 
 
 @dataclass(frozen=True, slots=True)
 class Tidied:
-    """How many locks were ``removed``, and what ZooKeeper refuses, by the lock's name. Others are in use again."""
+    """How many locks were ``removed``, and why others could not be, by name. The rest are in use again."""
 
     removed: int
     refused: Mapping[str, LockError]
-
-
-def _silent(done: int, total: int) -> None:
-    pass
 
 
 def find_idle(
@@ -177,7 +177,7 @@ def find_idle(
     *,
     namespace: str | None = None,
     pattern: str = "*",
-    on_progress: Progress = _silent,
+    on_progress: Progress = no_progress,
 ) -> IdleLocks:
     """Which locks nobody is in, nor was for ``idle`` seconds. Changes nothing.
 
@@ -185,17 +185,28 @@ def find_idle(
     `NotConnected`, `NamespaceDamaged`.
     """
     session, layout = _session_of(client), Layout(namespace_of(client, namespace))
-    found = _read_locks(session, layout, on_progress=on_progress)
-    locks = [lock for lock in found.values() if isinstance(lock, LockNodes)]
-    last = last_before(time() - idle, locks) if idle > 0 else _NOW
-    free = {name: lock for name, lock in found.items() if isinstance(lock, LockNodes) and lock.is_empty}
-    free = {name: lock for name, lock in free.items() if fnmatchcase(name, pattern)}
-    names = [name for name, lock in free.items() if lock.last_used <= last]
-    undated = without_date(list(free.values()), locks) if idle > 0 else ()
-    return IdleLocks(layout.namespace, len(found), names, last, undated)
+    dates = Dates(time() - idle)
+    names = 0
+    free: list[str] = []
+    last_used = array("q")  # of each free lock; a list of pairs would double the memory
+    unreadable = []
+    for name, lock in _read_locks(session, layout, "*", on_progress):
+        names += 1
+        if isinstance(lock, LockNodes):
+            dates.add(lock)
+            if lock.is_empty and fnmatchcase(name, pattern):
+                free.append(name)
+                last_used.append(lock.last_used)
+        elif isinstance(lock, LockError) and fnmatchcase(name, pattern):
+            unreadable.append(name)
+    last, newest = (dates.last_before, dates.newest) if idle > 0 else (_NOW, _NOW)
+    unused = [name for name, used in zip(free, last_used, strict=True) if used <= last]
+    undated = [name for name, used in zip(free, last_used, strict=True) if used > newest]
+    _, oldest = min((each for each in zip(last_used, free, strict=True) if each[0] > newest), default=(0, None))
+    return IdleLocks(layout.namespace, names, unused, last, undated, oldest, unreadable)
 
 
-def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = _silent) -> Tidied:
+def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = no_progress) -> Tidied:
     """Remove what `find_idle` has found, but for locks that were used since. Workers may go on meanwhile.
 
     A removed lock comes back when somebody uses it, with higher tokens, and then uses up one of the namespace's 2**32
@@ -204,19 +215,16 @@ def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = _sile
     Raises `NotConnected`, `NamespaceDamaged`. It may be interrupted, and run again.
     """
     session, layout = _session_of(client), Layout(found.namespace)
-    if found.undated:
-        ask(session, leave_date, found.undated[0])
-    names = {layout.lock(name): name for name in found.lock_names}
-    paths = list(names)
+    if found.oldest_undated is not None:
+        ask(session, leave_date, layout.lock(found.oldest_undated))
     removed = 0
     refused: dict[str, LockError] = {}
     try:
-        for start in range(0, len(paths), _REMOVE_AT_ONCE):
-            some = paths[start : start + _REMOVE_AT_ONCE]
-            told = ask(session, remove_idle, layout, some, found.last)
+        for batch in in_batches(found.lock_names, on_progress):
+            names = {layout.lock(name): name for name in batch}
+            told = ask(session, remove_idle, layout, list(names), found.last)
             refused |= {names[path]: error for path, error in told.items() if error is not None}
             removed += sum(error is None for error in told.values())
-            on_progress(start + len(some), len(paths))
     finally:
         if removed:
             audit("namespace %s, unused locks removed: %d", layout.namespace, removed)
@@ -227,20 +235,15 @@ def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = _sile
 
 
 def _read_locks(
-    session: Session, layout: Layout, pattern: str = "*", *, on_progress: Progress = _silent
-) -> Mapping[str, LockNodes | Exception]:
-    """By name; those whose names fit the pattern."""
+    session: Session, layout: Layout, pattern: str, on_progress: Progress
+) -> Iterator[tuple[str, LockNodes | Exception]]:
+    """Yield the locks whose names match the pattern. Only one batch of them is in memory at a time."""
     if ask(session, survey, layout) is None:
-        return {}
-    names = {path: name_of(path) for path in ask(session, list_locks, layout)}
-    paths = [path for path, name in names.items() if fnmatchcase(name, pattern)]
-    found: dict[str, LockNodes | Exception] = {}
-    for start in range(0, len(paths), _READ_AT_ONCE):
-        some = paths[start : start + _READ_AT_ONCE]
-        locks = ask(session, read_lock_nodes, some)
-        found |= {names[path]: lock for path, lock in locks.items()}
-        on_progress(start + len(some), len(paths))
-    return found
+        return
+    nodes = [node for node in ask(session, list_lock_nodes, layout) if fnmatchcase(name_of(node), pattern)]
+    for batch in in_batches(nodes, on_progress):
+        locks = ask(session, read_lock_nodes, [f"{layout.locks}/{node}" for node in batch])
+        yield from zip(map(name_of, batch), locks.values(), strict=True)
 
 
 def _session_of(client: KazooClient) -> Session:

@@ -7,24 +7,26 @@ import logging
 import os
 import socket
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, TypeVar
 
 from kazoo.client import KazooClient
 from kazoo.security import READ_ACL_UNSAFE
 
-from zkfence_receivers.words import InvalidName, Token, decode_component
+from zkfence_receivers.words import InvalidName, Token, decode_component, encode_component
 
 from ._core._acquire import Acquisition
 from ._core._attempt import Attempt
 from ._core._layout import Layout, dump
-from ._core._operations import Get, NoNode, SessionLost, Steps, read, unwrap
+from ._core._operations import BATCH, Get, NoNode, SessionLost, Steps, read, unwrap
+from ._core._pipeline import pipeline
 from ._core._repair import (
     Fate,
     Finding,
     Situation,
-    list_locks,
+    list_lock_nodes,
     objections,
     only_contend,
     raise_floor,
@@ -42,6 +44,20 @@ _log: Final = logging.getLogger("zkfence")
 _LEAST_SHARE: Final = 0.2  # seconds that each busy lock is waited for
 
 T = TypeVar("T")
+
+Progress = Callable[[int, int], object]
+"""Told how many locks of how many are done."""
+
+
+def no_progress(done: int, total: int) -> None:
+    pass
+
+
+def in_batches(names: Sequence[str], on_progress: Progress) -> Iterator[Sequence[str]]:
+    """Report progress after the caller has processed each batch."""
+    for start in range(0, len(names), BATCH):
+        yield names[start : start + BATCH]
+        on_progress(min(start + BATCH, len(names)), len(names))
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,21 +91,21 @@ class Repair:
     objections: tuple[str, ...] = ()
 
 
-def plan(client: KazooClient, above: Token, *, namespace: str, namespace_id: str | None = None) -> Repair:
+def plan(
+    client: KazooClient,
+    above: Token,
+    *,
+    namespace: str,
+    namespace_id: str | None = None,
+    on_progress: Progress = no_progress,
+) -> Repair:
     """What `repair` would do; changes nothing. Raises what it raises, but for objections, which are told."""
     layout, session = Layout(namespace), _session_of(client, namespace_id)
     before = _run(session, lambda: survey(layout))
     after = raised(layout, before, above.epoch, namespace_id)
-    locks = _run(session, lambda: list_locks(layout)) if before is not None else ()
-    due = 0
-    remaining = []
-    for lock in locks:
-        found = _retire(session, lock, after.identity.floor, look_only=True)
-        if isinstance(found, Remaining):
-            remaining.append(found)
-        elif found.fate is Fate.DUE:
-            due += 1
-    return _report(above, layout, before, after, len(locks), due, remaining, objections(before, after))
+    locks = _run(session, lambda: list_lock_nodes(layout)) if before is not None else ()
+    due, remaining = _retire_all(session, layout, locks, after.identity.floor, on_progress, look_only=True)
+    return _report(above, layout, before, after, len(locks), due, [*remaining.values()], objections(before, after))
 
 
 def repair(
@@ -101,6 +117,7 @@ def repair(
     wait: float = 30.0,
     force: bool = False,
     on_waiting: Callable[[Remaining], object] = lambda _: None,
+    on_progress: Progress = no_progress,
 ) -> Repair:
     """See to it that each lock's next token is larger than ``above``; with a ``namespace_id``, that stamps carry it.
 
@@ -117,29 +134,30 @@ def repair(
         session, lambda: raise_floor(layout, above.epoch, namespace_id, force=force), session.inherited_acl(layout)
     )
     floor = after.identity.floor
-    locks = _run(session, lambda: list_locks(layout))
-    retired = 0
+    locks = _run(session, lambda: list_lock_nodes(layout))
+    retired, obstructed = _retire_all(session, layout, locks, floor, on_progress)
     busy: list[Remaining] = []
     remaining: list[Remaining] = []
-    for lock in locks:
-        found = _retire(session, lock, floor)
-        if isinstance(found, Remaining):
-            is_lock = layout.lock(found.lock_name) == lock  # of a stranger's node there is no line to stand in
-            (busy if is_lock else remaining).append(found)
-        elif found.fate is Fate.RETIRED:
-            retired += 1
+    for node, each in obstructed.items():
+        is_lock = encode_component(each.lock_name) == node  # of a stranger's node there is no line to stand in
+        (busy if is_lock else remaining).append(each)
     deadline = session.now() + wait
+    held: dict[str, Remaining] = {}
     for place, each in enumerate(busy):
         on_waiting(each)
         left = deadline - session.now()
-        found = each
+        found: Finding | Remaining = each
         if left > 0:
             share = max(_LEAST_SHARE, left / (len(busy) - place))
             found = _retire_as_holder(session, layout, each, floor, session.now() + share)
         if isinstance(found, Remaining):
-            remaining.append(found)
+            held[encode_component(each.lock_name)] = found
         elif found.fate is Fate.RETIRED:
             retired += 1
+    # With many busy locks each gets only a short wait, and most are released while the others are waited for.
+    released, obstructed = _retire_all(session, layout, list(held), floor)
+    retired += released
+    remaining += [held[node] for node in obstructed]
     done = _report(above, layout, before, after, len(locks), retired, remaining)
     audit(
         "namespace %s, id %s (was %s), raised above token %s: last epoch %d (was %s), %d locks retired, %d remaining",
@@ -200,14 +218,41 @@ def _run(session: Session, steps: Callable[[], Steps[T]], acl: AclSource = None)
             continue
 
 
-def _retire(session: Session, lock: str, floor: int, *, look_only: bool = False) -> Finding | Remaining:
+def _retire_all(
+    session: Session,
+    layout: Layout,
+    nodes: Sequence[str],
+    floor: int,
+    on_progress: Progress = no_progress,
+    *,
+    look_only: bool = False,
+) -> tuple[int, dict[str, Remaining]]:
+    """Return how many locks were retired, or could be, and the remaining ones by node name."""
+    count = 0
+    remaining = {}
+    for batch in in_batches(nodes, on_progress):
+        findings = _retire(session, [f"{layout.locks}/{node}" for node in batch], floor, look_only=look_only)
+        for node, found in zip(batch, findings, strict=True):
+            if isinstance(found, Remaining):
+                remaining[node] = found
+            elif found.fate is not Fate.ABOVE:
+                count += 1
+    return count, remaining
+
+
+def _retire(
+    session: Session, locks: Sequence[str], floor: int, *, look_only: bool = False
+) -> list[Finding | Remaining]:
     """One lock's trouble is told, and does not keep the others from being raised."""
-    try:
-        return _told(session, lock, _run(session, lambda: retire(lock, floor, look_only=look_only)))
-    except NotConnected:
-        raise
-    except LockError as error:
-        return Remaining(name_of(lock), lock, str(error))
+
+    def steps(lock: str) -> Steps[Finding | Remaining]:
+        return (yield from _told(lock, (yield from retire(lock, floor, look_only=look_only))))
+
+    results = _run(session, lambda: pipeline([steps(lock) for lock in locks]))
+    return [
+        Remaining(name_of(lock), lock, str(result)) if isinstance(result, LockError) else result
+        for lock, result in zip(locks, results, strict=True)
+    ]
 
 
 def _retire_as_holder(
@@ -239,14 +284,14 @@ def _retire_as_holder(
         leave_later(session, [attempt])
         raise
     if found is None:  # there was no line to stand in any more
-        return _retire(session, lock, floor)
-    return found if isinstance(found, Remaining) else _told(session, lock, found)
+        return _retire(session, [lock], floor)[0]
+    return found if isinstance(found, Remaining) else _run(session, partial(_told, lock, found))
 
 
-def _told(session: Session, lock: str, finding: Finding) -> Finding | Remaining:
+def _told(lock: str, finding: Finding) -> Steps[Finding | Remaining]:
     if finding.fate is not Fate.BUSY:
         return finding
-    (node,) = _run(session, lambda: read(Get(finding.obstacle)))
+    (node,) = yield from read(Get(finding.obstacle))
     why = "it was in use a moment ago" if isinstance(node, NoNode) else _who(unwrap(node).data)
     return Remaining(name_of(lock), finding.obstacle, why)
 
@@ -265,6 +310,7 @@ def _when(since: float) -> str:
 
 
 def name_of(lock: str) -> str:
+    """The name of a lock, given its path or its node name."""
     component = lock.rpartition("/")[2]
     try:
         return decode_component(component)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from zkfence._core import _operations as core
 from zkfence._core._floor import find_floor
 from zkfence._core._layout import dump, load_identity, parse_node_name
-from zkfence._core._repair import list_locks
+from zkfence._core._repair import list_lock_nodes
 from zkfence._core._tidy import remove_idle
 from zkfence._errors import NamespaceDamaged, RepairRefused
 from zkfence_receivers.words import Token
@@ -154,7 +154,7 @@ class Faults:
 
     def _tidying(self) -> Steps:
         with suppress(core.SessionLost, NamespaceDamaged):
-            locks = yield from list_locks(LAYOUT)
+            locks = [f"{LAYOUT.locks}/{name}" for name in (yield from list_lock_nodes(LAYOUT))]
             yield from remove_idle(LAYOUT, locks, self._world.leader.zxid)
 
     def retire(self, task: Task) -> None:

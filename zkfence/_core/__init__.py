@@ -16,5 +16,6 @@ Each step is a generator that yields ZooKeeper operations (`Batch`, `WaitChanged
 - ``_layout``: paths and data formats. ``_operations``: the requests and waits that a step can yield.
 - ``_contenders``: listing holders and waiters. ``_lock_nodes``: inspecting many locks in batches.
 - ``_eviction``: breaking a lock. ``_tidy``: removing unused locks. ``_repair``: raising epochs after a restore.
+- ``_pipeline``: running independent steps in shared round trips.
 - ``_floor``: the lowest epoch that a grant can still have, for retiring marks.
 """

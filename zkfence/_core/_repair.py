@@ -13,6 +13,11 @@ Whoever holds, or stands before the raiser, keeps the lock in peace and is waite
 Why it may die anywhere: the floor is written before the first lock goes, each lock goes as a whole or not at all, and
 the raiser's contenders are ephemeral. The next run finds the floor, and what is still below it.
 
+Why workers cannot starve it: every opening changes ``/epoch``, so a distant client may never win a compare-and-set with
+the version that it has read. It therefore sends one transaction for each of many later versions. While the namespace's
+node is unchanged, the data of ``/epoch`` rises in step with its version, so each transaction is the one that a read of
+that version would have produced. All of them check and change the namespace's node, so at most one succeeds.
+
 Why nobody goes on with the former id of an adopted namespace: the id is written in the same transaction as the floor. A
 client learns it behind the creation of its node in a counter path, and remembers it for that path only. Once every lock
 at the floor or below is gone, each counter path was made after the new id was written, and so is seen after it.
@@ -30,12 +35,14 @@ from ._attempt import Attempt
 from ._epochs import make_namespace
 from ._layout import EPOCHS, Identity, Layout, contenders_in, load_epoch, load_identity, load_lock_epoch
 from ._operations import (
+    BATCH,
     Backoff,
     BadVersion,
     Batch,
     Children,
     ConnectionLost,
     Delete,
+    Exists,
     Get,
     Multi,
     Node,
@@ -47,6 +54,7 @@ from ._operations import (
     ask,
     creates_persistent,
     read,
+    send,
     unwrap,
 )
 from ._queue import Granted
@@ -79,7 +87,7 @@ def survey(layout: Layout) -> Steps[Situation | None]:
 def _see(layout: Layout) -> Steps[_Seen | None]:
     # Behind a sync: an older view would be no reason to change anything, but a wrong thing to tell.
     _, namespace, epoch, locks = yield from read(
-        Sync(layout.namespace), Get(layout.namespace), Get(layout.epoch), Children(layout.locks)
+        Sync(layout.namespace), Get(layout.namespace), Get(layout.epoch), Exists(layout.locks)
     )
     bare = isinstance(epoch, NoNode) and isinstance(locks, NoNode)
     if isinstance(namespace, NoNode) or (bare and not unwrap(namespace).data):
@@ -149,6 +157,7 @@ def raise_floor(
     Raises `RepairRefused`, `EpochExhausted`, `NamespaceDamaged`, `SessionLost`.
     """
     tries = 0
+    leads = range(1)  # by how much /epoch may have risen when the transaction arrives
     while True:
         seen = yield from _see(layout)
         before = None if seen is None else seen.situation
@@ -161,28 +170,43 @@ def raise_floor(
         if seen is None:
             yield from make_namespace(layout, after.identity.to_data(), after.issued)
             continue
-        name_version, epoch_version = seen.versions
-        changes = (
+        identity, issued = seen.situation.identity, seen.situation.issued
+        outcomes = {
+            lead: raised(layout, Situation(identity, issued + lead), epoch, namespace_id)
+            for lead in leads
+            if issued + lead < EPOCHS - 1
+        }
+        changes = [_change(layout, seen, lead, outcome) for lead, outcome in outcomes.items()]
+        *results, latest = (yield from send(*changes, Get(layout.epoch))).results
+        for outcome, result in zip(outcomes.values(), results, strict=True):
+            if not isinstance(result, BadVersion | NoNode | ConnectionLost):
+                unwrap(result)
+                return outcome
+        # Another client opens locks or repairs too, or a response was lost: the next read shows which.
+        missed = latest.stat.version - seen.versions[1] if isinstance(latest, Node) else 0
+        first = max(0, missed - BATCH // 2)
+        leads = range(first, first + BATCH)
+        yield Backoff(tries)
+        tries += 1
+
+
+def _change(layout: Layout, seen: _Seen, lead: int, after: Situation) -> Multi:
+    name_version, epoch_version = seen.versions
+    epoch_version = (epoch_version + lead + 2**31) % 2**32 - 2**31  # it overflows like a Java int
+    return Multi(
+        (
             SetData(layout.namespace, after.identity.to_data(), name_version),
             SetData(layout.epoch, str(after.issued).encode(), epoch_version),
         )
-        try:
-            yield from ask(Multi(changes))
-        except (BadVersion, NoNode):  # somebody opens locks, or repairs too
-            yield Backoff(tries)
-            tries += 1
-        except ConnectionLost:
-            continue  # applied or not: the next look tells
-        else:
-            return after
+    )
 
 
-def list_locks(layout: Layout) -> Steps[Sequence[str]]:
-    """The paths of all locks, as the leader knew them when it was asked."""
+def list_lock_nodes(layout: Layout) -> Steps[Sequence[str]]:
+    """The node names of all locks, as the leader knew them when it was asked. Paths would double the memory."""
     _, listing = yield from read(Sync(layout.locks), Children(layout.locks))
     if isinstance(listing, NoNode):
         raise NamespaceDamaged(layout.locks, "it does not exist")
-    return [f"{layout.locks}/{name}" for name in sorted(unwrap(listing).names)]
+    return sorted(unwrap(listing).names)
 
 
 class Fate(Enum):
@@ -229,7 +253,8 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, look_only: bool
     """
     tries = 0
     while True:
-        found, children = yield from read(Get(lock), Children(lock))
+        # The epoch is read last, or a placeholder that was opened in between would count as a busy lock in epoch 1.
+        children, found = yield from read(Children(lock), Get(lock))
         if isinstance(found, NoNode) or isinstance(children, NoNode):
             return Finding(Fate.ABOVE)
         if load_lock_epoch(lock, unwrap(found).data) > floor:

@@ -9,7 +9,7 @@ Other nodes tell both number and time of one. So a lock is known to be idle sinc
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from .._errors import LockError, NamespaceDamaged
 from ._layout import Layout, counter_path, load_epoch
@@ -31,28 +31,33 @@ from ._operations import (
 )
 
 
-def last_before(time: float, locks: Iterable[LockNodes]) -> int:
-    """The last transaction that is known to be from before ``time``, in seconds since 1970; 0 where none is known."""
-    return max((zxid for zxid, moment in _dates(locks) if moment <= time * 1000), default=0)
+class Dates:
+    """Collects what the locks' nodes reveal about the times of transactions.
 
+    ``last_before`` is the last transaction that is known to be from before ``time``, in seconds since 1970, and
+    ``newest`` the last one whose time is known. Both are 0 if there is none.
+    """
 
-def without_date(free: Sequence[LockNodes], locks: Iterable[LockNodes]) -> Sequence[LockNodes]:
-    """Those of the ``free`` ones of whose last use none of the ``locks`` tells how long ago it was, in its order."""
-    newest = max((zxid for zxid, _ in _dates(locks)), default=0)
-    return sorted((lock for lock in free if lock.last_used > newest), key=lambda lock: lock.last_used)
+    def __init__(self, time: float) -> None:
+        self._milliseconds = time * 1000
+        self.last_before = 0
+        self.newest = 0
 
-
-def _dates(locks: Iterable[LockNodes]) -> Iterable[tuple[int, int]]:
-    for lock in locks:
+    def add(self, lock: LockNodes) -> None:
         for stat in lock.stats:
-            yield stat.czxid, stat.ctime
-            yield stat.mzxid, stat.mtime
+            for zxid, moment in ((stat.czxid, stat.ctime), (stat.mzxid, stat.mtime)):
+                self.newest = max(self.newest, zxid)
+                if moment <= self._milliseconds:
+                    self.last_before = max(self.last_before, zxid)
 
 
-def leave_date(lock: LockNodes) -> Steps[None]:
+def leave_date(path: str) -> Steps[None]:
     """Write into the lock's counter path what is there already: then it tells when that was, and so of all that was
     before. Best done to a lock that is used seldom, which keeps the date. Where it fails, the next run does it."""
-    counter = counter_path(lock.path, max(lock.counters))
+    lock = (yield from read_lock_nodes([path]))[path]
+    if not isinstance(lock, LockNodes) or not lock.counters:
+        return
+    counter = counter_path(path, max(lock.counters))
     (node,) = yield from read(Get(counter))
     if isinstance(node, Node):
         yield from send(Multi((SetData(counter, node.data, node.stat.version),)))
@@ -61,24 +66,29 @@ def leave_date(lock: LockNodes) -> Steps[None]:
 def remove_idle(layout: Layout, paths: Sequence[str], last: int) -> Steps[Mapping[str, LockError | None]]:
     """Delete those locks, of up to a hundred, that are empty and were not used after the transaction ``last``.
 
-    Tells of each that is gone ``None``, and of others why ZooKeeper refuses it. Raises `SessionLost`,
+    Tells of each that is gone ``None``, and of others why it cannot be deleted. Raises `SessionLost`,
     `NamespaceDamaged`.
     """
     told: dict[str, LockError | None] = {}
     left = paths
     while left:
+        found = yield from read_lock_nodes(left)
+        # Read after the locks, so that one that was just reopened is not mistaken for damage.
         (epoch,) = yield from read(Get(layout.epoch))
         if isinstance(epoch, NoNode):
             raise NamespaceDamaged(layout.epoch, "it is missing")
         issued = load_epoch(layout.epoch, unwrap(epoch).data)
-        found = yield from read_lock_nodes(left)
-        told |= {path: None for path, lock in found.items() if isinstance(lock, NoNode)}
-        # One that is above /epoch is damage, and would be opened again below its old tokens.
-        idle = [
-            lock
-            for lock in found.values()
-            if isinstance(lock, LockNodes) and lock.is_empty and lock.last_used <= last and max(lock.counters) <= issued
-        ]
+        idle = []
+        for path, lock in found.items():
+            if isinstance(lock, NoNode):
+                told[path] = None
+            elif isinstance(lock, LockError):
+                told[path] = lock
+            elif isinstance(lock, LockNodes) and lock.is_empty and lock.last_used <= last:
+                if max(lock.counters) <= issued:
+                    idle.append(lock)
+                else:  # it would be opened again below its old tokens
+                    told[path] = NamespaceDamaged(layout.epoch, f"it is lower than the epoch of {path}")
         if not idle:
             break
         replies = yield from send(*(_deletion(lock) for lock in idle))

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import shlex
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import asdict
+from itertools import islice
 from typing import Annotated, Any, Final
 
 import typer
-from rich.console import Console
 from rich.live import Live
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 from rich.text import Text
 
 from zkfence_receivers.words import Token
@@ -33,6 +32,7 @@ from .._config import Config
 from .._contender import Contender
 from ._options import DryRun, Json, Yes, check_expected, read_duration, read_token
 from ._output import Output, confirm
+from ._progress import progress
 from ._table import Column, screen_size, table
 from ._zookeeper import with_config, zookeeper
 
@@ -100,7 +100,8 @@ def list_locks(
         if watch:
             _watch(lambda: overview(client, pattern=pattern))
             return
-        found = overview(client, pattern=pattern)
+        with progress("reading locks") as told:
+            found = overview(client, pattern=pattern, on_progress=told)
     Output(as_json).put(asdict(found) | {"in_use": [_lock_as_json(each) for each in found.in_use]})
     if not as_json:
         typer.echo(_overview(found))
@@ -191,45 +192,37 @@ def tidy_(
     This is safe while workers are running: a deleted lock is recreated on its next use, with higher tokens. Like a new
     lock, that consumes one of the namespace's 4 billion epochs, so avoid deleting locks that are used every day.
 
-    Exit status: 0 on success; 1 on failure; 2 for invalid arguments; 3 if some locks could not be deleted.
+    Exit status: 0 on success; 1 on failure; 2 for invalid arguments; 3 if some locks could not be read or deleted.
     """
     output = Output(as_json)
     with zookeeper(config) as client:
-        with _progress("reading") as told:
+        with progress("reading locks") as told:
             found = find_idle(client, idle, pattern=pattern, on_progress=told)
         output.tell(f"names    {found.names:,} in {config.namespace}")
         output.tell(f"idle     {len(found.lock_names):,}{_some(found.lock_names)}")
         if found.undated:
             output.tell(f"unknown  {len(found.undated):,} with an unknown idle time, left for a later run")
+        if found.unreadable:
+            output.tell(f"denied   {len(found.unreadable):,}{_some(found.unreadable)}")
+            output.tell("         These are not readable with these credentials. Pass the workers' with --zk-auth.")
         done = Tidied(0, {})
         if not dry_run:
             if found.lock_names:
                 confirm(yes)
-            with _progress("removing") as told:
+            with progress("removing locks") as told:
                 done = tidy(client, found, on_progress=told)
     refused = {name: str(error) for name, error in done.refused.items()}
     output.put(
         {"names": found.names, "idle": found.lock_names, "undated": len(found.undated), "removed": done.removed,
-         "refused": refused, "dry_run": dry_run}
+         "refused": refused, "unreadable": found.unreadable, "dry_run": dry_run}
     )  # fmt: skip
-    if dry_run:
-        output.tell("Dry run. No changes were made.")
-        return
-    output.tell(f"Done, names removed: {done.removed:,}")
-    for name, why in refused.items():
+    output.tell("Dry run. No changes were made." if dry_run else f"Done, names removed: {done.removed:,}")
+    for name, why in islice(refused.items(), _SHOWN):
         output.tell(f"  {name!r} was not removed: {why}")
-    if refused:
+    if len(refused) > _SHOWN:
+        output.tell(f"  … and {len(refused) - _SHOWN:,} more (--json lists all)")
+    if refused or found.unreadable:
         raise typer.Exit(_REFUSED_IN_PART)
-
-
-@contextmanager
-def _progress(what: str) -> Iterator[Callable[[int, int], None]]:
-    """A bar on a terminal, and nothing elsewhere."""
-    console = Console(stderr=True)
-    columns = (TextColumn(f"{what} locks"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
-    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
-        task = bar.add_task(what, total=None)
-        yield lambda done, total: bar.update(task, completed=done, total=total)
 
 
 def _some(names: Sequence[str]) -> str:

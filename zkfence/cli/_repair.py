@@ -13,6 +13,7 @@ from .._config import Config
 from .._repair import Remaining, Repair, plan, repair
 from ._options import DryRun, Json, Yes, read_duration, read_token
 from ._output import Output, confirm, refuse
+from ._progress import progress
 from ._zookeeper import with_config, zookeeper
 
 _SHOWN: Final = 10  # locks that are named one by one
@@ -94,14 +95,17 @@ class _Command:
 
     def run(self, *, wait: float, dry_run: bool, yes: bool, force: bool) -> None:
         with zookeeper(self._config) as client:
-            planned = plan(client, self._above, **self._wishes)
+            with progress("reading locks") as told:
+                planned = plan(client, self._above, on_progress=told, **self._wishes)
             self._explain(planned)
             if dry_run:
                 self._end(planned, dry_run=True)
             if planned.objections and not force:
                 refuse("This looks like a mistake. No changes were made. Pass --force to proceed anyway.")
             confirm(yes)
-            done = repair(client, self._above, wait=wait, force=force, on_waiting=self._tell_waiting, **self._wishes)
+            with progress("raising locks") as told:
+                options = {"wait": wait, "force": force, **self._wishes}
+                done = repair(client, self._above, on_waiting=self._tell_waiting, on_progress=told, **options)
         self._end(done, dry_run=False)
 
     def _explain(self, planned: Repair) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
@@ -11,7 +12,7 @@ from kazoo.security import ACL
 
 from ..._acl_text import format_acl
 from ..._core._layout import Layout
-from ..._core._operations import BATCH, Children, GetAcl, NoNode, SessionLost, Steps, read, unwrap
+from ..._core._operations import BATCH, Children, Exists, GetAcl, NoNode, SessionLost, Steps, read, read_many, unwrap
 from ..._errors import AccessDenied
 from ..._session._acl import open_permissions
 from ..._session._driver import DeadlinePassed, Driver
@@ -20,11 +21,12 @@ from ..._session._session import Session
 from ._finding import Finding, Status
 
 _EXAMPLES: Final = 3
+_MAX_NODES: Final = 500  # so that a readiness probe stays cheap in a namespace of any size
 
 
-def judge_access(session: Session, layout: Layout, seconds: float) -> Finding:
+def judge_access(session: Session, layout: Layout, seconds: float, *, all_acls: bool) -> Finding:
     """Inspect as much of the namespace as is possible within ``seconds``."""
-    scan = _Scan(layout)
+    scan = _Scan(layout, math.inf if all_acls else _MAX_NODES)
     with suppress(DeadlinePassed, SessionLost), Driver(session, session.now() + seconds) as driver:
         driver.run(scan.run())
     return scan.finding()
@@ -33,8 +35,10 @@ def judge_access(session: Session, layout: Layout, seconds: float) -> Finding:
 class _Scan:
     """A breadth-first walk whose partial result is usable."""
 
-    def __init__(self, layout: Layout) -> None:
+    def __init__(self, layout: Layout, budget: float) -> None:
         self._layout = layout
+        self._budget = budget
+        self._unlisted: list[str] = []
         self._expected: Sequence[ACL] = ()
         self._world_permissions: list[str] = []
         self._too_open: list[str] = []
@@ -47,20 +51,33 @@ class _Scan:
             return
         self._expected = inheritable(unwrap(namespace), unwrap(epoch))
         self._world_permissions = open_permissions(self._expected)
-        pending = deque([self._layout.namespace])
+        # Other children of the namespace node are not ours: a nested namespace, for example.
+        pending = deque([self._layout.epoch, self._layout.locks])
+        self._compare(self._layout.namespace, namespace)
         while pending and not self._world_permissions:
             paths = [pending.popleft() for _ in range(min(len(pending), BATCH // 2))]
-            results = yield from read(*map(GetAcl, paths), *map(Children, paths))
-            for path, acl, listing in zip(paths, results, results[len(paths) :], strict=False):
+            results = yield from read(*map(GetAcl, paths), *map(Exists, paths))
+            parents = []
+            for path, acl, stat in zip(paths, results, results[len(paths) :], strict=False):
                 if not isinstance(acl, NoNode | AccessDenied):
                     self._compare(path, unwrap(acl))
-                if isinstance(listing, AccessDenied):
-                    self._denied.append(path)
-                elif not isinstance(listing, NoNode):
-                    # Other children of the namespace node are not ours: a nested namespace, for example.
-                    children = [f"{path}/{name}" for name in sorted(unwrap(listing).names)]
-                    pending += [self._layout.epoch, self._layout.locks] if path == self._layout.namespace else children
+                if not self._is_readable(path, stat):
+                    continue
+                if stat.numChildren > self._budget:  # ZooKeeper cannot list only some of them
+                    self._unlisted.append(path)
+                else:
+                    self._budget -= stat.numChildren
+                    parents.append(path)
+            listings = yield from read_many([Children(path) for path in parents])
+            for path, listing in zip(parents, listings, strict=True):
+                if self._is_readable(path, listing):
+                    pending += [f"{path}/{name}" for name in sorted(listing.names)]
         self._is_complete = True
+
+    def _is_readable(self, path: str, result: object) -> bool:
+        if isinstance(result, AccessDenied):
+            self._denied.append(path)
+        return not isinstance(result, NoNode | AccessDenied) and unwrap(result) is not None
 
     def _compare(self, path: str, acl: Sequence[ACL]) -> None:
         if excess := [entry for entry in acl if entry.perms & ~permissions_of(entry.id, self._expected)]:
@@ -76,7 +93,7 @@ class _Scan:
                 f"Run `setAcl -R {namespace} ACL` in zkCli.sh; create namespaces with acl=: `zkfence docs security`",
             )
         if self._too_open:
-            count = f"{'' if self._is_complete else 'at least '}{len(self._too_open)}"
+            count = f"{'' if self._is_complete and not self._unlisted else 'at least '}{len(self._too_open)}"
             return Finding(
                 "access",
                 Status.WARNING,
@@ -87,6 +104,9 @@ class _Scan:
         if self._denied:
             found = f"not all ACLs were checked: this client has no READ permission on {self._denied[0]}"
             return Finding("access", Status.UNKNOWN, found, "Pass credentials that have it with --zk-auth")
+        if self._unlisted:
+            found = f"not all ACLs were checked: {namespace} has more than {_MAX_NODES} nodes"
+            return Finding("access", Status.UNKNOWN, found, "Pass --all-acls to read them all, but not in a probe")
         if not self._is_complete:
             return Finding("access", Status.UNKNOWN, "not all ACLs were checked in time", "Increase --timeout")
         return Finding("access", Status.OK, f"this client may create locks, and no node is more open than {namespace}")

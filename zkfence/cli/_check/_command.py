@@ -40,10 +40,15 @@ Address = Annotated[
 Timeout = Annotated[
     float, typer.Option("--timeout", parser=read_duration, metavar="DURATION", help="Time limit for the whole check.")
 ]
+AllAcls = Annotated[
+    bool, typer.Option("--all-acls", help="Check the ACL of every node, even in a large namespace. Not for probes.")
+]
 
 
 @with_config
-def check(config: Config, address: Address = None, timeout: Timeout = 10.0, as_json: Json = False) -> None:
+def check(
+    config: Config, address: Address = None, timeout: Timeout = 10.0, all_acls: AllAcls = False, as_json: Json = False
+) -> None:
     """Run a health check on ZooKeeper and, optionally, a store.
 
     Checks that workers on this host can acquire locks with the given settings, and that the store is usable and
@@ -62,7 +67,7 @@ def check(config: Config, address: Address = None, timeout: Timeout = 10.0, as_j
     checking = None if address is None else _begin_check(address)
     found = []
     for finding in chain(
-        _of_zookeeper(config, deadline),
+        _of_zookeeper(config, deadline, all_acls=all_acls),
         () if checking is None else _of_store(checking, deadline),
     ):
         found.append(finding)
@@ -75,7 +80,7 @@ def check(config: Config, address: Address = None, timeout: Timeout = 10.0, as_j
         raise typer.Exit(REFUSED)
 
 
-def _of_zookeeper(config: Config, deadline: float) -> Iterator[Finding]:
+def _of_zookeeper(config: Config, deadline: float, *, all_acls: bool) -> Iterator[Finding]:
     addresses, chroot = collect_hosts(config.hosts)
     chroot = "".join(f"/{part}" for part in (chroot or "").split("/") if part)
     servers = look_at_servers(addresses, _left(deadline) / 2, config)
@@ -83,7 +88,8 @@ def _of_zookeeper(config: Config, deadline: float) -> Iterator[Finding]:
     quorum = judge_quorum(servers)
     yield quorum
     if quorum.status is not Status.WRONG:
-        yield from look_as_worker(servers, Layout(chroot + config.namespace), chroot, _left(deadline), config)
+        layout = Layout(chroot + config.namespace)
+        yield from look_as_worker(servers, layout, chroot, _left(deadline), config, all_acls=all_acls)
 
 
 def _begin_check(address: str) -> Future[Findings]:

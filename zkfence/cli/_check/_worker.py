@@ -32,11 +32,12 @@ from ._servers import Server
 _APART: Final = 1.0  # seconds between two clocks that people notice
 _NO_ACCESS: Final = [ACL(0, Id("world", "anyone"))]
 _OUTAGES: Final = 3  # a session timeout of this many times an outage keeps its locks
+_MANY_NAMES: Final = 100_000  # a tenth of a server's default heap, at 1 kB each
 _NO_VERSION: Final = 2**31 - 1  # of a node: no change has it
 
 
 def look_as_worker(
-    servers: Sequence[Server], layout: Layout, chroot: str, seconds: float, config: Config
+    servers: Sequence[Server], layout: Layout, chroot: str, seconds: float, config: Config, *, all_acls: bool
 ) -> Iterator[Finding]:
     """Connected to those ``servers`` that serve. The paths of ``layout`` begin with the ``chroot``, which may be
     missing."""
@@ -57,6 +58,7 @@ def look_as_worker(
             with Driver(session, session.now() + left(), acl) as driver:
                 situation = driver.run(with_acl(acl, survey(layout)))
                 parent = driver.run(with_acl(acl, _try_to_lock(layout, chroot, is_there=situation is not None)))
+                (locks,) = driver.run(read(Exists(layout.locks)))
             if situation is None:
                 yield Finding("namespace", Status.OK, f"{layout.namespace} will be created by the first lock")
             else:
@@ -64,7 +66,9 @@ def look_as_worker(
                 advice = "More than half of the epochs are used: reuse lock names (`zkfence docs locks`)"
                 many = situation.issued >= EPOCHS // 2
                 yield Finding("namespace", Status.WARNING if many else Status.OK, found, advice if many else "")
-                yield judge_access(session, layout, left() / 2)
+                if not isinstance(locks, Exception):
+                    yield _judge_names(locks.numChildren)
+                yield judge_access(session, layout, left() / 2, all_acls=all_acls)
             yield _compare_clocks(client, parent, left)
             yield _judge_versions(client)
     except AccessDenied as error:
@@ -73,6 +77,18 @@ def look_as_worker(
         yield Finding("namespace", Status.WRONG, str(error))
     except (DeadlinePassed, KazooTimeoutError, KazooException) as error:
         yield Finding("namespace", Status.WRONG, f"a ZooKeeper request failed: {type(error).__name__}")
+
+
+def _judge_names(count: int) -> Finding:
+    if count < _MANY_NAMES:
+        return Finding("names", Status.OK, f"lock names: {count:,}")
+    return Finding(
+        "names",
+        Status.WARNING,
+        f"{count:,} lock names use about {count // 1000:,} MB of heap on every server",
+        "Pass temporary=True for one lock per entity, and remove idle locks with `zkfence locks tidy` "
+        "(`zkfence docs per-entity`)",
+    )
 
 
 def _judge_timeout(client: Client, wish: float, servers: Sequence[Server]) -> Finding:
