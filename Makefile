@@ -2,7 +2,7 @@
 
 .DEFAULT_GOAL := help
 .SUFFIXES:
-.PHONY: help setup test-setup demo test test-current test-fallback test-lowest lint long simulate exhaust mutants campaign soak bounds kill-stores power-loss bench-locks bench-receivers bench-large-data bench-scale docs wheel wheel-check constraints clean distclean
+.PHONY: help setup test-setup demo test test-current test-fallback test-lowest lint long simulate exhaust mutants campaign soak bounds kill-stores power-loss bench-locks bench-receivers bench-large-data bench-scale bench-orders docs wheel wheel-check constraints clean distclean
 
 BIN := .venv/bin
 # Most tests wait for servers most of the time. A file stays in one process, which has servers of its own.
@@ -119,6 +119,9 @@ bench-large-data: test-setup ## Compare streams with plain copies, and time data
 
 bench-scale: test-setup ## Measure how time and memory scale with contenders, lock names and data size (2 minutes)
 	@$(BIN)/python -m benchmarks.scale $(ARGS)
+
+bench-orders: test-setup ## Run 200,000 orders with a temporary lock each, and fail if storage or memory grows (20 minutes)
+	@$(BIN)/python -m benchmarks.orders $(ARGS)
 
 docs: setup ## Build the documentation site in build/site; fails on broken references
 	@$(BIN)/sphinx-build --quiet --fail-on-warning --keep-going --fresh-env -c docs -d build/doctrees . build/site

@@ -17,6 +17,7 @@ class Contender:
 
 ZKFENCE: Final = Contender("zkfence", "zkfence")
 STOCK: Final = Contender("zkfence-stock", "zkfence on KazooClient")
+TEMPORARY: Final = Contender("zkfence-temporary", "zkfence, temporary")  # only in `benchmarks.orders`
 KAZOO: Final = Contender("kazoo", "kazoo")
 CURATOR: Final = Contender("curator", "Curator", skips=REDIS)
 RAW: Final = Contender("raw", "floor", skips=IDLE)

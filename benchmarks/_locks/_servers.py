@@ -11,6 +11,7 @@ from zkfence.testing import LocalEnsemble, LocalNode
 
 # A server of the tests is made to start quickly, and would never get warm: the last of two options counts.
 _JVM_OPTIONS: Final = ("-XX:TieredStopAtLevel=4",)
+_UNLIMITED_REMOVAL: Final = "-Dznode.container.maxPerMinute=1000000"  # the default allows 83 temporary locks a second
 _HEAP: Final = "512m"
 _TICK: Final = 2.0  # seconds; ZooKeeper's own default
 _SNAPSHOT_EVERY: Final = 10_000_000  # transactions: none during a run, where it would hit one contender of many
@@ -45,7 +46,7 @@ class Servers:
             tick_time=_TICK,
             min_session_timeout=2 * _TICK,
             config={"snapCount": _SNAPSHOT_EVERY},
-            jvm_options=_JVM_OPTIONS,
+            jvm_options=(*_JVM_OPTIONS, _UNLIMITED_REMOVAL),
         )
         self._node: LocalNode | None = None
 
@@ -70,6 +71,10 @@ class Servers:
     @property
     def version(self) -> str:
         return self._says("srvr", "Zookeeper version:").split("-")[0]
+
+    @property
+    def node_count(self) -> int:
+        return int(self._says("srvr", "Node count:"))
 
     @property
     def _serving(self) -> LocalNode:

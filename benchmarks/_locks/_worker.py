@@ -29,7 +29,7 @@ from kazoo.recipe.lock import Lock
 import zkfence
 from zkfence_receivers import RedisReceiver
 
-from ._contender import KAZOO, RAW, ZKFENCE
+from ._contender import KAZOO, RAW, TEMPORARY, ZKFENCE
 from ._raw import RawLock
 from ._row import POOL
 from ._wire import Connection
@@ -55,7 +55,7 @@ class Worker:
 
     @functools.cached_property
     def _client(self) -> KazooClient:
-        if self._contender == ZKFENCE.name:
+        if self._contender in (ZKFENCE.name, TEMPORARY.name):
             return zkfence.connect(self._hosts, session_timeout=self._timeout)
         client = KazooClient(self._hosts, timeout=self._timeout)
         client.start()
@@ -77,7 +77,8 @@ class Worker:
             client = self._client
             yield lambda name: Lock(client, f"/bench-kazoo/{name}")
         else:
-            yield functools.partial(zkfence.FencedLock, self._client, namespace=f"/bench-{self._contender}")
+            namespace, temporary = f"/bench-{self._contender}", self._contender == TEMPORARY.name
+            yield functools.partial(zkfence.FencedLock, self._client, namespace=namespace, temporary=temporary)
 
     def run(self, names: str, use: str, seconds: float, cycles: int) -> dict[str, object]:
         name, waits = _NAMES[names], list[float]()
