@@ -23,7 +23,7 @@ from ._programs import _bank, _ledgers, workers_of
 from ._programs._journal import Journal
 from ._stale_write import Breakpoint
 from ._worker_options import WorkerOptions
-from ._workers import Workers, link_library
+from ._workers import Workers, link_library, previous_workers
 
 SESSION: Final = 2.0  # seconds
 RACKS: Final = 3
@@ -142,10 +142,12 @@ def open_environment(
             _bank.create(worker_options, store, triggers=triggers)
         packages = link_library(library, workspace.path / "library")
         mixed = dict.fromkeys(names[: workers // 2], link_library(mix, workspace.path / "mixed")) if mix else {}
+        previous = previous_workers(programs, workspace.path / "previous")
+        program_workers = [*(name for program in programs for name in workers_of(program)), *previous]
 
         def group(members: Sequence[str], module: str) -> Workers:
             option_files = {name: files[number % RACKS] for number, name in enumerate(members)}
-            return Workers(workspace, option_files, module, dict.fromkeys(members, packages) | mixed)
+            return Workers(workspace, option_files, module, dict.fromkeys(members, packages) | mixed | previous)
 
         yield Environment(
             worker_options,
@@ -153,7 +155,7 @@ def open_environment(
             racks,
             group(names, "campaign.worker"),
             programs,
-            group([name for program in programs for name in workers_of(program)], "campaign._programs"),
+            group(program_workers, "campaign._programs"),
             Breakpoint(shared),
             redis,
             postgres,

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from kazoo.client import KazooClient
+from kazoo.exceptions import NoNodeError
 
 import zkfence
 from zkfence.verify import Recorder
@@ -18,6 +19,7 @@ from ._environment import Environment
 from ._programs import _bank, _ledgers, program_of
 from ._programs._journal import Journal
 from ._programs._oracle import audit_books
+from ._programs._tally import Tally
 from ._worker_options import Place
 
 _PATIENCE: Final = 60.0  # seconds, for a loaded machine
@@ -30,12 +32,14 @@ def final_checks(env: Environment, recorder: Recorder) -> Iterator[str]:
     env.program_workers.restart_crashed()
     yield from _unserved(env)
     yield from _stuck_programs(env)
+    wait_until(lambda: not Tally.load(env.folder).missing, _PATIENCE, every=0.5)  # a short run may need longer
     env.worker_options.stop_file.touch()
     names = [*env.workers.processes, *env.program_workers.processes]
     wait_until(lambda: all(env.worker_options.stopped_file(name).exists() for name in names), _PATIENCE)
     for name in names:
         if not env.worker_options.stopped_file(name).exists():
             yield f"{name} did not finish its current job within {_PATIENCE:g} s"
+    yield from Tally.load(env.folder).violations
     yield from _orphans(env)
     yield from _read_everything(env, recorder)
     for program in env.programs:
@@ -92,7 +96,11 @@ def _orphans(env: Environment) -> Iterator[str]:
 
 def _ephemerals(zk: KazooClient, path: str) -> Iterator[str]:
     """Locks, epochs and contenders: three steps down."""
-    for name in zk.get_children(path):
+    try:
+        names = zk.get_children(path)
+    except NoNodeError:  # a temporary lock was removed
+        return
+    for name in names:
         child = f"{path}/{name}"
         stat = zk.exists(child)
         if stat is not None and stat.ephemeralOwner:

@@ -13,6 +13,7 @@ from zkfence.verify import HistoryError, Outcome
 
 from ._metrics import STALE, Metrics
 from ._programs._oracle import Audit
+from ._programs._tally import Tally
 
 FILE: Final = "results.json"
 
@@ -53,6 +54,7 @@ class Results:
     notes: Notes
     metrics: Metrics
     programs: Mapping[str, Audit] = field(default_factory=dict)
+    tally: Tally = field(default_factory=Tally)
 
     @property
     def wrong(self) -> int:
@@ -66,7 +68,7 @@ class Results:
     @property
     def void(self) -> bool:
         """Whether it proves nothing, one way or the other."""
-        return self.metrics.void or bool(self._untested) or not self.notes.finished
+        return self.metrics.void or bool(self._untested or self.tally.missing) or not self.notes.finished
 
     @property
     def totals(self) -> Sequence[Total]:
@@ -80,6 +82,7 @@ class Results:
             Total("failed", "requests that failed for other reasons", metrics.failed),
             Total("unknown", "requests with an unknown outcome", metrics.unknown),
             Total("lost_by_control", "acknowledged lines lost by the unfenced control", len(metrics.lost)),
+            *(Total(name, name, count) for name, count in self.tally.counts.items()),
         )
 
     @property
@@ -92,6 +95,8 @@ class Results:
             return "Void: the unfenced control lost no data either, so this run is inconclusive"
         if self._untested:
             return f"Void: no holder was overtaken in {', '.join(self._untested)}"
+        if self.tally.missing:
+            return f"Void: these counts are zero: {', '.join(self.tally.missing)}"
         return "All guarantees held"
 
     @property

@@ -5,10 +5,13 @@ from __future__ import annotations
 import os
 import random
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+import pytest
+
+from tests.compat.tools.baselines import sources_of
 from zkfence_receivers.testing._process import ServerProcess, Workspace
 
 ROOT: Final = Path(__file__).parents[1]
@@ -24,6 +27,19 @@ def link_library(checkout: Path, directory: Path) -> Path:
     for package in packages_of(checkout):
         (directory / package.name).symlink_to(package)
     return directory
+
+
+def previous_workers(programs: Sequence[str], directory: Path) -> dict[str, Path]:
+    """The library of each additional worker that runs the last release without temporary locks and floors."""
+    if "orders" not in programs:
+        return {}
+    directory.mkdir()
+    try:
+        sources = sources_of("0.2.0", directory / "sources")
+    except (pytest.skip.Exception, FileNotFoundError) as error:
+        sys.stderr.write(f"skipped: the worker of the previous release ({error})\n")
+        return {}
+    return {"orders-previous": link_library(sources, directory / "library")}
 
 
 def run_module(process: ServerProcess, module: str, *arguments: str, library: Path = ROOT) -> None:

@@ -20,6 +20,7 @@ from ._html import save_page
 from ._metrics import Metrics
 from ._options import FOLDER
 from ._programs._oracle import audit
+from ._programs._tally import Tally
 from ._restore import LOST
 from ._results import Notes, Results
 from ._tables import print_tables
@@ -48,7 +49,7 @@ def report(folder: Path, screen: Console) -> int:
     for lost in folder.glob(LOST):  # each has the log of a time of its own
         of_that_time = check(history, Nodes.read(*sorted(lost.iterdir()))).violations
         checked.violations.extend(each for each in of_that_time if each not in checked.violations)
-    results = Results(notes, Metrics.of(history.operations, checked), audit(folder))
+    results = Results(notes, Metrics.of(history.operations, checked), audit(folder), Tally.load(folder))
     show_violations(checked, results.metrics.violations, screen)
     print_tables(results, screen)
     results.save(folder)

@@ -120,7 +120,8 @@ def restored_ensemble(env: Environment, choose: random.Random) -> Iterator[None]
         follower.restart()
         _wait_until_serving(follower)
         env.wait(choose.uniform(0.5, 3.0) * SESSION)
-        above = Token.of(_restore.last_epoch(env.ensemble) + 1, 0)
+        # Temporary locks keep using epochs until the servers are down.
+        above = Token.of(_restore.last_epoch(env.ensemble) + 10_000, 0)
         for node in env.ensemble.nodes:
             node.kill()
         _restore.raise_copy(copy, above)

@@ -17,6 +17,8 @@ PROGRAMS: Final[Mapping[str, str | None]] = {
     "mariadb": "mariadb",
     "pool": "redis",
     "fcall": "redis",
+    "orders": "postgres",
+    "carts": "redis",
     "stream": "files",
     "dataset": "files",
     "run": None,

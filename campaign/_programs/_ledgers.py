@@ -67,7 +67,8 @@ def _read(options: WorkerOptions, program: str) -> Iterator[Entry]:
                 yield Entry(account, job, token)
     elif PROGRAMS[program] == "postgres":
         with psycopg.connect(options.stores["postgres"]) as connection:
-            query = "SELECT program, job, token, total FROM entries WHERE program = %s ORDER BY id"
+            # A program with several resources stores PROGRAM/RESOURCE.
+            query = "SELECT program, job, token, total FROM entries WHERE split_part(program, '/', 1) = %s ORDER BY id"
             yield from map(Entry._make, connection.execute(query, [program]))
     elif PROGRAMS[program] == "redis":
         with redis.Redis.from_url(options.stores["redis"], decode_responses=True) as client:

@@ -1,0 +1,109 @@
+"""One temporary lock per entity, with continuous retirement, and replays of old grants after the clean-up."""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, Generic, TypeVar, cast
+
+from kazoo.exceptions import KazooException
+
+import zkfence
+from zkfence import _admin
+from zkfence_receivers import Handle, MarkCorrupt, Receiver, Refused, Stamp, ZkfenceError
+
+from . import _tally
+from ._context import Context
+
+_LOCKS: Final = "/zkfence/locks"
+_NAMES: Final = 30  # so that removed locks are also reopened
+_JOURNAL_BYTES: Final = 600  # per entity: about five jobs
+_CAN_RETIRE: Final = hasattr(zkfence, "retire_marks")
+_LOCK_OPTIONS: Final[dict[str, Any]] = {"temporary": True} if _CAN_RETIRE else {}
+_REPLAYS: Final = "rejected replays" if _CAN_RETIRE else "rejected replays of the previous release"
+
+H = TypeVar("H", bound=Handle)
+
+
+def _is_rejection(error: ZkfenceError) -> bool:
+    """The previous release reports a retired mark as corrupt, and the floor's trigger as a failure of the store."""
+    return isinstance(error, Refused | MarkCorrupt) or "below the floor" in str(error)
+
+
+class Entities(Generic[H]):
+    """``append(handle, job, token)`` adds an entry to the ledger of the handle's resource."""
+
+    def __init__(
+        self, context: Context, client: zkfence.Client, store: Receiver, append: Callable[[H, str, int], None]
+    ) -> None:
+        self._context, self._client, self._append = context, client, append
+        self._store = store
+        self._prefix = f"{context.program}-"
+        self._saved: deque[tuple[str, Stamp]] = deque()
+        self._seen: set[str] = set()
+        for name in ("removed locks", "retired marks", _REPLAYS):
+            self._report(name, 0)
+
+    def job(self) -> None:
+        with suppress(ZkfenceError, KazooException):
+            locks = {name for name in self._client.get_children(_LOCKS) if name.startswith(self._prefix)}
+            self._replay(locks)
+            if self._context.worker.endswith("-0"):
+                self._count_and_tidy(locks)
+            if _CAN_RETIRE:
+                retired = zkfence.retire_marks(self._client, self._store, self._prefix, all_upgraded=True).retired
+                self._report("retired marks", retired)
+        self._write()
+
+    def _write(self) -> None:
+        # The journal is the clock: all workers contend for one entity, and stay with it while its holder is paused.
+        journal = self._context.journal
+        entity = f"{self._prefix}{journal.path.stat().st_size // _JOURNAL_BYTES % _NAMES}"
+        with zkfence.FencedLock(self._client, entity, **_LOCK_OPTIONS).acquire(timeout=1.0) as grant:
+            job, token = self._context.new_job(), int(grant.token)
+            try:
+                with journal.attempt(job, token):
+                    handle = cast(H, self._store.claim(entity, grant))
+                    self._saved.append((entity, grant.delegate()))
+                    self._context.slow_work(token)
+                    self._append(handle, job, token)
+            except ZkfenceError as error:
+                if _is_rejection(error):
+                    grant.check()
+                    self._report("valid grant rejected", f"{job}: {error}")
+                raise
+            self._saved.append((entity, grant.stamp(entity)))
+
+    def _count_and_tidy(self, locks: set[str]) -> None:
+        """Count the locks that ZooKeeper has removed. Those that the previous release opened stay until a tidy."""
+        self._report("removed locks", len(self._seen - locks))
+        self._seen = locks
+        if random.random() < 0.1:  # noqa: S311
+            idle = _admin.find_idle(self._client, 0, pattern=f"{self._prefix}*")
+            self._seen -= set(idle.lock_names)
+            _admin.tidy(self._client, idle)
+
+    def _replay(self, locks: set[str]) -> None:
+        """Send what was saved, once its lock and its mark are gone. After an outage, send it again."""
+        while self._saved:
+            entity, stamp = self._saved[0]
+            if entity in locks or self._store.mark(entity) is not None:
+                return
+            try:
+                if stamp.op is None:
+                    self._store.claim(entity, stamp)
+                else:
+                    self._store.apply_stamped(entity, b"stale", stamp)
+            except ZkfenceError as error:
+                if not _is_rejection(error):
+                    raise
+                self._report(_REPLAYS, 1)
+            else:
+                self._report("accepted replay", f"{self._context.worker}: {stamp.to_json()}")
+            self._saved.popleft()
+
+    def _report(self, name: str, value: int | str) -> None:
+        _tally.add(Path(self._context.options.history).parent, f"{self._context.program}: {name}", value)

@@ -1,0 +1,21 @@
+"""A campaign succeeds only if locks were removed, marks were retired and replays were rejected."""
+
+from types import SimpleNamespace
+
+from campaign._programs import _tally
+from campaign._programs._journal import Journal
+from campaign._results import Notes, Results
+
+
+def results(folder):
+    return Results(Notes({}), SimpleNamespace(void=False, violations=[]), tally=_tally.Tally.load(folder))
+
+
+def test_a_count_that_stays_zero_makes_the_run_void(tmp_path):
+    Journal(tmp_path, "orders").create()
+    _tally.add(tmp_path, "retired marks", 0)
+    assert results(tmp_path).void
+    assert "retired marks" in results(tmp_path).verdict
+    _tally.add(tmp_path, "retired marks", 3)
+    _tally.add(tmp_path, "retired marks", 0)  # a worker has restarted
+    assert not results(tmp_path).void
