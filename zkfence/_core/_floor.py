@@ -116,4 +116,4 @@ def _cancel_opening(lock: str, children: Sequence[str]) -> Steps[Sequence[str]]:
 
 
 def _children(listing: object) -> Sequence[str]:
-    return () if isinstance(listing, NoNode) else unwrap(listing).names  # type: ignore[no-any-return]
+    return () if isinstance(listing, NoNode) else unwrap(listing).names
