@@ -12,13 +12,13 @@ from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 from weakref import WeakSet
 
 import pymysql
-from pymysql.constants import SERVER_STATUS
 from pymysql.cursors import Cursor
 
 from .._connection_limit import ConnectionLimit
 from .._delivery import Lost, Unreachable
 from .._fork import tell_of_forks
 from ..words import ReceiverError, StoreFailed, UnsafeStore
+from ._commit_watch import CommitWatch
 from ._errors import driver_error, is_lost, is_of_driver, may_be_done_again
 from ._settings import VARIABLES, Settings, set_session, text_of
 from ._tables import TABLE
@@ -50,6 +50,7 @@ class Session:
         self.for_users = for_users
         self._connection: Connection | None = None
         self.named_locks: list[str] | None = None
+        self.watch = CommitWatch()
 
     @property
     def connection(self) -> Connection:
@@ -145,12 +146,6 @@ class Session:
     def is_elsewhere(self) -> bool:
         """Whether the receiver's own connections go to another server, which would not show this session's commits."""
         return False
-
-    @property
-    def under_way(self) -> bool:
-        """Whether there was a transaction by the last answer of the server; mysqlclient does not tell."""
-        status = getattr(self.connection, "server_status", SERVER_STATUS.SERVER_STATUS_IN_TRANS)
-        return bool(status & SERVER_STATUS.SERVER_STATUS_IN_TRANS)
 
     def commit(self) -> None:
         """Raises `Lost` where it is not certain what has become of the transaction, whatever the server has said."""

@@ -42,7 +42,7 @@ class Transactions:
             marks = self._requests.repeat(block.resource, opening.run)
             opened = OpenBlock(resources, session.connection)
             try:
-                with opened, warning_of_orm_writes(block.resource):
+                with opened, warning_of_orm_writes(block.resource), session.watch.watching(session.connection):
                     yield session.connection
             except Exception as error:
                 if not opened.inherited:
@@ -106,6 +106,8 @@ class Transactions:
             try:
                 self._decide(session, block, Lost(cause))
             except (StoreFailed, OutcomeUnknown) as outcome:  # the server has given no reason
+                if isinstance(outcome, OutcomeUnknown) and session.watch.may_have_committed:
+                    raise
                 error.add_note(str(outcome))
         else:
             with contextlib.suppress(Lost, pymysql.Error), noting(error):
@@ -115,16 +117,15 @@ class Transactions:
     def _decide(self, session: Session, block: Block, lost: Lost | None, *, committing: bool = False) -> None:
         """Return where the receiver has committed the transaction, and raise what has become of it otherwise.
 
-        ``committing``: the COMMIT was sent. Before that, the block alone can have ended the transaction, and the last
-        answer of the server tells whether it had.
+        ``committing``: the COMMIT was sent. Before that, the block alone can have ended the transaction, and its
+        statements tell whether it may have.
         """
-        under_way = session.under_way
         session.close()  # it may have a transaction of the block's own by now
         try:
             found, floors = self._requests.repeat(block.resource, lambda: self._requests.settled(block))
         except (Lost, ReceiverError) as error:
             raise block.unknown(f"the connection was lost, and checking the outcome failed: {error}") from error
-        aborted = lost is not None and under_way and not committing
+        aborted = lost is not None and not (committing or session.watch.may_have_committed)
         if session.is_elsewhere and not (aborted or block.shows_in(found)):
             raise block.unknown("the transaction has ended, and the session and the receiver use different servers")
         block.decide(found, floors, lost, by_hand=not committing, aborted=aborted)

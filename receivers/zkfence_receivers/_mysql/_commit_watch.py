@@ -1,0 +1,42 @@
+"""Tells whether a block may have committed by itself, for when its connection is lost and the server cannot say.
+
+The server's status flags are not enough: BEGIN commits, and leaves them unchanged.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Final
+
+_METHODS: Final = ("query", "commit", "begin", "autocommit")  # cursors of both drivers call query()
+# Functions and triggers cannot commit. A semicolon may start a second statement.
+_CANNOT_COMMIT: Final = re.compile(
+    r"[\s(]*(SELECT|INSERT|UPDATE|DELETE|REPLACE|WITH|DO|SHOW|SAVEPOINT|RELEASE|ROLLBACK)\b[^;]*+[;\s]*", re.IGNORECASE
+)
+
+
+class CommitWatch:
+    def __init__(self) -> None:
+        self.may_have_committed = False
+
+    @contextlib.contextmanager
+    def watching(self, connection: Any) -> Iterator[None]:
+        self.may_have_committed = False
+        own = {name: vars(connection)[name] for name in _METHODS if name in vars(connection)}
+        for name in _METHODS:
+            setattr(connection, name, partial(self._call, name, getattr(connection, name)))
+        try:
+            yield
+        finally:
+            for name in _METHODS:
+                vars(connection).pop(name, None)
+            vars(connection).update(own)
+
+    def _call(self, name: str, method: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        sql = arguments[0] if name == "query" and arguments else ""
+        if not _CANNOT_COMMIT.fullmatch(sql if isinstance(sql, str) else str(sql, "latin-1")):
+            self.may_have_committed = True
+        return method(*arguments, **options)
