@@ -17,3 +17,5 @@ class Permissions:
 
 OPEN_ACL_UNSAFE: list[ACL]
 READ_ACL_UNSAFE: list[ACL]
+
+def make_digest_acl(username: str, password: str, *, all: bool = ...) -> ACL: ...

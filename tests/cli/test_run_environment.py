@@ -18,7 +18,7 @@ from ..tools.waiting import PATIENCE, eventually
 from .conftest import ZKFENCE
 from .test_run import running
 
-_ADDED = ("TOKEN", "LOCK", "HOLDER", "SLOT", "RESOURCE", "HEADERS", "SENDER", "RUN_STORE", "RUN_HOLDERS")
+_ADDED = ("TOKEN", "LOCK", "HOLDER", "SLOT", "RESOURCE", "HEADERS", "STAMP", "SENDER", "RUN_STORE", "RUN_HOLDERS")
 
 
 @pytest.mark.parametrize("locale", [{}, {b"LC_CTYPE": b"POSIX"}, {b"LC_CTYPE": b"C.UTF-8"}])

@@ -28,6 +28,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import CodeType
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 from kazoo.client import KazooClient
@@ -191,10 +192,12 @@ def bucket(zkfence_s3: LocalS3, zkfence_namespace: str, monkeypatch: pytest.Monk
 
 @pytest.fixture
 def mysql(zkfence_mariadb: LocalMariaDB) -> str:
-    """With a table of the reader's own."""
+    """A new database for each page, with a table of the reader's own."""
+    database = f"shop_{os.urandom(6).hex()}"
     with zkfence_mariadb.connect() as connection, connection.cursor() as cursor:
-        cursor.execute("CREATE TABLE IF NOT EXISTS stock (item integer PRIMARY KEY, amount integer)")
-    return zkfence_mariadb.url
+        cursor.execute(f"CREATE DATABASE {database}")
+        cursor.execute(f"CREATE TABLE {database}.stock (item integer PRIMARY KEY, amount integer)")
+    return zkfence_mariadb.url_at(zkfence_mariadb.port, database)
 
 
 @pytest.fixture
@@ -205,7 +208,8 @@ def mysql_for_sqlalchemy(mysql: str) -> str:
 @pytest.fixture
 def mysql_options(zkfence_mariadb: LocalMariaDB, mysql: str) -> str:
     port, password = zkfence_mariadb.port, zkfence_mariadb.password
-    return f'host="127.0.0.1", port={port}, user="root", password="{password}", database="test", ssl_disabled=True'
+    login = f'host="127.0.0.1", port={port}, user="root", password="{password}"'
+    return f'{login}, database="{urlsplit(mysql).path[1:]}", ssl_disabled=True'
 
 
 @pytest.fixture

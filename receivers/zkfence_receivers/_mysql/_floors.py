@@ -15,7 +15,7 @@ from pymysql.constants import ER
 from .._delivery import Lost, Unreachable
 from .._protection import REJECTIONS
 from .._receiver import Request
-from ..words import Mark, MarkCorrupt, StoreFailed, Token
+from ..words import Mark, MarkCorrupt, StaleToken, StoreFailed, Token
 from . import _tables
 from ._connections import Session, Sessions
 from ._errors import code_of, may_be_done_again
@@ -35,7 +35,8 @@ CREATE TABLE IF NOT EXISTS zkfence_floors (
 _CHECK: Final = f"""\
 CREATE PROCEDURE IF NOT EXISTS zkfence_check_floor(INOUT mark BLOB) READS SQL DATA SQL SECURITY DEFINER
 BEGIN
-    DECLARE document TEXT CHARACTER SET utf8mb4 DEFAULT CONVERT(mark USING utf8mb4);
+    DECLARE document TEXT CHARACTER SET utf8mb4
+        DEFAULT IF(JSON_VALID(CONVERT(mark USING utf8mb4)), CONVERT(mark USING utf8mb4), NULL);
     DECLARE own_lock BLOB DEFAULT JSON_UNQUOTE(JSON_EXTRACT(document, '$.lock'));
     DECLARE lowest BIGINT;
     DECLARE message VARCHAR(128);
@@ -83,12 +84,22 @@ def floor_above(session: Session, settings: Settings, request: Request) -> Token
     stamp, key = request.stamp, request.resource.encode()
     mark = Mark(stamp.token, None, stamp.lock, stamp.holder).to_json().encode()
     try:
-        session.run_all(settings.render(_tables.PUT_MARK, mark, key), settings.render(_CLEAR, key))
+        with below_floor(request):
+            session.run_all(settings.render(_tables.PUT_MARK, mark, key), settings.render(_CLEAR, key))
+    except StaleToken as error:
+        return error.floor
+    return None
+
+
+@contextlib.contextmanager
+def below_floor(request: Request) -> Iterator[None]:
+    """Translate the trigger's rejection of a new mark into `StaleToken`."""
+    try:
+        yield
     except pymysql.Error as error:
         if code_of(error) != _STALE or not (found := re.search(r"floor (\d+)", error.args[1])):
             raise
-        return Token(int(found[1]))
-    return None
+        raise StaleToken(request.resource, request.stamp, None, floor=Token(int(found[1]))) from None
 
 
 def check_triggers(sessions: Sessions) -> None:

@@ -17,7 +17,7 @@ from ..words._admit import floor_of
 from . import _tables
 from ._connections import ISOLATION, Session, Sessions, beginning
 from ._errors import LOCK_WAIT_TIMEOUT, has_waited, may_be_done_again, translate
-from ._floors import floor_above, floors
+from ._floors import below_floor, floor_above, floors
 from ._settings import Settings, text_of
 
 T = TypeVar("T")
@@ -189,11 +189,12 @@ class Requests:
         """Raises `Lost` only where the commitment was not answered."""
         resource = request.resource
         with self._sessions.borrow([resource]) as session:
-            with translated(resource):
+            with translated(resource), below_floor(request):
                 [locked] = lock_marks(session, self._settings, [resource])
                 self.most_bytes = locked.most_bytes
                 request.check_fits(locked.most_bytes)
-                floor = None if locked.mark else floor_above(session, self._settings, request)
+                is_missing = request.claimed and locked.mark is None  # retired, or lost by the store
+                floor = floor_above(session, self._settings, request) if is_missing else None
                 decision = request.judge(locked.mark, data_present=bool(locked.mark or locked.has_data), floor=floor)
                 mark = decision.mark
                 assert mark is not None
