@@ -13,7 +13,10 @@ from .._job import Job
 from ..words import ReceiverError, TransactionEnded
 from ._guard import Guard
 
-WRONG_DRIVER: Final = "expected a session or connection that uses {}, got one that uses {}"
+WRONG_DRIVER: Final = (
+    "expected a session or connection that uses {}, got one that uses {}. With other drivers, call the SQL routine: "
+    "see `zkfence docs sql-protocol`"
+)
 AUTOCOMMIT: Final = "the SQLAlchemy session is in AUTOCOMMIT mode, where every statement is a transaction of its own"
 OWN_LEVEL: Final = (
     "a session has its own isolation level: omit isolation_level here, and set it on the engine or connection with "

@@ -12,12 +12,14 @@ import json
 import pickle
 import time
 import warnings
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextvars import ContextVar
 from decimal import ROUND_HALF_UP, Context, Decimal
 from typing import Any, Final
 
 from django.db import connections, models
 from django.db.models.fields.related_descriptors import ForwardOneToOneDescriptor
+from django.db.models.query import ModelIterable, RawModelIterable
 from django.db.models.signals import post_init, post_save, pre_save
 
 from .._job import Job
@@ -25,6 +27,7 @@ from ._block import same_value, stale_object
 
 blocks: Final[dict[Any, SavedObjects]] = {}  # by the Django connection that is in a block
 _MUTABLE: Final = frozenset({dict, list})
+_queried_at: Final = ContextVar("zkfence_queried_at", default=0.0)  # set while a query's row becomes instances
 
 
 class _Frozen(bytes):
@@ -78,7 +81,26 @@ def _remember(instance: Any, names: Collection[str] | None, now: _Loaded) -> Non
 
 
 def _after_load(instance: Any, names: Collection[str] | None = None, **_: object) -> None:
-    _remember(instance, names, _Loaded(_values(instance), time.monotonic()))
+    _remember(instance, names, _Loaded(_values(instance), _queried_at.get() or time.monotonic()))
+
+
+def _dated_by_query(plain_iter: Callable[[Any], Iterator[Any]]) -> Callable[[Any], Iterator[Any]]:
+    """``iterator()`` may build an instance long after its row was read."""
+
+    @functools.wraps(plain_iter)
+    def iterate(self: Any) -> Iterator[Any]:
+        instances, began = plain_iter(self), time.monotonic()
+        while True:
+            outer = _queried_at.set(began)
+            try:
+                instance = next(instances, None)
+            finally:
+                _queried_at.reset(outer)
+            if instance is None:
+                return
+            yield instance
+
+    return iterate
 
 
 def _before_save(instance: Any, using: str, update_fields: Collection[str] | None, **_: object) -> None:
@@ -236,6 +258,8 @@ def _observe_methods_without_signals() -> None:
             parent._state.zkfence = _loaded(instance)
         return parent
 
+    for iterable in (ModelIterable, RawModelIterable):
+        iterable.__iter__ = _dated_by_query(iterable.__iter__)
     ForwardOneToOneDescriptor.get_object = get_object
     models.Model.refresh_from_db = refresh_from_db
     models.QuerySet.bulk_update = bulk_update

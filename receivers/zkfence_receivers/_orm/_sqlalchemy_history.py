@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from sqlalchemy import event, types
-from sqlalchemy.orm import Mapper, Session
+from sqlalchemy.orm import Mapper, Session, loading
 
 _IMMUTABLE: Final = (types.String, types.Integer, types.Numeric, types.Float, types.Boolean, types.Date, types.DateTime)
 _NULL: Final = pickle.dumps(None)
@@ -24,11 +24,13 @@ class History:
 
     ``loaded``: no value is older. ``filtered``: when a query first loaded it that may have left out members of its
     relationships. ``originals``: pickled values that can be changed in place, and columns that an INSERT left NULL.
+    ``late``: it has uncompared values from a query that ran before the transaction or block in which they were fetched.
     """
 
     loaded: float
     filtered: float | None = None
     originals: dict[str, bytes] = field(default_factory=dict)
+    late: bool = False
 
 
 def history_of(state: Any) -> History:
@@ -49,14 +51,19 @@ def original(state: Any, key: str) -> list[Any]:
 
 
 def began(session: Any) -> float:
-    """When the session's transaction began."""
+    """When the session's transaction or block began. What it reads may be that old."""
     return getattr(session, "_zkfence_began", -math.inf)
+
+
+def note_begin(session: Any) -> None:
+    session._zkfence_began = time.monotonic()
+    session._zkfence_first_query = loading._new_runid()  # SQLAlchemy numbers its queries as they run
 
 
 @event.listens_for(Session, "after_transaction_create")
 def _on_begin(session: Any, transaction: Any) -> None:
     if transaction.parent is None:
-        session._zkfence_began = time.monotonic()
+        note_begin(session)
 
 
 @event.listens_for(Mapper, "load", raw=True)
@@ -70,6 +77,9 @@ def _on_load(state: Any, context: Any) -> None:
 def _on_refresh(state: Any, context: Any, keys: Iterable[str] | None) -> None:
     history = history_of(state)
     _freeze(state, keys)
+    if query := getattr(context, "runid", None):
+        history.late |= query < getattr(context.session, "_zkfence_first_query", 0)
+        history.loaded = min(history.loaded, -math.inf if history.late else began(context.session))
     options = getattr(getattr(context, "query", None), "_with_options", ())
     if options and history.filtered is None and _may_filter(options):
         history.filtered = time.monotonic()

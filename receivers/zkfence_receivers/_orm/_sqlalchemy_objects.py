@@ -15,7 +15,7 @@ from .._job import Job
 from ..words import ReceiverError
 from ..words._errors import last_rejection
 from ._sqlalchemy_compare import Comparison, changed_attributes
-from ._sqlalchemy_history import began, history_of
+from ._sqlalchemy_history import began, history_of, note_begin
 
 
 class LoadedObjects:
@@ -39,8 +39,10 @@ class LoadedObjects:
                 "so its pending changes may belong to the rejected job. They were discarded. Call session.rollback() "
                 "when you handle those errors",
             )
+        note_begin(session)
         instances = list(session.identity_map.values())  # strong references: the identity map has weak ones
         outdated = self._outdated(instances)
+        _note_compared(instances)
         if any(keys & state.committed_state.keys() for state, keys in outdated.items() if keys):
             session.flush()  # additions to an outdated collection are valid, but a refresh would drop them
         with session.no_autoflush:
@@ -79,30 +81,41 @@ class LoadedObjects:
         self._pending = []
         deleted = self._session.deleted
         written = {id(each): each for each in self._attached if inspect(each).modified or each in deleted}
+        written |= {id(each): each for each in (*self._session.dirty, *deleted) if history_of(inspect(each)).late}
         for state, keys in self._outdated(written.values()).items():
             if unchanged := (keys or set()) - state.committed_state.keys():
                 self._session.refresh(state.object, unchanged)
+        _note_compared(written.values())
         self._attached = [each for each in self._attached if id(each) not in written]
 
     def checked_methods(self) -> dict[str, Callable[..., Any]]:
-        """Replacements for the session's methods that write detached objects without an event."""
+        """Replacements for the session's methods that write objects from elsewhere without an event."""
         plain_merge, plain_bulk_save = self._session.merge, self._session.bulk_save_objects
 
         def merge(instance: Any, **options: Any) -> Any:
             state = inspect(instance)
             cascaded = [each for each, *_ in state.mapper.cascade_iterator("merge", state)]
-            self._check_detached([instance, *cascaded], overwritten=True)
+            self._check_copied([instance, *cascaded], overwritten=True)
             return plain_merge(instance, **options)
 
         def bulk_save_objects(objects: Iterable[Any], *arguments: Any, **options: Any) -> None:
             objects = list(objects)
-            self._check_detached(objects, overwritten=not options.get("update_changed_only", True))
+            self._check_copied(objects, overwritten=not options.get("update_changed_only", True))
             plain_bulk_save(objects, *arguments, **options)
 
         return {"merge": merge, "bulk_save_objects": bulk_save_objects}
 
-    def _check_detached(self, instances: list[Any], *, overwritten: bool) -> None:
+    def _check_copied(self, instances: list[Any], *, overwritten: bool) -> None:
         states = {inspect(each) for each in instances} - self._checked
-        old = [state.object for state in states if state.detached and history_of(state).loaded < self._job.claimed_at]
-        self._outdated(old, overwritten=overwritten)
+        self._outdated([state.object for state in states if self._may_be_old(state)], overwritten=overwritten)
         self._checked |= states  # from here on, their rows may contain the block's own writes
+
+    def _may_be_old(self, state: Any) -> bool:
+        if state.detached:
+            return history_of(state).loaded < self._job.claimed_at
+        return state.session is not self._session or history_of(state).late  # another session may read an old snapshot
+
+
+def _note_compared(instances: Iterable[Any]) -> None:
+    for each in instances:
+        history_of(inspect(each)).late = False

@@ -1,0 +1,70 @@
+"""Objects that reach the block with values from before the claim: from another session, or from an earlier query."""
+
+import pytest
+from sqlalchemy import select
+
+from zkfence_receivers import ReceiverError
+
+from .tools.orms import Django, SyncSession, Thing, only
+
+
+def conflict():
+    return pytest.raises(ReceiverError, match="since it was loaded")
+
+
+@only(SyncSession)
+@pytest.mark.parametrize("method", ["merge", "bulk_save_objects"])
+def test_an_outdated_object_of_another_session_is_not_written(db, orm, open_orm, method):
+    thing = open_orm().get()
+    db.take_over()
+    thing.value += 1
+    with conflict(), orm.block(orm.claim(9)):
+        getattr(orm.given, method)(thing if method == "merge" else [thing])
+    assert db.things == {1: 222}
+
+
+@only(SyncSession)
+@pytest.mark.parametrize("detached", [False, True])
+def test_an_object_from_an_old_snapshot_is_not_merged(db, orm, open_orm, detached):
+    reader = open_orm(engine_options={"isolation_level": "REPEATABLE READ"})
+    reader.get(2)
+    db.take_over()
+    with conflict(), orm.block(orm.claim(9)):
+        thing = reader.get()
+        if detached:
+            reader.end("close")
+        orm.given.merge(thing).value += 1
+    assert db.things == {1: 222}
+
+
+@only(SyncSession)
+@pytest.mark.parametrize("known", [False, True])
+def test_an_object_from_an_earlier_result_is_written_only_if_it_is_current(db, orm, known):
+    held = orm.get() if known else None
+    outdated = orm.given.scalars(select(Thing))
+    orm.end("commit")
+    db.take_over()
+    with conflict(), orm.block(orm.claim(9)):
+        outdated.one().value += 1
+    current = orm.given.scalars(select(Thing))
+    orm.end("commit")
+    with orm.block(orm.claim(10)):
+        thing = current.one()
+        thing.value += 1
+    assert db.things == {1: 223}
+    assert held in (None, thing)
+
+
+@only(Django)
+@pytest.mark.parametrize("raw", [False, True])
+def test_an_outdated_instance_from_an_earlier_iterator_is_not_saved(db, orm, raw):
+    orm.add(0)
+    things = (orm.objects.raw("SELECT * FROM things ORDER BY id") if raw else orm.objects.order_by("id")).iterator()
+    next(things)
+    db.take_over()
+    with conflict(), orm.block(orm.claim(9)):
+        thing = next(things)
+        thing.value += 1
+        thing.save()
+    things.close()
+    assert db.things == {0: 0, 1: 222}
