@@ -124,7 +124,7 @@ _RESERVE: Final = """
     VALUES (%s, %s::integer, %s::bigint, %s, %s, 0, '', '') ON CONFLICT (resource) DO NOTHING"""
 _PRESENT: Final = "SELECT 1 FROM {data} WHERE resource = %s"
 # Lists the resource for the triggers of protected tables, and sets `SENTINEL`.
-_ANNOUNCE: Final = f"{announce('resource')}, set_config('{SENTINEL}', 'on', true)"
+_ANNOUNCE: Final = f"concat({announce('resource')}, set_config('{SENTINEL}', 'on', true))"
 # Fails, and takes the transaction with it, where a trigger, a rule or a policy of somebody's keeps the row as it is.
 _UPDATE: Final = f"""
     WITH done AS (UPDATE {{marks}} SET v = %s::integer, token = %s::bigint, written = %s::bigint, lock = %s,
