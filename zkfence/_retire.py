@@ -48,7 +48,7 @@ def retire_marks(
     The result has the ``floor``, the number of marks ``retired``, and the name of the ``oldest_lock``, or ``None``. The
     floor cannot pass that lock until ZooKeeper has removed it; ``oldest_lock_in_use`` tells whether it has contenders.
 
-    :param store: A blocking PostgreSQL, MySQL, SQLite or Redis receiver. Others raise `ReceiverError`.
+    :param store: A blocking PostgreSQL, MySQL, SQLite, Redis or memory receiver. Others raise `ReceiverError`.
     :param prefix: The start of the lock names, not a pattern. An empty prefix selects all locks of the namespace.
     :param namespace: Defaults to the client's.
     :param all_upgraded: Confirms that every client of the store checks floors. Redis requires it, because an older
@@ -99,4 +99,7 @@ def retire(
 
 def check_prefix(prefix: str) -> None:
     if prefix != "" and check_name(prefix, "lock").endswith("*"):
-        raise InvalidName(f"the prefix is the start of the lock names, not a pattern: use {prefix.rstrip('*')!r}")
+        scope = "" if prefix.rstrip("*") else " to select every lock in the namespace"
+        raise InvalidName(
+            f"the prefix is the start of the lock names, not a pattern: use {prefix.rstrip('*')!r}{scope}"
+        )
