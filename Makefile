@@ -111,13 +111,13 @@ bench-locks: ## Compare lock performance with kazoo and Curator; writes to build
 	@scripts/setup.sh bench
 	@$(BIN)/python -m benchmarks.locks $(ARGS)
 
-bench-receivers: test-setup ## Compare fenced and unfenced writes at equal durability (10 minutes)
+bench-receivers: test-setup ## Compare fenced and unfenced writes at equal durability (13 minutes)
 	@$(BIN)/python -m benchmarks.receivers $(ARGS)
 
 bench-large-data: test-setup ## Compare streams with plain copies, and time dataset commits (20 minutes, 18 GiB of disk)
 	@$(BIN)/python -m benchmarks.large_data $(ARGS)
 
-bench-scale: test-setup ## Measure how time and memory scale with contenders, lock names and data size (2 minutes)
+bench-scale: test-setup ## Measure how time and memory scale with contenders, lock names and data size (half an hour)
 	@$(BIN)/python -m benchmarks.scale $(ARGS)
 
 bench-orders: test-setup ## Run 200,000 orders with a temporary lock each, and fail if storage or memory grows (20 minutes)
