@@ -5,6 +5,7 @@
 - ``_zookeeper``: the ZooKeeper options and connection.
 - ``_stores``: store addresses, and the options of each kind of store.
 - ``_output``, ``_table``, ``_plain``: text and JSON output, tables, and terminals without UTF-8.
+- ``_progress``: the progress bar of commands that work through all locks.
 - ``_check``, ``_demo``, ``_docs``, ``_locks``, ``_receiver``, ``_run``, ``_verify``: the commands of the same name.
 - ``_transfer``: ``zkfence put`` and ``zkfence get``.
 - ``_protect``: ``zkfence receiver protect`` and ``unprotect``.

@@ -1,4 +1,4 @@
-"""The progress bar of commands that work through all locks or marks."""
+"""The progress bar of commands that work through all locks."""
 
 from __future__ import annotations
 

@@ -5,6 +5,7 @@
 - ``_connections``: pooling and forks; rejects writes after the user's SQL has ended the transaction.
 - ``_url``: parses connection URLs.
 - ``_transaction``: ``transaction()`` blocks with the user's SQL.
+- ``_commit_watch``: notices statements by which a block may have committed itself.
 - ``_opening``: admits a block and locks its marks.
 - ``_joined``: those blocks on a SQLAlchemy or Django connection.
 - ``_routines``: the stored procedures, which fence any client and guard protected tables.

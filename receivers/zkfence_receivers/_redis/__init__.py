@@ -9,6 +9,7 @@
 - ``_server``: calls a server's functions, or scripts if it has none.
 - ``_settings``: the durability check. ``_errors``: translation of redis-py's exceptions.
 - ``_admin``: the ``check`` and ``deploy`` commands.
+- ``_retirement``, ``retire.lua``: floors, and the retirement of marks.
 - ``_library``: assembles and loads the Lua code. ``core.lua`` is the admission rule, ``calls.lua`` has the basic calls,
   ``change.lua`` runs pipelines with the help of ``undo.lua`` and ``streams.lua``, and ``script.lua`` runs scripts.
 """
