@@ -35,7 +35,7 @@ from kazoo.client import KazooClient
 
 from zkfence.cli import main
 from zkfence.testing import LocalMariaDB, LocalS3
-from zkfence_receivers import Receiver
+from zkfence_receivers import MySQLReceiver, Receiver
 
 from ..tools.pages import FOR_MAINTAINERS, FOR_USERS, ROOT, Block, blocks
 
@@ -192,12 +192,15 @@ def bucket(zkfence_s3: LocalS3, zkfence_namespace: str, monkeypatch: pytest.Monk
 
 @pytest.fixture
 def mysql(zkfence_mariadb: LocalMariaDB) -> str:
-    """A new database for each page, with a table of the reader's own."""
+    """A new, migrated database for each page, with a table of the reader's own."""
     database = f"shop_{os.urandom(6).hex()}"
     with zkfence_mariadb.connect() as connection, connection.cursor() as cursor:
         cursor.execute(f"CREATE DATABASE {database}")
         cursor.execute(f"CREATE TABLE {database}.stock (item integer PRIMARY KEY, amount integer)")
-    return zkfence_mariadb.url_at(zkfence_mariadb.port, database)
+    url = zkfence_mariadb.url_at(zkfence_mariadb.port, database)
+    with MySQLReceiver(url) as store:
+        store.migrate()
+    return url
 
 
 @pytest.fixture
