@@ -46,7 +46,8 @@ def test_a_command_does_not_import_what_the_others_need() -> None:
     program = f"import atexit, sys; atexit.register(lambda: print({others}, file=sys.stderr)); {MAIN}"
     ended = run(program, "epoch", "--help")
     assert set(ast.literal_eval(ended.stderr)) == {
-        f"zkfence.cli._{name}" for name in ("app", "docs", "options", "output", "plain", "repair", "zookeeper")
+        f"zkfence.cli._{name}"
+        for name in ("app", "docs", "options", "output", "plain", "progress", "repair", "zookeeper")
     }
 
 
