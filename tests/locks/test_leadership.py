@@ -66,7 +66,7 @@ def test_who_stands_by_hears_of_a_stop(lock: FencedLock, other: FencedLock, node
         eventually(lambda: len(nodes.contenders("a")) == 2, "it stands by")
         leadership.stop()
         assert standing_by.result() == []
-        assert nodes.contenders("a") == [grant.path]
+        eventually(lambda: nodes.contenders("a") == [grant.path], "the standby's node is deleted")
     assert list(leadership) == []
 
 
