@@ -1,9 +1,9 @@
-"""The conformance kit over our own stores."""
+"""Conformance kit settings for the built-in stores."""
 
 from __future__ import annotations
 
 from zkfence_receivers.conformance import ReceiverConformance
 
-# Servers that keep their data in memory answer as many requests as others in a second. `make kill-stores` kills more.
+# The test servers keep their data in memory, so short runs send enough requests. `make kill-stores` runs more kills.
 ReceiverConformance.seconds = 0.2
 ReceiverConformance.kills = 2

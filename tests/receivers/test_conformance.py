@@ -1,7 +1,7 @@
-"""The kit finds receivers that are bad in one thing each (``bad_receivers.py``), and passes the good ones.
+"""The conformance kit fails receivers with one injected defect (``bad_receivers.py``) and passes correct ones.
 
-``CAUGHT`` names, for each bad receiver, tests of the kit that fail with it; a parametrized one in some variant. There
-may be more of them.
+``CAUGHT`` maps each defective receiver to kit tests that must fail for it. Other tests may fail too. A parametrized
+test counts as failed if any of its variants fails.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ ZOMBIE: Final = "test_a_holder_that_wakes_up_late_is_refused"
 LATE: Final = "test_a_delayed_request_of_the_same_holder_is_refused"
 
 CAUGHT: Final[Mapping[str, list[str]]] = {
-    # the gravest faults
+    # The most severe defects
     "AdmitsRandomTokens": [EXACT, RANDOM],
     "ForgetsOnRestart": [RESTART, "test_duplicates_are_still_duplicates_after_a_restart"],
     "ChecksAndWritesInTwoSteps": [STOPPED_OLDER, STOPPED_COPY, STOPPED_EARLIER],
     "ComparesAsFloats": [EXACT, RANDOM],
-    # the comparison
+    # Token comparison
     "ComparesAsText": [EXACT, RANDOM],
     "AcceptsTheTokenBelow": [EXACT, RANDOM],
     "AcceptsAnotherHolderOfTheToken": ["test_the_same_token_of_another_holder_is_a_collision", RANDOM],
@@ -52,13 +52,13 @@ CAUGHT: Final[Mapping[str, list[str]]] = {
     "LetsAReadersClaimLowerTheMark": ["test_a_readers_claim_never_lowers_the_mark", RANDOM],
     "LetsReadersRaiseWhatWasWritten": ["test_a_readers_claim_leaves_what_was_written", RANDOM],
     "RefusesWithoutReason": [EXACT, RANDOM],
-    # the lock, and data without a mark
+    # Lock pinning and data without a mark
     "DoesNotPinTheLock": ["test_a_resource_stays_with_its_first_lock", TABLE],
     "PinsTheNamespaceOnly": ["test_a_resource_stays_with_its_first_lock", RANDOM],
     "TakesUnfencedData": ["test_data_that_was_there_before_is_refused_until_it_is_adopted", RANDOM],
     "AdoptsWithoutTheData": ["test_data_that_was_there_before_is_refused_until_it_is_adopted", RANDOM],
     "DoesNotMindForgottenClaims": ["test_a_handle_notices_that_the_store_has_forgotten_its_claim", RANDOM],
-    # atomicity and durability
+    # Atomicity and durability
     "DeletesInTwoSteps": [f"{STOPPED}[delete]", STOPPED_COPY],
     "ClaimsInTwoSteps": [f"{STOPPED}[claim]"],
     "PutsDataAndMarkInTwoSteps": [STOPPED_OLDER, STOPPED_EARLIER],
@@ -72,7 +72,7 @@ CAUGHT: Final[Mapping[str, list[str]]] = {
     "WritesHalfOfAFailedChange": [FAILED, "test_a_handle_goes_on_after_a_change_that_failed"],
     "ChangesTheMarkOnARefusal": [EXACT, RANDOM],
     "ChangesTheDataOnARefusal": [EXACT, RANDOM],
-    # order and duplicates
+    # Ordering and duplicates
     "AppliesCopiesAgain": ["test_the_same_request_delivered_twice_is_applied_once", STOPPED_COPY],
     "AcknowledgesLateCopies": [LATE, "test_a_claim_stops_the_own_late_writes"],
     "AcknowledgesAnotherPayload": [LATE, RANDOM],
@@ -81,7 +81,7 @@ CAUGHT: Final[Mapping[str, list[str]]] = {
     "BelievesWhatItRemembers": ["test_a_client_that_was_overtaken_gets_nothing_late_in"],
     "CountsOpsIn32Bits": ["test_numbers_may_have_gaps", RANDOM],
     "DoesNotCountClaims": ["test_a_claim_stops_the_own_late_writes", RANDOM],
-    # errors, names, formats, resets
+    # Errors, names, formats and resets
     "RaisesWhatIsRetried": [EXACT, ZOMBIE],
     "TellsAnotherMark": ["test_a_refusal_tells_what_was_sent_and_what_the_store_knows", ZOMBIE],
     "FoldsNames": ["test_any_name_is_a_resource_of_its_own"],
@@ -91,12 +91,12 @@ CAUGHT: Final[Mapping[str, list[str]]] = {
     "ResetsWhateverIsThere": ["test_a_reset_loses_to_a_claim_that_comes_between"],
     "DoesNotFlushResets": ["test_a_reset_and_its_record_stay_through_a_restart"],
     "KeepsNoRecordOfResets": [RESET, "test_a_second_reset_is_a_second_record"],
-    # for asyncio, and in several processes
+    # Async receivers and multiple processes
     "TwoStepsForTasks": [STOPPED_OLDER, STOPPED_COPY],
     "ExcludesThreadsOnly": [PROCESSES],
     "LeavesItsLockBehind": [KILLED],
 }
-# Good ones that are not run through the whole of it here: others of their kind are.
+# Correct receivers that run only these tests here. Similar receivers run the full kit.
 PASSED: Final[Mapping[str, list[str]]] = {
     "GoodForTasks": CAUGHT["TwoStepsForTasks"],
     "GoodInAFile": [PROCESSES, KILLED],
@@ -117,7 +117,7 @@ def outcomes(tmp_path_factory: pytest.TempPathFactory) -> Outcomes:
 
 
 def run_kit(tests: list[str], directory: Path) -> Outcomes:
-    """Return, for each receiver, which tests passed."""
+    """Run the tests in a subprocess and return which of them passed for each receiver."""
     report = directory / "report.xml"
     command = [
         sys.executable,
@@ -143,7 +143,7 @@ def run_kit(tests: list[str], directory: Path) -> Outcomes:
     return found
 
 
-def test_the_kit_rejects_a_sample_of_bad_receivers_and_accepts_a_good_one(tmp_path: Path) -> None:
+def test_kit_fails_sampled_bad_receivers_and_passes_good_receiver(tmp_path: Path) -> None:
     expected = {(kit, test): kit == "Good" for bad in SAMPLE for test in CAUGHT[bad] for kit in (bad, "Good")}
     found = run_kit([f"{BAD}::Test{kit}::{test}" for kit, test in expected], tmp_path)
     assert {(kit, test): found[kit][test] for kit, test in expected} == expected
@@ -151,23 +151,23 @@ def test_the_kit_rejects_a_sample_of_bad_receivers_and_accepts_a_good_one(tmp_pa
 
 @pytest.mark.parametrize("bad", CAUGHT)
 @pytest.mark.long
-def test_a_bad_receiver_fails_the_kit(outcomes: Outcomes, bad: str) -> None:
+def test_bad_receiver_fails_kit(outcomes: Outcomes, bad: str) -> None:
     assert {test: outcomes[bad][test] for test in CAUGHT[bad]} == dict.fromkeys(CAUGHT[bad], False)
 
 
 @pytest.mark.long
-def test_a_good_one_passes(outcomes: Outcomes) -> None:
+def test_good_receiver_passes_kit(outcomes: Outcomes) -> None:
     assert [test for test, passed in outcomes["Good"].items() if not passed] == []
     assert len(outcomes["Good"]) > 50
 
 
 @pytest.mark.parametrize("good", PASSED)
 @pytest.mark.long
-def test_a_good_one_passes_what_the_bad_ones_fail(outcomes: Outcomes, good: str) -> None:
+def test_good_receiver_passes_tests_that_catch_bad_receivers(outcomes: Outcomes, good: str) -> None:
     assert {test: outcomes[good][test] for test in PASSED[good]} == dict.fromkeys(PASSED[good], True)
 
 
-def test_every_bad_receiver_is_in_the_table() -> None:
+def test_every_bad_receiver_has_expected_failures() -> None:
     spec = importlib.util.spec_from_file_location("bad_receivers", BAD)
     assert spec is not None
     assert spec.loader is not None

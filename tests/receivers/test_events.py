@@ -1,4 +1,4 @@
-"""What listeners hear of receivers."""
+"""Events that receivers emit to listeners."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def heard() -> Iterator[list[events.Event]]:
 
 
 class Regressed(StampedClaimant):
-    """A grant of a ZooKeeper that was restored."""
+    """A grant issued after ZooKeeper was restored from a backup."""
 
     def diagnose(self, error: StaleToken) -> Refused:
         return TokenRegressed(error.resource, error.stamp, error.mark)
@@ -39,7 +39,7 @@ def last(heard: list[events.Event], number: int) -> events.Requested:
     return event
 
 
-def test_a_refusal_is_told_with_both_tokens(heard: list[events.Event]) -> None:
+def test_rejection_event_includes_both_tokens(heard: list[events.Event]) -> None:
     store = MemoryReceiver()
     store.claim("report", NEW)
     with pytest.raises(StaleToken):
@@ -50,7 +50,7 @@ def test_a_refusal_is_told_with_both_tokens(heard: list[events.Event]) -> None:
     assert (told.error, told.token, told.mark) == (StaleToken, Token(1), Token(2))
 
 
-def test_tasks_are_told_of_by_the_name_of_their_store(heard: list[events.Event]) -> None:
+def test_async_event_names_underlying_store(heard: list[events.Event]) -> None:
     async def write() -> None:
         report = await in_threads(MemoryReceiver()).claim("report", NEW)
         await report.read()
@@ -61,7 +61,7 @@ def test_tasks_are_told_of_by_the_name_of_their_store(heard: list[events.Event])
     assert (told.store, told.action, told.error) == ("MemoryReceiver", "read", None)
 
 
-def test_the_listener_hears_what_the_caller_is_told(heard: list[events.Event]) -> None:
+def test_event_reports_same_error_as_caller_receives(heard: list[events.Event]) -> None:
     store = MemoryReceiver()
     store.claim("report", NEW)
     with pytest.raises(TokenRegressed):
@@ -70,7 +70,7 @@ def test_the_listener_hears_what_the_caller_is_told(heard: list[events.Event]) -
     assert last(heard, 2).error is TokenRegressed
 
 
-def test_a_listener_has_the_callers_context() -> None:
+def test_listener_runs_in_caller_context() -> None:
     request: ContextVar[str] = ContextVar("request")
     found: list[str] = []
     end = events.listen(lambda _: found.append(request.get()))
@@ -81,9 +81,7 @@ def test_a_listener_has_the_callers_context() -> None:
     assert found == ["number 7"]
 
 
-def test_what_a_slow_listener_misses_is_logged(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_dropped_events_are_logged(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     monkeypatch.setattr(_listeners, "_MOST", 0)
     end = events.listen(print)
     store = MemoryReceiver()
@@ -106,7 +104,7 @@ MemoryReceiver().claim("report", Stamp(Token(1), "lock", "holder"))
 """
 
 
-def test_a_forked_child_is_listened_to_and_the_last_event_of_a_process_is_told() -> None:
+def test_events_are_delivered_after_fork_and_before_exit() -> None:
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORK]
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
 

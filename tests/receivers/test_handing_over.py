@@ -60,7 +60,7 @@ def database(tmp_path):
 
 @pytest.fixture(params=["grant", "foreign"])
 def calls(request, grant):
-    """The headers of three consecutive calls."""
+    """Return the headers of three consecutive calls."""
     return [(grant.stamp("r") if request.param == "grant" else Stamp(7, op=op)).to_headers() for op in (1, 2, 3)]
 
 
@@ -84,7 +84,7 @@ def write_part(root, delegate, name):
         store.claim_folder("r", delegate).write(name, b"rows")
 
 
-def test_pool_tasks_and_the_holder_write_concurrently_until_a_successor_claims(zk, grant, tmp_path):
+def test_pool_tasks_and_holder_write_concurrently_until_superseded(zk, grant, tmp_path):
     delegate = grant.delegate()
     with FileReceiver(tmp_path) as store, ProcessPoolExecutor(2, get_context("spawn")) as pool:
         folder = store.claim_folder("r", grant)
@@ -99,13 +99,13 @@ def test_pool_tasks_and_the_holder_write_concurrently_until_a_successor_claims(z
             assert len(folder.names()) == 16
 
 
-def test_equal_changes_of_delegates_and_the_holder_all_count(grant, redis_store):
+def test_identical_changes_by_delegates_and_holder_are_all_applied(grant, redis_store):
     delegate = Stamp.from_json(grant.delegate().to_json())
     handles = [redis_store.claim("r", each) for each in (delegate, grant, delegate)]
     assert [increment(handle) for handle in handles * 2] == [1, 2, 3, 4, 5, 6]
 
 
-def test_a_downgraded_grant_delegates_only_reads(grant):
+def test_delegate_of_downgraded_grant_is_read_only(grant):
     with grant.downgrade() as reader:
         with pytest.raises(zkfence.GrantReleased):
             grant.delegate()
@@ -115,13 +115,13 @@ def test_a_downgraded_grant_delegates_only_reads(grant):
             handle.write(b"")
 
 
-def test_pickling_errors_point_to_delegate(grant):
+def test_pickling_error_suggests_delegate(grant):
     for value in (grant, grant.stamps("r")):
         with pytest.raises(TypeError, match=r"grant\.delegate\(\)"):
             pickle.dumps(value)
 
 
-def test_an_unnumbered_pipeline_is_not_resent(redis_store):
+def test_unnumbered_pipeline_cannot_be_resent(redis_store):
     handle = redis_store.claim("r", Stamp(7))
     with handle.pipeline() as pipe:
         pipe.incr(handle.key("count"))
@@ -130,14 +130,14 @@ def test_an_unnumbered_pipeline_is_not_resent(redis_store):
     assert increment(handle) == 2
 
 
-def test_the_holder_continues_after_a_task_that_claimed_with_a_stamp(grant, redis_store):
+def test_holder_can_write_after_task_claims_with_stamp(grant, redis_store):
     holder, task = redis_store.claim("r", grant), redis_store.claim("r", grant.stamp("r"))
     assert [increment(task), increment(holder)] == [1, 2]
     with pytest.raises(OutOfOrder):
         increment(task)
 
 
-def test_tasks_that_share_a_stamp_are_not_duplicates_of_each_other(grant, redis_store, database):
+def test_tasks_sharing_stamp_are_not_treated_as_duplicates(grant, redis_store, database):
     stamp = grant.stamp("r")
     for store, change in ((redis_store, increment), (database, insert)):
         first, second = store.claim("r", stamp), store.claim("r", stamp)
@@ -146,7 +146,7 @@ def test_tasks_that_share_a_stamp_are_not_duplicates_of_each_other(grant, redis_
             change(second)
 
 
-def test_an_exhausted_stamp_is_rejected(grant, monkeypatch):
+def test_exhausted_stamp_is_rejected(grant, monkeypatch):
     monkeypatch.setattr("zkfence_receivers.words._numbering.RANGE", 2)
     store = MemoryReceiver()
     task = store.claim("r", grant.stamp("r"))
@@ -156,7 +156,7 @@ def test_an_exhausted_stamp_is_rejected(grant, monkeypatch):
     assert store.claim("r", grant).read() == b"last"
 
 
-def test_an_endpoint_that_retries_a_transaction_serves_the_next_call(calls, database):
+def test_endpoint_serves_next_call_after_transaction_retry(calls, database):
     for row, headers in enumerate(calls, 1):
         handle = database.claim("r", caller(headers))
         with pytest.raises(TimeoutError):
@@ -164,7 +164,7 @@ def test_an_endpoint_that_retries_a_transaction_serves_the_next_call(calls, data
         assert insert(handle) == row
 
 
-def test_overlapping_copies_of_a_call_commit_once_even_if_one_retries(calls, database):
+def test_concurrent_duplicate_calls_commit_once_despite_retry(calls, database):
     first, second = (database.claim("r", caller(calls[0])) for _ in range(2))
     with pytest.raises(TimeoutError):
         insert(first, fail=True)
@@ -173,7 +173,7 @@ def test_overlapping_copies_of_a_call_commit_once_even_if_one_retries(calls, dat
         insert(first)
 
 
-def test_several_changes_per_call_all_count_and_a_retried_call_adds_none(calls, redis_store):
+def test_call_applies_multiple_changes_and_retry_applies_none(calls, redis_store):
     def serve(headers):
         who = caller(headers)
         return [increment(redis_store.claim("r", who)) for _ in range(2)]
@@ -184,7 +184,7 @@ def test_several_changes_per_call_all_count_and_a_retried_call_adds_none(calls, 
             serve(headers)
 
 
-def test_an_async_endpoint_retries_and_makes_several_changes(calls):
+def test_async_endpoint_can_retry_and_apply_multiple_changes(calls):
     class Failing(MemoryReceiver):
         def perform(self, request):
             if request.payload == b"fails":

@@ -1,4 +1,4 @@
-"""The kit over MemoryReceiver, as it is and for asyncio."""
+"""Conformance tests for MemoryReceiver, sync and async."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class BrokenData(dict[str, bytes]):
 
 
 class MemoryHarness(Harness):
-    """Its one receiver is the store."""
+    """Harness in which a single shared receiver acts as the store."""
 
     lacks: ClassVar = NOT_THERE
 

@@ -24,7 +24,7 @@ def volume(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def mount(tmp_path, monkeypatch):
-    """Add an entry to a simulated mount table, and return its id."""
+    """Return a function that adds an entry to a simulated mount table and returns its ID."""
     table, lines = tmp_path / "mountinfo", ["1 0 8:1 / / rw - ext4 /dev/root rw"]
     monkeypatch.setattr("zkfence_receivers._mounts.MOUNTS", table)
 
@@ -63,7 +63,7 @@ def reaction(receiver, path: Path, **options) -> str:
         ("fuse.gcsfuse", "rw", "rejects", "rejects", False),
     ],
 )
-def test_the_file_system_is_judged_unless_durability_is_asserted(volume, mount, kind, options, files, sqlite, healthy):
+def test_file_system_is_checked_unless_durability_is_asserted(volume, mount, kind, options, files, sqlite, healthy):
     mount(volume, kind, options)
     for receiver, name, expected in ((FileReceiver, "reports", files), (SqliteReceiver, "shop.db", sqlite)):
         path, link = volume / name, volume.with_name(name)
@@ -77,20 +77,20 @@ def test_the_file_system_is_judged_unless_durability_is_asserted(volume, mount, 
         assert run("check", f"{link}?durability=asserted").status == 3
 
 
-def test_only_the_mount_that_contains_the_store_counts(volume, mount):
+def test_only_mount_containing_store_is_checked(volume, mount):
     store = volume / "data"
     mount(volume / "dat", "nfs")
     mount(volume / "database", "nfs")
     assert reaction(FileReceiver, store) == "accepts"
     mount(store, "xfs", parent=mount(store, "nfs"))
     assert reaction(FileReceiver, store) == "accepts"
-    mount(volume, "nfs")  # covers both
+    mount(volume, "nfs")  # Hides both earlier mounts.
     assert reaction(FileReceiver, store) == "rejects"
     assert reaction(FileReceiver, store, read_only=True) == "warns"
 
 
 @pytest.mark.parametrize("name", ["shop.db", "shop.db-wal"])
-def test_a_database_mounted_as_a_single_file_is_always_rejected(volume, mount, name):
+def test_database_mounted_as_single_file_is_always_rejected(volume, mount, name):
     SqliteReceiver(volume / "shop.db").close()
     mount(volume / name, "ext4")
     for options in ({}, {"durability": "asserted"}, {"read_only": True}):
@@ -99,7 +99,7 @@ def test_a_database_mounted_as_a_single_file_is_always_rejected(volume, mount, n
     assert (checked.status, "Mount the directory" in checked.stdout) == (1, True)
 
 
-def test_a_resource_that_is_a_mount_point_is_rejected(volume, mount):
+def test_mount_point_is_rejected_as_resource(volume, mount):
     mount(volume / "report", "ext4")
     with open_receiver(f"{volume}?durability=asserted") as store:
         store.claim("other", Grant(1)).write(b"data")

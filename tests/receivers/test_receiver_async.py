@@ -1,4 +1,4 @@
-"""The receivers' base for asyncio: what is cancelled, what fails, and who is asked what a refusal means."""
+"""The async receiver base class: cancellation, failures and diagnosis of rejected claims."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Grant:
 
 
 class GatedStore(MemoryReceiver):
-    """A write of ``b"slow"`` waits within its thread until it is let go."""
+    """A store in which a write of ``b"slow"`` blocks its thread until ``leave`` is set."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -62,13 +62,13 @@ def op(store: MemoryReceiver) -> int:
     return mark.op
 
 
-def test_a_cancelled_request_is_waited_for_so_that_the_next_one_does_not_overtake_it(gated: GatedStore) -> None:
+def test_cancelled_request_completes_before_next_request_starts(gated: GatedStore) -> None:
     async def scene() -> None:
         handle = await aio.in_threads(gated).claim("r", Grant())
         slow = asyncio.create_task(handle.write(b"slow"))
         await asyncio.to_thread(gated.entered.wait, 30)
         next_one = asyncio.create_task(handle.write(b"next"))
-        for _ in range(3):  # impatience does not help
+        for _ in range(3):  # Repeated cancellation has no further effect.
             slow.cancel()
             await asyncio.sleep(0)
         assert not slow.done()
@@ -82,7 +82,7 @@ def test_a_cancelled_request_is_waited_for_so_that_the_next_one_does_not_overtak
     asyncio.run(scene())
 
 
-def test_a_request_that_is_cancelled_before_a_thread_has_begun_it_is_never_made(gated: GatedStore) -> None:
+def test_request_cancelled_before_start_is_never_sent(gated: GatedStore) -> None:
     async def scene() -> None:
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
         store = aio.in_threads(gated)
@@ -91,11 +91,11 @@ def test_a_request_that_is_cancelled_before_a_thread_has_begun_it_is_never_made(
         await asyncio.sleep(0)
         assert gated.entered.wait(30)
         waiting = asyncio.create_task(handle.write(b"cancelled"))
-        while waiting.get_coro().cr_await is None:  # not begun
+        while waiting.get_coro().cr_await is None:  # The task has not started yet.
             await asyncio.sleep(0)
         await asyncio.sleep(0)
         waiting.cancel()
-        with pytest.raises(asyncio.CancelledError):  # at once, although the only thread is busy
+        with pytest.raises(asyncio.CancelledError):  # Raised immediately, although the only thread is busy.
             await waiting
         gated.leave.set()
         await slow
@@ -105,7 +105,7 @@ def test_a_request_that_is_cancelled_before_a_thread_has_begun_it_is_never_made(
     asyncio.run(scene())
 
 
-def test_a_cancelled_request_whose_thread_fails_ends_as_cancelled_and_frees_the_turn(gated: GatedStore) -> None:
+def test_cancelled_request_that_fails_raises_cancelled_and_unlocks(gated: GatedStore) -> None:
     def fail(data: bytes) -> None:
         raise StoreFailed("r", "broken")
 
@@ -114,7 +114,7 @@ def test_a_cancelled_request_whose_thread_fails_ends_as_cancelled_and_frees_the_
         slow = asyncio.create_task(handle.write(b"slow"))
         await asyncio.to_thread(gated.entered.wait, 30)
         slow.cancel()
-        gated._marks.clear()  # so that it fails
+        gated._marks.clear()  # Make the pending write fail.
         gated.leave.set()
         with pytest.raises(asyncio.CancelledError):
             await slow
@@ -124,7 +124,7 @@ def test_a_cancelled_request_whose_thread_fails_ends_as_cancelled_and_frees_the_
     asyncio.run(scene())
 
 
-def test_the_end_of_the_loop_waits_for_a_request_in_its_thread(gated: GatedStore) -> None:
+def test_loop_shutdown_waits_for_running_request(gated: GatedStore) -> None:
     grant = Grant()
 
     async def scene() -> None:
@@ -134,7 +134,7 @@ def test_the_end_of_the_loop_waits_for_a_request_in_its_thread(gated: GatedStore
         threading.Timer(0.05, gated.leave.set).start()
         assert not task.done()
 
-    asyncio.run(scene())  # cancels the task
+    asyncio.run(scene())  # Cancels the task on exit.
     assert gated._data["r"] == b"slow"
     gated.claim("r", grant).write(b"the turn is free")
 
@@ -155,7 +155,7 @@ def regressed(error: StaleToken) -> Refused:
 
 
 @pytest.mark.parametrize("action", ["claim", "adopt"])
-def test_the_grant_is_asked_off_the_loop_what_the_refusal_of_its_claim_means(action: str) -> None:
+def test_rejected_claim_is_diagnosed_outside_event_loop(action: str) -> None:
     async def scene() -> None:
         store = aio.in_threads(MemoryReceiver())
         await store.claim("r", Grant(9))
@@ -167,12 +167,12 @@ def test_the_grant_is_asked_off_the_loop_what_the_refusal_of_its_claim_means(act
             assert (caught.value.__cause__ is None) is (kind is StaleToken)
             assert len(grant.threads) == 1
             assert threading.get_ident() not in grant.threads
-            await store.claim("other", grant)  # the turn was given back
+            await store.claim("other", grant)  # The request lock was released.
 
     asyncio.run(scene())
 
 
-def test_only_a_claim_is_diagnosed() -> None:
+def test_only_claims_are_diagnosed() -> None:
     async def scene() -> None:
         store, grant = aio.in_threads(MemoryReceiver()), Diagnosing(7, regressed)
         handle = await store.claim("r", grant)
@@ -184,7 +184,7 @@ def test_only_a_claim_is_diagnosed() -> None:
     asyncio.run(scene())
 
 
-def test_a_diagnosis_that_is_cancelled_leaves_the_turn_free() -> None:
+def test_cancelled_diagnosis_releases_request_lock() -> None:
     entered, leave = threading.Event(), threading.Event()
 
     def slowly(error: StaleToken) -> Refused:
@@ -206,7 +206,7 @@ def test_a_diagnosis_that_is_cancelled_leaves_the_turn_free() -> None:
     asyncio.run(scene())
 
 
-def test_a_handle_of_a_grant_that_is_over_sends_nothing() -> None:
+def test_handle_of_expired_grant_sends_no_requests() -> None:
     over = RuntimeError("over")
     state: list[Exception] = []
 
@@ -246,7 +246,7 @@ def test_a_handle_of_a_grant_that_is_over_sends_nothing() -> None:
     asyncio.run(scene())
 
 
-def test_a_receiver_that_cannot_reset_marks_says_so() -> None:
+def test_reset_mark_raises_if_unsupported() -> None:
     class Minimal(aio.Receiver):
         def __init__(self) -> None:
             self._store = MemoryReceiver()
@@ -266,7 +266,7 @@ def test_a_receiver_that_cannot_reset_marks_says_so() -> None:
     asyncio.run(scene())
 
 
-def test_the_blocking_receiver_is_closed_with_its_asyncio_face() -> None:
+def test_closing_async_wrapper_closes_blocking_receiver() -> None:
     class Closing(MemoryReceiver):
         closed = 0
 
@@ -283,6 +283,6 @@ def test_the_blocking_receiver_is_closed_with_its_asyncio_face() -> None:
     asyncio.run(scene())
 
 
-def test_only_a_blocking_receiver_is_put_into_threads() -> None:
+def test_in_threads_rejects_async_receiver() -> None:
     with pytest.raises(TypeError, match="blocking"):
         aio.in_threads(aio.in_threads(MemoryReceiver()))

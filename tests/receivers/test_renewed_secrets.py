@@ -41,19 +41,19 @@ def check_rotation(url: str, ports: list[int], password: Path) -> None:
         assert store.claim("r", Grant(9)).read() == b"data"
 
 
-def test_redis_cluster(password: Path) -> None:
+def test_redis_cluster_uses_rotated_password(password: Path) -> None:
     with LocalRedisCluster(masters=1) as cluster:
         port = cluster.nodes[0].port
         check_rotation(f"redis://app@127.0.0.1:{port}?cluster=true", [port], password)
 
 
-def test_redis_sentinel(password: Path) -> None:
+def test_redis_sentinel_uses_rotated_password(password: Path) -> None:
     with LocalRedisSentinel() as servers:
         url = f"redis://app@127.0.0.1:{servers.port}?sentinel={servers.name}&sentinel_username=app&replicas=1"
         check_rotation(f"{url}&replicas_timeout=30", [servers.port, servers.master.port], password)
 
 
-def test_redis_keeps_the_last_usable_password(password: Path, monkeypatch, caplog) -> None:
+def test_redis_keeps_last_usable_password(password: Path, monkeypatch, caplog) -> None:
     monkeypatch.chdir(password.parent)
     monkeypatch.setenv("ZKFENCE_REDIS_PASSWORD_FILE", password.name)
     with LocalRedis() as server:
@@ -67,7 +67,7 @@ def test_redis_keeps_the_last_usable_password(password: Path, monkeypatch, caplo
     assert caplog.text.count("the previous one stays in use") == 1
 
 
-def test_a_pipe_is_read_once(monkeypatch, caplog) -> None:
+def test_secret_from_pipe_is_read_once(monkeypatch, caplog) -> None:
     source, sink = os.pipe()
     os.write(sink, b"first\n")
     os.close(sink)
@@ -77,7 +77,7 @@ def test_a_pipe_is_read_once(monkeypatch, caplog) -> None:
     assert not caplog.records
 
 
-def test_postgres(zkfence_postgres: LocalPostgres, password: Path) -> None:
+def test_postgres_uses_rotated_password(zkfence_postgres: LocalPostgres, password: Path) -> None:
     url = "postgresql://renewed@{host}:{port}/{dbname}".format_map(conninfo_to_dict(zkfence_postgres.dsn))
     with zkfence_postgres.connect(autocommit=True) as admin:
         admin.execute("CREATE ROLE renewed LOGIN SUPERUSER PASSWORD 'second'")
@@ -89,7 +89,7 @@ def test_postgres(zkfence_postgres: LocalPostgres, password: Path) -> None:
         admin.execute("DROP ROLE renewed")
 
 
-def test_mysql(zkfence_mariadb: LocalMariaDB, password: Path) -> None:
+def test_mysql_uses_rotated_password(zkfence_mariadb: LocalMariaDB, password: Path) -> None:
     url = zkfence_mariadb.url.replace(f":{zkfence_mariadb.password}@", "@")
     with open_receiver(f"{url}&password_file={password}") as store:
         with pytest.raises(StoreFailed, match="denied"):
@@ -99,11 +99,11 @@ def test_mysql(zkfence_mariadb: LocalMariaDB, password: Path) -> None:
 
 
 @pytest.mark.long
-def test_mysql_certificates(tmp_path: Path) -> None:
+def test_mysql_uses_renewed_ca_certificate(tmp_path: Path) -> None:
     authority, trusted = trustme.CA(), tmp_path / "ca.pem"
     trustme.CA().cert_pem.write_to_path(trusted)
     with authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.tempfile() as pem:
-        Path(pem).chmod(0o644)  # the server runs as another user
+        Path(pem).chmod(0o644)  # The server runs as a different user.
         with LocalMariaDB(config={"ssl_cert": pem, "ssl_key": pem}) as server:
             url = f"{server.url.partition('?')[0]}?ssl_ca={trusted}&ssl_verify_cert=true"
             with MySQLReceiver(url) as store:
@@ -113,7 +113,7 @@ def test_mysql_certificates(tmp_path: Path) -> None:
                 assert store.check()
 
 
-def test_gateway_key(password: Path, monkeypatch) -> None:
+def test_gateway_uses_rotated_key(password: Path, monkeypatch) -> None:
     monkeypatch.setenv("ZKFENCE_GATEWAY_KEY_FILE", str(password))
     with serving(gateway(MemoryReceiver(), key=secret("ZKFENCE_GATEWAY_KEY"))) as url, open_receiver(url) as store:
         store.claim("r", Grant(8)).write(b"data")
@@ -123,7 +123,7 @@ def test_gateway_key(password: Path, monkeypatch) -> None:
         assert store.size("r") == 4
 
 
-def test_gateway_client_certificates(tmp_path: Path) -> None:
+def test_gateway_client_uses_renewed_certificates(tmp_path: Path) -> None:
     authority, stranger = trustme.CA(), trustme.CA()
     ca, trusted, server, client = (tmp_path / f"{name}.pem" for name in ("ca", "trusted", "server", "client"))
     authority.cert_pem.write_to_path(ca)

@@ -1,4 +1,4 @@
-"""A grant sends one request at a time, and whoever would wait for himself is told so: threads and tasks."""
+"""A grant's request lock serializes requests from threads and tasks, and raises instead of deadlocking on reentry."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Grant:
 
 @contextmanager
 def block(grant: Grant) -> Iterator[None]:
-    """What a store's transaction or pipeline does."""
+    """Hold the grant's request lock, as a transaction or pipeline does."""
     with grant.counter.turn:
         yield
 
@@ -40,7 +40,7 @@ def data(store: MemoryReceiver) -> bytes | None:
     return store._data.get("r")
 
 
-def test_a_request_within_a_block_of_the_same_grant_is_an_error_and_no_deadlock() -> None:
+def test_nested_request_raises_instead_of_deadlocking() -> None:
     store, grant = MemoryReceiver(), Grant()
     handle = store.claim("r", grant)
     attempts: list[Callable[[], object]] = [
@@ -65,7 +65,7 @@ def test_a_request_within_a_block_of_the_same_grant_is_an_error_and_no_deadlock(
     assert mark.op == 2, "what was refused took no number"
 
 
-def test_another_thread_waits_for_the_end_of_a_block() -> None:
+def test_other_thread_waits_for_block_to_exit() -> None:
     store, grant = MemoryReceiver(), Grant()
     handle = store.claim("r", grant)
     with ThreadPoolExecutor(1) as pool:
@@ -77,7 +77,7 @@ def test_another_thread_waits_for_the_end_of_a_block() -> None:
     assert data(store) == b"later"
 
 
-def test_a_block_that_raises_gives_the_turn_back() -> None:
+def test_exception_in_block_releases_request_lock() -> None:
     store, grant = MemoryReceiver(), Grant()
     handle = store.claim("r", grant)
     with pytest.raises(ZeroDivisionError), block(grant):
@@ -87,7 +87,7 @@ def test_a_block_that_raises_gives_the_turn_back() -> None:
     handle.write(b"from this one")
 
 
-def test_a_request_within_a_tasks_block_is_an_error_and_no_deadlock() -> None:
+def test_nested_async_request_raises_instead_of_deadlocking() -> None:
     async def scene() -> None:
         blocking, grant = MemoryReceiver(), Grant()
         store = aio.in_threads(blocking)
@@ -97,7 +97,7 @@ def test_a_request_within_a_tasks_block_is_an_error_and_no_deadlock() -> None:
             handle.delete,
             lambda: store.claim("r", grant),
             lambda: asyncio.create_task(task_block(grant).__aenter__()),  # type: ignore[arg-type, return-value]
-            lambda: asyncio.wait_for(handle.write(b"wrong"), 60),  # a task of its own until Python 3.12
+            lambda: asyncio.wait_for(handle.write(b"wrong"), 60),  # Runs in a separate task before Python 3.12.
             lambda: asyncio.gather(handle.delete()),  # type: ignore[return-value]
             lambda: asyncio.to_thread(sync_handle.write, b"wrong"),
         ]
@@ -115,7 +115,7 @@ def test_a_request_within_a_tasks_block_is_an_error_and_no_deadlock() -> None:
     asyncio.run(scene())
 
 
-def test_a_task_that_was_started_within_a_block_goes_on_after_it() -> None:
+def test_task_started_in_block_can_write_after_exit() -> None:
     async def scene() -> None:
         blocking, grant = MemoryReceiver(), Grant()
         handle = await aio.in_threads(blocking).claim("r", grant)
@@ -134,7 +134,7 @@ def test_a_task_that_was_started_within_a_block_goes_on_after_it() -> None:
     asyncio.run(scene())
 
 
-def test_another_task_waits_for_the_end_of_a_block_in_line() -> None:
+def test_other_tasks_wait_for_block_in_fifo_order() -> None:
     async def scene() -> None:
         blocking, grant = MemoryReceiver(), Grant()
         handle = await aio.in_threads(blocking).claim("r", grant)
@@ -163,7 +163,7 @@ def test_another_task_waits_for_the_end_of_a_block_in_line() -> None:
     asyncio.run(scene())
 
 
-def test_tasks_of_two_loops_and_threads_share_a_grants_turn() -> None:
+def test_request_lock_is_shared_across_loops_and_threads() -> None:
     blocking, grant = MemoryReceiver(), Grant()
     sync_handle = blocking.claim("r", grant)
     under_way: list[int] = []
@@ -193,7 +193,7 @@ def test_tasks_of_two_loops_and_threads_share_a_grants_turn() -> None:
     assert mark.op == 63
 
 
-def test_an_event_loop_within_a_threads_block_is_told_and_does_not_wait_for_ever() -> None:
+def test_event_loop_inside_sync_block_raises_instead_of_deadlocking() -> None:
     blocking, grant = MemoryReceiver(), Grant()
     blocking.claim("r", grant)
 
@@ -205,7 +205,7 @@ def test_an_event_loop_within_a_threads_block_is_told_and_does_not_wait_for_ever
     asyncio.run(claim())
 
 
-def test_a_task_that_waits_for_a_thread_can_be_cancelled() -> None:
+def test_task_waiting_for_thread_can_be_cancelled() -> None:
     async def scene() -> None:
         blocking, grant = MemoryReceiver(), Grant()
         handle = await aio.in_threads(blocking).claim("r", grant)

@@ -54,7 +54,7 @@ def retire(store, prefix=PREFIX, floor=FLOOR):
 class Database:
     kind: str
     store: Any
-    constructor: str  # Python source, for a worker of an earlier release
+    constructor: str  # Python expression that creates the receiver in a worker of an earlier release.
     bench: Any = None
 
     def through(self, proxy):
@@ -91,7 +91,7 @@ def db(request, tmp_path):
 servers = pytest.mark.parametrize("db", ["postgres", "mysql"], indirect=True)
 
 
-def test_only_old_marks_of_the_prefix_without_data_are_deleted(db):
+def test_retire_deletes_only_old_matching_marks_without_data(db):
     store = db.store
     names = [f"order-{number}" for number in range(1100)]
     with store.transaction(dict.fromkeys(names, stamp(4, op=1))):
@@ -107,7 +107,7 @@ def test_only_old_marks_of_the_prefix_without_data_are_deleted(db):
     assert store.mark(names[-1]) is None
 
 
-def test_floors_only_rise_and_the_highest_match_counts(db):
+def test_floors_never_decrease_and_highest_match_applies(db):
     store, odd = db.store, PREFIX + "%_ö'\\"
     retire(store, odd, Token.of(9, 0))
     retire(store)
@@ -119,7 +119,7 @@ def test_floors_only_rise_and_the_highest_match_counts(db):
     store.claim("plain", stamp(8, name="xyö'\\7"))
 
 
-def test_every_request_of_a_replaced_holder_is_rejected_after_retirement(db):
+def test_stale_requests_are_rejected_after_retirement(db):
     store, old = db.store, stamp(3, op=1)
     handle, delegate = store.claim("r", old), replace(old, op=None)
     with store.transaction("r", stamp(4, op=1)):
@@ -192,7 +192,7 @@ for request in [
 """
 
 
-def test_workers_of_an_earlier_release_obey_the_floor(db, tmp_path):
+def test_floor_is_enforced_for_earlier_release(db, tmp_path):
     db.store.claim("r", stamp(4))
     assert retire(db.store) == 1
     sources = sources_of("0.2.0", tmp_path)
@@ -205,7 +205,7 @@ def test_workers_of_an_earlier_release_obey_the_floor(db, tmp_path):
 @servers
 @pytest.mark.parametrize("level", LEVELS[:2])
 @pytest.mark.parametrize("had_floor", [False, True])
-def test_transaction_with_an_older_snapshot_cannot_pass_the_floor(db, level, had_floor):
+def test_transaction_with_older_snapshot_cannot_bypass_floor(db, level, had_floor):
     if had_floor:
         retire(db.store, floor=Token.of(2, 0))
     with db.connect() as connection:
@@ -221,7 +221,7 @@ def test_transaction_with_an_older_snapshot_cannot_pass_the_floor(db, level, had
 
 @servers
 @pytest.mark.parametrize("level", LEVELS)
-def test_job_that_waits_for_the_deletion_sees_the_floor(db, level):
+def test_job_blocked_by_mark_deletion_is_checked_against_floor(db, level):
     def stale_job():
         with db.store.transaction("r", stamp(3, op=1), isolation_level=level):
             pass
@@ -238,7 +238,7 @@ def test_job_that_waits_for_the_deletion_sees_the_floor(db, level):
 
 
 @servers
-def test_lost_commit_whose_mark_was_retired_is_unknown(db):
+def test_lost_commit_outcome_is_unknown_if_mark_was_retired(db):
     with Proxy(db.bench.server.port) as proxy:
         with pytest.raises(OutcomeUnknown), db.through(proxy).transaction("r", stamp(4, op=1)):
             proxy.lose_reply("COMMIT", then=lambda: retire(db.store))
@@ -249,7 +249,7 @@ def test_lost_commit_whose_mark_was_retired_is_unknown(db):
 
 
 @servers
-def test_retirement_is_refused_without_the_triggers(db):
+def test_retirement_fails_without_triggers(db):
     db.store.claim("r", stamp(4))
     is_postgres = db.kind == "postgres"
     db.bench.sql("ALTER TABLE {}.marks DISABLE TRIGGER ALL" if is_postgres else "DROP TRIGGER zkfence_floor_update")

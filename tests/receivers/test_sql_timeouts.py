@@ -23,7 +23,7 @@ def test_timeouts_are_compared_as_durations(receiver, scheme):
             receiver(url, lock_timeout=wrong, idle_timeout="1m")
 
 
-def test_sqlite_waits_for_a_duration(tmp_path):
+def test_sqlite_lock_timeout_accepts_duration_string(tmp_path):
     with (
         SqliteReceiver(tmp_path / "db", lock_timeout="50ms") as store,
         closing(sqlite3.connect(tmp_path / "db")) as writer,

@@ -1,4 +1,4 @@
-"""Data from before zkfence that lies under a name which a receiver encodes is told, and never passed over."""
+"""Pre-existing data under a name that the receiver would encode raises an error instead of being ignored."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from zkfence_receivers.testing import LocalMoto
 
 
 @pytest.mark.parametrize("name", ["report 1.csv", "Zähler", "a/b.csv", ".hidden", "100%"])
-def test_a_file_is_not_passed_over(tmp_path: Path, name: str) -> None:
+def test_existing_file_with_unencoded_name_is_reported(tmp_path: Path, name: str) -> None:
     old = tmp_path / name
     old.parent.mkdir(exist_ok=True)
     old.write_bytes(b"old")
@@ -32,11 +32,11 @@ def test_a_file_is_not_passed_over(tmp_path: Path, name: str) -> None:
         store.claim("another name", stamp(7))
         old.rename(tmp_path / "aside")
         store.claim(name, stamp(7)).write(b"new")
-        old.write_bytes(b"somebody's")  # what has a mark is at its own place
+        old.write_bytes(b"somebody's")  # Ignored once the resource has a mark.
         assert store.claim(name, stamp(8)).read() == b"new"
 
 
-def test_the_encoded_name_of_another_resource_is_a_resource_like_others(tmp_path: Path) -> None:
+def test_encoded_name_of_other_resource_is_separate_resource(tmp_path: Path) -> None:
     with FileReceiver(tmp_path) as store:
         store.claim("é" * 127, stamp(7)).write(b"a long name, which ends in a hash")
         [hashed] = tmp_path.glob("%C3*")
@@ -50,7 +50,7 @@ def test_the_encoded_name_of_another_resource_is_a_resource_like_others(tmp_path
         assert store.claim("c%2Fd", stamp(7)).read() is None
 
 
-def test_a_file_of_a_folder_is_not_in_the_way_of_a_resource_of_its_path(tmp_path: Path) -> None:
+def test_folder_entry_does_not_conflict_with_same_named_resource(tmp_path: Path) -> None:
     with FileReceiver(tmp_path) as store:
         folder = store.claim_folder("job-7", stamp(7))
         folder.write("a.csv", b"in the folder")
@@ -61,7 +61,7 @@ def test_a_file_of_a_folder_is_not_in_the_way_of_a_resource_of_its_path(tmp_path
 
 
 @pytest.mark.parametrize("name", ["..", "../x", ".zkfence", "é" * 120, "a\0b", "/etc/passwd"])
-def test_names_that_no_file_of_the_folder_can_have_are_resources_like_others(tmp_path: Path, name: str) -> None:
+def test_invalid_file_names_are_valid_resource_names(tmp_path: Path, name: str) -> None:
     with FileReceiver(tmp_path / "store") as store:
         handle = store.claim(name, stamp(7))
         handle.write(b"data")
@@ -69,7 +69,7 @@ def test_names_that_no_file_of_the_folder_can_have_are_resources_like_others(tmp
 
 
 @pytest.mark.parametrize("stranger", ["report 1.csv", ".hidden", "folder", "link"])
-def test_a_folder_with_what_no_receiver_can_see_is_not_adopted(tmp_path: Path, stranger: str) -> None:
+def test_adopt_folder_rejects_unsupported_entries(tmp_path: Path, stranger: str) -> None:
     folder = tmp_path / "job-7"
     folder.mkdir()
     (folder / "ok.csv").write_bytes(b"1")
@@ -88,14 +88,14 @@ def test_a_folder_with_what_no_receiver_can_see_is_not_adopted(tmp_path: Path, s
         assert store.adopt_folder("job-7", stamp(7)).names() == ["ok.csv"]
 
 
-def test_a_folder_is_not_passed_over(tmp_path: Path) -> None:
+def test_existing_directory_with_unencoded_name_is_reported(tmp_path: Path) -> None:
     (tmp_path / "my job").mkdir()
     with FileReceiver(tmp_path) as store, pytest.raises(StoreFailed, match="adopt"):
         store.claim_folder("my job", stamp(7))
 
 
 @pytest.mark.parametrize("name", ["a/b.csv", "report 1.csv"])
-def test_an_object_is_not_passed_over(zkfence_moto: LocalMoto, tmp_path: Path, name: str) -> None:
+def test_existing_object_with_unencoded_name_is_reported(zkfence_moto: LocalMoto, tmp_path: Path, name: str) -> None:
     prefix = tmp_path.name
     client = zkfence_moto.client()
     try:
@@ -111,7 +111,7 @@ def test_an_object_is_not_passed_over(zkfence_moto: LocalMoto, tmp_path: Path, n
         client.close()
 
 
-def test_an_adopted_object_stays_in_nobody_s_way(zkfence_moto: LocalMoto, tmp_path: Path) -> None:
+def test_adopted_object_does_not_block_other_resource(zkfence_moto: LocalMoto, tmp_path: Path) -> None:
     prefix = tmp_path.name
     client = zkfence_moto.client()
     try:

@@ -1,4 +1,4 @@
-"""`open_receiver`: a URL carries every option, mistakes are rejected, and no message contains a secret."""
+"""`open_receiver` accepts every option in the URL, rejects invalid URLs and keeps secrets out of error messages."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ def secret_file(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("kind", _RECEIVERS)
-def test_every_keyword_argument_is_a_url_option(kind: str) -> None:
+def test_every_keyword_argument_has_url_option(kind: str) -> None:
     parameters = inspect.signature(getattr(zkfence_receivers, _RECEIVERS[kind])).parameters.values()
     keywords = {each.name for each in parameters if each.kind is each.KEYWORD_ONLY and each.name[0] != "_"}
     otherwise = {"s3": {"prefix"}, "objects": {"prefix"}, "gateway": {"key", "tls"}, "sqlite": {"on_connect"}}
     assert keywords - set(_OPTIONS[kind].split()) == otherwise.get(kind, set())
 
 
-def test_a_file_url_and_the_constructor_share_one_fence(tmp_path: Path) -> None:
+def test_file_url_and_constructor_open_same_store(tmp_path: Path) -> None:
     root = tmp_path / "my reports"
     with open_receiver(f"{root.as_uri()}?file_mode=640&lock_timeout=1m") as store:
         store.claim("r", Grant(8)).write(b"data")
@@ -49,14 +49,14 @@ def test_a_file_url_and_the_constructor_share_one_fence(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["a?b=c", "a%20b", "Project #1", "'a' "])
-def test_an_existing_path_is_taken_literally(tmp_path: Path, name: str) -> None:
+def test_existing_path_is_interpreted_literally(tmp_path: Path, name: str) -> None:
     (tmp_path / name).mkdir()
     for url in (tmp_path / name, f"file:{tmp_path / name}"):
         open_receiver(url).close()
     assert [each.name for each in tmp_path.iterdir()] == [name]
 
 
-def test_a_store_that_a_comment_has_split_is_rejected_unless_it_is_encoded(tmp_path: Path) -> None:
+def test_path_with_trailing_comment_is_rejected_unless_encoded(tmp_path: Path) -> None:
     for name in ("reports", "reports # production"):
         (tmp_path / name).mkdir()
     with pytest.raises(ValueError, match="comment"):
@@ -64,7 +64,7 @@ def test_a_store_that_a_comment_has_split_is_rejected_unless_it_is_encoded(tmp_p
     open_receiver((tmp_path / "reports # production").as_uri()).close()
 
 
-def test_passwords_are_literal_but_for_a_final_newline(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_password_is_literal_except_for_trailing_newline(monkeypatch: pytest.MonkeyPatch) -> None:
     password = "'a ;b'"
     with LocalRedis() as server, server.client() as admin:
         admin.config_set("requirepass", password)
@@ -122,7 +122,7 @@ def test_passwords_are_literal_but_for_a_final_newline(monkeypatch: pytest.Monke
         ("ftp://me:s3cret@HOST/x.db", "redis://"),
     ],
 )
-def test_a_mistake_is_rejected_before_anything_is_created(
+def test_invalid_url_is_rejected_without_side_effects(
     url: str, message: str, nobody: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -132,9 +132,7 @@ def test_a_mistake_is_rejected_before_anything_is_created(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_redis_takes_its_password_from_a_file_and_close_disconnects(
-    secret_file: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_redis_reads_password_file_and_disconnects_on_close(secret_file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with LocalRedis() as server, server.client() as admin:
         admin.execute_command("ACL", "SETUSER", "app", "on", f">{SECRET}", "~a+b:*", "+@all")
         url = f"redis://app@{server.host}:{server.port}?prefix=a+b&socket_timeout=1m"
@@ -146,7 +144,7 @@ def test_redis_takes_its_password_from_a_file_and_close_disconnects(
         eventually(lambda: all(each["user"] != "app" for each in admin.client_list()), "the clients are closed")
 
 
-def test_a_sentinel_url_follows_a_failover(nobody: str) -> None:
+def test_sentinel_url_follows_failover(nobody: str) -> None:
     with LocalRedisSentinel() as servers:
         url = f"redis://{nobody},127.0.0.1:{servers.port}/1?replicas=1&replicas_timeout=30s&socket_timeout=1m&sentinel="
         with open_receiver(url + servers.name) as store:
@@ -157,7 +155,7 @@ def test_a_sentinel_url_follows_a_failover(nobody: str) -> None:
             store.mark("r")
 
 
-def test_postgres_separates_our_options_from_those_of_libpq(zkfence_postgres: LocalPostgres, secret_file: Path) -> None:
+def test_postgres_separates_receiver_and_libpq_options(zkfence_postgres: LocalPostgres, secret_file: Path) -> None:
     secret_file.write_text(zkfence_postgres.password)
     url = "postgresql://{user}@{host}:{port}/{dbname}".format_map(conninfo_to_dict(zkfence_postgres.dsn))
     with open_receiver(f"{url}?schema=by_url&application_name=a%20b&password_file={secret_file}") as store:
@@ -168,27 +166,27 @@ def test_postgres_separates_our_options_from_those_of_libpq(zkfence_postgres: Lo
 
 
 @pytest.mark.parametrize(("driver", "query"), [("psycopg", ""), ("psycopg2", ""), ("asyncpg", "?ssl=disable")])
-def test_postgres_accepts_the_urls_of_sqlalchemy(zkfence_postgres: LocalPostgres, driver: str, query: str) -> None:
+def test_postgres_accepts_sqlalchemy_urls(zkfence_postgres: LocalPostgres, driver: str, query: str) -> None:
     place = "{user}:{password}@{host}:{port}/{dbname}".format_map(conninfo_to_dict(zkfence_postgres.dsn))
     for opening in (open_receiver, zkfence_receivers.PostgresReceiver):
         with opening(f"postgresql+{driver}://{place}{query}") as store:
             assert store.check() == "verified"
 
 
-def test_the_tls_requirement_of_an_asyncpg_url_is_enforced(zkfence_postgres: LocalPostgres) -> None:
+def test_asyncpg_ssl_option_is_enforced(zkfence_postgres: LocalPostgres) -> None:
     url = f"postgresql+asyncpg://postgres@{zkfence_postgres.host}:{zkfence_postgres.port}/postgres?ssl=require"
     with open_receiver(url) as store, pytest.raises(StoreFailed, match="SSL was required"):
         store.check()
 
 
 @pytest.mark.parametrize("scheme", ["mysql+mysqldb", "mysql+aiomysql", "mariadb+pymysql"])
-def test_mysql_accepts_the_urls_of_sqlalchemy(zkfence_mariadb: LocalMariaDB, scheme: str) -> None:
+def test_mysql_accepts_sqlalchemy_urls(zkfence_mariadb: LocalMariaDB, scheme: str) -> None:
     for opening in (open_receiver, zkfence_receivers.MySQLReceiver):
         with opening(zkfence_mariadb.url.replace("mysql", scheme, 1)) as store:
             assert store.check()
 
 
-def test_sqlite_accepts_the_urls_of_sqlalchemy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sqlite_accepts_sqlalchemy_urls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     with open_receiver("sqlite+aiosqlite:///shop.db") as store:
         store.claim("r", Grant(8)).write(b"data")
@@ -197,14 +195,14 @@ def test_sqlite_accepts_the_urls_of_sqlalchemy(tmp_path: Path, monkeypatch: pyte
             assert store.size("r") == 4
 
 
-def test_mysql_takes_durations_and_a_password_file(zkfence_mariadb: LocalMariaDB, secret_file: Path) -> None:
+def test_mysql_accepts_durations_and_password_file(zkfence_mariadb: LocalMariaDB, secret_file: Path) -> None:
     secret_file.write_text(zkfence_mariadb.password)
     url = zkfence_mariadb.url.replace(f":{zkfence_mariadb.password}@", "@")
     with open_receiver(f"{url}&lock_timeout=1m&charset=utf8mb4&password_file={secret_file}") as store:
         assert store.check()
 
 
-def test_mysql_ignores_a_newline_in_its_variable(
+def test_mysql_strips_newline_from_password_variable(
     zkfence_mariadb: LocalMariaDB, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("MYSQL_PWD", f"{zkfence_mariadb.password}\n")
@@ -212,7 +210,7 @@ def test_mysql_ignores_a_newline_in_its_variable(
         assert store.check()
 
 
-def test_a_gateway_key_comes_from_a_file(secret_file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_gateway_key_is_read_from_file(secret_file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with serving(gateway(MemoryReceiver(), key=SECRET)) as url:
         with open_receiver(f"{url}?key_file={secret_file}&timeout=1m") as store:
             store.claim("r", Grant(8)).write(b"data")
@@ -221,7 +219,7 @@ def test_a_gateway_key_comes_from_a_file(secret_file: Path, monkeypatch: pytest.
             assert store.size("r") == 4
 
 
-def test_an_ambiguous_or_empty_secret_is_rejected(secret_file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ambiguous_or_empty_secret_is_rejected(secret_file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     secret_file.write_text("\n")
     monkeypatch.setenv("ZKFENCE_ANY_FILE", str(secret_file))
     with pytest.raises(ValueError, match="empty"):
@@ -231,7 +229,7 @@ def test_an_ambiguous_or_empty_secret_is_rejected(secret_file: Path, monkeypatch
         secret("ZKFENCE_ANY")
 
 
-def test_durations() -> None:
+def test_duration_parsing() -> None:
     given = [30, "30", "30s", "1.5m", "1h30m", "250ms", "7d", timedelta(minutes=5)]
     assert [seconds(each, "wait") for each in given] == [30, 30, 30, 90, 5400, 0.25, 604800, 300]
     for wrong in ("", "s", "1h30", "5M", "-1s", -1, math.nan):

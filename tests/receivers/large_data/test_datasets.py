@@ -1,6 +1,6 @@
-"""Datasets: what a commit publishes, and what other tools see."""
+"""Dataset commits and their visibility to other tools."""
 
-# ruff: noqa: PT012  # the error comes from the end of a with block
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 import gzip
 import json
@@ -30,7 +30,7 @@ def dataset(place, store):
     return dataset
 
 
-def test_a_commit_replaces_all_files_and_keeps_their_names(place, store, dataset):
+def test_commit_replaces_all_files_and_preserves_names(place, store, dataset):
     with dataset.stage() as stage:
         place.put(f"{stage.path}/day=2/part-0", b"new")
         before = store.snapshot("sales")
@@ -39,7 +39,7 @@ def test_a_commit_replaces_all_files_and_keeps_their_names(place, store, dataset
     assert (place.get(after.files[0]), after.token, after.size, store.size("sales")) == (b"new", 5, 3, 3)
 
 
-def test_a_failed_or_stale_stage_changes_nothing(place, store, dataset):
+def test_failed_or_stale_stage_changes_nothing(place, store, dataset):
     with suppress(ZeroDivisionError), dataset.stage() as stage:
         place.put(f"{stage.path}/a", b"failed")
         raise ZeroDivisionError
@@ -49,7 +49,7 @@ def test_a_failed_or_stale_stage_changes_nothing(place, store, dataset):
     assert (contents(store.snapshot("sales")), place.versions()) == (OLD, 1)
 
 
-def test_a_stage_that_its_successor_swept_is_reported_as_stale(place, store, dataset):
+def test_stage_swept_by_successor_raises_stale_token(place, store, dataset):
     with pytest.raises(StaleToken), dataset.stage() as stage:
         place.put(f"{stage.path}/a", b"stale")
         commit(place, store.claim_dataset("sales", Grant(6)), {"b": b"new"})
@@ -57,7 +57,7 @@ def test_a_stage_that_its_successor_swept_is_reported_as_stale(place, store, dat
     assert contents(store.snapshot("sales")) == {"b": b"new"}
 
 
-def test_an_empty_stage_is_published_only_on_request(store, dataset):
+def test_empty_stage_requires_allow_empty(store, dataset):
     with pytest.raises(StoreFailed, match="allow_empty"), dataset.stage():
         pass
     assert contents(store.snapshot("sales")) == OLD
@@ -67,7 +67,7 @@ def test_an_empty_stage_is_published_only_on_request(store, dataset):
 
 
 @pytest.mark.parametrize("place", ["xattr", "s3", "obstore"], indirect=True)
-def test_markers_do_not_count_as_data(place, store, dataset):
+def test_marker_files_do_not_count_as_data(place, store, dataset):
     names = "_SUCCESS", "._SUCCESS.crc", "day=1/_SUCCESS", "_committed_71", "_common_metadata", "_temporary/0/part-0"
     names += (".spark-staging-1/part-0",)
     markers = dict.fromkeys(names, b"x")
@@ -80,7 +80,7 @@ def test_markers_do_not_count_as_data(place, store, dataset):
         commit(place, dataset, {"_SUCCESS": b"", name: b""})
 
 
-def test_a_resource_keeps_its_form(store, dataset):
+def test_resource_cannot_switch_between_dataset_and_value(store, dataset):
     store.claim("single", Grant(5))
     for claim, name in (store.claim, "sales"), (store.adopt, "sales"), (store.claim_dataset, "single"):
         with pytest.raises(ReceiverError, match="use claim"):
@@ -88,7 +88,7 @@ def test_a_resource_keeps_its_form(store, dataset):
         assert store.mark(name).token == 5
 
 
-def test_a_dataset_survives_a_reset(place, store, dataset):
+def test_dataset_survives_mark_reset(place, store, dataset):
     store.reset_mark("sales", expect=5, to=2, reason="a forged token")
     assert contents(store.snapshot("sales")) == OLD
     commit(place, store.claim_dataset("sales", Grant(3)), {"a": b"new"})
@@ -96,7 +96,7 @@ def test_a_dataset_survives_a_reset(place, store, dataset):
 
 
 @pytest.mark.parametrize("name", ["eu/sales [2026]*?#", "é" * 127, "a" * 255], ids=["special", "accents", "long"])
-def test_any_resource_name_gives_paths_that_no_tool_decodes(place, store, name):
+def test_paths_need_no_escaping_for_any_resource_name(place, store, name):
     dataset = store.claim_dataset(name, Grant(5))
     stage, first = commit(place, dataset, OLD), store.snapshot(name)
     for path in (stage.path, first.path, os.path.realpath(first.path)):
@@ -108,7 +108,7 @@ def test_any_resource_name_gives_paths_that_no_tool_decodes(place, store, name):
 
 
 @pytest.mark.parametrize("name", ["sales", "eu/sales"])
-def test_a_kept_path_is_valid_until_its_version_is_removed(place, store, name):
+def test_kept_path_is_valid_until_version_is_removed(place, store, name):
     dataset, sweeper = store.claim_dataset(name, Grant(5)), place.open(retention=0)
     with dataset.stage(keep_path=True) as stage:
         place.put(f"{stage.path}/a", b"old")
@@ -124,7 +124,7 @@ def test_a_kept_path_is_valid_until_its_version_is_removed(place, store, name):
 
 
 @on_files
-def test_an_encoded_name_needs_no_hard_links(place, store):
+def test_encoded_name_works_without_hard_links(place, store):
     with mock.patch("os.link", side_effect=PermissionError):
         commit(place, store.claim_dataset("eu/sales", Grant(5)), OLD)
     assert contents(store.snapshot("eu/sales")) == OLD
@@ -132,7 +132,7 @@ def test_an_encoded_name_needs_no_hard_links(place, store):
 
 @on_files
 @pytest.mark.parametrize("compress", [bytes, gzip.compress])
-def test_an_iceberg_table_is_rejected_unless_it_keeps_its_path(place, store, dataset, compress):
+def test_iceberg_table_requires_keep_path(place, store, dataset, compress):
     def publish(name, **options):
         with dataset.stage(**options) as stage:
             metadata = {"format-version": 2, "location": f"file://{stage.path}/shop"}
@@ -147,7 +147,7 @@ def test_an_iceberg_table_is_rejected_unless_it_keeps_its_path(place, store, dat
 
 @on_files
 @pytest.mark.parametrize("name", ["sales", "eu/sales"])
-def test_a_straggler_cannot_open_a_committed_file(place, store, name):
+def test_late_write_to_stage_does_not_change_committed_file(place, store, name):
     stage = commit(place, store.claim_dataset(name, Grant(5)), OLD)
     place.put(f"{stage.path}/day=1/part-0", b"late")
     assert contents(store.snapshot(name)) == OLD
@@ -157,22 +157,22 @@ def test_a_straggler_cannot_open_a_committed_file(place, store, name):
 
 
 @on_files
-def test_a_file_that_is_still_being_written_prevents_the_commit(store, dataset):
+def test_file_open_for_writing_prevents_commit(store, dataset):
     with (
         ExitStack() as stragglers,
         pytest.raises(StoreFailed, match="part"),
         dataset.stage() as stage,
-        Path(stage.path, "part").open("wb") as file,  # closed before the commit, but not in the child
+        Path(stage.path, "part").open("wb") as file,  # Closed here before the commit, but still open in the child.
     ):
         stragglers.enter_context(subprocess.Popen("cat", stdin=subprocess.PIPE, stdout=file))
     assert contents(store.snapshot("sales")) == OLD
 
 
 @on_files
-def test_a_hard_linked_file_keeps_its_mode_and_a_change_through_it_is_detected(place, store, dataset, tmp_path):
+def test_hard_linked_file_keeps_mode_and_modification_is_detected(place, store, dataset, tmp_path):
     place.put(source := tmp_path / "source.csv", b"mine")
     source.chmod(0o664)
-    with source.open("rb"), dataset.stage() as stage:  # readers do not prevent a commit
+    with source.open("rb"), dataset.stage() as stage:  # Readers do not prevent a commit.
         Path(stage.path, "part").hardlink_to(source)
     assert (contents(store.snapshot("sales")), source.stat().st_mode & 0o777) == ({"part": b"mine"}, 0o664)
     source.write_bytes(b"changed")
@@ -181,21 +181,21 @@ def test_a_hard_linked_file_keeps_its_mode_and_a_change_through_it_is_detected(p
 
 
 @pytest.mark.parametrize("place", ["s3", "obstore"], indirect=True)
-def test_an_object_in_place_of_the_directory_prevents_the_commit(place, store, dataset):
+def test_object_at_stage_path_prevents_commit(place, store, dataset):
     with pytest.raises(StoreFailed, match="itself"), dataset.stage(allow_empty=True) as stage:
         place.put(stage.path, b"data")
     assert (contents(store.snapshot("sales")), place.versions()) == (OLD, 1)
 
 
 @pytest.mark.parametrize("place", ["xattr", "s3", "obstore"], indirect=True)
-def test_a_straggler_at_a_kept_path_is_detected(place, store, dataset):
+def test_late_write_to_kept_path_is_detected(place, store, dataset):
     stage = commit(place, dataset, OLD, keep_path=True)
     place.put(f"{stage.path}/extra", b"late")
     with pytest.warns(RuntimeWarning, match="extra"):
         assert contents(store.snapshot("sales")) == OLD
     place.put(f"{stage.path}/day=1/part-0", b"ONE")
     with suppress(FileNotFoundError):
-        os.utime(f"{stage.path}/day=1/part-0", (0, 0))  # file times are coarse
+        os.utime(f"{stage.path}/day=1/part-0", (0, 0))  # File timestamps have a coarse resolution.
     with pytest.warns(RuntimeWarning, match="part-0"):
         store.snapshot("sales")
     place.put(f"{stage.path}/day=1/part-0", b"longer")
@@ -204,7 +204,7 @@ def test_a_straggler_at_a_kept_path_is_detected(place, store, dataset):
 
 
 @on_files
-def test_pyarrow_and_duckdb_read_the_partition_column(place, store, dataset):
+def test_pyarrow_and_duckdb_read_partition_column(place, store, dataset):
     import duckdb
     import pandas as pd
     import pyarrow.parquet as pq
@@ -213,7 +213,7 @@ def test_pyarrow_and_duckdb_read_the_partition_column(place, store, dataset):
         pd.DataFrame({"day": [1, 2], "amount": [10, 20]}).to_parquet(stage.path, partition_cols=["day"])
         inodes = {path.stat().st_ino for path in Path(stage.path).glob("*/*")}
     snapshot = store.snapshot("sales")
-    assert {Path(path).stat().st_ino for path in snapshot.files} == inodes  # nothing was copied
+    assert {Path(path).stat().st_ino for path in snapshot.files} == inodes  # The files were not copied.
     for path in (snapshot.path, place.root / "sales"):
         assert pq.read_table(path).to_pydict() == {"day": [1, 2], "amount": [10, 20]}
     with duckdb.connect(config={"autoinstall_known_extensions": False}) as database:
@@ -234,7 +234,7 @@ def test_links_and_existing_directories_are_rejected(place, store, dataset, tmp_
 
 
 @on_files
-def test_a_copy_of_the_store_works_elsewhere(place, dataset, tmp_path):
+def test_copied_store_works_at_new_location(place, dataset, tmp_path):
     subprocess.run(["cp", "-a", place.root, tmp_path / "copy"], check=True)
     assert (tmp_path / "copy" / "sales").resolve().is_relative_to(tmp_path / "copy")
     assert contents(FileReceiver(tmp_path / "copy").snapshot("sales")) == OLD
@@ -242,7 +242,7 @@ def test_a_copy_of_the_store_works_elsewhere(place, dataset, tmp_path):
 
 @on_files
 @pytest.mark.parametrize(("file_mode", "directory_bits"), [(0o644, 0o011), (0o640, 0o010), (0o600, 0)])
-def test_file_mode_applies_to_the_whole_path(place, file_mode, directory_bits):
+def test_file_mode_applies_to_files_and_parent_directories(place, file_mode, directory_bits):
     umask = os.umask(0o077)
     try:
         store = place.open(file_mode=file_mode)

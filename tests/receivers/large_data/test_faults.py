@@ -1,4 +1,4 @@
-"""Writers that are killed, and file systems that fail."""
+"""Streams and datasets with killed writers and file system errors."""
 
 import errno
 import itertools
@@ -20,7 +20,7 @@ from .tools.places import S3, Files, commit, contents
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("place", ["xattr", "sidecar", "s3"], indirect=True)
 @pytest.mark.parametrize("kills", [3, pytest.param(100, marks=pytest.mark.long)])
-def test_a_reader_always_sees_one_version_while_writers_are_killed(place, store, kills):
+def test_reader_sees_consistent_version_while_writers_are_killed(place, store, kills):
     def check():
         if stream := store.snapshot("stream"):
             data = contents(stream)[""]
@@ -69,12 +69,12 @@ def publish(place, store, form, token, data):
     ("place", "form"),
     [
         *itertools.product(["xattr", "sidecar"], ["stream", "dataset"]),
-        ("sidecar", "seeking"),  # its recovery compares a hash of the content
+        ("sidecar", "seeking"),  # Sidecar recovery compares a hash of the content.
         ("xattr", "dataset-keep-path"),
     ],
     indirect=["place"],
 )
-def test_the_reported_outcome_is_true_wherever_the_file_system_starts_failing(place, form, monkeypatch):
+def test_outcome_is_accurate_for_failure_at_any_syscall(place, form, monkeypatch):
     def failing(call):
         def wrapper(*arguments, **options):
             if next(calls) >= step:
@@ -109,7 +109,7 @@ def test_the_reported_outcome_is_true_wherever_the_file_system_starts_failing(pl
 
 
 @pytest.mark.parametrize("keep_path", [False, True])
-def test_a_dataset_is_on_disk_before_its_record_names_it(tmp_path, monkeypatch, keep_path):
+def test_dataset_is_synced_before_its_mark(tmp_path, monkeypatch, keep_path):
     place, synced = Files(tmp_path), []
     with place.open() as store:
         dataset = store.claim_dataset("r", Grant(5))
@@ -121,7 +121,7 @@ def test_a_dataset_is_on_disk_before_its_record_names_it(tmp_path, monkeypatch, 
 
 
 @pytest.mark.parametrize("form", ["stream", "seeking", "dataset"])
-def test_a_full_disk_leaves_the_old_version(tmp_path, form):
+def test_full_disk_preserves_old_version(tmp_path, form):
     if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=2m", "none", tmp_path], capture_output=True).returncode:
         pytest.skip("mounting a file system needs root")
     try:

@@ -1,4 +1,4 @@
-"""Release 0.2.0 does not know the hard links that give a dataset its plain path, and shares the store all the same."""
+"""Sharing a store with release 0.2.0, which predates the hard links that provide a dataset's unencoded path."""
 
 import subprocess
 import sys
@@ -22,7 +22,7 @@ with store.claim_dataset("eu/sales", old.Stamp(6)).stage() as stage:
 
 
 @pytest.mark.parametrize("keep_path", [False, True])
-def test_both_releases_read_replace_and_sweep_each_others_versions(tmp_path_factory, keep_path):
+def test_releases_read_replace_and_sweep_each_others_versions(tmp_path_factory, keep_path):
     sources, place = sources_of("0.2.0", tmp_path_factory.mktemp("old")), Files(tmp_path_factory.mktemp("store"))
     with place.open(retention=0) as store:
         commit(place, store.claim_dataset("eu/sales", Stamp(5)), {"a": b"first"}, keep_path=keep_path)

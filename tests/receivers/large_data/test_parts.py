@@ -1,6 +1,6 @@
-"""The part sizes of very large streams, on a scale of one byte per MiB."""
+"""Multipart upload sizes for very large streams, scaled down so that one byte represents one MiB."""
 
-# ruff: noqa: PT012  # the error comes from the end of a with block
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 from concurrent.futures import Future
 from contextlib import closing
@@ -38,12 +38,12 @@ def parts():
 
 @pytest.fixture
 def place(request, parts, monkeypatch):
-    """A store that records the size of each part, and accepts small ones."""
+    """Yield a backend that records the size of each part and has no minimum part size."""
     if request.param == "obstore":
 
         def open_writer(store, key, *, buffer_size, **_):
             def write(data):
-                assert len(data) <= buffer_size  # the size of obstore's parts
+                assert len(data) <= buffer_size  # obstore uses buffer_size as its part size.
                 parts.append(len(data))
 
             return SimpleNamespace(write=write, close=lambda: obstore.put(store, key, bytes(sum(parts))))
@@ -74,7 +74,7 @@ def place(request, parts, monkeypatch):
     ],
     indirect=["place"],
 )
-def test_parts_are_equal(store, parts, mode, size):
+def test_parts_have_equal_size(store, parts, mode, size):
     with store.claim("r", Grant(5)).open(mode) as file:
         file.write(bytes(size))
     assert (store.size("r"), set(parts[:-1])) == (size, {max(parts)})
@@ -82,7 +82,7 @@ def test_parts_are_equal(store, parts, mode, size):
 
 
 @pytest.mark.parametrize("place", ["s3"], indirect=True)
-def test_parts_grow_for_larger_streams_where_that_is_allowed(store, parts):
+def test_part_size_grows_for_large_streams_on_s3(store, parts):
     with store.claim("r", Grant(5)).open("wb") as file:
         file.write(bytes(8000 * GIB))
     assert (store.size("r"), max(parts)) == (8000 * GIB, 5 * GIB)
@@ -90,7 +90,7 @@ def test_parts_grow_for_larger_streams_where_that_is_allowed(store, parts):
 
 
 @pytest.mark.parametrize("place", ["r2", "obstore"], indirect=True)
-def test_a_stream_fails_as_soon_as_it_exceeds_the_part_limit(place, store):
+def test_stream_fails_immediately_at_part_limit(place, store):
     with pytest.raises(StoreFailed, match=r"10,000 parts.*w\+b"), store.claim("r", Grant(5)).open("wb") as file:
         file.write(bytes(160_001))
         file.flush()

@@ -1,4 +1,4 @@
-"""Replaced versions stay for readers and are then removed, whatever happens during a sweep."""
+"""Replaced versions are retained for readers and later removed, even if commits race with a sweep."""
 
 import time
 from contextlib import closing
@@ -15,7 +15,7 @@ from .tools.places import commit, contents
 
 @pytest.fixture(params=["write", "stream", "dataset"])
 def publish(request, place):
-    """Commit as a delegate, whose requests have no numbers that a sweep could rely on."""
+    """Return a function that commits as a delegate, so that a sweep cannot rely on op numbers."""
 
     def publish(data, token=5, meanwhile=lambda: None, **options):
         store, delegate = place.open(**options), stamp(token, None)
@@ -39,7 +39,7 @@ def read(snapshot):
     return data
 
 
-def test_a_replaced_version_stays_until_a_later_writer_removes_it(place, store, publish):
+def test_replaced_version_is_retained_until_later_writer_sweeps(place, store, publish):
     first = publish(b"1")
     publish(b"2", 6)
     assert (store.sweep("r"), read(first), place.get(first.files[0])) == (0, b"1", b"1")
@@ -49,9 +49,9 @@ def test_a_replaced_version_stays_until_a_later_writer_removes_it(place, store, 
         read(first)
 
 
-def test_retention_starts_at_the_replacement(store, publish):
+def test_retention_period_starts_at_replacement(store, publish):
     first = publish(b"1")
-    time.sleep(0.05)  # file times are coarse
+    time.sleep(0.05)  # File timestamps have a coarse resolution.
     between = time.time()
     time.sleep(0.05)
     publish(b"2", 6)
@@ -62,7 +62,7 @@ def test_retention_starts_at_the_replacement(store, publish):
         assert store.sweep("r") == 1
 
 
-def test_a_sweep_spares_what_can_still_be_committed(place, publish):
+def test_sweep_keeps_data_that_can_still_be_committed(place, publish):
     def overtake_and_sweep():
         publish(b"sibling")
         place.open(retention=0).sweep("r")
@@ -70,7 +70,7 @@ def test_a_sweep_spares_what_can_still_be_committed(place, publish):
     assert read(publish(b"slow", meanwhile=overtake_and_sweep)) == b"slow"
 
 
-def test_a_version_replaced_during_a_sweep_is_retained(store, publish, monkeypatch):
+def test_version_replaced_during_sweep_is_retained(store, publish, monkeypatch):
     first = publish(b"1")
     versions = store._versions("r", staged=True)
     monkeypatch.setattr(versions, "current", lambda current=versions.current: publish(b"2", 6) and current())
@@ -78,7 +78,7 @@ def test_a_version_replaced_during_a_sweep_is_retained(store, publish, monkeypat
     assert read(first) == b"1"
 
 
-def test_a_version_committed_during_a_sweep_is_not_removed(place, store, monkeypatch):
+def test_version_committed_during_sweep_is_not_removed(place, store, monkeypatch):
     block = store.claim_dataset("r", Grant(5)).stage()
     place.put(f"{block.__enter__().path}/a", b"1")
     versions = store._versions("r", staged=True)
@@ -86,7 +86,7 @@ def test_a_version_committed_during_a_sweep_is_not_removed(place, store, monkeyp
     def commit_afterwards(current=versions.current):
         found = current()
         block.__exit__(None, None, None)
-        if hasattr(place, "prefix"):  # the next writer records the replacement, and dies before it commits
+        if hasattr(place, "prefix"):  # Simulate a writer that records the replacement and crashes before committing.
             stored = store._stored("r")
             stored.retain(stored.pointer().body)
         return found
@@ -106,7 +106,7 @@ def test_delete_removes_retained_versions(place, store):
 
 
 @pytest.mark.parametrize("place", ["obstore"], indirect=True)
-def test_a_backlog_is_removed_in_bounded_steps(place, store):
+def test_backlog_is_removed_in_bounded_batches(place, store):
     handle = store.claim("r", Grant(5))
     for _ in range(1200):
         handle.write(b"x")
@@ -118,7 +118,7 @@ def test_a_backlog_is_removed_in_bounded_steps(place, store):
 
 
 @pytest.mark.parametrize("place", ["s3"], indirect=True)
-def test_a_failed_delete_is_reported_and_does_not_fail_the_commit(place, caplog):
+def test_failed_delete_is_reported_without_failing_commit(place, caplog):
     store = place.open(retention=0)
     dataset = store.claim_dataset("r", Grant(5))
     commit(place, dataset, {"a": b"1"})

@@ -1,6 +1,6 @@
-"""Writers that seek: mode "w+b" serves them, and mode "wb" never commits what they leave behind."""
+"""Mode "w+b" supports seeking. In mode "wb", an attempt to seek prevents the commit."""
 
-# ruff: noqa: PT012  # the error comes from the end of a with block
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 import io
 import os
@@ -27,7 +27,7 @@ def record(file):
     with wave.open(file, "wb") as recording:
         recording.setparams((1, 2, 8000, 0, "NONE", ""))
         for _ in range(3):
-            recording.writeframes(b"ab" * 100_000)  # updates the header
+            recording.writeframes(b"ab" * 100_000)  # Seeks back to update the header.
 
 
 def archive(file):
@@ -45,7 +45,7 @@ def resize(file):
     file.truncate(100)
 
 
-def test_a_seekable_stream_commits_what_a_file_would_hold(store, buffered, tmp_path):
+def test_seekable_stream_matches_regular_file(store, buffered, tmp_path):
     handles = store.claim("r", Grant(5)), buffered
     for write in (record, archive, resize):
         with (tmp_path / "plain").open("w+b") as file:
@@ -56,7 +56,7 @@ def test_a_seekable_stream_commits_what_a_file_would_hold(store, buffered, tmp_p
             assert handle.read() == (tmp_path / "plain").read_bytes()
 
 
-def test_text_can_seek(buffered):
+def test_text_stream_can_seek(buffered):
     with buffered.open("w+") as file:
         file.write("? rows: café")
         file.seek(0)
@@ -75,7 +75,7 @@ def test_text_can_seek(buffered):
         ("w", lambda file: file.truncate(0)),
     ],
 )
-def test_a_swallowed_seek_prevents_the_commit(buffered, mode, call):
+def test_suppressed_seek_error_prevents_commit(buffered, mode, call):
     with pytest.raises(io.UnsupportedOperation, match=r"w\+b"), buffered.open(mode) as file:
         file.write(b"head" if "b" in mode else "head")
         with suppress(OSError):
@@ -83,7 +83,7 @@ def test_a_swallowed_seek_prevents_the_commit(buffered, mode, call):
     assert buffered.read() == b"old"
 
 
-def test_a_probe_does_not_prevent_the_commit(buffered):
+def test_capability_probe_does_not_prevent_commit(buffered):
     with buffered.open("wb") as file:
         file.write(b"new")
         for probe in (lambda: file.seek(3), lambda: file.seek(0, os.SEEK_END), file.truncate, file.read):
@@ -92,7 +92,7 @@ def test_a_probe_does_not_prevent_the_commit(buffered):
     assert buffered.read() == b"new"
 
 
-def test_a_probe_that_an_extension_module_mishandles_is_reported(buffered):
+def test_probe_mishandled_by_extension_module_is_reported(buffered):
     with pytest.raises(io.UnsupportedOperation, match=r"w\+b"), buffered.open("wb") as file:
         with suppress(OSError):
             file.seek(0, os.SEEK_END)
@@ -100,7 +100,7 @@ def test_a_probe_that_an_extension_module_mishandles_is_reported(buffered):
 
 
 @pytest.mark.parametrize("method", ["write", "readinto", "seek", "truncate"])
-def test_a_swallowed_error_of_the_temporary_file_prevents_the_commit(buffered, monkeypatch, tmp_path, method):
+def test_suppressed_temporary_file_error_prevents_commit(buffered, monkeypatch, tmp_path, method):
     def fail(*_):
         raise OSError("the disk failed")
 
@@ -115,14 +115,14 @@ def test_a_swallowed_error_of_the_temporary_file_prevents_the_commit(buffered, m
 
 
 @pytest.mark.parametrize("grow", [lambda file: file.truncate(2**31), lambda file: file.write(bytes(2**20))])
-def test_the_size_limit_applies_inside_the_block(buffered, grow):
+def test_size_limit_is_enforced_while_writing(buffered, grow):
     with pytest.raises(StoreFailed, match="limit"), buffered.open("w+b") as file:
         file.seek(2**31)
         grow(file)
         pytest.fail("the stream grew beyond the limit")
 
 
-def test_a_stale_seekable_stream_changes_nothing(place, store):
+def test_stale_seekable_stream_changes_nothing(place, store):
     with pytest.raises(StaleToken), store.claim("r", Grant(5)).open("w+b") as file:
         record(file)
         store.claim("r", Grant(6)).write(b"new")
@@ -130,7 +130,7 @@ def test_a_stale_seekable_stream_changes_nothing(place, store):
 
 
 @pytest.mark.parametrize("place", ["sidecar"], indirect=True)
-def test_a_seekable_stream_is_not_held_in_memory(store):
+def test_seekable_stream_is_not_buffered_in_memory(store):
     tracemalloc.start()
     try:
         with store.claim("r", Grant(5)).open("w+b") as file:
@@ -141,8 +141,8 @@ def test_a_seekable_stream_is_not_held_in_memory(store):
         tracemalloc.stop()
 
 
-def test_a_readers_name_is_not_a_descriptor(tmp_path):
-    """tifffile, for one, takes any name for a path."""
+def test_reader_has_no_name_attribute(tmp_path):
+    """Libraries such as tifffile treat ``name`` as a path, so it must not be a file descriptor."""
     with FileReceiver(tmp_path) as store:
         handle = store.claim("image", Grant(5))
         handle.write(b"pixels")

@@ -1,6 +1,6 @@
-"""Handle.open() with real libraries, and the ways in which a stream can fail."""
+"""``Handle.open()`` with third-party libraries, and stream failure modes."""
 
-# ruff: noqa: PT012  # the error comes from the end of a with block
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 import gc
 import gzip
@@ -31,7 +31,7 @@ from zkfence_receivers.conformance import Grant
 from ...compat.tools.wire import serving
 from ..s3.tools.wire import Wire, answer
 
-LARGE = os.urandom(2**20 + 1) * 17  # two parts
+LARGE = os.urandom(2**20 + 1) * 17  # Large enough for two upload parts.
 ROWS = {"day": [1, 2], "item": ["tea", "café"]}
 on_s3 = pytest.mark.parametrize("place", ["s3"], indirect=True)
 
@@ -63,7 +63,7 @@ def test_data_frames_round_trip(handle):
             assert read(file).equals(frame)
 
 
-def test_the_standard_library_round_trips(handle):
+def test_gzip_pickle_and_zipfile_round_trip(handle):
     with handle.open("wb") as file, gzip.open(file, "wb") as zipped:
         pickle.dump(ROWS, zipped)
     with handle.open("rb") as file, gzip.open(file) as zipped:
@@ -93,13 +93,13 @@ def test_any_size_round_trips(handle, size):
 
 @pytest.mark.parametrize("place", ["xattr"], indirect=True)
 @pytest.mark.parametrize("encoding", ["UTF16", "utf-32", "utf-16-be", "utf-8-sig"])
-def test_text_has_the_byte_order_mark_of_its_encoding(handle, encoding):
+def test_text_stream_writes_byte_order_mark_of_encoding(handle, encoding):
     with handle.open("w", encoding=encoding) as file:
         file.write("café")
     assert handle.read() == "café".encode(encoding)
 
 
-def test_a_wrapper_that_closes_the_file_does_not_decide_the_outcome(place, handle):
+def test_close_by_wrapper_neither_commits_nor_aborts(place, handle):
     with suppress(KeyboardInterrupt), handle.open("wb") as file, io.TextIOWrapper(file) as text:
         file.write(LARGE)
         raise KeyboardInterrupt
@@ -109,7 +109,7 @@ def test_a_wrapper_that_closes_the_file_does_not_decide_the_outcome(place, handl
     assert handle.read() == b"new"
 
 
-def test_writing_outside_a_with_block_is_an_error(place, handle):
+def test_write_outside_with_block_raises(place, handle):
     for misuse in (lambda file: file.write(b"x"), io.TextIOWrapper, lambda file: pickle.dump(1, file)):
         with pytest.raises(ValueError, match=r"with handle\.open"):
             misuse(handle.open("wb"))
@@ -120,7 +120,7 @@ def test_writing_outside_a_with_block_is_an_error(place, handle):
     assert (handle.read(), place.versions()) == (b"old", 1)
 
 
-def test_bad_arguments_and_grants_fail_before_any_data_is_produced(store, handle):
+def test_invalid_arguments_and_grants_fail_before_writing(store, handle):
     for mode, options in [("a", {}), ("r+", {}), ("wb", {"encoding": "utf-8"}), ("w", {"encoding": "?"})]:
         with pytest.raises((ValueError, LookupError)):
             handle.open(mode, **options)
@@ -131,7 +131,7 @@ def test_bad_arguments_and_grants_fail_before_any_data_is_produced(store, handle
             pytest.fail("the block ran")
 
 
-def test_a_stream_that_its_successor_swept_is_reported_as_stale(place, store, handle):
+def test_stream_swept_by_successor_raises_stale_token(place, store, handle):
     with pytest.raises(StaleToken), handle.open("wb") as file:
         file.write(LARGE)
         assert place.open(retention=0).sweep("r") == 0
@@ -140,7 +140,7 @@ def test_a_stream_that_its_successor_swept_is_reported_as_stale(place, store, ha
     assert (handle.read(), place.versions()) == (b"old", 1)
 
 
-def test_a_size_limit_fails_early_and_prevents_the_commit_even_if_swallowed():
+def test_size_limit_fails_early_and_prevents_commit_if_suppressed():
     with (
         serving(gateway(MemoryReceiver(), key="k" * 32, max_bytes=2**20)) as url,
         HttpReceiver(url, key="k" * 32) as store,
@@ -154,7 +154,7 @@ def test_a_size_limit_fails_early_and_prevents_the_commit_even_if_swallowed():
 
 
 @on_s3
-def test_a_failed_part_leaves_the_old_version(place, handle):
+def test_failed_part_upload_preserves_old_version(place, handle):
     full = [lambda _: answer(507, "InsufficientStorage")] * 20
     with closing(Wire(place.client)) as wire, wire.meddling("UploadPart", "/body/", *full):  # noqa: SIM117
         with pytest.raises(StoreFailed), handle.open("wb") as file:
@@ -163,7 +163,7 @@ def test_a_failed_part_leaves_the_old_version(place, handle):
 
 
 @pytest.mark.parametrize("interrupted", [False, True])
-def test_data_is_not_discarded_when_the_commit_may_have_succeeded(store, handle, monkeypatch, interrupted):
+def test_data_is_kept_if_commit_outcome_is_unknown(store, handle, monkeypatch, interrupted):
     def lose_response(request, perform=store.perform):
         perform(request)
         raise KeyboardInterrupt if interrupted else OutcomeUnknown("r", request.stamp, "no response")
@@ -176,12 +176,12 @@ def test_data_is_not_discarded_when_the_commit_may_have_succeeded(store, handle,
 
 
 @pytest.mark.parametrize("place", ["xattr", "sidecar"], indirect=True)
-def test_adoption_and_recovery_do_not_load_a_file_into_memory(place, store):
+def test_adoption_and_recovery_do_not_load_file_into_memory(place, store):
     (place.root / "r").write_bytes(LARGE)
     tracemalloc.start()
     try:
         store.adopt("r", Grant(5))
-        (place.root / ".zkfence" / "r.lock").write_bytes(b"")  # as after a power failure
+        (place.root / ".zkfence" / "r.lock").write_bytes(b"")  # Simulate a power failure.
         handle = place.open().claim("r", Grant(6))
         assert tracemalloc.get_traced_memory()[1] < len(LARGE) / 2
     finally:
@@ -189,7 +189,7 @@ def test_adoption_and_recovery_do_not_load_a_file_into_memory(place, store):
     assert handle.read() == LARGE
 
 
-def test_a_subclass_that_transforms_payloads_sees_streams_too(tmp_path):
+def test_subclass_payload_transform_applies_to_streams(tmp_path):
     class Shouting(FileReceiver):
         def perform(self, request):
             return super().perform(replace(request, payload=request.payload.upper()))

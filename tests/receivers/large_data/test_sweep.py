@@ -1,4 +1,4 @@
-"""What a sweep costs, and how it copes with the listings and deletions of different services."""
+"""Sweep cost, and the listing and deletion behaviour of different storage services."""
 
 import shutil
 import time
@@ -32,7 +32,7 @@ def publish(place, store, form, claimant, data=b"x"):
 
 
 def abandon(place, store, token):
-    """Leave a stage behind, as a killed holder does."""
+    """Create an uncommitted stage, like one left by a killed holder."""
     place.put(store._stage_dataset("r", stamp(token, None)).create(keep_path=False) + "/a", b"abandoned")
 
 
@@ -47,7 +47,7 @@ def clock(monkeypatch):
 
 @pytest.fixture
 def listed(monkeypatch):
-    """The names that listings have returned. Those of objects come in descending order."""
+    """Record the entries returned by listings. Object listings are returned in descending order."""
     names, list_objects, list_directory = [], obstore.list, Path.iterdir
 
     class Listing:
@@ -77,7 +77,7 @@ def listed(monkeypatch):
 
 @in_memory
 @pytest.mark.parametrize(("form", "new_grants"), [("stream", False), ("write", True)])
-def test_storage_and_listings_follow_the_retention_in_any_order(place, clock, listed, form, new_grants):
+def test_storage_and_listing_cost_are_bounded_with_reversed_listings(place, clock, listed, form, new_grants):
     store, retained, commits, snapshots = place.open(retention=6000), 600, 800, []
     for number in range(commits):
         snapshots.append(publish(place, store, form, stamp(5 + number * new_grants, None)))
@@ -89,7 +89,7 @@ def test_storage_and_listings_follow_the_retention_in_any_order(place, clock, li
 
 @on_files_and_in_memory
 @pytest.mark.parametrize("form", ["write", "stream", "dataset"])
-def test_a_commit_by_a_new_process_does_not_examine_the_retained_versions(place, clock, listed, form):
+def test_commit_by_new_process_does_not_list_retained_versions(place, clock, listed, form):
     costs = []
     for token in range(1, 26):
         listed.clear()
@@ -101,7 +101,7 @@ def test_a_commit_by_a_new_process_does_not_examine_the_retained_versions(place,
 
 @on_files_and_in_memory
 @pytest.mark.parametrize("change", [361, -3600], ids=["a-tenth-of-the-retention", "clock-set-back"])
-def test_an_abandoned_stage_is_removed_after_the_pause(place, store, clock, change):
+def test_abandoned_stage_is_removed_after_sweep_interval(place, store, clock, change):
     for token in range(1, 13):
         publish(place, store, "dataset", Grant(token))
     abandon(place, store, 12)
@@ -111,7 +111,7 @@ def test_an_abandoned_stage_is_removed_after_the_pause(place, store, clock, chan
 
 
 @pytest.mark.parametrize("place", ["xattr"], indirect=True)
-def test_an_abandoned_stage_is_removed_immediately_from_a_full_disk(place, store, clock, monkeypatch):
+def test_abandoned_stage_is_removed_immediately_on_full_disk(place, store, clock, monkeypatch):
     for token in range(1, 13):
         publish(place, store, "dataset", Grant(token))
     abandon(place, store, 12)
@@ -124,9 +124,9 @@ def test_an_abandoned_stage_is_removed_immediately_from_a_full_disk(place, store
 @pytest.mark.parametrize("form", ["write", "dataset"])
 @pytest.mark.parametrize("token", [5, 6])
 @pytest.mark.parametrize("moment", ["before", "after"])
-def test_versions_replaced_around_the_listing_are_retained(place, store, monkeypatch, form, token, moment):
+def test_versions_replaced_before_or_after_listing_are_retained(place, store, monkeypatch, form, token, moment):
     snapshots = [publish(place, store, form, stamp(5, None))]
-    if isinstance(place, Obstore):  # long ago, a writer recorded the replacement and died before its commit
+    if isinstance(place, Obstore):  # Simulate an old writer that recorded the replacement but never committed.
         marker = f"{store._keys('r').replaced}{snapshots[0].path.rpartition('/')[2]}.1"
         obstore.put(place.store, marker, b"{}")
     versions = store._versions("r", staged=True)
@@ -149,7 +149,7 @@ def test_versions_replaced_around_the_listing_are_retained(place, store, monkeyp
 
 @in_memory
 @pytest.mark.parametrize("form", ["write", "dataset"])
-def test_a_sweep_continues_after_a_version_that_cannot_be_deleted(place, store, monkeypatch, form):
+def test_sweep_continues_after_undeletable_version(place, store, monkeypatch, form):
     held = [publish(place, store, form, Grant(token)) for token in range(1, 8)][3].path.rpartition("/")[2]
 
     def delete(bucket, keys, delete=obstore.delete):
@@ -166,7 +166,7 @@ def test_a_sweep_continues_after_a_version_that_cannot_be_deleted(place, store, 
 
 
 @in_memory
-def test_a_sweep_stops_when_the_store_is_unreachable(place, store, monkeypatch):
+def test_sweep_stops_when_store_is_unreachable(place, store, monkeypatch):
     for token in range(1, 8):
         publish(place, store, "write", Grant(token))
     attempts = []
@@ -181,8 +181,8 @@ def test_a_sweep_stops_when_the_store_is_unreachable(place, store, monkeypatch):
     assert len(attempts) <= 2
 
 
-def test_the_directories_of_a_hierarchical_namespace_are_removed(monkeypatch):
-    """As on Azure Data Lake Storage: only a listing with a delimiter shows them, and only empty ones can be deleted."""
+def test_hierarchical_namespace_directories_are_removed(monkeypatch):
+    """Azure Data Lake Storage lists directories only with a delimiter, and deletes them only when they are empty."""
     place, directories = Obstore(MemoryStore()), set()
 
     def delete(bucket, keys, delete=obstore.delete):

@@ -1,4 +1,4 @@
-"""A database of a test's own on the session's server."""
+"""Fixture that creates a per-test database on the shared server."""
 
 from __future__ import annotations
 

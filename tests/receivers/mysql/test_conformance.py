@@ -1,4 +1,4 @@
-"""The kit over MySQLReceiver."""
+"""Conformance tests for MySQLReceiver."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PUT = "INSERT INTO zkfence_resources (resource, data) VALUES (%s, %s) ON DUPLICA
 
 
 class MySQLHarness(Harness):
-    """A database of its own."""
+    """Conformance harness that uses a dedicated database."""
 
     lacks: ClassVar = NOT_THERE
 

@@ -1,4 +1,4 @@
-"""``max_connections``: one limit for requests and blocks, and reuse up to it."""
+"""Requests and transaction blocks share and reuse at most ``max_connections`` connections."""
 
 import contextlib
 import threading
@@ -28,7 +28,7 @@ def open_store(bench, opened):
     return lambda **options: bench.open(connect, **{"idle_timeout": 60, "lock_timeout": 70, **options})
 
 
-def test_a_burst_of_requests_and_blocks_reuses_the_permitted_connections(bench, open_store, opened):
+def test_burst_reuses_at_most_max_connections(bench, open_store, opened):
     store, all_in_use = open_store(max_connections=6), threading.Barrier(6, timeout=60)
 
     def job(number):
@@ -44,7 +44,7 @@ def test_a_burst_of_requests_and_blocks_reuses_the_permitted_connections(bench, 
     assert (len(opened), bench.numbers) == (6, [*range(30)])
 
 
-def test_a_connection_that_changes_its_use_commits_requests_and_rejects_writes_after_a_block(bench, open_store, opened):
+def test_connection_can_alternate_between_requests_and_blocks(bench, open_store, opened):
     store = open_store(max_connections=1)
     handle = store.claim("r", Grant(7))
     with handle.transaction():
@@ -60,7 +60,7 @@ def test_a_connection_that_changes_its_use_commits_requests_and_rejects_writes_a
     assert bench.numbers == []
 
 
-def test_waiting_ends_in_store_busy_but_a_nested_request_does_not_wait(open_store, opened):
+def test_queue_timeout_raises_store_busy_unless_nested(open_store, opened):
     store = open_store(max_connections=1, idle_timeout=1, lock_timeout=2)
     with ThreadPoolExecutor() as executor, store.transaction("a", Grant(7)) as connection:
         store.claim("b", Grant(7))
@@ -71,7 +71,7 @@ def test_waiting_ends_in_store_busy_but_a_nested_request_does_not_wait(open_stor
     assert [each.open for each in opened] == [True, False]
 
 
-def test_requests_for_a_stalled_resource_leave_connections_for_others(bench, open_store):
+def test_stalled_resource_does_not_starve_others(bench, open_store):
     store = open_store(max_connections=2)
     with ThreadPoolExecutor(8) as executor, bench.open(idle_timeout=60, lock_timeout=70).transaction("a", Grant(7)):
         claims = [executor.submit(store.claim, "a", Grant(8)) for _ in range(4)]
@@ -81,6 +81,6 @@ def test_requests_for_a_stalled_resource_leave_connections_for_others(bench, ope
 
 
 @pytest.mark.parametrize("limit", [0, "10", True])
-def test_an_invalid_limit_is_rejected(open_store, limit):
+def test_invalid_limit_is_rejected(open_store, limit):
     with pytest.raises(ValueError, match="max_connections"):
         open_store(max_connections=limit)

@@ -1,4 +1,4 @@
-"""CALL zkfence_fence: the admission rule in the server."""
+"""The ``zkfence_fence`` stored procedure, which applies the admission rule on the server."""
 
 import json
 import threading
@@ -37,7 +37,9 @@ def caller(bench, store):
 
 
 def outcome(connection, resource, text):
-    """The error number, or 0. It commits either way, as a careless caller would."""
+    """Call the procedure and return its error number, or 0. Commit even on failure, like a caller that ignores
+    errors.
+    """
     try:
         run(connection, CALL, resource, text)
     except pymysql.OperationalError as error:
@@ -47,12 +49,12 @@ def outcome(connection, resource, text):
     return 0
 
 
-def test_every_change_vector_gets_its_verdict_and_mark(bench, store, caller):
+def test_procedure_matches_all_change_vectors(bench, store, caller):
     vectors = [each for each in TABLE["vectors"] if each["action"] in ("write", "delete", "change")]
     assert len(vectors) > 100
     for vector in vectors:
 
-        def text_of(mark, vector=vector):  # the procedure has no payload, so its digest is constant
+        def text_of(mark, vector=vector):  # The procedure has no payload, so its digest is constant.
             return mark and json.dumps(mark).replace(vector["digest"], digest_of(Action.CHANGE, b""))
 
         bench.sql(PUT, text_of(vector["mark"]), "data" if vector["data_present"] else None)
@@ -109,7 +111,7 @@ def test_names_are_compared_as_bytes(bench, charset, mode):
                 fence(connection, "a", 20, lock="n/a", holder=name)
 
 
-def test_the_procedure_and_the_receiver_fence_each_other(store, caller):
+def test_procedure_and_receiver_fence_each_other(store, caller):
     old = store.claim("r", Grant(7))
     old.write(b"kept")
     fence(caller, "r", 8)
@@ -147,7 +149,7 @@ def test_durability_is_checked_unless_asserted(bench, caller):
         fence(caller, "r", 7)
 
 
-def test_execute_is_the_only_privilege_needed_and_survives_another_migration(bench, store):
+def test_execute_privilege_suffices_and_survives_migration(bench, store):
     with account(bench, "EXECUTE ON PROCEDURE zkfence_fence") as login, bench.connect(**login) as connection:
         store.migrate(routines=True)
         fence(connection, "r", 7)
@@ -158,7 +160,7 @@ def test_execute_is_the_only_privilege_needed_and_survives_another_migration(ben
 
 
 @pytest.mark.parametrize("exists", [False, True])
-def test_a_waiting_caller_is_judged_by_the_mark_that_was_committed_meanwhile(bench, store, caller, exists):
+def test_waiting_caller_is_checked_against_latest_mark(bench, store, caller, exists):
     if exists:
         store.claim("r", Grant(6))
     with bench.connect() as other, ThreadPoolExecutor() as pool:
@@ -192,7 +194,7 @@ def test_racing_callers_commit_in_token_order(bench, store):
 
 
 @pytest.mark.parametrize("exists", [False, True])
-def test_a_snapshot_from_before_the_previous_holders_commit_is_rejected(bench, store, caller, exists):
+def test_snapshot_older_than_last_commit_is_rejected(bench, store, caller, exists):
     if exists:
         store.claim("r", Grant(6))
     run(caller, "SELECT * FROM numbers")
@@ -203,7 +205,7 @@ def test_a_snapshot_from_before_the_previous_holders_commit_is_rejected(bench, s
     fence(caller, "r", 8)
 
 
-def test_a_stalled_caller_is_evicted(bench, store, caller):
+def test_stalled_caller_is_disconnected(bench, store, caller):
     run(caller, "SET @zkfence_idle_timeout = 1")
     run(caller, f"CALL zkfence_fence('r', '{stamp(7).to_json()}')")
     assert store.claim("r", Grant(8)).read() is None
@@ -212,7 +214,7 @@ def test_a_stalled_caller_is_evicted(bench, store, caller):
     assert store.mark("r").written is None
 
 
-def test_end_restores_the_timeouts(caller):
+def test_zkfence_end_restores_session_timeouts(caller):
     timeouts = "SHOW SESSION VARIABLES LIKE '%timeout'"
     run(caller, "SET wait_timeout = 777, net_write_timeout = 78")
     before = run(caller, timeouts)
@@ -225,8 +227,8 @@ def test_end_restores_the_timeouts(caller):
         assert run(caller, timeouts) == before
 
 
-def test_a_caller_waits_for_a_block_that_ended_its_own_transaction(bench):
-    database = f"{bench.database}%é`"  # part of the named lock's name
+def test_caller_waits_for_block_after_implicit_commit(bench):
+    database = f"{bench.database}%é`"  # The database name is part of the GET_LOCK name.
     quoted = f"`{database}``"
     bench.sql(f"CREATE DATABASE {quoted}")
     try:
@@ -243,11 +245,11 @@ def test_a_caller_waits_for_a_block_that_ended_its_own_transaction(bench):
         bench.sql(f"DROP DATABASE {quoted}")
 
 
-def test_the_exported_migration_runs_in_the_client_and_in_a_driver(bench):
+def test_exported_migration_runs_in_cli_and_driver(bench):
     script = MySQLReceiver.migration(routines=True)
     assert client(bench, script=script).stderr == ""
     for statement in script.split("$$\n")[1:-1] + MySQLReceiver.protect_sql("numbers", resource="a :b{n}").splitlines():
-        assert not sqlalchemy.text(statement).compile().params  # as Alembic's op.execute() parses it
+        assert not sqlalchemy.text(statement).compile().params  # Alembic's op.execute() parses SQL this way.
         bench.sql(statement)
     call = "BEGIN; CALL zkfence_fence('r', '{}'); COMMIT;"
     done = client(bench, script=call.format(stamp(8).to_json()) + call.format(stamp(7).to_json()))

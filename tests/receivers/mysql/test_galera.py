@@ -24,7 +24,7 @@ pytestmark = pytest.mark.skipif(
 
 
 class Node(LocalMariaDB):
-    """A node that starts with a copy of the data of ``seed`` needs only an incremental state transfer."""
+    """A Galera node. It starts from a copy of ``seed``'s data, so that an incremental state transfer is enough."""
 
     def __init__(self, seed=None, peer=""):
         # No other test and no outgoing connection uses this loopback address, so the ports stay free.
@@ -61,7 +61,7 @@ class Node(LocalMariaDB):
             with self.connect(database=None) as connection, connection.cursor() as cursor:
                 cursor.execute("SHOW STATUS LIKE 'wsrep_ready'")
                 return cursor.fetchone()[1] == "ON"
-        except pymysql.OperationalError:  # a node drops its clients while it joins
+        except pymysql.OperationalError:  # A node disconnects its clients while it joins the cluster.
             return False
 
 
@@ -77,11 +77,11 @@ def nodes():
                 yield first, second
 
 
-def test_stale_workers_do_not_abort_the_holders_block_on_another_node(nodes):
+def test_stale_workers_do_not_abort_holder_on_other_node(nodes):
     first, second = nodes
     with contextlib.closing(Bench(first)) as bench, second.connect() as probe, contextlib.ExitStack() as old_block:
         probe.cursor().execute("SET wsrep_sync_wait = 1")
-        probe.cursor().execute(f"SELECT * FROM {bench.database}.numbers")  # returns once this node has caught up
+        probe.cursor().execute(f"SELECT * FROM {bench.database}.numbers")  # Blocks until this node has caught up.
         probe.rollback()
         add(old_block.enter_context(bench.open().claim("r", Grant(7)).transaction()), 1)
         with (

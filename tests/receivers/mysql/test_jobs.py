@@ -1,6 +1,6 @@
-"""MySQLReceiver.transaction: the claims of one or several resources and the user's SQL in one commit."""
+"""``MySQLReceiver.transaction()`` commits the claims on one or more resources together with the user's SQL."""
 
-# ruff: noqa: PT012  # it is the end of a block that raises
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 import contextlib
 import hashlib
@@ -65,7 +65,7 @@ def engine_of(bench, port=None, **options):
     return sqlalchemy.create_engine(bench.url(port).replace("mysql:", "mysql+pymysql:"), **options)
 
 
-def test_marks_rows_and_outbox_entries_commit_together_or_not_at_all(bench):
+def test_marks_rows_and_outbox_entries_commit_atomically(bench):
     store = bench.open()
     with pytest.raises(LookupError), store.transaction(grants(7)) as connection:
         add(connection, 1)
@@ -79,9 +79,9 @@ def test_marks_rows_and_outbox_entries_commit_together_or_not_at_all(bench):
     assert bench.sql("SELECT resource FROM zkfence_outbox") == ((b"b",),)
 
 
-def test_opening_a_block_follows_the_admission_rule(bench):
+def test_transaction_matches_admission_vectors(bench):
     store = bench.open()
-    # The upsert accepts only marks whose holder has written.
+    # The upsert only handles marks with written == token, so cover those too.
     written = [replace(each, mark=replace(each.mark, written=each.mark.token)) for each in VECTORS if each.mark]
     for number, vector in enumerate([*VECTORS, *written]):
         name, stamp = str(number), vector.stamp
@@ -102,7 +102,7 @@ def test_opening_a_block_follows_the_admission_rule(bench):
 
 
 @pytest.mark.parametrize("mode", ["", "TRADITIONAL"])
-def test_a_job_does_not_replace_a_damaged_or_newer_format_mark(bench, mode):
+def test_job_does_not_overwrite_corrupt_or_newer_format_mark(bench, mode):
     store = bench.open(lambda: bench.connect(sql_mode=mode))
     run(store, "a", Grant(7))
     [(mark,)] = bench.sql("SELECT mark FROM zkfence_resources")
@@ -114,7 +114,7 @@ def test_a_job_does_not_replace_a_damaged_or_newer_format_mark(bench, mode):
             run(store, "a", Grant(8))
 
 
-def test_a_handles_block_does_not_recreate_a_forgotten_mark(bench):
+def test_handle_transaction_does_not_recreate_deleted_mark(bench):
     handle = bench.open().claim("a", Grant(7))
     bench.sql("DELETE FROM zkfence_resources")
     with pytest.raises(MarkCorrupt, match="forgotten"), handle.transaction():
@@ -124,7 +124,7 @@ def test_a_handles_block_does_not_recreate_a_forgotten_mark(bench):
 
 @pytest.mark.parametrize("joined", [False, True])
 @pytest.mark.parametrize("error", [StaleToken, MarkCorrupt, UnsafeStore])
-def test_a_rejected_job_leaves_no_mark_for_the_next_commit_on_its_connection(bench, error, joined):
+def test_marks_of_rejected_job_do_not_leak_into_next_commit(bench, error, joined):
     store, engine = bench.open(), engine_of(bench)
     run(store, "b", Grant(6 if error is UnsafeStore else 8))
     if error is MarkCorrupt:
@@ -141,7 +141,7 @@ def test_a_rejected_job_leaves_no_mark_for_the_next_commit_on_its_connection(ben
     engine.dispose()
 
 
-def test_marks_are_locked_in_the_order_of_their_names(bench, thread):
+def test_marks_are_locked_in_name_order(bench, thread):
     store = bench.open()
     with store.transaction("a", Grant(7)):
         waiting = thread(run, store, grants(8, "ba"))
@@ -151,17 +151,17 @@ def test_marks_are_locked_in_the_order_of_their_names(bench, thread):
     assert tokens(store) == [8, 8]
 
 
-def test_a_deadlock_while_opening_is_retried_and_leaves_nothing_locked(bench, thread):
+def test_deadlock_on_begin_is_retried_and_releases_locks(bench, thread):
     store = bench.open(idle_timeout=60, lock_timeout=70)
     run(store, grants(6))
     lock = "SELECT 1 FROM zkfence_resources WHERE resource = '{}' FOR UPDATE"
     with contextlib.closing(bench.connect()) as other:
-        add(other, *range(20))  # the server aborts the smaller transaction
+        add(other, *range(20))  # Make this transaction larger, because the server aborts the smaller one.
         select(other, lock.format("b"))
         waiting = thread(run, store, grants(7))
         eventually(bench.waiting, "the job waits for the second mark")
         select(other, lock.format("a"))
-        named_lock = f"SHA2('zkfence `{bench.database}` a', 256)"  # as every worker computes it
+        named_lock = f"SHA2('zkfence `{bench.database}` a', 256)"  # The lock name that every worker uses.
         assert select(other, f"SELECT GET_LOCK({named_lock}, 30) AND RELEASE_LOCK({named_lock})") == [1]
     waiting.result()
     assert tokens(store) == [7, 7]
@@ -169,14 +169,14 @@ def test_a_deadlock_while_opening_is_retried_and_leaves_nothing_locked(bench, th
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_jobs_on_new_resources_do_not_wait_for_their_neighbours(bench, level):
+def test_jobs_on_adjacent_new_resources_do_not_block(bench, level):
     store = bench.open(lock_timeout=61, idle_timeout=60)
     with store.transaction(grants(7, "bd"), isolation_level=level):
         run(bench.open(lock_timeout=2, idle_timeout=1), grants(7, "ace"), isolation_level=level)
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_a_job_sees_what_was_committed_while_it_waited_for_its_last_mark(bench, thread, level):
+def test_job_sees_commits_made_while_waiting_for_mark(bench, thread, level):
     store = bench.open()
     with store.transaction("b", Grant(7)) as connection:
         waiting = thread(run, store, grants(8), isolation_level=level)
@@ -185,7 +185,7 @@ def test_a_job_sees_what_was_committed_while_it_waited_for_its_last_mark(bench, 
     assert waiting.result() == [1]
 
 
-def test_the_isolation_level_applies_to_one_block(bench):
+def test_isolation_level_is_set_per_block(bench):
     store = bench.open()
     for number, level in enumerate(["READ COMMITTED", "REPEATABLE READ"]):
         with store.transaction("a", Grant(7 + number), isolation_level=level) as connection:
@@ -194,7 +194,7 @@ def test_the_isolation_level_applies_to_one_block(bench):
             assert (select(connection, "SELECT n FROM numbers") == before) is (level == "REPEATABLE READ")
 
 
-def test_no_job_passes_a_job_that_can_still_write_after_its_transaction(bench):
+def test_newer_job_is_blocked_after_commit_and_chain(bench):
     successor = bench.open(idle_timeout=1, lock_timeout=2)
     store = bench.open(idle_timeout=60, lock_timeout=70)
     with pytest.raises(TransactionEnded), store.transaction(grants(7)) as connection:
@@ -206,13 +206,13 @@ def test_no_job_passes_a_job_that_can_still_write_after_its_transaction(bench):
 
 
 @pytest.mark.parametrize("applied", [True, False])
-def test_a_lost_commit_is_resolved(bench, applied):
+def test_lost_commit_is_resolved(bench, applied):
     with Proxy(bench.server.port) as proxy:
         store = bench.open(bench.url(proxy.port), max_connections=1)
         outcome = contextlib.nullcontext() if applied else pytest.raises(StoreFailed, match="nothing was changed")
         with outcome, store.transaction(grants(7)) as connection:
             add(connection, 1)
-            if applied:  # one mark that still shows the job is enough
+            if applied:  # One remaining mark is enough to resolve the outcome.
                 proxy.lose_reply("COMMIT", then=lambda: run(bench.open(), "a", Grant(8)))
             else:
                 proxy.lose_request("COMMIT")
@@ -220,7 +220,7 @@ def test_a_lost_commit_is_resolved(bench, applied):
         assert (bench.numbers, tokens(store)) == (([1], [8, 7]) if applied else ([], [None, None]))
 
 
-def test_a_lost_response_to_the_opening_is_retried(bench):
+def test_lost_begin_response_is_retried(bench):
     with Proxy(bench.server.port) as proxy:
         store = bench.open(bench.url(proxy.port))
         run(store, grants(6))
@@ -229,7 +229,7 @@ def test_a_lost_response_to_the_opening_is_retried(bench):
         assert (proxy.lost, tokens(store)) == (1, [7, 7])
 
 
-def test_a_block_that_committed_a_part_and_then_lost_its_connection_is_not_reported_as_complete(bench):
+def test_partial_commit_then_disconnect_raises_transaction_ended(bench):
     with Proxy(bench.server.port) as proxy:
         store = bench.open(bench.url(proxy.port))
         with pytest.raises(TransactionEnded), store.transaction("a", Grant(7)) as connection:
@@ -240,7 +240,7 @@ def test_a_block_that_committed_a_part_and_then_lost_its_connection_is_not_repor
     assert bench.numbers == [1]
 
 
-def test_a_commit_is_unknown_if_the_session_uses_another_server(bench):
+def test_lost_commit_on_different_server_raises_outcome_unknown(bench):
     store = bench.open()
     store.check()
     store._requests._settings.variables["hostname"] = "another-server"
@@ -254,11 +254,11 @@ def test_a_commit_is_unknown_if_the_session_uses_another_server(bench):
 
 @pytest.mark.parametrize("joined", [False, True])
 @pytest.mark.parametrize("end", ["commit", "error", "rejection", "hidden commit", "delegate"])
-def test_the_variable_for_triggers_names_the_stored_marks_only_inside_the_block(bench, end, joined):
+def test_trigger_variable_lists_marks_only_inside_block(bench, end, joined):
     opened = []
     store, engine = bench.open(lambda: opened.append(bench.connect()) or opened[-1]), engine_of(bench)
     run(store, "ä", Grant({"rejection": 8, "delegate": 7}.get(end, 6)))
-    grant = stamp(7, op=None) if end == "delegate" else Grant(7)  # a delegate's mark keeps the last number
+    grant = stamp(7, op=None) if end == "delegate" else Grant(7)  # A delegate keeps the mark's last op.
     with engine.connect() as given:
         with (
             contextlib.suppress(LookupError, StaleToken, TransactionEnded),
@@ -322,7 +322,7 @@ def test_jobs_work_in_any_sql_mode(bench, driver, mode):
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
-def test_writes_after_the_driver_has_reconnected_are_not_committed(bench):
+def test_writes_after_driver_reconnect_are_not_committed(bench):
     with pytest.raises(TransactionEnded), bench.open().transaction("a", Grant(7)) as connection:
         connection.close()
         connection.ping(reconnect=True)
@@ -330,7 +330,7 @@ def test_writes_after_the_driver_has_reconnected_are_not_committed(bench):
     assert bench.numbers == []
 
 
-def test_a_session_needs_no_default_database(bench):
+def test_session_needs_no_default_database(bench):
     engine = sqlalchemy.create_engine("mysql+pymysql://", creator=lambda: bench.server.connect(database=None))
     store = bench.open()
     with engine.connect() as given, store.transaction(grants(7), session=given):

@@ -1,6 +1,6 @@
-"""What a block reports if its connection is lost and a successor has overwritten the mark."""
+"""Errors raised when a transaction loses its connection and a newer holder overwrites the mark."""
 
-# ruff: noqa: PT012  # it is the end of a block that raises
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 import MySQLdb
 import pymysql
@@ -14,7 +14,7 @@ from .tools.bench import add
 
 @pytest.mark.parametrize("driver", [pymysql.Connection, MySQLdb.connect])
 @pytest.mark.parametrize("end", [None, "commit()", "BEGIN", "COMMIT AND CHAIN"])
-def test_it_is_stale_only_if_it_cannot_have_committed(bench, driver, end):
+def test_stale_token_is_raised_only_if_commit_was_impossible(bench, driver, end):
     server = bench.server
     options = {"host": server.host, "port": server.port, "user": "root", "password": server.password}
     store = bench.open(lambda: driver(**options, database=bench.database))

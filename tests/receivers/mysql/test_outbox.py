@@ -1,4 +1,4 @@
-"""What an outbox has to heed on MariaDB and MySQL alone. Everything else: ``tests/receivers/outbox``."""
+"""Outbox tests specific to MariaDB and MySQL. The shared tests are in ``tests/receivers/outbox``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ..postgres.tools.bench import Grant
 from .tools.bench import Bench, add
 
 
-def test_an_entry_is_refused_after_the_block_has_committed_by_itself(bench: Bench) -> None:
+def test_add_is_rejected_after_manual_commit(bench: Bench) -> None:
     store = bench.open()
     with pytest.raises(TransactionEnded), store.claim("r", Grant(7)).transaction() as connection:  # noqa: PT012
         add(connection, 1)
@@ -21,7 +21,7 @@ def test_an_entry_is_refused_after_the_block_has_committed_by_itself(bench: Benc
     assert bench.sql("SELECT body FROM zkfence_outbox") == ()
 
 
-def test_an_entry_finds_its_table_when_the_block_has_gone_to_another_database(bench: Bench) -> None:
+def test_add_works_after_block_switches_database(bench: Bench) -> None:
     store = bench.open()
     with store.claim("r", Grant(7)).transaction() as connection:
         connection.select_db("mysql")
@@ -29,14 +29,14 @@ def test_an_entry_finds_its_table_when_the_block_has_gone_to_another_database(be
     assert bench.sql("SELECT body FROM zkfence_outbox") == ((b"mail",),)
 
 
-def test_a_server_that_takes_no_writes_for_a_while_is_waited_for(bench: Bench) -> None:
+def test_relay_retries_while_server_is_read_only(bench: Bench) -> None:
     store, calls = bench.open(), []
     with store.claim("r", Grant(7)).transaction() as connection:
         Outbox(store).add(connection, "r", b"mail")
 
     def send(entry: OutboxEntry) -> None:
         calls.append(entry.body)
-        bench.sql("SET GLOBAL read_only = 1")  # as where another server takes over
+        bench.sql("SET GLOBAL read_only = 1")  # Simulate a failover.
 
     class MendingTerm(Term):
         def lasts(self, seconds: float = 0.0) -> bool:
@@ -52,7 +52,7 @@ def test_a_server_that_takes_no_writes_for_a_while_is_waited_for(bench: Bench) -
     assert bench.sql("SELECT tries FROM zkfence_outbox WHERE sent IS NOT NULL") == ((1,),)
 
 
-def test_a_user_who_may_only_read_the_outbox_is_told_before_anything_is_sent(bench: Bench) -> None:
+def test_read_only_user_fails_before_sending(bench: Bench) -> None:
     reader = bench.database
     bench.sql(f"CREATE USER {reader} IDENTIFIED BY 'secret'")
     bench.sql(f"GRANT SELECT, INSERT, UPDATE ON zkfence_resources TO {reader}")
@@ -68,7 +68,7 @@ def test_a_user_who_may_only_read_the_outbox_is_told_before_anything_is_sent(ben
         Outbox(store).add(connection, "r", b"mail")
 
 
-def test_what_is_too_long_for_the_server_is_refused_before_and_cut_after_it_was_sent(bench: Bench) -> None:
+def test_oversized_body_is_rejected_and_response_is_truncated(bench: Bench) -> None:
     store = bench.open()
     outbox, [(packet,)] = Outbox(store), bench.sql("SELECT @@max_allowed_packet")
     with store.claim("r", Grant(7)).transaction() as connection:

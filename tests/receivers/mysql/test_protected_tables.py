@@ -52,7 +52,7 @@ def statements(script):
     return script.split(";\n")[:-1]
 
 
-def test_every_kind_of_write_needs_the_fence_for_its_row(bench, store, tmp_path):
+def test_every_statement_type_requires_fence_for_its_rows(bench, store, tmp_path):
     (tmp_path / "rows").write_text("1\t5\t1\n")
     bench.sql("CREATE VIEW recent AS SELECT * FROM orders")
     bench.sql("INSERT INTO numbers VALUES (1)")
@@ -72,7 +72,7 @@ def test_every_kind_of_write_needs_the_fence_for_its_row(bench, store, tmp_path)
         "INSERT INTO orders SELECT 4, 5, 4",
         "INSERT INTO orders VALUES (3, 5, 1) ON DUPLICATE KEY UPDATE n = 5",
         "REPLACE INTO orders VALUES (1, 5, 1)",
-        "REPLACE INTO orders VALUES (3, 5, 1)",  # deletes order 1
+        "REPLACE INTO orders VALUES (3, 5, 1)",  # Deletes order 1.
         "UPDATE orders SET id = 4 WHERE id = 2",
         f"LOAD DATA LOCAL INFILE '{tmp_path}/rows' REPLACE INTO TABLE orders",
     ]
@@ -83,7 +83,7 @@ def test_every_kind_of_write_needs_the_fence_for_its_row(bench, store, tmp_path)
                     fence(connection, f"order-{number}", 7)
                 with rejected():
                     run(connection, write)
-                connection.commit()  # the statement left nothing to commit
+                connection.commit()  # The rejected statement left nothing to commit.
                 assert orders(bench) == UNCHANGED, write
             for number in (1, 2, 3, 4):
                 fence(connection, f"order-{number}", 7)
@@ -92,7 +92,7 @@ def test_every_kind_of_write_needs_the_fence_for_its_row(bench, store, tmp_path)
             run(connection, "CALL zkfence_end()")
 
 
-def test_blocks_pass_and_other_connections_inside_them_do_not(bench, store):
+def test_block_can_write_but_other_connections_cannot(bench, store):
     with store.claim("order-1", Grant(7)).transaction() as connection:
         with rejected():
             bench.sql(UPDATE)
@@ -108,7 +108,7 @@ def test_blocks_pass_and_other_connections_inside_them_do_not(bench, store):
     assert orders(bench) == {1: 2, 2: 1}
 
 
-def test_the_mysql_client_is_rejected(bench, store):
+def test_unfenced_write_from_mysql_cli_is_rejected(bench, store):
     assert "31001 (ZK001)" in client(bench, script=UPDATE).stderr
     fenced = f"BEGIN; CALL zkfence_fence('order-1', '{{}}'); {UPDATE}; COMMIT;"
     assert client(bench, script=fenced.format(stamp(8).to_json())).stderr == ""
@@ -117,7 +117,7 @@ def test_the_mysql_client_is_rejected(bench, store):
     assert orders(bench) == {1: 1, 2: 0}
 
 
-def test_django_migrates_and_is_rejected_outside_blocks(zkfence_mariadb):
+def test_django_migration_rejects_writes_outside_blocks(zkfence_mariadb):
     with contextlib.closing(MariaDB(zkfence_mariadb)) as database, contextlib.closing(Django(database)) as orm:
         store, connection = database.store, django.db.connections[orm.alias]
         store.migrate(routines=True)
@@ -137,7 +137,7 @@ def test_django_migrates_and_is_rejected_outside_blocks(zkfence_mariadb):
         assert orm.objects.update(value=3) == 1
 
 
-def test_a_caller_that_ignores_a_rejection_cannot_write(bench, caller):
+def test_caller_cannot_write_after_ignoring_rejection(bench, caller):
     fence(caller, "order-1", 7, op=2)
     run(caller, UPDATE)
     caller.commit()
@@ -155,10 +155,10 @@ def test_a_caller_that_ignores_a_rejection_cannot_write(bench, caller):
 
 
 @pytest.mark.parametrize("ending", ["ROLLBACK", "end", "newer claim"])
-def test_a_stamp_left_on_a_connection_stops_working(bench, store, caller, ending):
+def test_leftover_stamp_on_connection_is_invalidated(bench, store, caller, ending):
     fence(caller, "order-1", 7)
     run(caller, "ROLLBACK" if ending == "ROLLBACK" else "COMMIT")
-    run(caller, "SELECT * FROM orders")  # this snapshot still shows the old mark
+    run(caller, "SELECT * FROM orders")  # This snapshot still contains the old mark.
     if ending == "end":
         run(caller, "CALL zkfence_end()")
     elif ending == "newer claim":
@@ -167,7 +167,7 @@ def test_a_stamp_left_on_a_connection_stops_working(bench, store, caller, ending
         run(caller, UPDATE)
 
 
-def test_a_write_under_a_leftover_stamp_locks_the_mark(bench, caller):
+def test_write_with_leftover_stamp_locks_mark(bench, caller):
     run(caller, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
     fence(caller, "order-1", 7)
     caller.commit()
@@ -176,14 +176,14 @@ def test_a_write_under_a_leftover_stamp_locks_the_mark(bench, caller):
         bench.sql("SELECT * FROM zkfence_resources FOR UPDATE NOWAIT")
 
 
-def test_a_block_that_rolled_back_by_hand_cannot_write(bench, store):
+def test_block_cannot_write_after_manual_rollback(bench, store):
     with pytest.raises(TransactionEnded), store.claim("order-1", Grant(7)).transaction() as connection:  # noqa: PT012
         run(connection, "ROLLBACK AND CHAIN")
         with rejected():
             run(connection, UPDATE)
 
 
-def test_a_generated_key_needs_its_own_fence_and_a_null_key_has_none(bench, store, caller):
+def test_generated_key_needs_fence_and_null_key_is_rejected(bench, store, caller):
     fence(caller, "order-0", 7)
     with rejected():
         run(caller, "INSERT INTO orders (n) VALUES (5)")
@@ -195,7 +195,7 @@ def test_a_generated_key_needs_its_own_fence_and_a_null_key_has_none(bench, stor
     assert sorted(orders(bench).values()) == [0, 0, 5]
 
 
-def test_keys_are_the_stored_text_whatever_the_collation_and_session(bench, store):
+def test_keys_ignore_collation_and_session_settings(bench, store):
     table, template = "a b`é%s;{0}", "é'\\{{{k ey}}}/{amount}/{id}"
     quoted = "`a b``é%s;{0}`"
     bench.sql(
@@ -218,7 +218,7 @@ def test_keys_are_the_stored_text_whatever_the_collation_and_session(bench, stor
         run(connection, f"DELETE FROM {quoted}")
 
 
-def test_a_long_name_leaves_room_for_the_advice(bench, store):
+def test_long_resource_name_does_not_truncate_error_hint(bench, store):
     store.protect("orders", resource="😀" * 60 + "{id}")
     with rejected():
         bench.sql(UPDATE)
@@ -240,7 +240,7 @@ def test_audit_mode_records_each_unfenced_statement_without_waiting(bench, store
     ) == (("orders", "UPDATE", "order-1", *who), ("orders", "INSERT", "order-3", *who))
 
 
-def test_the_bypass_ends_with_its_transaction(bench, caller):
+def test_bypass_ends_with_transaction(bench, caller):
     with rejected("autocommit"):
         bench.sql("CALL zkfence_bypass()")
     for ending in ("COMMIT", "ROLLBACK", "BEGIN", "COMMIT AND CHAIN", "DROP TABLE numbers", "ROLLBACK TO mine"):
@@ -257,7 +257,7 @@ def test_the_bypass_ends_with_its_transaction(bench, caller):
     assert bench.sql("SELECT COUNT(*) FROM zkfence_bypasses") == ((4,),)
 
 
-def test_a_worker_needs_no_new_privileges_and_cannot_bypass_or_unprotect(bench, store):
+def test_worker_needs_no_extra_privileges_and_cannot_bypass(bench, store):
     grants = "SELECT, INSERT, UPDATE ON zkfence_resources", "SELECT, UPDATE ON orders"
     with account(bench, *grants) as login, MySQLReceiver(lambda: bench.connect(**login)) as worker:
         with worker.transaction("order-1", Grant(7)) as connection:
@@ -270,7 +270,7 @@ def test_a_worker_needs_no_new_privileges_and_cannot_bypass_or_unprotect(bench, 
     assert orders(bench) == {1: 1, 2: 0}
 
 
-def test_replacing_a_protection_leaves_no_gap_even_if_interrupted(bench, store):
+def test_table_stays_protected_during_interrupted_replacement(bench, store):
     script = statements(store.protect_sql("orders", resource="orders"))
     for statement in script[:4] + script:
         bench.sql(statement)
@@ -288,7 +288,7 @@ def test_replacing_a_protection_leaves_no_gap_even_if_interrupted(bench, store):
     assert store._protected_tables() == [ProtectedTable("orders", "o;'{id}", True)]
 
 
-def test_unsuitable_tables_and_templates_change_nothing(bench, store):
+def test_invalid_table_or_template_changes_nothing(bench, store):
     bench.sql("CREATE TABLE odd (at timestamp, ratio double, raw binary(16), id integer)")
     bench.sql("CREATE TABLE old (id integer) ENGINE = MyISAM")
     bench.sql("CREATE VIEW recent AS SELECT * FROM orders")
@@ -312,13 +312,13 @@ def test_unsuitable_tables_and_templates_change_nothing(bench, store):
     assert store._protected_tables() == [ProtectedTable("orders", "order-{id}", False)]
 
 
-def test_protect_without_the_routines_names_the_missing_step(bench):
+def test_protect_without_routines_suggests_migrate(bench):
     with pytest.raises(StoreFailed, match=r"migrate\(routines=True\)"):
         bench.open().protect("numbers", resource="r")
     bench.sql("INSERT INTO numbers VALUES (1)")
 
 
-def test_a_renamed_table_stays_protected_and_manageable(bench, store):
+def test_renamed_table_stays_protected_and_manageable(bench, store):
     bench.sql("RENAME TABLE orders TO archive")
     bench.sql("CREATE TABLE orders LIKE archive")
     for call in (lambda: store.protect("orders", resource="r"), lambda: store.unprotect("orders")):
@@ -331,7 +331,7 @@ def test_a_renamed_table_stays_protected_and_manageable(bench, store):
     bench.sql("DELETE FROM archive")
 
 
-def test_later_damage_is_reported(bench, store):
+def test_broken_protection_is_reported(bench, store):
     for damage, problem in [
         ("ALTER TABLE orders ENGINE = MyISAM", "InnoDB"),
         ("ALTER TABLE orders RENAME COLUMN id TO number, ENGINE = InnoDB", "no column id"),
@@ -341,7 +341,7 @@ def test_later_damage_is_reported(bench, store):
         assert problem in store._protected_tables()[0].problem
 
 
-def test_partitions_are_protected_but_truncate_and_cascades_are_not_seen(bench, store):
+def test_protection_covers_partitions_but_not_truncate_or_cascades(bench, store):
     bench.sql("CREATE TABLE parts (id integer) PARTITION BY HASH (id) PARTITIONS 2")
     store.protect("parts", resource="order-{id}")
     with rejected():
@@ -358,7 +358,7 @@ def test_partitions_are_protected_but_truncate_and_cascades_are_not_seen(bench, 
     store.protect("items", resource="order-{id}")
 
 
-def test_a_stored_function_cannot_hide_a_rejected_update_or_delete(bench, store):
+def test_stored_function_cannot_suppress_rejection(bench, store):
     bench.sql(
         "CREATE FUNCTION careless() RETURNS integer BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; "
         f"{UPDATE}; DELETE FROM orders; RETURN 0; END"
@@ -367,7 +367,7 @@ def test_a_stored_function_cannot_hide_a_rejected_update_or_delete(bench, store)
     assert orders(bench) == UNCHANGED
 
 
-def test_a_dump_restores_rows_marks_and_protection(bench, store):
+def test_dump_restores_rows_marks_and_protection(bench, store):
     with store.transaction("order-1", Grant(8)) as connection:
         run(connection, UPDATE)
     dump = client(bench, "--routines", "--single-transaction", program="mysqldump")
@@ -440,12 +440,12 @@ nodes = test_galera.nodes
 
 @pytest.mark.long
 @test_galera.pytestmark
-def test_a_fence_on_another_galera_node_stops_the_old_caller(nodes):
+def test_fence_on_other_galera_node_aborts_stale_caller(nodes):
     first, second = nodes
     with contextlib.closing(Bench(first)) as bench, bench.connect() as old, second.connect() as new:
         prepare(bench)
         run(new, "SET wsrep_sync_wait = 15")
-        run(new, f"SELECT * FROM {bench.database}.orders")  # returns once this node has caught up
+        run(new, f"SELECT * FROM {bench.database}.orders")  # Blocks until this node has caught up.
         run(new, f"USE {bench.database}")
         with rejected():
             run(new, UPDATE)

@@ -1,4 +1,4 @@
-"""What only MySQLReceiver can get wrong: names, settings, addresses, connections."""
+"""MySQL-specific receiver tests: resource names, server settings, URLs and connections."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .tools.bench import Bench, add
 NAMES = ["a", "A", "a ", "ä", "a\0", "a%", "a'\\", "\N{SNOWMAN}", "x" * 255, "x" * 254 + "X"]
 
 
-def test_names_that_a_collation_takes_for_one_are_resources_of_their_own(bench: Bench) -> None:
+def test_names_equal_under_collation_are_distinct_resources(bench: Bench) -> None:
     store = bench.open()
     for token, name in enumerate(NAMES, 1):
         store.claim(name, Grant(token)).write(name.encode())
@@ -33,7 +33,7 @@ def test_names_that_a_collation_takes_for_one_are_resources_of_their_own(bench: 
 @pytest.mark.parametrize(
     ("name", "value"), [("innodb_flush_log_at_trx_commit", 2), ("read_only", 1), ("innodb_flush_log_at_trx_commit", 0)]
 )
-def test_a_server_that_loses_what_it_acknowledges_is_refused(bench: Bench, name: str, value: int) -> None:
+def test_non_durable_server_is_rejected(bench: Bench, name: str, value: int) -> None:
     store, trusting = bench.open(), bench.open(durability="asserted")
     handle = store.claim("r", Grant(7))
     with bench.setting(name, value):
@@ -47,28 +47,28 @@ def test_a_server_that_loses_what_it_acknowledges_is_refused(bench: Bench, name:
 @pytest.mark.parametrize(
     ("told", "name"), [((1, 1, 0, 1, 0), "sync_binlog"), ((1, 0, 0, "OFF", 0), "innodb_doublewrite")]
 )
-def test_settings_that_lose_a_commit_after_a_power_failure_are_told(told: tuple[object, ...], name: str) -> None:
+def test_settings_unsafe_on_power_failure_are_rejected(told: tuple[object, ...], name: str) -> None:
     settings = Settings.of(15, 10, "verify")
     assert settings.judge("r", (1_000_000, 1, 0, 0, 1, 0)) > 400_000
     with pytest.raises(UnsafeStore, match=rf"{name} is .*in my.cnf"):
         settings.judge("r", (1_000_000, *told))
 
 
-def test_tables_without_transactions_are_refused(bench: Bench) -> None:
+def test_non_transactional_tables_are_rejected(bench: Bench) -> None:
     bench.sql("ALTER TABLE zkfence_resources ENGINE = MyISAM")
     with pytest.raises(UnsafeStore, match="ENGINE = InnoDB"):
         bench.open().claim("r", Grant(7))
 
 
-def test_more_than_the_server_takes_is_refused_before_it_is_sent(bench: Bench) -> None:
+def test_oversized_value_is_rejected_before_sending(bench: Bench) -> None:
     with bench.setting("max_allowed_packet", 16 << 20):
         handle = bench.open().claim("r", Grant(7))
     with pytest.raises(StoreFailed, match="9,000,000"):
-        handle.write(bytes(9_000_000))  # of 16 MiB, twice
+        handle.write(bytes(9_000_000))  # Encoding doubles the size, which exceeds 16 MiB.
     handle.write(bytes(8_000_000))
 
 
-def test_writes_are_committed_on_a_server_that_chains_transactions(bench: Bench) -> None:
+def test_writes_commit_with_completion_type_chain(bench: Bench) -> None:
     with bench.setting("completion_type", "CHAIN"):
         handle = bench.open().claim("r", Grant(7))
         for data in (b"first", b"second"):
@@ -76,7 +76,7 @@ def test_writes_are_committed_on_a_server_that_chains_transactions(bench: Bench)
             assert bench.sql("SELECT data FROM zkfence_resources") == ((data,),)
 
 
-def test_a_user_needs_the_rights_that_the_page_names(bench: Bench) -> None:
+def test_documented_privileges_are_required_and_sufficient(bench: Bench) -> None:
     user = f"u_{bench.database[2:]}"
     bench.sql(f"CREATE USER {user}@'127.0.0.1' IDENTIFIED BY 'secret'")
     store = bench.open(lambda: bench.connect(user=user, password="secret"))
@@ -92,7 +92,7 @@ def test_a_user_needs_the_rights_that_the_page_names(bench: Bench) -> None:
     bench.sql(f"DROP USER {user}@'127.0.0.1'")
 
 
-def test_missing_tables_say_that_the_migration_is_to_be_run(bench: Bench) -> None:
+def test_missing_tables_error_suggests_migrate(bench: Bench) -> None:
     bench.sql("DROP TABLE zkfence_resources")
     store = bench.open()
     with pytest.raises(StoreFailed, match="migrate"):
@@ -102,7 +102,7 @@ def test_missing_tables_say_that_the_migration_is_to_be_run(bench: Bench) -> Non
     store.claim("r", Grant(7))
 
 
-def test_a_connection_that_was_ended_meanwhile_is_replaced(bench: Bench) -> None:
+def test_killed_idle_connection_is_replaced(bench: Bench) -> None:
     store = bench.open()
     handle = store.claim("r", Grant(7))
     handle.write(b"data")
@@ -119,7 +119,7 @@ def test_a_connection_that_was_ended_meanwhile_is_replaced(bench: Bench) -> None
 @pytest.mark.parametrize(
     ("change", "last"), [(lambda handle: handle.write(b"more"), "UPDATE"), (lambda handle: handle.delete(), "COMMIT")]
 )
-def test_a_change_that_is_not_answered_is_applied_once(
+def test_unacknowledged_change_is_applied_once(
     bench: Bench, change: Callable[[Handle], object], last: str, applied: bool
 ) -> None:
     with Proxy(bench.server.port) as proxy:
@@ -129,11 +129,11 @@ def test_a_change_that_is_not_answered_is_applied_once(
         assert change(handle) in (None, True)
         assert proxy.lost
         assert handle.read() == (b"more" if last == "UPDATE" else None)
-    # The one that finds it done changes the row as well, or it would not wait for the disk.
+    # A retry that detects the duplicate still updates the row, to force a flush to disk.
     assert bench.sql("SELECT changes FROM zkfence_resources") == ((4 if applied else 3,),)
 
 
-def test_a_change_that_is_not_answered_by_a_server_that_is_gone_is_unknown(bench: Bench) -> None:
+def test_lost_response_from_unreachable_server_raises_outcome_unknown(bench: Bench) -> None:
     with Proxy(bench.server.port) as proxy:
         handle = bench.open(bench.url(proxy.port)).claim("r", Grant(7))
         proxy.lose_reply("UPDATE", then=lambda: setattr(proxy, "refusing", True))
@@ -143,9 +143,9 @@ def test_a_change_that_is_not_answered_by_a_server_that_is_gone_is_unknown(bench
     assert bench.sql("SELECT data, changes FROM zkfence_resources") == ((b"data", 3),)
 
 
-def test_what_the_users_connections_are_like_does_not_matter(bench: Bench) -> None:
+def test_custom_connection_options_do_not_affect_receiver(bench: Bench) -> None:
     options: dict[str, Any] = {"cursorclass": pymysql.cursors.DictCursor, "charset": "latin1", "use_unicode": False}
-    conv = {kind: how for kind, how in conversions.items() if isinstance(kind, type)}  # everything comes as text
+    conv = {kind: how for kind, how in conversions.items() if isinstance(kind, type)}  # Disable all decoders.
     store = bench.open(lambda: bench.connect(autocommit=False, conv=conv, **options))
     handle = store.claim("ä", Grant(7))
     handle.write(b"\xff'\\data")
@@ -154,11 +154,11 @@ def test_what_the_users_connections_are_like_does_not_matter(bench: Bench) -> No
         cursor.execute("USE test")
         cursor.execute("SELECT 1 AS one")
         assert cursor.fetchall() == [{"one": b"1"}]
-    with handle.transaction():  # the receiver's tables are where they were
+    with handle.transaction():  # USE has not redirected the receiver's queries.
         pass
 
 
-def test_a_forked_child_has_connections_of_its_own(bench: Bench) -> None:
+def test_forked_child_opens_new_connections(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7))
     store = bench.open()
     store.claim("s", Grant(7))
@@ -186,13 +186,13 @@ def test_a_forked_child_has_connections_of_its_own(bench: Bench) -> None:
         "host=db password=secret",
     ],
 )
-def test_an_address_that_is_none_is_refused_and_its_password_not_shown(url: str) -> None:
+def test_invalid_url_is_rejected_without_leaking_password(url: str) -> None:
     with pytest.raises(ValueError, match=r"mysql://user@host/database|pymysql\.connect") as caught:
         MySQLReceiver(url)
     assert "ret" not in str(caught.value)
 
 
-def test_what_opens_no_connections_is_refused(bench: Bench) -> None:
+def test_invalid_connection_factory_is_rejected(bench: Bench) -> None:
     with pytest.raises(TypeError, match="lambda"):
         MySQLReceiver(bench.connection)  # type: ignore[arg-type]
     with pytest.raises(TypeError, match=r"pymysql\.Connection"):

@@ -1,6 +1,8 @@
-"""MySQLHandle.transaction: the user's own SQL under the mark, and what MySQL does silently in it."""
+"""``MySQLHandle.transaction()``: user SQL under the mark's row lock, including MySQL's implicit commits and
+rollbacks.
+"""
 
-# ruff: noqa: PT012  # it is the end of a block that raises
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 from __future__ import annotations
 
@@ -33,7 +35,7 @@ LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_a_clean_end_commits_the_users_sql_with_the_requests_number(bench: Bench, level: Any) -> None:
+def test_clean_exit_commits_user_sql_and_op(bench: Bench, level: Any) -> None:
     store = bench.open()
     with store.claim("r", Grant(7)).transaction(isolation_level=level) as connection:
         add(connection, 1)
@@ -43,7 +45,7 @@ def test_a_clean_end_commits_the_users_sql_with_the_requests_number(bench: Bench
     assert (bench.numbers, mark.op, mark.written) == ([1], 2, 7)
 
 
-def test_the_users_own_error_rolls_back_and_goes_through_as_it_is(bench: Bench) -> None:
+def test_user_exception_rolls_back_and_propagates(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7))
     for error in (RuntimeError("theirs"), KeyboardInterrupt()):
         with pytest.raises(type(error)) as caught, handle.transaction() as connection:
@@ -70,21 +72,19 @@ ENDS = {
 
 @pytest.mark.parametrize("goes_on", [True, False])
 @pytest.mark.parametrize("end", ENDS)
-def test_sql_that_ends_the_transaction_is_told_and_the_server_refuses_what_follows(
-    bench: Bench, end: str, goes_on: bool
-) -> None:
+def test_ended_transaction_is_reported_and_later_writes_are_rejected(bench: Bench, end: str, goes_on: bool) -> None:
     statement, committed = ENDS[end]
     store = bench.open()
     handle = store.claim("r", Grant(7))
     with pytest.raises(TransactionEnded) as caught, handle.transaction() as connection:
         add(connection, 1)
-        with contextlib.suppress(pymysql.OperationalError):  # it has committed, and is refused itself
+        with contextlib.suppress(pymysql.OperationalError):  # The statement may commit implicitly and then fail.
             connection.cursor().execute(statement)
         if goes_on:
             add(connection, 2)
             connection.commit()
     assert caught.value.committed is committed
-    stays_writable = goes_on and statement == "BEGIN" and not bench.is_mariadb  # see the next test
+    stays_writable = goes_on and statement == "BEGIN" and not bench.is_mariadb  # The next test covers this case.
     assert bench.numbers == ([1, 2] if stays_writable else [1] if committed else [])
     with handle.transaction() as connection:
         add(connection, 3)
@@ -92,7 +92,7 @@ def test_sql_that_ends_the_transaction_is_told_and_the_server_refuses_what_follo
 
 
 @pytest.mark.parametrize("statement", ["BEGIN", "CALL begin_again()"])
-def test_a_block_that_begins_another_transaction_cannot_write_after_a_newer_claim(bench: Bench, statement: str) -> None:
+def test_restarted_transaction_cannot_write_after_newer_claim(bench: Bench, statement: str) -> None:
     bench.sql("CREATE PROCEDURE begin_again() START TRANSACTION")
     handle = bench.open(idle_timeout=1).claim("r", Grant(7))
     with pytest.raises((ReceiverError, pymysql.Error)), handle.transaction() as connection:
@@ -103,7 +103,7 @@ def test_a_block_that_begins_another_transaction_cannot_write_after_a_newer_clai
     assert bench.numbers == []
 
 
-def test_a_block_leaves_nothing_locked_however_it_ends(bench: Bench) -> None:
+def test_block_releases_locks_on_every_exit_path(bench: Bench) -> None:
     store, other = bench.open(lock_timeout=601, idle_timeout=600), bench.open(lock_timeout=2, idle_timeout=1)
     handle = store.claim("r", Grant(7))
     with handle.transaction():
@@ -117,7 +117,7 @@ def test_a_block_leaves_nothing_locked_however_it_ends(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("end", ENDS)
-def test_an_error_after_a_hidden_commit_says_that_a_part_was_committed(bench: Bench, end: str) -> None:
+def test_error_after_implicit_commit_notes_partial_commit(bench: Bench, end: str) -> None:
     statement, committed = ENDS[end]
     with pytest.raises(LookupError) as caught, bench.open().claim("r", Grant(7)).transaction() as connection:
         add(connection, 1)
@@ -128,13 +128,13 @@ def test_an_error_after_a_hidden_commit_says_that_a_part_was_committed(bench: Be
     assert ("statements are committed" in notes) is bool(notes) is committed
 
 
-def test_a_deadlock_that_the_block_hides_is_told_and_nothing_is_kept(bench: Bench) -> None:
-    """The server has rolled everything back then, the mark's lock among it."""
+def test_suppressed_deadlock_raises_transaction_ended(bench: Bench) -> None:
+    """After a deadlock, the server rolls back the whole transaction and releases the mark's row lock."""
     add(bench.connection, *range(1, 101))
     other = bench.connect()
     handle = bench.open().claim("r", Grant(7))
     with contextlib.closing(other), pytest.raises(TransactionEnded) as caught, handle.transaction() as connection:
-        other.cursor().execute("DELETE FROM numbers WHERE n > 1")  # the larger one: the server spares it
+        other.cursor().execute("DELETE FROM numbers WHERE n > 1")  # The server aborts the smaller transaction.
         connection.cursor().execute("DELETE FROM numbers WHERE n = 1")
         waits = threading.Thread(target=other.cursor().execute, args=("DELETE FROM numbers WHERE n = 1",))
         waits.start()
@@ -149,7 +149,7 @@ def test_a_deadlock_that_the_block_hides_is_told_and_nothing_is_kept(bench: Benc
 
 
 @pytest.mark.parametrize("statement", ["COMMIT AND CHAIN", "START TRANSACTION READ WRITE"])
-def test_no_newer_claim_passes_a_block_that_can_still_write(bench: Bench, statement: str) -> None:
+def test_newer_claim_is_blocked_while_block_can_write(bench: Bench, statement: str) -> None:
     handle = bench.open(idle_timeout=60, lock_timeout=70).claim("r", Grant(7))
     successor = bench.open(idle_timeout=1, lock_timeout=2)
     with pytest.raises(TransactionEnded), handle.transaction() as connection:
@@ -160,7 +160,7 @@ def test_no_newer_claim_passes_a_block_that_can_still_write(bench: Bench, statem
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_a_block_that_has_waited_sees_what_the_one_before_has_changed(bench: Bench, level: Any) -> None:
+def test_waiting_block_sees_previous_commit(bench: Bench, level: Any) -> None:
     grant = Grant(7)
     handle, later = bench.open().claim("r", grant), bench.open().claim("s", grant)
     seen: list[object] = []
@@ -171,7 +171,7 @@ def test_a_block_that_has_waited_sees_what_the_one_before_has_changed(bench: Ben
             seen.extend(cursor.fetchall())
 
     with handle.transaction() as connection:
-        # As a block on "s" does, past the receiver: a grant's own requests go one after another.
+        # Lock the mark of "s" directly, because the receiver would serialize two blocks of the same grant.
         connection.cursor().execute("UPDATE zkfence_resources SET changes = changes + 1 WHERE resource = 's'")
         waits = threading.Thread(target=wait)
         waits.start()
@@ -186,17 +186,17 @@ def say_nothing(_: pymysql.Connection[Any]) -> None:
 
 
 def take_nothing(connection: pymysql.Connection[Any]) -> None:
-    """Ask for a large result, and stop before its first byte."""
+    """Request a large result set without reading any of it."""
     large = "SELECT REPEAT('x', 10000000) FROM information_schema.collations LIMIT 10"
     connection._execute_command(COMMAND.COM_QUERY, large)  # type: ignore[attr-defined]
 
 
 @pytest.mark.parametrize("doing", [say_nothing, take_nothing])
-def test_a_holder_that_stands_still_in_a_block_is_thrown_out_and_told(
+def test_stalled_holder_is_disconnected_and_gets_stale_token(
     bench: Bench, doing: Callable[[pymysql.Connection[Any]], object]
 ) -> None:
     handle = bench.open(idle_timeout=1).claim("r", Grant(7))
-    newer = bench.open(lock_timeout=30)  # half of what a server waits for by itself
+    newer = bench.open(lock_timeout=30)  # Half of the server's default net_write_timeout.
     with pytest.raises(StaleToken), handle.transaction() as connection:
         add(connection, 1)
         doing(connection)
@@ -205,7 +205,7 @@ def test_a_holder_that_stands_still_in_a_block_is_thrown_out_and_told(
     assert bench.numbers == []
 
 
-def test_who_works_for_too_long_in_a_block_is_told_why_the_server_has_gone(bench: Bench) -> None:
+def test_idle_disconnect_error_mentions_idle_timeout(bench: Bench) -> None:
     handle = bench.open(idle_timeout=1).claim("r", Grant(7))
     look = "SELECT 1 FROM information_schema.processlist WHERE id = %s"
     for goes_on in (False, True):
@@ -221,13 +221,13 @@ def test_who_works_for_too_long_in_a_block_is_told_why_the_server_has_gone(bench
     assert bench.numbers == []
 
 
-def test_a_row_that_stays_locked_is_busy(bench: Bench) -> None:
+def test_locked_mark_row_raises_store_busy(bench: Bench) -> None:
     with bench.open().claim("r", Grant(7)).transaction(), pytest.raises(StoreBusy, match="lock_timeout"):
         bench.open(lock_timeout=2, idle_timeout=1).claim("r", Grant(8))
 
 
 @pytest.mark.parametrize("applied", [True, False])
-def test_a_commitment_that_is_not_answered_is_looked_up(bench: Bench, applied: bool) -> None:
+def test_unacknowledged_commit_is_resolved(bench: Bench, applied: bool) -> None:
     with Proxy(bench.server.port) as proxy:
         handle = bench.open(bench.url(proxy.port)).claim("r", Grant(7))
         told = contextlib.nullcontext() if applied else pytest.raises(StoreFailed, match="nothing was changed")
@@ -238,7 +238,7 @@ def test_a_commitment_that_is_not_answered_is_looked_up(bench: Bench, applied: b
     assert bench.numbers == ([1] if applied else [])
 
 
-def test_a_commitment_that_is_not_answered_before_a_newer_claim_is_unknown(bench: Bench) -> None:
+def test_lost_commit_response_then_newer_claim_raises_outcome_unknown(bench: Bench) -> None:
     newer = bench.open()
     with Proxy(bench.server.port) as proxy:
         handle = bench.open(bench.url(proxy.port)).claim("r", Grant(7))
@@ -247,7 +247,7 @@ def test_a_commitment_that_is_not_answered_before_a_newer_claim_is_unknown(bench
             proxy.lose_reply("COMMIT", then=lambda: newer.claim("r", Grant(8)))
 
 
-def test_the_receivers_connections_may_be_mysqlclients(bench: Bench) -> None:
+def test_mysqlclient_connections_are_supported(bench: Bench) -> None:
 
     server = bench.server
     options = {"host": server.host, "user": "root", "password": server.password, "database": bench.database}
@@ -271,7 +271,7 @@ def test_the_receivers_connections_may_be_mysqlclients(bench: Bench) -> None:
 
 
 class EscapesBytesAsText(pymysql.Connection):
-    """As PyMySQL 1.1 does."""
+    """A connection that escapes bytes as text, like PyMySQL 1.1."""
 
     def escape(self, obj, mapping=None):
         if isinstance(obj, bytes):

@@ -1,4 +1,4 @@
-"""Each test runs for every pair of database and ORM, unless `only` limits it."""
+"""Fixtures that run each test for every combination of database and ORM, unless it is decorated with `only`."""
 
 import contextlib
 

@@ -1,6 +1,6 @@
-"""``Outbox.add`` in asyncio blocks, on each kind of object that they yield."""
+"""``Outbox.add`` in async transactions, with each supported connection type."""
 
-# ruff: noqa: PT012  # it is the end of a block that raises
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 import asyncio
 import contextlib
@@ -20,7 +20,7 @@ def setup():
 
 @pytest.fixture(params=["psycopg", "AsyncSession", "AsyncConnection"])
 def run(request, db):
-    """Runs ``program(job, outbox)``, and returns the committed entries."""
+    """Return a function that runs ``program(job, outbox)`` and returns the committed entries."""
 
     async def main(program):
         async with contextlib.AsyncExitStack() as stack:
@@ -37,7 +37,7 @@ def run(request, db):
     return lambda program: asyncio.run(main(program))
 
 
-def test_entries_commit_and_roll_back_with_the_block_and_its_savepoints(db, run):
+def test_entries_commit_and_roll_back_with_transaction_and_savepoints(db, run):
     async def program(job, outbox):
         with pytest.raises(LookupError):
             async with job() as connection:
@@ -60,7 +60,7 @@ def test_entries_commit_and_roll_back_with_the_block_and_its_savepoints(db, run)
     assert run(program) == [("a", b"debit"), ("b", b"credit")]
 
 
-def test_a_forgotten_await_rolls_the_block_back(db, run):
+def test_missing_await_rolls_back_transaction(db, run):
     async def program(job, outbox):
         with pytest.raises(TypeError, match=r"outbox\.add\(\) for 'b' was not awaited"):
             async with job() as connection:
@@ -69,12 +69,12 @@ def test_a_forgotten_await_rolls_the_block_back(db, run):
         assert db.store.mark("a") is None
         async with job():
             with pytest.raises(ReceiverError, match="not in a transaction"):
-                await forgotten  # it must not join this block
+                await forgotten  # The entry must not be added to this transaction.
 
     assert run(program) == []
 
 
-def test_the_blocking_methods_ask_for_a_blocking_receiver():
+def test_blocking_methods_require_blocking_receiver():
     outbox = Outbox(aio.PostgresReceiver("host=127.0.0.1 port=1"))
     for call in (outbox.failed, outbox.retry, lambda: outbox.relay([], print)):
         with pytest.raises(TypeError, match="instead of the asyncio receiver"):

@@ -1,6 +1,6 @@
-"""A block that returns is committed under its mark. One that raises leaves nothing, or says what it has left."""
+"""An ORM block commits together with its mark. On an error, it rolls back or reports a partial commit."""
 
-# ruff: noqa: PT012  # it is the end of a block that raises
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 import asyncio
 import contextlib
@@ -18,7 +18,7 @@ from .tools.orms import SESSIONS, Asyncio, Core, Django, Mysqlclient, SyncSessio
 INTEGRITY = (sqlalchemy.exc.IntegrityError, django.db.IntegrityError)
 
 
-def test_work_is_committed_with_the_mark_and_settings_are_restored(db, orm):
+def test_block_commits_with_mark_and_restores_settings(db, orm):
     before, handle = orm.settings(), orm.claim()
     with orm.block(handle) as same:
         assert same is orm.given
@@ -32,7 +32,7 @@ def test_work_is_committed_with_the_mark_and_settings_are_restored(db, orm):
     assert orm.settings() == before
 
 
-def test_an_error_rolls_back_and_propagates(db, orm):
+def test_error_rolls_back_and_propagates(db, orm):
     before, handle = orm.settings(), orm.claim()
     with pytest.raises(LookupError), orm.block(handle):
         orm.add(2)
@@ -50,7 +50,7 @@ def test_an_error_rolls_back_and_propagates(db, orm):
 
 
 @only(on=Postgres)
-def test_a_deferred_constraint_raises_the_orms_own_error(db, orm):
+def test_deferred_constraint_raises_orm_integrity_error(db, orm):
     handle = orm.claim()
     with pytest.raises(INTEGRITY), orm.block(handle):
         orm.run("INSERT INTO rows VALUES (1), (1)")
@@ -60,7 +60,7 @@ def test_a_deferred_constraint_raises_the_orms_own_error(db, orm):
 
 
 @only(*SESSIONS)
-def test_a_failed_flush_is_never_a_success(db, orm):
+def test_failed_flush_always_fails_block(db, orm):
     handle = orm.claim()
     with pytest.raises(INTEGRITY), orm.block(handle):
         orm.given.add(Thing(id=1, value=1))
@@ -73,7 +73,7 @@ def test_a_failed_flush_is_never_a_success(db, orm):
 
 
 @pytest.mark.parametrize("statement", ["COMMIT", "ROLLBACK"])
-def test_sql_that_ends_the_transaction_is_reported_and_later_writes_are_rejected(db, orm, statement):
+def test_raw_commit_or_rollback_is_reported_and_rejects_later_writes(db, orm, statement):
     before, handle = orm.settings(), orm.claim()
     for key, continues in ((2, False), (3, True)):
         with pytest.raises(TransactionEnded) as caught, orm.block(handle):
@@ -92,7 +92,7 @@ def test_sql_that_ends_the_transaction_is_reported_and_later_writes_are_rejected
 
 
 @only(on=MariaDB)
-def test_an_implicit_commit_inside_a_savepoint_is_reported(db, orm):
+def test_implicit_commit_inside_savepoint_is_reported(db, orm):
     with pytest.raises(TransactionEnded) as caught, orm.block(orm.claim()):
         orm.add(2)
         with orm.savepoint():
@@ -102,7 +102,7 @@ def test_an_implicit_commit_inside_a_savepoint_is_reported(db, orm):
 
 @only(Core, *SESSIONS)
 @pytest.mark.parametrize("end", ["commit", "rollback"])
-def test_nothing_is_written_after_the_block_has_ended_its_own_transaction(db, orm, end):
+def test_writes_after_manual_commit_or_rollback_are_rejected(db, orm, end):
     def write_through_the_driver(given):
         connection = given if type(orm) is Core else given.connection()
         connection.execute(text("SELECT 1"))
@@ -123,7 +123,7 @@ def test_nothing_is_written_after_the_block_has_ended_its_own_transaction(db, or
 
 
 @only(Core, *SESSIONS)
-def test_an_error_after_a_manual_commit_has_a_note(orm):
+def test_error_after_manual_commit_notes_partial_commit(orm):
     with pytest.raises(LookupError) as caught, orm.block(orm.claim()):
         orm.end("commit")
         raise LookupError
@@ -132,11 +132,11 @@ def test_an_error_after_a_manual_commit_has_a_note(orm):
 
 @only(SyncSession)
 @pytest.mark.parametrize("end", ["commit", "rollback", "close"])
-def test_a_connection_that_returns_to_the_pool_early_is_left_alone(db, orm, stack, end):
+def test_connection_returned_to_pool_early_is_not_touched(db, orm, stack, end):
     before = orm.settings()
     with pytest.raises(TransactionEnded), orm.block(orm.claim()):
         orm.end(end)
-        other = stack.enter_context(orm.engine.connect())  # the pool has only this one
+        other = stack.enter_context(orm.engine.connect())  # Reuses the pool's only connection.
         assert other.execute(text(db.settings)).all() == before
         other.execute(text("UPDATE things SET value = 5").execution_options(zkfence_unfenced=True))
     other.commit()
@@ -154,7 +154,7 @@ def test_savepoints_may_be_left_open(db, orm):
 
 @only(Core, SyncSession, on=Postgres)
 @pytest.mark.parametrize("commits", [False, True])
-def test_a_rollback_to_an_earlier_savepoint_does_not_let_a_stale_write_through(db, orm, commits):
+def test_rollback_to_outer_savepoint_does_not_allow_stale_write(db, orm, commits):
     savepoint = orm.savepoint()
     with pytest.raises(TransactionEnded), orm.block(orm.claim()):
         savepoint.rollback()
@@ -166,7 +166,7 @@ def test_a_rollback_to_an_earlier_savepoint_does_not_let_a_stale_write_through(d
 
 
 @pytest.mark.parametrize("lost", ["request", "reply"])
-def test_the_outcome_of_an_unanswered_commit_is_looked_up(db, proxy, open_orm, lost):
+def test_unacknowledged_commit_is_resolved(db, proxy, open_orm, lost):
     orm, seen = open_orm(proxy.port), []
     handle = orm.claim()
     with contextlib.nullcontext() if lost == "reply" else pytest.raises(StoreFailed), orm.block(handle):
@@ -182,7 +182,7 @@ def test_the_outcome_of_an_unanswered_commit_is_looked_up(db, proxy, open_orm, l
 
 
 @only(SyncSession)
-def test_a_lost_commit_without_a_request_number_is_not_a_success(db, proxy, open_orm):
+def test_lost_commit_without_op_is_not_reported_as_success(db, proxy, open_orm):
     orm = open_orm(proxy.port)
     with pytest.raises((StoreFailed, OutcomeUnknown)), orm.block(orm.claim(Stamp(7))):
         orm.add(2)
@@ -191,7 +191,7 @@ def test_a_lost_commit_without_a_request_number_is_not_a_success(db, proxy, open
 
 
 @only(on=MariaDB)
-def test_a_connection_that_breaks_after_the_transaction_does_not_change_the_outcome(db, proxy, open_orm):
+def test_disconnect_during_cleanup_does_not_change_outcome(db, proxy, open_orm):
     orm = open_orm(proxy.port)
     handle = orm.claim()
     with orm.block(handle):
@@ -207,7 +207,7 @@ def test_a_connection_that_breaks_after_the_transaction_does_not_change_the_outc
 
 
 @pytest.mark.parametrize("continues", [False, True])
-def test_a_holder_that_was_replaced_inside_its_block_gets_stale_token(db, orm, continues):
+def test_holder_superseded_during_block_gets_stale_token(db, orm, continues):
     with pytest.raises(StaleToken), orm.block(orm.claim()):
         orm.add(2)
         orm.kill_connection()
@@ -220,14 +220,14 @@ def test_a_holder_that_was_replaced_inside_its_block_gets_stale_token(db, orm, c
 
 
 @only(SyncSession)
-def test_a_stalled_block_is_terminated(db, orm):
+def test_stalled_block_is_terminated(db, orm):
     with pytest.raises(StaleToken), orm.block(orm.claim(idle_timeout=2)):
         db.take_over()
         orm.add(2)
     assert db.things == {1: 222}
 
 
-def test_a_connection_that_broke_while_idle_is_replaced(db, orm):
+def test_broken_idle_connection_is_replaced(db, orm):
     handle = orm.claim()
     [[connection_id]] = orm.run(db.connection_id)
     orm.end("rollback")
@@ -240,7 +240,7 @@ def test_a_connection_that_broke_while_idle_is_replaced(db, orm):
 
 
 @only(Django, *SESSIONS)
-def test_hooks_run_after_the_commit_may_write_under_the_fence_and_their_errors_propagate(db, orm, open_orm):
+def test_after_commit_hook_can_open_block_and_errors_propagate(db, orm, open_orm):
     grant = Grant(7)
     handle, blocking = orm.claim(grant), db.store.claim("r", grant)
     other = orm if type(orm) is Django else open_orm(kind=SyncSession)
@@ -263,7 +263,7 @@ def test_hooks_run_after_the_commit_may_write_under_the_fence_and_their_errors_p
 
 
 @only(*SESSIONS)
-def test_a_before_commit_hook_is_part_of_the_block(db, orm):
+def test_before_commit_hook_runs_inside_block(db, orm):
     handle = orm.claim()
     orm.listen("before_commit", lambda session: session.add(Thing(id=2, value=2)))
     with orm.block(handle):
@@ -280,17 +280,17 @@ def test_a_before_commit_hook_is_part_of_the_block(db, orm):
 
 
 @only(Django)
-def test_set_rollback_is_not_reported_as_a_success(db, orm):
+def test_set_rollback_is_not_reported_as_success(db, orm):
     with pytest.raises(TransactionEnded) as caught, orm.block(orm.claim()):
         orm.add(2)
         orm.after_commit(pytest.fail)
         django.db.transaction.set_rollback(True, using=orm.alias)
-    orm.add(3)  # autocommit is back on
+    orm.add(3)  # Autocommit is enabled again.
     assert (caught.value.committed, set(db.things)) == (False, {1, 3})
 
 
 @only(Asyncio)
-def test_a_cancelled_block_is_rolled_back(db, orm):
+def test_cancelled_block_is_rolled_back(db, orm):
     handle = orm.claim()
 
     async def work():
@@ -307,7 +307,7 @@ def test_a_cancelled_block_is_rolled_back(db, orm):
 
 
 @only(Core, SyncSession, Mysqlclient, Django)
-def test_an_outbox_entry_is_committed_with_the_block_also_without_a_request_number(db, orm):
+def test_outbox_entry_commits_with_unnumbered_stamp(db, orm):
     handle = orm.claim(Stamp(7))
     for _ in range(2):
         with orm.block(handle), orm.savepoint():

@@ -1,6 +1,6 @@
-"""Which connections a block accepts, and what happens to writes on other connections or in other processes."""
+"""Accepted sessions and connections, and handling of writes from other connections or processes."""
 
-# ruff: noqa: PT012  # it is the end of a block that raises
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 import contextlib
 import contextvars
@@ -30,7 +30,7 @@ from .tools.databases import Grant, MariaDB, Postgres
 from .tools.orms import SESSIONS, Core, Django, Mysqlclient, SyncSession, Thing, only
 
 
-def test_other_connections_may_read_and_write_only_if_marked_as_unfenced(db, orm, open_orm):
+def test_other_connections_are_read_only_unless_marked_unfenced(db, orm, open_orm):
     kind = Django if type(orm) is Django else SyncSession
     other, audit = open_orm(kind=kind), open_orm(kind=kind, unfenced=True)
 
@@ -48,7 +48,7 @@ def test_other_connections_may_read_and_write_only_if_marked_as_unfenced(db, orm
 
 
 @only(SyncSession)
-def test_another_bind_is_rejected_also_when_the_body_runs_in_another_context(db, open_orm):
+def test_write_to_other_bind_is_rejected_in_any_context(db, open_orm):
     orm = open_orm(binds={Thing: open_orm().engine})
     with pytest.raises(TypeError, match="not the fenced connection"), orm.block(orm.claim()):
         orm.given.add(Thing(id=2, value=2))
@@ -57,7 +57,7 @@ def test_another_bind_is_rejected_also_when_the_body_runs_in_another_context(db,
 
 
 @only(SyncSession)
-def test_an_unfenced_bind_commits_only_after_the_fenced_one(db, open_orm):
+def test_unfenced_bind_commits_only_after_fenced_bind(db, open_orm):
     orm = open_orm(binds={Thing: open_orm(unfenced=True).engine})
     with pytest.raises(StaleToken), orm.block(orm.claim()):
         orm.given.add(Thing(id=2, value=2))
@@ -69,7 +69,7 @@ def test_an_unfenced_bind_commits_only_after_the_fenced_one(db, open_orm):
 
 
 @only(Django)
-def test_a_write_after_a_reconnect_is_rejected(db, orm):
+def test_write_after_reconnect_is_rejected(db, orm):
     with pytest.raises(TypeError, match="not the fenced connection"), orm.block(orm.claim()):
         orm.given.close()
         orm.given.connect()
@@ -81,7 +81,7 @@ def test_a_write_after_a_reconnect_is_rejected(db, orm):
 
 
 @only(SyncSession, Django)
-def test_an_orm_write_in_a_block_without_its_session_gets_a_warning(orm):
+def test_orm_write_in_block_without_session_warns(orm):
     with orm.claim().transaction(), pytest.warns(RuntimeWarning, match="not the fenced connection"):
         orm.add(2)
 
@@ -100,7 +100,7 @@ def test_an_orm_write_in_a_block_without_its_session_gets_a_warning(orm):
         ("CALL archive()", True),
     ],
 )
-def test_statements_are_classified(statement, writes):
+def test_may_write_classifies_statements(statement, writes):
     assert may_write(statement) is writes
 
 
@@ -119,7 +119,7 @@ def test_blocks_nest_only_on_separate_sessions(db, orm, open_orm):
 
 
 @only(Core, *SESSIONS)
-def test_writes_from_before_the_block_are_rejected_and_release_their_rows(db, orm):
+def test_writes_before_block_are_rejected_and_rolled_back(db, orm):
     handle = orm.claim()
     orm.run("UPDATE things SET value = 111")
     with pytest.raises(TypeError, match="rolled back"), orm.block(handle):
@@ -130,7 +130,7 @@ def test_writes_from_before_the_block_are_rejected_and_release_their_rows(db, or
 
 @only(SyncSession)
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
-def test_a_transaction_that_began_before_a_newer_claim_is_rejected(db, open_orm, level):
+def test_transaction_started_before_newer_claim_is_rejected(db, open_orm, level):
     orm = open_orm(engine_options={"isolation_level": level})
     handle = orm.claim()
     orm.get()
@@ -141,7 +141,7 @@ def test_a_transaction_that_began_before_a_newer_claim_is_rejected(db, open_orm,
 
 @only(Core, on=Postgres)
 @pytest.mark.parametrize("mode", ["rollback_only", "create_savepoint"])
-def test_a_session_in_an_outer_transaction_gets_a_warning_and_commits_with_it(db, orm, mode):
+def test_session_in_outer_transaction_warns_and_commits_with_it(db, orm, mode):
     handle = orm.claim()
     orm.add(2)
     with Session(orm.given, join_transaction_mode=mode) as session, pytest.warns(UnverifiedStore):  # noqa: PT031
@@ -181,7 +181,7 @@ def test_unsuitable_sessions_are_rejected(db, orm, stack):
 
 
 @only(Django)
-def test_a_django_block_has_to_be_the_one_that_commits(db, orm):
+def test_django_block_must_own_outermost_transaction(db, orm):
     handle = orm.claim()
     with orm.savepoint(), pytest.raises(TypeError, match="non_atomic_requests"), orm.block(handle):
         pytest.fail("it must not begin")
@@ -194,7 +194,7 @@ def test_a_django_block_has_to_be_the_one_that_commits(db, orm):
 
 
 @only(Django, on=Postgres)
-def test_a_connection_to_another_database_is_rejected(db, open_orm):
+def test_connection_to_other_database_is_rejected(db, open_orm):
     db.sql("CREATE DATABASE {}")
     orm = open_orm(NAME=db.schema)
     orm.run(PostgresReceiver.migration(schema=db.schema))
@@ -203,7 +203,7 @@ def test_a_connection_to_another_database_is_rejected(db, open_orm):
 
 
 @only(Django, on=Postgres)
-def test_the_migration_is_part_of_the_tools_transaction(db, orm):
+def test_migration_runs_inside_django_transaction(db, orm):
     db.sql("DROP TABLE marks")
     step = migrations.RunSQL(PostgresReceiver.migration(schema=db.schema))
     with pytest.raises(LookupError), orm.given.schema_editor() as editor:
@@ -217,7 +217,7 @@ def test_the_migration_is_part_of_the_tools_transaction(db, orm):
 
 
 @only(Django, on=MariaDB)
-def test_django_can_create_the_tables_and_open_the_receivers_connections(db, orm):
+def test_django_can_create_tables_and_supply_connections(db, orm):
     db.sql("DROP TABLE zkfence_resources, zkfence_resets")
     with orm.given.schema_editor() as editor:
         migrations.RunSQL(MySQLReceiver.migration()).database_forwards("orm", editor, None, None)
@@ -229,7 +229,7 @@ def test_django_can_create_the_tables_and_open_the_receivers_connections(db, orm
 @only(SyncSession, Mysqlclient, Django)
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 @pytest.mark.parametrize("joined", [True, False])
-def test_a_forked_child_leaves_the_parents_transaction_alone(db, orm, joined):
+def test_forked_child_does_not_affect_parent_transaction(db, orm, joined):
     handle, parent = orm.claim(), os.getpid()
     for expected, leave in ((SystemExit, sys.exit), (KeyError, {}.popitem), (ReceiverError, lambda: None)):
         before = db.things[1]

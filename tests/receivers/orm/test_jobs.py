@@ -1,6 +1,6 @@
-"""``store.transaction(grants, session=…)``: the claims and the ORM's writes commit together or not at all."""
+"""``store.transaction(grants, session=…)`` commits the claims and the ORM's writes atomically."""
 
-# ruff: noqa: PT012  # it is the end of a block that raises
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 import warnings
 
@@ -21,7 +21,7 @@ def transfer(orm):
     orm.run("INSERT INTO things (id, value) VALUES (2, 30)")
 
 
-def test_a_transfer_commits_with_both_claims_or_not_at_all(db, orm):
+def test_transfer_commits_atomically_with_both_claims(db, orm):
     with pytest.raises(LookupError), orm.job(grants()):
         transfer(orm)
         raise LookupError
@@ -39,7 +39,7 @@ def test_a_transfer_commits_with_both_claims_or_not_at_all(db, orm):
 
 
 @only(SyncSession, Django)
-def test_the_outbox_takes_entries_for_each_resource_of_a_job(db, orm):
+def test_outbox_accepts_entries_for_each_job_resource(db, orm):
     with orm.job(grants()):
         for resource in "ab":
             Outbox(db.store).add(orm.given, resource, resource.encode())
@@ -48,7 +48,7 @@ def test_the_outbox_takes_entries_for_each_resource_of_a_job(db, orm):
     assert list(db.sql(f"SELECT body FROM {db.outbox} ORDER BY id")) == [(b"a",), (b"b",)]
 
 
-def test_nested_blocks_point_to_one_block_for_both_resources(db, orm):
+def test_nested_block_error_suggests_multi_resource_transaction(db, orm):
     first, second = orm.claim(resource="a"), orm.claim(resource="b")
     with pytest.raises(TypeError, match=r"store\.transaction\(grants, session=session\)"), orm.block(first):
         transfer(orm)
@@ -58,11 +58,11 @@ def test_nested_blocks_point_to_one_block_for_both_resources(db, orm):
 
 
 @only(*SESSIONS)
-def test_sqlalchemy_checks_an_object_loaded_before_the_job(db, open_orm):
+def test_sqlalchemy_object_loaded_before_job_is_checked(db, open_orm):
     orm = open_orm(expire_on_commit=False)
     thing = orm.get()
     orm.end("commit")
-    db.take_over(token=5)  # the previous holder can write until the job claims
+    db.take_over(token=5)  # The previous holder can write until the job claims the resource.
     with orm.job({"r": Grant(7)}):
         thing.value += 1
     assert db.things == {1: 223}
@@ -75,8 +75,8 @@ def test_sqlalchemy_checks_an_object_loaded_before_the_job(db, open_orm):
 
 
 @only(Django)
-def test_django_checks_an_instance_loaded_before_the_job(db, orm):
-    job = orm.job({"r": Grant(7)})  # the claim is made on entry, not here
+def test_django_instance_loaded_before_job_is_checked(db, orm):
+    job = orm.job({"r": Grant(7)})  # The claim happens on entering the block, not here.
     thing = orm.objects.get()
     db.take_over(token=5)
     with pytest.raises(ReceiverError, match="inside the block"), job:
@@ -90,7 +90,7 @@ def test_django_checks_an_instance_loaded_before_the_job(db, orm):
 
 
 @only(SyncSession, Django)
-def test_a_lost_commit_response_of_a_first_job_is_resolved(db, proxy, open_orm):
+def test_lost_commit_response_of_first_job_is_resolved(db, proxy, open_orm):
     orm = open_orm(proxy.port)
     with orm.job(grants()):
         transfer(orm)
@@ -100,7 +100,7 @@ def test_a_lost_commit_response_of_a_first_job_is_resolved(db, proxy, open_orm):
 
 @only(Django)
 @pytest.mark.parametrize("chosen", [False, True])
-def test_a_django_test_with_the_ordinary_store_gets_a_warning_before_the_claim(db, open_orm, stack, chosen):
+def test_django_test_database_with_regular_store_warns_before_claim(db, open_orm, stack, chosen):
     name = f"{'ci' if chosen else 'test'}_{db.database if isinstance(db, MariaDB) else db.schema}"
     db.sql(f"CREATE DATABASE {name}")
     stack.callback(db.sql, f"DROP DATABASE {name}")
@@ -117,7 +117,7 @@ def test_a_django_test_with_the_ordinary_store_gets_a_warning_before_the_claim(d
 
 
 @only(Django, on=MariaDB)
-def test_marks_in_another_mysql_database_get_no_warning_outside_tests(db, open_orm, stack):
+def test_marks_in_other_mysql_database_do_not_warn_outside_tests(db, open_orm, stack):
     db.sql(f"CREATE DATABASE {db.database}_shop")
     stack.callback(db.sql, f"DROP DATABASE {db.database}_shop")
     with open_orm(NAME=f"{db.database}_shop").job(grants()):

@@ -1,8 +1,7 @@
-"""Objects that were loaded or changed before the block."""
+"""ORM objects that were loaded or modified before the fenced transaction."""
 
-# it is the end of a block that raises
 
-# ruff: noqa: PT012  # it is the end of a block that raises
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 import pickle
 from decimal import Decimal
@@ -22,7 +21,9 @@ from .tools.orms import SESSIONS, Asyncio, Django, SyncSession, Thing, only
 
 @pytest.fixture
 def kept(open_orm):
-    """A long-lived session that keeps its values, and row 1 with its parts as an earlier job has loaded it."""
+    """Return a session with ``expire_on_commit=False``, and row 1 with its parts as loaded in an earlier
+    transaction.
+    """
     orm = open_orm(expire_on_commit=False)
     thing = orm.get()
     orm.call(lambda _: thing.parts)
@@ -36,7 +37,7 @@ def conflict():
 
 @only(*SESSIONS)
 @pytest.mark.parametrize("error", [LockLost, StaleToken])
-def test_a_rejection_discards_pending_changes(db, kept, error):
+def test_rejection_discards_pending_changes(db, kept, error):
     (orm, thing), grant = kept, Grant(7)
     handle = orm.claim(grant)
     thing.value = 111
@@ -53,7 +54,7 @@ def test_a_rejection_discards_pending_changes(db, kept, error):
 
 
 @only(*SESSIONS)
-def test_changes_of_a_job_that_was_rejected_outside_a_block_are_not_committed_by_the_next(db, orm):
+def test_pending_changes_of_rejected_claim_are_not_committed_later(db, orm):
     orm.given.add(Thing(id=2, value=111))
     db.take_over()
     with pytest.raises(StaleToken):
@@ -80,7 +81,7 @@ def test_outdated_columns_and_collections_are_refreshed_and_stay_readable(db, ke
 
 
 @only(SyncSession, Asyncio, on=Postgres)
-def test_a_row_that_was_read_before_the_lock_is_refreshed(db, orm):
+def test_row_read_before_claim_is_refreshed(db, orm):
     thing = orm.get()
     db.take_over()
     with orm.block(orm.claim(9)):
@@ -89,7 +90,7 @@ def test_a_row_that_was_read_before_the_lock_is_refreshed(db, orm):
 
 
 @only(*SESSIONS)
-def test_a_deleted_row_is_not_served_from_the_session(db, kept):
+def test_deleted_row_is_not_served_from_identity_map(db, kept):
     orm, _ = kept
     db.take_over("DELETE FROM things")
     with orm.block(orm.claim(9)):
@@ -98,9 +99,9 @@ def test_a_deleted_row_is_not_served_from_the_session(db, kept):
 
 @only(*SESSIONS)
 @pytest.mark.parametrize("how", ["update", "delete", "detached"])
-def test_a_change_that_rests_on_an_outdated_value_is_rejected(db, kept, how):
+def test_change_based_on_outdated_value_is_rejected(db, kept, how):
     orm, thing = kept
-    db.take_over("UPDATE things SET value = 1")  # the same result as ours, and still a lost increment
+    db.take_over("UPDATE things SET value = 1")  # Same value as ours, but still a lost update.
     if how == "update":
         thing.value += 1
     else:
@@ -112,9 +113,9 @@ def test_a_change_that_rests_on_an_outdated_value_is_rejected(db, kept, how):
 
 
 @only(*SESSIONS)
-def test_pending_changes_that_cannot_lose_an_update_are_committed(db, kept):
+def test_non_conflicting_pending_changes_are_committed(db, kept):
     orm, thing = kept
-    thing.price = Decimal("1.005")  # the database rounds it
+    thing.price = Decimal("1.005")  # The database rounds this value.
     with orm.block(orm.claim(7)):
         pass
     db.take_over()
@@ -126,7 +127,7 @@ def test_pending_changes_that_cannot_lose_an_update_are_committed(db, kept):
 
 
 @only(*SESSIONS)
-def test_a_pending_change_is_not_dropped_silently(kept):
+def test_pending_change_is_not_dropped_silently(kept):
     orm, thing = kept
     thing.value = 5
     with pytest.raises(TypeError, match="expire_all"), orm.block(orm.claim()):
@@ -134,12 +135,12 @@ def test_a_pending_change_is_not_dropped_silently(kept):
 
 
 @only(*SESSIONS)
-def test_a_change_in_place_is_committed_unless_its_value_was_outdated(db, open_orm):
+def test_in_place_mutation_is_committed_unless_outdated(db, open_orm):
     db.sql("""UPDATE things SET data = '{"n": 0}'""")
     orm = open_orm(expire_on_commit=False)
     handle, thing = orm.claim(7), orm.get()
     orm.end("commit")
-    dict.update(thing.data, n=1)  # SQLAlchemy does not notice, as with a plain JSON column
+    dict.update(thing.data, n=1)  # Bypass change tracking, as with a plain JSON column.
     with orm.block(handle):
         flag_modified(thing, "data")
     assert db.sql("""SELECT id FROM things WHERE CAST(data AS char(20)) = '{"n": 1}'""")
@@ -152,7 +153,7 @@ def test_a_change_in_place_is_committed_unless_its_value_was_outdated(db, open_o
 
 @only(SyncSession)
 @pytest.mark.parametrize("method", ["merge", "bulk_save_objects"])
-def test_an_outdated_detached_object_is_not_written(db, kept, method):
+def test_outdated_detached_object_is_not_written(db, kept, method):
     orm, thing = kept
     orm.given.expunge(thing)
     db.take_over()
@@ -162,22 +163,22 @@ def test_an_outdated_detached_object_is_not_written(db, kept, method):
 
 
 @only(SyncSession)
-def test_inserted_objects_are_checked_too(db, kept):
+def test_inserted_objects_are_checked_for_conflicts(db, kept):
     orm, thing = kept
     thing.parts.append(part := Thing(id=2, value=0))
     orm.end("commit")
     db.take_over("UPDATE things SET price = 10")
     with orm.block(orm.claim(9)):
-        assert part.price == 10  # the INSERT had left it unset
+        assert part.price == 10  # The INSERT did not set this column.
     db.take_over("UPDATE things SET price = 11", token=10)
-    thing.parts.pop()  # deletes the orphan
+    thing.parts.pop()  # Deletes the orphan.
     with conflict(), orm.block(orm.claim(11)):
         pass
 
 
 @only(SyncSession)
 @pytest.mark.parametrize("how", ["and_", "contains_eager"])
-def test_a_filtered_collection_keeps_its_filter(db, open_orm, how):
+def test_filtered_collection_keeps_its_filter(db, open_orm, how):
     db.sql("INSERT INTO things (id, value, parent_id) VALUES (2, 2, 1), (3, 3, 1)")
     orm, part, query = open_orm(expire_on_commit=False), aliased(Thing), select(Thing).filter_by(id=1)
     if how == "and_":
@@ -193,7 +194,7 @@ def test_a_filtered_collection_keeps_its_filter(db, open_orm, how):
 
 @only(Django)
 @pytest.mark.parametrize("how", ["save", "bulk_update", "upsert", "deleted"])
-def test_an_outdated_django_instance_is_not_saved(db, orm, how):
+def test_outdated_django_instance_is_not_saved(db, orm, how):
     thing = orm.objects.get()
     db.take_over("DELETE FROM things" if how == "deleted" else "UPDATE things SET value = 222")
     expected = db.things
@@ -210,9 +211,9 @@ def test_an_outdated_django_instance_is_not_saved(db, orm, how):
 
 
 @only(Django)
-def test_django_saves_that_cannot_lose_an_update_are_committed(db, orm):
+def test_non_conflicting_django_saves_are_committed(db, orm):
     thing = orm.objects.get()
-    thing.price, thing.data = Decimal("1.005"), {"seen": (1, 2)}  # the database converts both
+    thing.price, thing.data = Decimal("1.005"), {"seen": (1, 2)}  # The database converts both values.
     thing.save()
     thing.data["more"] = 1
     with orm.block(orm.claim(7)):
@@ -236,15 +237,15 @@ def test_django_saves_that_cannot_lose_an_update_are_committed(db, orm):
 
 
 @only(Django, on=Postgres)
-def test_a_django_instance_of_unknown_age_gets_a_warning(orm):
+def test_django_instance_with_unknown_load_time_warns(orm):
     thing = orm.objects.get()
-    thing._state = pickle.loads(pickle.dumps(thing._state))  # the model itself is not in an installed app
+    thing._state = pickle.loads(pickle.dumps(thing._state))  # The model cannot be pickled, as its app is not installed.
     with orm.block(orm.claim()), pytest.warns(RuntimeWarning, match="refresh_from_db"):
         thing.save()
 
 
 @only(Django)
-def test_a_blocks_own_updates_and_rolled_back_saves_are_not_conflicts(db, orm):
+def test_own_updates_and_rolled_back_saves_are_not_conflicts(db, orm):
     thing = orm.objects.get()
     thing.value = 1
     with pytest.raises(LookupError), orm.block(orm.claim(7)):

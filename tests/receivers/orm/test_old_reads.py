@@ -1,4 +1,4 @@
-"""Objects that reach the block with values from before the claim: from another session, or from an earlier query."""
+"""ORM objects whose values were read before the claim, by another session or an earlier query."""
 
 import pytest
 from sqlalchemy import select
@@ -14,7 +14,7 @@ def conflict():
 
 @only(SyncSession)
 @pytest.mark.parametrize("method", ["merge", "bulk_save_objects"])
-def test_an_outdated_object_of_another_session_is_not_written(db, orm, open_orm, method):
+def test_outdated_object_from_other_session_is_not_written(db, orm, open_orm, method):
     thing = open_orm().get()
     db.take_over()
     thing.value += 1
@@ -25,7 +25,7 @@ def test_an_outdated_object_of_another_session_is_not_written(db, orm, open_orm,
 
 @only(SyncSession)
 @pytest.mark.parametrize("detached", [False, True])
-def test_an_object_from_an_old_snapshot_is_not_merged(db, orm, open_orm, detached):
+def test_object_from_old_snapshot_is_not_merged(db, orm, open_orm, detached):
     reader = open_orm(engine_options={"isolation_level": "REPEATABLE READ"})
     reader.get(2)
     db.take_over()
@@ -39,7 +39,7 @@ def test_an_object_from_an_old_snapshot_is_not_merged(db, orm, open_orm, detache
 
 @only(SyncSession)
 @pytest.mark.parametrize("known", [False, True])
-def test_an_object_from_an_earlier_result_is_written_only_if_it_is_current(db, orm, known):
+def test_object_from_earlier_result_is_written_only_if_current(db, orm, known):
     held = orm.get() if known else None
     outdated = orm.given.scalars(select(Thing))
     orm.end("commit")
@@ -57,7 +57,7 @@ def test_an_object_from_an_earlier_result_is_written_only_if_it_is_current(db, o
 
 @only(Django)
 @pytest.mark.parametrize("raw", [False, True])
-def test_an_outdated_instance_from_an_earlier_iterator_is_not_saved(db, orm, raw):
+def test_outdated_instance_from_earlier_iterator_is_not_saved(db, orm, raw):
     orm.add(0)
     things = (orm.objects.raw("SELECT * FROM things ORDER BY id") if raw else orm.objects.order_by("id")).iterator()
     next(things)

@@ -1,4 +1,4 @@
-"""A database of a test's own, of each kind that can have an outbox."""
+"""Fixture that creates a per-test database for each store that supports an outbox."""
 
 from __future__ import annotations
 

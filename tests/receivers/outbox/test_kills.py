@@ -1,5 +1,7 @@
-"""Workers and relays of an outbox are killed at random moments: what was committed takes effect exactly once, where the
-server that is called remembers the keys of its calls."""
+"""Outbox delivery while workers and relays are killed at random.
+
+Every committed entry must take effect exactly once on a server that deduplicates by idempotency key.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +28,7 @@ CREW = Path(__file__).parent / "tools" / "crew.py"
 
 
 class Called(ThreadingHTTPServer):
-    """``once``: what has taken effect, by order, where keys are remembered. ``each``: where they are not."""
+    """An HTTP server that records numbers per order: ``once`` deduplicates by idempotency key and ``each`` does not."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Call)
@@ -36,7 +38,7 @@ class Called(ThreadingHTTPServer):
         self.lock = threading.Lock()
 
     def handle_error(self, *ignored: object) -> None:
-        """A caller that was killed does not take its answer."""
+        """Ignore errors from responding to a killed client."""
 
 
 class Call(BaseHTTPRequestHandler):
@@ -50,7 +52,7 @@ class Call(BaseHTTPRequestHandler):
             if key not in self.server.keys:
                 self.server.keys.add(key)
                 self.server.once[order].append(number)
-        time.sleep(0.02)  # as long as a call may take: its relay can be killed meanwhile
+        time.sleep(0.02)  # Simulate latency, so that a relay can be killed during the call.
         self.send_response(200)
         self.end_headers()
         self.wfile.write(f"{order} {number}".encode())
@@ -69,7 +71,7 @@ def called() -> Iterator[Called]:
 
 
 @pytest.mark.parametrize("kills", [5, pytest.param(200, marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
-def test_what_was_committed_takes_effect_exactly_once_whoever_is_killed(
+def test_committed_entries_take_effect_exactly_once_despite_kills(
     kills: int, database: Database, called: Called, zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
 ) -> None:
     with zkfence_ensemble.client() as zk:

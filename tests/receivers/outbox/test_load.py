@@ -1,4 +1,4 @@
-"""The relay under load: fair scheduling, entries that crash it, and costs that stay linear."""
+"""The outbox relay under load: fair scheduling, poison entries and linear query cost."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PAST, FUTURE = "'2001-01-01'", "'2999-01-01'"
 
 
 class Clock:
-    """The relay's clock, which only the test advances."""
+    """A fake clock for the relay, advanced manually by the test."""
 
     now = 0.0
 
@@ -37,7 +37,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 @pytest.fixture
 def queries(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> list[tuple[bool, int]]:
-    """For each query, whether it is a scan (it names no key), and the number of rows that it returned."""
+    """Record each query as ``(is_scan, row_count)``. A scan is a query without keys."""
     ask, seen = desk.outbox._database.ask, []
 
     def spy(statement: str, *keys: str) -> Any:
@@ -50,14 +50,14 @@ def queries(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> list[tuple[bool, int
 
 
 def fill(desk: Desk, prefix: str, count: int, due: str = "NULL") -> None:
-    desk.outbox.failed()  # creates SQLite's table
+    desk.outbox.failed()  # Creates the outbox table on SQLite.
     key = "key" if "." in desk.database.outbox else "`key`"
     rows = ", ".join(f"('{uuid.uuid4()}', '{prefix}-{number}', %s, {PAST}, {due})" for number in range(count))
     desk.sql(f"INSERT INTO {{outbox}} ({key}, resource, body, added, due) VALUES {rows}", *count * [prefix.encode()])
 
 
 def crash_on_poison(desk: Desk, tokens: Iterable[int], tries: int) -> list[bytes]:
-    """Run one relay per token. A relay that is fenced out during a call records as little as a killed one."""
+    """Run one relay per token and fence it out during a poison entry, which leaves the same state as a crash."""
     calls = []
 
     def send(entry: OutboxEntry) -> None:
@@ -72,7 +72,7 @@ def crash_on_poison(desk: Desk, tokens: Iterable[int], tries: int) -> list[bytes
     return calls
 
 
-def test_a_retry_that_becomes_due_does_not_wait_for_the_backlog(desk: Desk, clock: Clock) -> None:
+def test_due_retry_does_not_wait_for_backlog(desk: Desk, clock: Clock) -> None:
     fill(desk, "retry", 1, FUTURE)
     desk.add(b"follower", resource="retry-0")
     fill(desk, "new", 25)
@@ -89,7 +89,7 @@ def test_a_retry_that_becomes_due_does_not_wait_for_the_backlog(desk: Desk, cloc
     assert len(calls) == 27
 
 
-def test_retries_that_time_out_leave_most_of_the_time_to_new_entries(desk: Desk, clock: Clock) -> None:
+def test_slow_retries_do_not_starve_new_entries(desk: Desk, clock: Clock) -> None:
     fill(desk, "down", 4, PAST)
     fill(desk, "new", 20)
     calls = []
@@ -105,7 +105,7 @@ def test_retries_that_time_out_leave_most_of_the_time_to_new_entries(desk: Desk,
 
 
 @pytest.mark.parametrize(("tries", "attempts"), [(3, 3), (1, 2)])
-def test_an_entry_that_crashes_every_relay_is_dead_lettered(desk: Desk, tries: int, attempts: int) -> None:
+def test_entry_that_crashes_every_relay_is_dead_lettered(desk: Desk, tries: int, attempts: int) -> None:
     desk.add(b"before", b"poison", b"after")
     desk.add(b"other", resource="other")
 
@@ -119,13 +119,13 @@ def test_an_entry_that_crashes_every_relay_is_dead_lettered(desk: Desk, tries: i
     assert server.done == [b"poison", b"after"]
 
 
-def test_an_entry_in_flight_stays_eligible_for_an_older_relay(desk: Desk) -> None:
+def test_in_flight_entry_stays_eligible_for_older_relay(desk: Desk) -> None:
     desk.add(b"poison", b"after")
     crash_on_poison(desk, [1], tries=3)
     assert desk.database.count("sent IS NULL AND due IS NULL AND answer IS NULL AND tries = 0") == 2
 
 
-def test_a_retry_in_flight_still_reports_its_last_error(desk: Desk) -> None:
+def test_in_flight_retry_reports_last_error(desk: Desk) -> None:
     fill(desk, "retry", 1, PAST)
     desk.sql("UPDATE {outbox} SET error = '503'")
     seen: list[OutboxEntry] = []
@@ -133,7 +133,7 @@ def test_a_retry_in_flight_still_reports_its_last_error(desk: Desk) -> None:
     assert [entry.error for entry in seen] == ["503", "503"]
 
 
-def test_an_orderly_stop_counts_no_attempt(desk: Desk) -> None:
+def test_graceful_stop_does_not_count_as_attempt(desk: Desk) -> None:
     class EndsBeforeTheCall(Term):
         def lasts(self, seconds: float = 0.0) -> bool:
             self.over = self.over or bool(seconds or desk.database.count("error IS NOT NULL"))
@@ -153,7 +153,7 @@ def test_an_orderly_stop_counts_no_attempt(desk: Desk) -> None:
     assert [(entry.tries, entry.error) for entry in seen] == [(0, None)]
 
 
-def test_a_failure_blocks_entries_that_were_already_scanned_until_it_is_deleted(desk: Desk) -> None:
+def test_failure_blocks_already_scanned_entries_until_deleted(desk: Desk) -> None:
     desk.add(b"fails", b"first", resource="second-0")
     fill(desk, "new", 12)
     fill(desk, "second", 1)
@@ -171,8 +171,8 @@ def test_a_failure_blocks_entries_that_were_already_scanned_until_it_is_deleted(
 
 
 @pytest.mark.parametrize("due", ["NULL", PAST], ids=["new", "retries"])
-def test_scans_do_not_grow_with_the_backlog(desk: Desk, queries: list[tuple[bool, int]], due: str) -> None:
-    """Each scan reads past all blocked entries."""
+def test_scan_count_does_not_grow_with_backlog(desk: Desk, queries: list[tuple[bool, int]], due: str) -> None:
+    """Scans are expensive because each one has to skip all blocked entries."""
     scans = []
     for count in (1, 35):
         fill(desk, "entry", count, due)

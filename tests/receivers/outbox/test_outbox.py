@@ -1,4 +1,4 @@
-"""Outbox: calls that no receiver can refuse, made after a transaction, by one relay at a time."""
+"""The transactional outbox, in which a single relay makes external calls after the transaction commits."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .tools.databases import Database
 
 
 class Term:
-    """Lasts until there is nothing to do."""
+    """A fake leadership term that ends when the relay becomes idle."""
 
     def __init__(self, token: int) -> None:
         self.grant = Grant(token)
@@ -37,7 +37,7 @@ class Term:
 
 
 class Server:
-    """What a relay calls. ``remembers``: it does once what comes twice with one key."""
+    """A fake destination for outbox entries. With ``idempotent``, it ignores repeated keys."""
 
     def __init__(self, *, remembers: bool = True) -> None:
         self.done: list[bytes] = []
@@ -52,7 +52,7 @@ class Server:
 
 
 class Desk:
-    """An outbox, and a worker who puts entries in it."""
+    """An outbox with helpers that add entries and run a relay."""
 
     def __init__(self, database: Database) -> None:
         self.database = database
@@ -70,7 +70,7 @@ class Desk:
         self.outbox.relay([Term(token)], send, **options)
 
     def let_time_pass(self) -> None:
-        """Until the next tries."""
+        """Make all scheduled retries due."""
         self.sql("UPDATE {outbox} SET due = '2001-01-01' WHERE due < '9000-01-01'")
 
 
@@ -81,12 +81,12 @@ def desk(database: Database) -> Iterator[Desk]:
     desk.store.close()
 
 
-def test_an_entry_is_committed_with_the_data_or_not_at_all(desk: Desk) -> None:
+def test_entry_commits_atomically_with_data(desk: Desk) -> None:
     handle, server = desk.store.claim("order-7", Grant(7)), Server()
     with handle.transaction() as connection:
         desk.database.run(connection, "INSERT INTO numbers VALUES ('order-7', 1)")
         key = desk.outbox.add(connection, "order-7", b"mail")
-    with pytest.raises(LookupError), handle.transaction() as connection:  # noqa: PT012  # it is the end that raises
+    with pytest.raises(LookupError), handle.transaction() as connection:  # noqa: PT012
         desk.outbox.add(connection, "order-7", b"never")
         raise LookupError
 
@@ -96,7 +96,7 @@ def test_an_entry_is_committed_with_the_data_or_not_at_all(desk: Desk) -> None:
     assert desk.sql("SELECT o.answer FROM {outbox} AS o WHERE o.key = %s", key) == [(b"did mail",)]
 
 
-def test_an_entry_needs_the_transaction_of_its_resource(desk: Desk) -> None:
+def test_add_requires_transaction_on_same_resource(desk: Desk) -> None:
     handle, other = desk.store.claim("order-7", Grant(7)), desk.store.claim("order-8", Grant(7))
     with other.transaction():
         pass
@@ -115,7 +115,7 @@ def test_an_entry_needs_the_transaction_of_its_resource(desk: Desk) -> None:
         desk.outbox.add(connection, "order-7", "mail")  # type: ignore[arg-type]
 
 
-def test_a_relay_that_dies_before_it_has_the_record_is_followed_by_one_with_the_same_key(desk: Desk) -> None:
+def test_entry_is_resent_with_same_key_after_relay_crash(desk: Desk) -> None:
     desk.add(b"pay")
     remembering, forgetful = Server(), Server(remembers=False)
 
@@ -134,7 +134,7 @@ def test_a_relay_that_dies_before_it_has_the_record_is_followed_by_one_with_the_
     assert forgetful.done == [b"pay", b"pay"]
 
 
-def test_a_relay_that_was_replaced_while_it_was_sending_records_nothing_and_stops(desk: Desk) -> None:
+def test_relay_superseded_during_send_records_nothing_and_stops(desk: Desk) -> None:
     desk.add(b"1", b"2")
     server, calls = Server(), []
 
@@ -149,7 +149,7 @@ def test_a_relay_that_was_replaced_while_it_was_sending_records_nothing_and_stop
     assert (server.done, calls, desk.outbox.failed()) == ([b"1", b"2"], [b"1"], [])
 
 
-def test_what_was_sent_while_the_lock_was_lost_is_recorded_if_nobody_else_has_it(desk: Desk) -> None:
+def test_delivery_is_recorded_after_lock_loss_without_successor(desk: Desk) -> None:
     desk.add(b"1")
     term, server = Term(1), Server(remembers=False)
 
@@ -163,7 +163,7 @@ def test_what_was_sent_while_the_lock_was_lost_is_recorded_if_nobody_else_has_it
     assert server.done == [b"1"]
 
 
-def test_entries_wait_for_the_one_before_of_their_resource_and_for_no_other(desk: Desk) -> None:
+def test_failed_entry_blocks_only_its_own_resource(desk: Desk) -> None:
     desk.add(b"a1", b"a2", resource="a")
     desk.add(b"b1", resource="b")
     server, down = Server(), True
@@ -187,7 +187,7 @@ def test_entries_wait_for_the_one_before_of_their_resource_and_for_no_other(desk
     assert (server.done, desk.outbox.failed()) == ([b"b1", b"a1", b"a2"], [])
 
 
-def test_what_always_fails_is_set_aside_until_somebody_decides(desk: Desk) -> None:
+def test_failing_entry_is_dead_lettered_until_retried_manually(desk: Desk) -> None:
     desk.add(b"poison", b"next")
     tried = []
 
@@ -207,8 +207,8 @@ def test_what_always_fails_is_set_aside_until_somebody_decides(desk: Desk) -> No
     assert server.done == [b"poison", b"next"]
 
 
-def test_a_call_is_not_made_again_because_its_answer_is_not_bytes(desk: Desk) -> None:
-    answers = {b"mail": {}, b"text": "ö", b"buffer": bytearray(b"ok")}  # {} is what smtplib returns
+def test_non_bytes_response_is_stored_without_retry(desk: Desk) -> None:
+    answers = {b"mail": {}, b"text": "ö", b"buffer": bytearray(b"ok")}  # smtplib returns {}.
     desk.add(*answers)
 
     desk.relay(lambda entry: answers.pop(entry.body))
@@ -216,7 +216,7 @@ def test_a_call_is_not_made_again_because_its_answer_is_not_bytes(desk: Desk) ->
     assert desk.sql("SELECT answer FROM {outbox} ORDER BY id") == [(b"{}",), ("ö".encode(),), (b"ok",)]
 
 
-def test_a_call_is_put_on_record_though_its_answer_or_error_has_no_text(desk: Desk) -> None:
+def test_unprintable_response_or_error_is_recorded(desk: Desk) -> None:
     class Mute(Exception):
         def __repr__(self) -> str:
             raise AttributeError
@@ -236,7 +236,7 @@ def test_a_call_is_put_on_record_though_its_answer_or_error_has_no_text(desk: De
     assert [entry.error for entry in desk.outbox.failed()] == [said]
 
 
-def test_a_call_that_is_still_to_be_awaited_was_not_made(desk: Desk) -> None:
+def test_unawaited_coroutine_counts_as_failure(desk: Desk) -> None:
     async def send(entry: OutboxEntry) -> None: ...
 
     desk.add(b"mail")
@@ -246,7 +246,7 @@ def test_a_call_that_is_still_to_be_awaited_was_not_made(desk: Desk) -> None:
     assert "asyncio.run()" in str(failed.error)
 
 
-def test_a_generator_does_not_count_as_delivered(desk):
+def test_generator_does_not_count_as_delivered(desk):
     def send(entry):
         yield
 
@@ -255,7 +255,7 @@ def test_a_generator_does_not_count_as_delivered(desk):
     assert len(desk.outbox.failed()) == 1
 
 
-def test_a_future_is_delivered_only_if_it_succeeds(desk):
+def test_future_counts_as_delivered_only_on_success(desk):
     desk.add(b"7", b"not a number")
     with ThreadPoolExecutor(1) as pool:
         desk.relay(lambda entry: pool.submit(int, entry.body))
@@ -264,18 +264,18 @@ def test_a_future_is_delivered_only_if_it_succeeds(desk):
 
 
 @pytest.mark.parametrize("timeout", [gevent.Timeout, asyncio.CancelledError])
-def test_a_call_that_was_given_up_counts_as_a_try_whatever_its_error_is(desk: Desk, timeout: Any) -> None:
+def test_timeout_or_cancellation_counts_as_failed_attempt(desk: Desk, timeout: Any) -> None:
     def send(entry: OutboxEntry) -> None:
         raise timeout
 
     desk.add(b"mail")
     desk.relay(send)
     [failed] = desk.outbox.failed()
-    assert failed.tries  # one, unless a second has passed since
+    assert failed.tries  # Usually 1, but a retry is due after one second.
     assert timeout.__name__ in str(failed.error)
 
 
-def test_the_next_try_is_due_after_a_whole_second(desk: Desk) -> None:
+def test_first_retry_waits_at_least_one_second(desk: Desk) -> None:
     desk.add(b"mail")
     tried = []
 
@@ -291,7 +291,7 @@ def test_the_next_try_is_due_after_a_whole_second(desk: Desk) -> None:
 
 
 @pytest.mark.parametrize("end", [KeyboardInterrupt, SystemExit, gevent.GreenletExit])
-def test_who_ends_the_relay_ends_no_call(desk: Desk, end: type[BaseException]) -> None:
+def test_relay_shutdown_does_not_mark_entry_failed(desk: Desk, end: type[BaseException]) -> None:
     def send(entry: OutboxEntry) -> None:
         raise end
 
@@ -301,7 +301,7 @@ def test_who_ends_the_relay_ends_no_call(desk: Desk, end: type[BaseException]) -
     assert desk.outbox.failed() == []
 
 
-def test_the_pauses_between_tries_double_up_to_an_hour(desk: Desk, caplog: pytest.LogCaptureFixture) -> None:
+def test_retry_backoff_doubles_up_to_limit(desk: Desk, caplog: pytest.LogCaptureFixture) -> None:
     desk.add(b"mail")
 
     def fail(entry: OutboxEntry) -> None:
@@ -318,7 +318,7 @@ def test_the_pauses_between_tries_double_up_to_an_hour(desk: Desk, caplog: pytes
     assert "dead-lettered" in caplog.text
 
 
-def test_a_call_is_not_made_again_because_the_database_fails(desk: Desk, caplog: pytest.LogCaptureFixture) -> None:
+def test_database_failure_does_not_cause_duplicate_send(desk: Desk, caplog: pytest.LogCaptureFixture) -> None:
     class MendingTerm(Term):
         def lasts(self, seconds: float = 0.0) -> bool:
             if seconds and desk.database.broken:
@@ -339,7 +339,7 @@ def test_a_call_is_not_made_again_because_the_database_fails(desk: Desk, caplog:
     assert "cannot record" in caplog.text
 
 
-def test_a_database_that_is_away_is_waited_for(desk: Desk, caplog: pytest.LogCaptureFixture) -> None:
+def test_relay_recovers_from_database_outage(desk: Desk, caplog: pytest.LogCaptureFixture) -> None:
     def leadership() -> Iterator[Term]:
         desk.database.break_down()
         yield Term(1)
@@ -354,8 +354,8 @@ def test_a_database_that_is_away_is_waited_for(desk: Desk, caplog: pytest.LogCap
     assert "database error" in caplog.text
 
 
-def test_nothing_is_sent_that_may_not_be_on_disk(desk: Desk) -> None:
-    """A database may show what is committed before that is on disk. A commit of the relay's own waits for both."""
+def test_entries_are_sent_only_once_durable(desk: Desk) -> None:
+    """A commit can be visible before it is on disk, so the relay commits first to flush all earlier commits."""
 
     def op() -> int:
         mark = desk.store.mark("zkfence.outbox")
@@ -374,7 +374,7 @@ def test_nothing_is_sent_that_may_not_be_on_disk(desk: Desk) -> None:
     assert looked < sending
 
 
-def test_a_backlog_of_large_entries_does_not_fill_the_memory(desk: Desk) -> None:
+def test_backlog_of_large_entries_uses_bounded_memory(desk: Desk) -> None:
     desk.add(*40 * [bytes(1 << 20)])
     sent = []
     tracemalloc.start()
@@ -384,7 +384,7 @@ def test_a_backlog_of_large_entries_does_not_fill_the_memory(desk: Desk) -> None
     assert (len(sent), most < 35 << 20) == (40, True)
 
 
-def test_wrong_arguments_are_told_at_once(desk: Desk) -> None:
+def test_invalid_relay_arguments_raise_immediately(desk: Desk) -> None:
     with pytest.raises(TypeError, match=r"relay\(Leadership\(lock\), send\)"):
         desk.outbox.relay(object(), Server())  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="a function that sends"):
@@ -393,13 +393,13 @@ def test_wrong_arguments_are_told_at_once(desk: Desk) -> None:
         desk.relay(Server(), tries=0)
 
 
-def test_a_store_without_transactions_has_no_outbox() -> None:
+def test_non_transactional_store_is_rejected() -> None:
     with pytest.raises(TypeError, match=r"PostgresReceiver, MySQLReceiver or SqliteReceiver, not .*MemoryReceiver"):
         Outbox(MemoryReceiver())  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("database", ["postgres", "mysql"], indirect=True)
-def test_a_database_from_before_outboxes_says_what_to_do(desk: Desk) -> None:
+def test_missing_outbox_table_error_suggests_migrate(desk: Desk) -> None:
     desk.sql("DROP TABLE {outbox}")
     with pytest.raises(ReceiverError, match=r"receiver.migrate\(\)"):
         desk.add(b"mail")
@@ -410,7 +410,7 @@ def test_a_database_from_before_outboxes_says_what_to_do(desk: Desk) -> None:
 
 
 @pytest.mark.parametrize("database", ["sqlite"], indirect=True)
-def test_sqlite_s_table_is_made_at_the_first_use(desk: Desk) -> None:
+def test_sqlite_table_is_created_on_first_use(desk: Desk) -> None:
     assert desk.outbox.failed() == []
     desk.sql("DROP TABLE {outbox}")
     desk.add(b"mail")

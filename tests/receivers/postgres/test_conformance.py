@@ -1,4 +1,4 @@
-"""The kit over PostgresReceiver, blocking and for asyncio."""
+"""Conformance tests for PostgresReceiver, sync and async."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PUT = "INSERT INTO {}.data VALUES (%s, %s) ON CONFLICT (resource) DO UPDATE SET 
 
 
 class PostgresHarness(Harness):
-    """A schema of its own."""
+    """Conformance harness that uses a dedicated schema."""
 
     lacks: ClassVar = NOT_THERE
 

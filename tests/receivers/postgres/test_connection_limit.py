@@ -1,4 +1,4 @@
-"""A receiver with a connection string queues requests for at most ``max_connections``."""
+"""A receiver created from a connection string opens at most ``max_connections`` and queues further requests."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from .tools.bench import LOCK, Grant
 
 
 def unrelated(call, *arguments):
-    """Call as another request would, not nested in this thread's block."""
+    """Run ``call`` in a fresh context, so that it does not count as nested in the current transaction block."""
     return contextvars.Context().run(call, *arguments)
 
 
-def test_burst_of_threads_reuses_a_bounded_number_of_connections(bench):
+def test_thread_burst_reuses_bounded_number_of_connections(bench):
     store = bench.open(max_connections=3)
 
     def job(number):
@@ -34,7 +34,7 @@ def test_burst_of_threads_reuses_a_bounded_number_of_connections(bench):
     assert bench.rows == list(range(100))
 
 
-def test_burst_of_tasks_is_bounded_and_cancelled_waiters_free_their_place(bench):
+def test_task_burst_is_bounded_and_cancellation_frees_slots(bench):
     async def main():
         async with aio.PostgresReceiver(bench.server.dsn, schema=bench.schema, max_connections=3) as store:
 
@@ -53,7 +53,7 @@ def test_burst_of_tasks_is_bounded_and_cancelled_waiters_free_their_place(bench)
     assert bench.rows == [*range(10), *range(50, 100)]
 
 
-def test_waiting_ends_in_store_busy_but_nested_requests_do_not_wait(bench):
+def test_queue_timeout_raises_store_busy_unless_nested(bench):
     store = bench.open(max_connections=1, lock_timeout=0.5, idle_timeout=0.4)
     with store.transaction("outer", Grant(7)) as connection:
         connection.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
@@ -65,7 +65,7 @@ def test_waiting_ends_in_store_busy_but_nested_requests_do_not_wait(bench):
     assert bench.rows == [1]
 
 
-def test_one_stalled_resource_does_not_starve_the_others(bench):
+def test_stalled_resource_does_not_starve_others(bench):
     store = bench.open(max_connections=4, lock_timeout=100, idle_timeout=90)
     stalled = store.claim("stalled", Grant(6)).resource
     with ThreadPoolExecutor(10) as executor, bench.server.connect() as other:
@@ -84,7 +84,7 @@ def test_invalid_limit_is_rejected(bench, limit):
         bench.open(max_connections=limit)
 
 
-def test_own_pool_is_limited_by_its_size_alone(bench):
+def test_user_pool_is_limited_only_by_its_size(bench):
     with ConnectionPool(bench.server.dsn, min_size=1, max_size=12) as pool, contextlib.ExitStack() as blocks:
         with pytest.raises(ValueError, match="max_size"):
             bench.open(pool, max_connections=5)

@@ -1,6 +1,6 @@
-"""Replies that are lost on their way, and connections that break: the store is asked what became of the request."""
+"""Resolving the outcome of a request after a lost response or a broken connection."""
 
-# ruff: noqa: PT012  # it is the end of a block that raises
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def proxy(bench: Bench) -> Iterator[Proxy]:
 
 @pytest.fixture(params=["conninfo", "pool", "connection"])
 def store(request: pytest.FixtureRequest, bench: Bench, proxy: Proxy) -> Iterator[PostgresReceiver]:
-    """Through the proxy."""
+    """Yield a receiver that connects through the proxy."""
     dsn = bench.server.dsn_at(proxy.port)
     with contextlib.ExitStack() as stack:
         match request.param:
@@ -40,15 +40,13 @@ def store(request: pytest.FixtureRequest, bench: Bench, proxy: Proxy) -> Iterato
                 yield bench.open(stack.enter_context(psycopg.connect(dsn)))
 
 
-COMMIT = "COMMIT\0"  # the whole statement, not READ COMMITTED
+COMMIT = "COMMIT\0"  # The NUL terminator prevents a match with READ COMMITTED.
 OPEN = "ON CONFLICT (resource) DO UPDATE SET token"
 LOSE = {"request": Proxy.lose_request, "reply": Proxy.lose_reply}
 
 
 @pytest.mark.parametrize("lost", LOSE)
-def test_a_transaction_whose_commitment_is_not_answered_is_looked_up(
-    bench: Bench, proxy: Proxy, store: PostgresReceiver, lost: str
-) -> None:
+def test_unacknowledged_commit_is_resolved(bench: Bench, proxy: Proxy, store: PostgresReceiver, lost: str) -> None:
     handle = store.claim("r", Grant(7))
     applied = lost == "reply"
     told = contextlib.nullcontext() if applied else pytest.raises(StoreFailed, match="nothing was changed")
@@ -60,9 +58,7 @@ def test_a_transaction_whose_commitment_is_not_answered_is_looked_up(
 
 
 @pytest.mark.parametrize("lost", LOSE)
-def test_a_transaction_whose_beginning_is_not_answered_begins_anew(
-    bench: Bench, proxy: Proxy, store: PostgresReceiver, lost: str
-) -> None:
+def test_unacknowledged_begin_is_retried(bench: Bench, proxy: Proxy, store: PostgresReceiver, lost: str) -> None:
     handle = store.claim("r", Grant(7))
     LOSE[lost](proxy, OPEN)
     with handle.transaction() as conn:
@@ -71,10 +67,8 @@ def test_a_transaction_whose_beginning_is_not_answered_begins_anew(
     assert (bench.rows, bench.op()) == ([1], 2)
 
 
-def test_a_look_that_takes_the_place_of_the_users_connection_does_not_wait_for_a_vanished_server(
-    bench: Bench, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The user's own connection has the system's deadlines; the one that is opened to look has the receiver's."""
+def test_recovery_connection_sets_tcp_user_timeout(bench: Bench, proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The user's connection has the OS default timeouts, but the recovery connection must use the receiver's."""
     opened: list[dict[str, str]] = []
 
     def connect(*arguments: Any, **options: Any) -> psycopg.Connection[Any]:
@@ -91,7 +85,7 @@ def test_a_look_that_takes_the_place_of_the_users_connection_does_not_wait_for_a
     assert [each["tcp_user_timeout"] for each in opened] == ["20000"]
 
 
-def test_a_transaction_that_cannot_begin_has_failed(bench: Bench, proxy: Proxy) -> None:
+def test_unreachable_server_at_begin_raises_store_failed(bench: Bench, proxy: Proxy) -> None:
     handle = bench.open(bench.server.dsn_at(proxy.port)).claim("r", Grant(7))
     proxy.refusing = True
     proxy.lose_request(OPEN)
@@ -99,7 +93,7 @@ def test_a_transaction_that_cannot_begin_has_failed(bench: Bench, proxy: Proxy) 
         pytest.fail("it must not begin")
 
 
-def test_a_transaction_that_cannot_be_looked_up_is_unknown(bench: Bench, proxy: Proxy) -> None:
+def test_unresolvable_commit_raises_outcome_unknown(bench: Bench, proxy: Proxy) -> None:
     handle = bench.open(bench.server.dsn_at(proxy.port)).claim("r", Grant(7))
     with pytest.raises(OutcomeUnknown) as caught, handle.transaction() as conn:
         bench.add(conn, 1)
@@ -129,7 +123,7 @@ CHANGES: dict[str, tuple[str, Callable[[Handle], None], bytes | None]] = {
 
 @pytest.mark.parametrize("lost", LOSE)
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_change_that_is_not_answered_is_applied_once(
+def test_unacknowledged_change_is_applied_once(
     bench: Bench, proxy: Proxy, store: PostgresReceiver, change: str, lost: str
 ) -> None:
     text, make, expected = CHANGES[change]
@@ -143,14 +137,14 @@ def test_a_change_that_is_not_answered_is_applied_once(
 
 
 @pytest.mark.parametrize("lost", LOSE)
-def test_a_claim_that_is_not_answered_is_made_again(proxy: Proxy, store: PostgresReceiver, lost: str) -> None:
+def test_unacknowledged_claim_is_retried(proxy: Proxy, store: PostgresReceiver, lost: str) -> None:
     LOSE[lost](proxy, COMMIT)
     handle = store.claim("r", Grant(7))
     assert proxy.lost
     assert handle.resource == "r"
 
 
-def test_a_reset_that_is_not_answered_is_looked_up(bench: Bench, proxy: Proxy) -> None:
+def test_unacknowledged_reset_is_resolved(bench: Bench, proxy: Proxy) -> None:
     store = bench.open(bench.server.dsn_at(proxy.port))
     store.claim("r", Grant(2**63 - 1))
     proxy.lose_reply(COMMIT)
@@ -165,7 +159,7 @@ def test_a_reset_that_is_not_answered_is_looked_up(bench: Bench, proxy: Proxy) -
     assert mark.token == 7
 
 
-def test_a_change_that_cannot_be_looked_up_is_unknown_and_may_be_sent_again(bench: Bench, proxy: Proxy) -> None:
+def test_change_with_unknown_outcome_can_be_resent(bench: Bench, proxy: Proxy) -> None:
     store = bench.open(bench.server.dsn_at(proxy.port))
     handle = store.claim("r", Grant(7))
     handle.write(b"first")
@@ -179,9 +173,7 @@ def test_a_change_that_cannot_be_looked_up_is_unknown_and_may_be_sent_again(benc
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_newer_claim_after_a_lost_reply_makes_it_unknown_and_never_a_refusal(
-    bench: Bench, proxy: Proxy, change: str
-) -> None:
+def test_lost_response_then_newer_claim_raises_outcome_unknown(bench: Bench, proxy: Proxy, change: str) -> None:
     text, make, expected = CHANGES[change]
     handle = bench.open(bench.server.dsn_at(proxy.port)).claim("r", Grant(7))
     handle.write(b"first")
@@ -192,7 +184,7 @@ def test_a_newer_claim_after_a_lost_reply_makes_it_unknown_and_never_a_refusal(
     assert bench.sql("SELECT data FROM {}.data") == ([] if expected is None else [(expected,)])
 
 
-def test_a_transaction_that_was_followed_by_a_newer_claim_is_unknown(bench: Bench, proxy: Proxy) -> None:
+def test_lost_commit_response_then_newer_claim_raises_outcome_unknown(bench: Bench, proxy: Proxy) -> None:
     handle = bench.open(bench.server.dsn_at(proxy.port)).claim("r", Grant(7))
     with pytest.raises(OutcomeUnknown), handle.transaction() as conn:
         bench.add(conn, 1)
@@ -200,7 +192,7 @@ def test_a_transaction_that_was_followed_by_a_newer_claim_is_unknown(bench: Benc
     assert bench.rows == [1]
 
 
-def test_a_restarted_server_is_found_again(bench: Bench) -> None:
+def test_reconnects_after_server_restart(bench: Bench) -> None:
     with ConnectionPool(bench.server.dsn, min_size=3, max_size=4, timeout=20.0) as pool:
         handles = [bench.open(database).claim(name, Grant(7)) for name, database in (("a", pool), ("b", None))]
         for handle in handles:
@@ -216,7 +208,7 @@ def test_a_restarted_server_is_found_again(bench: Bench) -> None:
     bench.connection = bench.server.connect(autocommit=True)
 
 
-def test_a_server_that_is_gone_has_changed_nothing(bench: Bench, nobody: str) -> None:
+def test_unreachable_server_raises_store_failed(bench: Bench, nobody: str) -> None:
     store = bench.open(f"postgresql://nobody@{nobody}/?connect_timeout=2")
     for attempt in (lambda: store.claim("r", Grant(7)), lambda: store.mark("r"), store.check, store.migrate):
         with pytest.raises(StoreFailed) as caught:
@@ -224,7 +216,7 @@ def test_a_server_that_is_gone_has_changed_nothing(bench: Bench, nobody: str) ->
         assert not isinstance(caught.value, psycopg.Error | OSError)
 
 
-def test_nothing_stays_open(bench: Bench) -> None:
+def test_close_releases_all_connections(bench: Bench) -> None:
     sessions = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'"
     [(before,)] = bench.sql(sessions)
     with bench.open() as store:
@@ -234,15 +226,13 @@ def test_nothing_stays_open(bench: Bench) -> None:
             thread.start()
         for thread in threads:
             thread.join()
-    assert wait_until(lambda: bench.sql(sessions)[0][0] <= before, timeout=60.0)  # of other tests, some may end
+    assert wait_until(lambda: bench.sql(sessions)[0][0] <= before, timeout=60.0)  # Other tests' sessions may close.
     with pytest.raises(StoreFailed, match="closed"):
         store.mark("r")
 
 
-def test_answers_that_a_signal_kept_from_being_read_are_looked_up(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """psycopg makes an error of its own of it, which sounds as if the server had refused."""
+def test_outcome_is_resolved_after_signal_interrupts_response(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    """psycopg replaces the interrupt with an error that resembles a rejection by the server."""
     wait = psycopg.Connection.wait
     handle = bench.open().claim("r", Grant(7))
     handle.write(b"data")

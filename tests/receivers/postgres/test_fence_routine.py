@@ -33,14 +33,14 @@ SQLSTATES = {
 
 
 def mark_in(vector: dict, key: str) -> Mark | None:
-    """The routine has no payload, so its one digest stands for that of the vector's request."""
+    """Return the vector's mark, with the request digest replaced by the routine's empty-payload digest."""
     if vector[key] is None:
         return None
     mark = Mark.from_json(json.dumps(vector[key]), "r")
     return replace(mark, digest=digest_of(Action.CHANGE, b"")) if mark.digest == vector["digest"] else mark
 
 
-def test_the_routine_follows_every_vector_for_a_change(bench: Bench) -> None:
+def test_routine_matches_all_change_vectors(bench: Bench) -> None:
     store, verdicts = bench.open(), set()
     for number, vector in enumerate(VECTORS["vectors"]):
         if vector["action"] not in ("write", "delete", "change"):
@@ -66,7 +66,7 @@ def test_the_routine_follows_every_vector_for_a_change(bench: Bench) -> None:
     assert verdicts == set(SQLSTATES)
 
 
-def test_invalid_input_is_rejected_before_anything_changes(bench: Bench) -> None:
+def test_invalid_input_is_rejected_without_side_effects(bench: Bench) -> None:
     valid = {"v": 1, "token": "7"}
     changes = [{"token": token} for token in (*VECTORS["invalid_tokens"], 7, None)]
     changes += [{"op": op} for op in (0, -1, 2**53, 2**64, 1.0, "1", True, [])]
@@ -87,14 +87,14 @@ def test_invalid_input_is_rejected_before_anything_changes(bench: Bench) -> None
 
 
 @pytest.mark.parametrize("damage", ["v = 2", "token = 0, written = NULL", "written = 9", "op = -1"])
-def test_an_invalid_mark_admits_no_token(bench: Bench, damage: str) -> None:
+def test_corrupt_mark_rejects_newer_token(bench: Bench, damage: str) -> None:
     fence(bench, "r", stamp(7))
     bench.sql(f"UPDATE {{}}.marks SET {damage}")
     with rejected("ZK011"):
         fence(bench, "r", stamp(10))
 
 
-def test_a_suppressed_update_of_the_mark_is_not_a_success(bench: Bench) -> None:
+def test_suppressed_mark_update_raises(bench: Bench) -> None:
     fence(bench, "r", stamp(7))
     bench.sql("CREATE FUNCTION {}.skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'")
     bench.sql("CREATE TRIGGER skip BEFORE UPDATE ON {}.marks FOR EACH ROW EXECUTE FUNCTION {}.skip()")
@@ -102,7 +102,7 @@ def test_a_suppressed_update_of_the_mark_is_not_a_success(bench: Bench) -> None:
         fence(bench, "r", stamp(8))
 
 
-def test_the_routine_and_the_receiver_fence_each_other_under_any_name(bench: Bench) -> None:
+def test_routine_and_receiver_fence_each_other_for_any_name(bench: Bench) -> None:
     store = bench.open()
     for name in ("r", "größe 100%", "a%2Fb", "line\nbreak\x7f", "'\\\"", "😀" * 63):
         lock = f"{name}/{name}"
@@ -119,7 +119,7 @@ def test_the_routine_and_the_receiver_fence_each_other_under_any_name(bench: Ben
             fence(bench, name, stamp(8, lock=lock))
 
 
-def test_a_numbered_stamp_admits_one_committed_transaction(bench: Bench) -> None:
+def test_numbered_stamp_allows_only_one_commit(bench: Bench) -> None:
     with bench.connection.transaction(force_rollback=True):
         fence(bench, "r", stamp(7, op=2))
     with bench.connection.transaction():
@@ -132,7 +132,7 @@ def test_a_numbered_stamp_admits_one_committed_transaction(bench: Bench) -> None
         fence(bench, "r", stamp(7, op=1))
 
 
-def test_a_rejected_transaction_cannot_commit(bench: Bench) -> None:
+def test_rejected_transaction_cannot_commit(bench: Bench) -> None:
     fence(bench, "r", stamp(8))
     with bench.server.connect() as connection:
         bench.add(connection, 1)
@@ -144,7 +144,7 @@ def test_a_rejected_transaction_cannot_commit(bench: Bench) -> None:
 
 @pytest.mark.parametrize("marked", [False, True], ids=["first use", "existing mark"])
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
-def test_a_stale_call_that_waited_for_a_newer_holder_fails(bench: Bench, level: str, marked: bool) -> None:
+def test_stale_call_fails_after_waiting_for_newer_holder(bench: Bench, level: str, marked: bool) -> None:
     if marked:
         fence(bench, "r", stamp(7))
     with bench.server.connect() as older, bench.server.connect() as newer, ThreadPoolExecutor() as threads:
@@ -158,7 +158,7 @@ def test_a_stale_call_that_waited_for_a_newer_holder_fails(bench: Bench, level: 
         older.rollback()
 
 
-def test_a_caller_that_is_idle_is_terminated_by_the_server(bench: Bench) -> None:
+def test_server_terminates_idle_caller(bench: Bench) -> None:
     stalled = bench.server.connect()
     stalled.execute(
         bench.filled("SELECT {}.fence('r', '%s', idle_timeout => '50 ms'); INSERT INTO {}.rows VALUES (1)")
@@ -171,7 +171,7 @@ def test_a_caller_that_is_idle_is_terminated_by_the_server(bench: Bench) -> None
     stalled.close()
 
 
-def test_a_caller_that_stalls_in_a_copy_is_terminated_by_the_next_claim(bench: Bench) -> None:
+def test_next_claim_terminates_caller_stalled_in_copy(bench: Bench) -> None:
     stalled = bench.server.connect()
     fence(bench, "r", stamp(7), stalled)
     stalled.pgconn.exec_(bench.filled("COPY {}.rows FROM STDIN").encode())
@@ -179,7 +179,7 @@ def test_a_caller_that_stalls_in_a_copy_is_terminated_by_the_next_claim(bench: B
     stalled.close()
 
 
-def test_settings_last_for_one_transaction_behind_a_pooler(bench: Bench) -> None:
+def test_settings_are_transaction_local_behind_pooler(bench: Bench) -> None:
     show = "SELECT current_setting('idle_in_transaction_session_timeout'), current_setting('synchronous_commit')"
     bench.open().protect(bench.filled("{}.rows"), resource="r")
     with (
@@ -200,7 +200,7 @@ def test_settings_last_for_one_transaction_behind_a_pooler(bench: Bench) -> None
     assert bench.rows == [1]
 
 
-def test_a_role_needs_only_execute_and_cannot_redirect_the_routine(bench: Bench) -> None:
+def test_role_needs_only_execute_and_cannot_hijack_search_path(bench: Bench) -> None:
     bench.open().protect(bench.filled("{}.rows"), resource="r")
     fence(bench, "r", stamp(7))
     bench.sql("CREATE ROLE {}; GRANT USAGE, CREATE ON SCHEMA {} TO {}; GRANT INSERT ON {}.rows TO {}; SET ROLE {}")
@@ -217,7 +217,7 @@ def test_a_role_needs_only_execute_and_cannot_redirect_the_routine(bench: Bench)
         bench.add(bench.connection, 1)
 
 
-def test_a_server_that_is_not_durable_is_rejected_unless_asserted() -> None:
+def test_non_durable_server_is_rejected_unless_asserted() -> None:
     call, text = "SELECT zkfence.fence('r', %s{})", Stamp(7).to_json()
     with LocalPostgres(config={"fsync": "off"}) as server, server.connect(autocommit=True) as connection:
         connection.execute(PostgresReceiver.migration())

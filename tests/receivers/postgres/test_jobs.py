@@ -1,6 +1,6 @@
 """``store.transaction()``: a claim and the user's SQL in one commit, for one or several resources."""
 
-# ruff: noqa: PT012  # it is the end of a block that raises
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_job_commits_marks_and_rows_together(bench, level, count):
         pytest.fail("the block must not run")
 
 
-def test_blocks_follow_the_admission_vectors(bench):
+def test_transaction_matches_admission_vectors(bench):
     store = bench.open()
     changes = [each for each in VECTORS if each.action in (Action.WRITE, Action.DELETE, Action.CHANGE)]
     assert {each.verdict for each in changes} == set(Verdict)
@@ -97,7 +97,7 @@ def test_rollback_leaves_no_claim(bench):
 
 
 @pytest.mark.parametrize("stale", ["a", "b", "c"])
-def test_one_stale_grant_rejects_the_whole_job(bench, stale):
+def test_one_stale_grant_rejects_whole_job(bench, stale):
     store = bench.open()
     store.claim(stale, Grant(8))
     with pytest.raises(StaleToken) as caught, store.transaction({name: Grant(7) for name in "cab"}):
@@ -105,7 +105,7 @@ def test_one_stale_grant_rejects_the_whole_job(bench, stale):
     assert (caught.value.resource, tokens(bench)) == (stale, {stale: 8})
 
 
-def test_job_raises_the_errors_of_a_claim(bench):
+def test_job_raises_same_errors_as_claim(bench):
     class Current(Grant):
         def diagnose(self, error):
             return TokenRegressed(error.resource, error.stamp, error.mark)
@@ -157,7 +157,7 @@ def test_invalid_arguments_are_rejected(bench, arguments, error, text):
 
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize("has_mark", [False, True])
-def test_job_waits_for_the_previous_holder_and_sees_its_rows(bench, level, has_mark):
+def test_job_waits_for_previous_holder_and_sees_its_rows(bench, level, has_mark):
     store = bench.open()
     if has_mark:
         store.claim("b", Grant(6))
@@ -188,13 +188,13 @@ def test_concurrent_transfers_neither_deadlock_nor_lose_updates(bench):
     assert bench.rows == [-380]
 
 
-def test_nested_request_on_any_of_the_resources_is_reported(bench):
+def test_nested_request_on_any_job_resource_raises(bench):
     store, grant = bench.open(), Grant(7)
     with store.transaction({"a": grant, "b": grant}), pytest.raises(TurnHeld):
         store.claim("b", grant)
 
 
-def test_explicit_commit_followed_by_a_new_transaction_is_not_committed_again(bench):
+def test_commit_and_chain_raises_transaction_ended(bench):
     with pytest.raises(TransactionEnded) as caught, bench.open().transaction("r", Grant(7)) as connection:
         bench.add(connection, 1)
         connection.execute("COMMIT AND CHAIN")
@@ -202,7 +202,7 @@ def test_explicit_commit_followed_by_a_new_transaction_is_not_committed_again(be
     assert (caught.value.committed, bench.rows) == (True, [1])
 
 
-def test_division_by_zero_in_a_deferred_trigger_is_the_users_error(bench):
+def test_deferred_trigger_error_propagates_unchanged(bench):
     bench.sql("CREATE FUNCTION {}.fail() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM 1 / 0; END'")
     bench.sql(
         "CREATE CONSTRAINT TRIGGER fail AFTER INSERT ON {}.rows INITIALLY DEFERRED "
@@ -230,14 +230,14 @@ class TestLostCommit:
         assert (tokens(bench), bench.rows) == ({}, [])
 
     @pytest.mark.parametrize("taken_over", ["", "a", "b", "ab"])
-    def test_one_mark_is_enough_to_resolve_a_lost_response(self, bench, proxy, job, taken_over):
+    def test_one_remaining_mark_resolves_lost_response(self, bench, proxy, job, taken_over):
         outcome = pytest.raises(OutcomeUnknown) if taken_over == "ab" else contextlib.nullcontext()
         with outcome, job as connection:
             bench.add(connection, 1)
             proxy.lose_reply(COMMIT, then=lambda: [bench.open().claim(name, Grant(8)) for name in taken_over])
         assert (proxy.lost, bench.rows) == (True, [1])
 
-    def test_partial_commit_is_not_mistaken_for_the_whole_block(self, bench, proxy, job):
+    def test_partial_commit_is_not_reported_as_success(self, bench, proxy, job):
         with pytest.raises(TransactionEnded), job as connection:
             bench.add(connection, 1)
             connection.execute("COMMIT AND CHAIN")
@@ -245,7 +245,7 @@ class TestLostCommit:
             proxy.lose_request("pg_current_xact_id_if_assigned")
         assert (proxy.lost, bench.rows) == (True, [1])
 
-    def test_lookup_waits_for_a_commit_that_is_still_inserting_the_marks(self, bench, job):
+    def test_outcome_lookup_waits_for_commit_in_progress(self, bench, job):
         bench.sql(
             "CREATE FUNCTION {}.wait() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN LOCK {}.resets; RETURN new; END'"
         )
@@ -293,7 +293,7 @@ def test_async_job_is_all_or_nothing(bench):
     assert (tokens(bench), bench.rows) == ({"a": 9, "b": 9}, [1, 3])
 
 
-def test_job_terminates_a_holder_that_stalls_in_a_copy(bench):
+def test_job_terminates_holder_stalled_in_copy(bench):
     holder = bench.open(lock_timeout=100, idle_timeout=90)
     with (
         pytest.raises(StaleToken),
@@ -306,7 +306,7 @@ def test_job_terminates_a_holder_that_stalls_in_a_copy(bench):
     assert bench.rows == [2]
 
 
-def test_job_on_a_mark_that_stays_locked_names_that_resource(bench):
+def test_store_busy_names_locked_resource(bench):
     store = bench.open(lock_timeout=0.4, idle_timeout=0.2)
     store.claim("b", Grant(6))
     with bench.server.connect() as other:
@@ -316,7 +316,7 @@ def test_job_on_a_mark_that_stays_locked_names_that_resource(bench):
     assert (caught.value.resource, tokens(bench)) == ("b", {"b": 6})
 
 
-def test_lost_commit_is_looked_up_in_the_database_of_the_session(bench):
+def test_lost_commit_is_resolved_in_session_database(bench):
     """A receiver that points at another database must not report a committed job as failed."""
     bench.sql("CREATE DATABASE {}")
     with (

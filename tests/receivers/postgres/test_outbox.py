@@ -1,4 +1,4 @@
-"""What an outbox can do on PostgreSQL alone. Everything else: ``tests/receivers/outbox``."""
+"""PostgreSQL-specific outbox tests. The shared tests are in ``tests/receivers/outbox``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from zkfence_receivers import Outbox, StoreFailed
 from .tools.bench import Bench, Grant
 
 
-def test_connections_of_any_kind_will_do(bench: Bench) -> None:
+def test_add_accepts_sqlalchemy_session_and_connection(bench: Bench) -> None:
     store = bench.open()
     handle, outbox = store.claim("bestellung ö", Grant(7)), Outbox(store)
     engine = create_engine("postgresql+psycopg://", creator=bench.server.connect)
@@ -24,14 +24,14 @@ def test_connections_of_any_kind_will_do(bench: Bench) -> None:
     assert bench.sql("SELECT body FROM {}.outbox ORDER BY id") == [(b"1",), (b"2",)]
 
 
-def test_an_entry_is_added_within_a_pipeline(bench: Bench) -> None:
+def test_add_works_in_pipeline_mode(bench: Bench) -> None:
     store = bench.open()
     with store.claim("r", Grant(7)).transaction() as connection, connection.pipeline():
         Outbox(store).add(connection, "r", b"mail")
     assert bench.sql("SELECT body FROM {}.outbox") == [(b"mail",)]
 
 
-def test_a_role_that_may_only_read_the_outbox_is_told_before_anything_is_sent(bench: Bench) -> None:
+def test_read_only_role_fails_before_sending(bench: Bench) -> None:
     reader = f"{bench.schema}_reader"
     bench.sql(f"CREATE ROLE {reader} LOGIN PASSWORD 'secret'")
     bench.sql(f"GRANT USAGE ON SCHEMA {{}} TO {reader}")

@@ -30,7 +30,7 @@ UPDATE = "UPDATE {}.orders SET n = n + 1 WHERE id = 1"
 
 @pytest.fixture
 def store(bench: Bench) -> PostgresReceiver:
-    """Protects ``orders``, which has the rows 1 and 2. Tables are found through the search path."""
+    """Return a receiver that protects ``orders`` (rows 1 and 2) and resolves tables through the search path."""
     bench.sql("SET search_path = {}; CREATE TABLE orders (id serial PRIMARY KEY, n integer DEFAULT 0)")
     bench.sql("INSERT INTO orders (n) VALUES (0), (0)")
     store = bench.open(f"{bench.server.dsn} options='-c search_path={bench.schema}'")
@@ -43,7 +43,7 @@ def orders(bench: Bench) -> dict[int, int]:
 
 
 def needs(bench: Bench, statement: str, *resources: str) -> None:
-    """The statement fails without any one of the resources, and succeeds with all of them."""
+    """Assert that the statement succeeds with all the resources fenced and fails if any one is missing."""
     for missing in resources:
         with rejected(), fenced(bench, "another", *(each for each in resources if each != missing)):
             bench.sql(statement)
@@ -51,7 +51,7 @@ def needs(bench: Bench, statement: str, *resources: str) -> None:
         bench.sql(statement)
 
 
-# Each client runs statements in one transaction, and returns the SQLSTATE of its failure.
+# Each client function runs the statements in one transaction and returns the SQLSTATE if it fails.
 
 
 def with_psql(server: LocalPostgres, statements: list[str]) -> str | None:
@@ -107,7 +107,7 @@ def url_of(server: LocalPostgres, scheme: str) -> str:
 
 
 @pytest.mark.parametrize("client", [with_psql, with_psycopg2, with_asyncpg, with_django])
-def test_every_client_must_pass_the_fence(bench: Bench, store: PostgresReceiver, client) -> None:
+def test_protection_applies_to_every_client_library(bench: Bench, store: PostgresReceiver, client) -> None:
     def write(*tokens: int) -> str | None:
         calls = [f"SELECT {bench.schema}.fence('order-1', '{stamp(token).to_json()}')" for token in tokens]
         return client(bench.server, [*calls, bench.filled(UPDATE)])
@@ -116,7 +116,7 @@ def test_every_client_must_pass_the_fence(bench: Bench, store: PostgresReceiver,
     assert orders(bench) == {1: 1, 2: 0}
 
 
-def test_a_block_covers_only_its_own_connection_and_resources(bench: Bench, store: PostgresReceiver) -> None:
+def test_block_covers_only_its_connection_and_resources(bench: Bench, store: PostgresReceiver) -> None:
     with store.transaction("order-1", Grant(7)) as connection:
         with rejected(match=r"'order-1': unfenced write. Use store.transaction\(\)"):
             bench.sql(UPDATE)
@@ -130,17 +130,17 @@ def test_a_block_covers_only_its_own_connection_and_resources(bench: Bench, stor
     assert orders(bench) == {1: 3, 2: 1}
 
 
-def test_a_block_of_another_store_does_not_count(bench: Bench, store: PostgresReceiver) -> None:
+def test_fence_in_other_store_is_not_accepted(bench: Bench, store: PostgresReceiver) -> None:
     with contextlib.closing(Bench(bench.server)) as other, rejected(), fenced(other, "order-1"):
-        fence(bench, "order-1", stamp(7))  # committed meanwhile, by a later transaction
+        fence(bench, "order-1", stamp(7))  # Committed concurrently by a later transaction.
         other.sql("SELECT pg_advisory_xact_lock_shared(%s)", Tables(bench.schema).number("order-1"))
         other.sql(bench.filled(UPDATE))
 
 
-def test_a_fence_ends_with_its_transaction_or_savepoint(bench: Bench, store: PostgresReceiver) -> None:
+def test_fence_is_scoped_to_transaction_or_savepoint(bench: Bench, store: PostgresReceiver) -> None:
     with fenced(bench, "order-1"):
         bench.sql("SELECT set_config('zkfence.resources', current_setting('zkfence.resources'), false)")
-    fence(bench, "order-1", stamp(7))  # in autocommit
+    fence(bench, "order-1", stamp(7))  # Runs in autocommit mode.
     with rejected():
         bench.sql(UPDATE)
     with rejected(), bench.connection.transaction():
@@ -156,7 +156,7 @@ def test_a_fence_ends_with_its_transaction_or_savepoint(bench: Bench, store: Pos
 
 
 @pytest.mark.parametrize("written", [7, None], ids=["a change", "a reader's claim"])
-def test_a_request_of_an_earlier_release_passes_if_it_is_a_change(
+def test_earlier_release_passes_trigger_only_for_changes(
     bench: Bench, store: PostgresReceiver, written: int | None
 ) -> None:
     store.claim("order-1", Grant(6, Mode.READ))
@@ -167,7 +167,7 @@ def test_a_request_of_an_earlier_release_passes_if_it_is_a_change(
         bench.sql(UPDATE)
 
 
-def test_a_frozen_mark_does_not_pass_when_its_transaction_number_recurs() -> None:
+def test_frozen_mark_is_rejected_after_xid_wraparound() -> None:
     with LocalPostgres() as server:
         with contextlib.closing(Bench(server)) as bench:
             bench.open().protect(bench.filled("{}.rows"), resource="r")
@@ -189,7 +189,7 @@ def test_a_frozen_mark_does_not_pass_when_its_transaction_number_recurs() -> Non
             bench.add(connection, 1)
 
 
-def test_each_kind_of_change_needs_the_resources_of_its_rows(bench: Bench, store: PostgresReceiver) -> None:
+def test_each_statement_type_requires_resources_of_affected_rows(bench: Bench, store: PostgresReceiver) -> None:
     needs(bench, "INSERT INTO orders VALUES (5)", "order-5")
     needs(bench, "UPDATE orders SET n = 1 WHERE id = 5; UPDATE orders SET id = 6 WHERE id = 5", "order-5", "order-6")
     needs(bench, "INSERT INTO orders VALUES (6), (7) ON CONFLICT (id) DO UPDATE SET n = 1", "order-6", "order-7")
@@ -199,13 +199,14 @@ def test_each_kind_of_change_needs_the_resources_of_its_rows(bench: Bench, store
     if bench.connection.info.server_version >= 150000:
         merge = "MERGE INTO orders USING (VALUES (6), (8)) AS new (key) ON id = key WHEN MATCHED THEN DELETE "
         needs(bench, merge + "WHEN NOT MATCHED THEN INSERT VALUES (key)", "order-6", "order-8")
-    bench.sql("INSERT INTO orders VALUES (1) ON CONFLICT DO NOTHING; DELETE FROM orders WHERE id = 99")  # no change
+    # No rows change.
+    bench.sql("INSERT INTO orders VALUES (1) ON CONFLICT DO NOTHING; DELETE FROM orders WHERE id = 99")
     for check, resource in (rejected(), "order-1"), (contextlib.nullcontext(), "order-9"):
         with check, fenced(bench, resource), bench.connection.cursor().copy("COPY orders FROM STDIN") as copy:
             copy.write_row((9, 0))
 
 
-def test_the_final_key_counts_whatever_has_produced_it(bench: Bench, store: PostgresReceiver) -> None:
+def test_key_from_default_trigger_or_generated_column_is_checked(bench: Bench, store: PostgresReceiver) -> None:
     with rejected(match="'order-3'"):
         bench.sql("INSERT INTO orders DEFAULT VALUES")
     with fenced(bench, "order-4"):
@@ -219,7 +220,7 @@ def test_the_final_key_counts_whatever_has_produced_it(bench: Bench, store: Post
     needs(bench, "INSERT INTO rows VALUES (42)", "bucket-4")
 
 
-def test_no_fence_covers_a_null_key(bench: Bench, store: PostgresReceiver) -> None:
+def test_null_key_is_always_rejected(bench: Bench, store: PostgresReceiver) -> None:
     bench.sql("INSERT INTO rows VALUES (1), (NULL)")
     store.protect("rows", resource="r{n}")
     for statement in "INSERT INTO rows VALUES (NULL)", "UPDATE rows SET n = NULL WHERE n = 1", "DELETE FROM rows":
@@ -227,7 +228,7 @@ def test_no_fence_covers_a_null_key(bench: Bench, store: PostgresReceiver) -> No
             bench.sql(statement)
 
 
-def test_truncate_needs_the_resource_of_the_whole_table(bench: Bench, store: PostgresReceiver) -> None:
+def test_truncate_requires_table_wide_resource(bench: Bench, store: PostgresReceiver) -> None:
     with rejected(match="TRUNCATE"), fenced(bench, "order-1", "order-2"):
         bench.sql("TRUNCATE orders")
     store.protect("orders", resource="all orders")
@@ -235,7 +236,7 @@ def test_truncate_needs_the_resource_of_the_whole_table(bench: Bench, store: Pos
     needs(bench, "TRUNCATE orders", "all orders")
 
 
-def test_a_cascade_needs_the_resources_of_the_rows_that_it_changes(bench: Bench, store: PostgresReceiver) -> None:
+def test_cascade_requires_resources_of_affected_rows(bench: Bench, store: PostgresReceiver) -> None:
     bench.sql("CREATE TABLE lines (order_id integer REFERENCES orders ON DELETE CASCADE, item text)")
     bench.sql("INSERT INTO lines VALUES (1, 'a'), (2, 'b')")
     store.protect("lines", resource="order-{order_id}")
@@ -247,7 +248,7 @@ def test_a_cascade_needs_the_resources_of_the_rows_that_it_changes(bench: Bench,
     needs(bench, "DELETE FROM orders", "item-b")
 
 
-def test_partitions_are_protected_including_later_ones(bench: Bench, store: PostgresReceiver) -> None:
+def test_existing_and_new_partitions_are_protected(bench: Bench, store: PostgresReceiver) -> None:
     bench.sql("CREATE TABLE parts (id integer, n integer) PARTITION BY LIST (id)")
     bench.sql("CREATE TABLE early PARTITION OF parts FOR VALUES IN (1)")
     store.protect("parts", resource="part-{id}")
@@ -267,19 +268,19 @@ def test_partitions_are_protected_including_later_ones(bench: Bench, store: Post
     bench.sql("DELETE FROM late; TRUNCATE parts")
 
 
-def test_child_tables_are_protected_with_their_parent(bench: Bench, store: PostgresReceiver) -> None:
+def test_child_tables_are_protected_with_parent(bench: Bench, store: PostgresReceiver) -> None:
     bench.sql("CREATE TABLE archived () INHERITS (orders); INSERT INTO archived VALUES (9)")
     assert "zkfence_update on archived is missing" in store._protected_tables()[0].problem
     store.protect("orders", resource="order-{id}")
     needs(bench, "UPDATE orders SET n = 1 WHERE id = 9", "order-9")
 
 
-def test_replication_applies_changes_without_a_fence(bench: Bench, store: PostgresReceiver) -> None:
-    bench.sql("SET session_replication_role = replica")  # as a logical replication worker does
+def test_replication_bypasses_fence(bench: Bench, store: PostgresReceiver) -> None:
+    bench.sql("SET session_replication_role = replica")  # Like a logical replication worker.
     bench.sql(UPDATE)
 
 
-def test_a_restored_dump_is_complete_and_protected(bench: Bench, store: PostgresReceiver) -> None:
+def test_restored_dump_is_complete_and_protected(bench: Bench, store: PostgresReceiver) -> None:
     bench.sql("CREATE TABLE parts (id integer) PARTITION BY LIST (id); CREATE TABLE part PARTITION OF parts DEFAULT")
     store.protect("parts", resource="größe-{id}")
     with fenced(bench, "order-1", "größe-1"):
@@ -295,7 +296,7 @@ def test_a_restored_dump_is_complete_and_protected(bench: Bench, store: Postgres
         fence(bench, "order-1", stamp(6))
 
 
-def test_the_protection_follows_a_renamed_table_and_column(bench: Bench, store: PostgresReceiver) -> None:
+def test_protection_survives_table_and_column_rename(bench: Bench, store: PostgresReceiver) -> None:
     bench.sql("ALTER TABLE orders RENAME id TO number; ALTER TABLE orders RENAME n TO id")
     bench.sql("ALTER TABLE orders RENAME TO sales")
     needs(bench, "UPDATE sales SET id = 5 WHERE number = 1", "order-1")
@@ -303,7 +304,7 @@ def test_the_protection_follows_a_renamed_table_and_column(bench: Bench, store: 
         bench.sql("ALTER TABLE sales DROP number")
 
 
-def test_keys_are_compared_as_their_exact_text(bench: Bench, store: PostgresReceiver) -> None:
+def test_keys_are_compared_as_exact_text(bench: Bench, store: PostgresReceiver) -> None:
     bench.sql("CREATE TYPE kind AS ENUM ('new'); CREATE DOMAIN number AS bigint")
     bench.sql("""CREATE TABLE "Odd $$ 'Keys'" ("a""b" varchar COLLATE "POSIX", k kind, n number, u uuid)""")
     template = "{{'$zkfence$\\%s é}}/{a\"b}/{k}/{n}/{u}"
@@ -319,7 +320,7 @@ def test_keys_are_compared_as_their_exact_text(bench: Bench, store: PostgresRece
             connection.execute(insert, [key, uuid.upper()])
 
 
-def test_names_mean_the_same_in_a_database_that_is_not_utf8(bench: Bench) -> None:
+def test_non_ascii_names_work_in_latin1_database(bench: Bench) -> None:
     bench.sql("CREATE DATABASE {} ENCODING 'LATIN1' TEMPLATE template0")
     dsn = f"{bench.server.dsn} dbname={bench.schema}"
     store = bench.open(dsn)
@@ -332,7 +333,7 @@ def test_names_mean_the_same_in_a_database_that_is_not_utf8(bench: Bench) -> Non
         connection.execute("INSERT INTO maße VALUES ('é')")
 
 
-def test_a_bypass_lasts_for_one_transaction(bench: Bench, store: PostgresReceiver) -> None:
+def test_bypass_lasts_for_one_transaction(bench: Bench, store: PostgresReceiver) -> None:
     with bench.connection.transaction():
         bench.sql("SELECT bypass()")
         bench.sql("TRUNCATE orders; INSERT INTO orders VALUES (1, 5)")
@@ -360,7 +361,7 @@ def test_audit_mode_records_each_unfenced_statement_once(bench: Bench, store: Po
     ]
 
 
-def test_triggers_that_do_not_fire_are_listed_and_restored(bench: Bench, store: PostgresReceiver) -> None:
+def test_disabled_and_missing_triggers_are_reported_and_restored(bench: Bench, store: PostgresReceiver) -> None:
     bench.sql("ALTER TABLE orders DISABLE TRIGGER zkfence_update, ENABLE REPLICA TRIGGER zkfence_delete")
     bench.sql("DROP TRIGGER zkfence_insert ON orders")
     assert store._protected_tables()[0].problem == (
@@ -375,7 +376,7 @@ def test_triggers_that_do_not_fire_are_listed_and_restored(bench: Bench, store: 
     bench.sql(UPDATE)
 
 
-def test_bad_input_leaves_the_earlier_protection_in_place(bench: Bench, store: PostgresReceiver) -> None:
+def test_invalid_input_keeps_existing_protection(bench: Bench, store: PostgresReceiver) -> None:
     bench.sql("ALTER TABLE orders ADD day date, ADD at timestamptz, ADD share float, ADD raw bytea, ADD tags text[]")
     bench.sql("CREATE VIEW recent AS SELECT * FROM orders")
     for table in ("missing", "recent", "orders; SELECT", "a.b.c.d", "a.b.c", '"', "", "marks", None):
@@ -394,20 +395,20 @@ def test_bad_input_leaves_the_earlier_protection_in_place(bench: Bench, store: P
     needs(bench, UPDATE, "order-1")
 
 
-def test_protect_gives_up_on_a_table_that_stays_in_use(bench: Bench) -> None:
+def test_protect_times_out_on_locked_table(bench: Bench) -> None:
     with bench.connection.transaction():
         assert bench.rows == []
         with pytest.raises(StoreBusy):
             bench.open(lock_timeout=0.05, idle_timeout=0.01).protect(bench.filled("{}.rows"), resource="r")
 
 
-def test_the_exported_sql_runs_in_alembic_and_django_migrations(bench: Bench, store: PostgresReceiver) -> None:
+def test_exported_sql_runs_in_alembic_and_django_migrations(bench: Bench, store: PostgresReceiver) -> None:
     table, migration = bench.filled("{}.orders"), PostgresReceiver.migration(schema=bench.schema)
     protect = PostgresReceiver.protect_sql(table, resource="%s:{id}:lines", schema=bench.schema)
     engine = sqlalchemy.create_engine(url_of(bench.server, "postgresql+psycopg2"), poolclass=sqlalchemy.NullPool)
     with engine.begin() as connection:
         for statement in migration, protect:
-            connection.execute(sqlalchemy.text(statement))  # what op.execute() does
+            connection.execute(sqlalchemy.text(statement))  # Equivalent to Alembic's op.execute().
     needs(bench, UPDATE, "%s:1:lines")
     operation = RunSQL([migration, protect], PostgresReceiver.unprotect_sql(table, schema=bench.schema))
     with contextlib.closing(django_connection(bench.server)) as connection:
@@ -418,7 +419,7 @@ def test_the_exported_sql_runs_in_alembic_and_django_migrations(bench: Bench, st
     needs(bench, UPDATE, "%s:1:lines")
 
 
-def test_the_asyncio_receiver_protects_and_passes(bench: Bench) -> None:
+def test_async_receiver_protects_and_writes_table(bench: Bench) -> None:
     async def run() -> None:
         async with aio.PostgresReceiver(bench.server.dsn, schema=bench.schema) as store:
             await store.protect(bench.filled("{}.rows"), resource="r")

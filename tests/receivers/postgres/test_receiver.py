@@ -1,6 +1,4 @@
-"""PostgresReceiver: its tables, what it asks of the server, poolers."""
-
-# it is the end of a block that raises
+"""PostgresReceiver: schema, server requirements and connection poolers."""
 
 from __future__ import annotations
 
@@ -38,7 +36,7 @@ from zkfence_receivers.words import Stamp, Token
 from .tools.bench import Bench, Grant
 
 
-def test_more_than_the_server_takes_is_refused_before_it_is_sent(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_value_is_rejected_before_sending(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("zkfence_receivers._postgres._protocol.MAX_VALUE", 1000)
     handle = bench.open().claim("large", Grant(7))
     handle.write(b"x" * 1000)
@@ -47,8 +45,8 @@ def test_more_than_the_server_takes_is_refused_before_it_is_sent(bench: Bench, m
     assert handle.read() == b"x" * 1000
 
 
-def test_a_server_that_vanished_is_given_up_soon(bench: Bench) -> None:
-    """The system alone goes on sending for a quarter of an hour."""
+def test_connections_set_tcp_timeout_and_keepalive(bench: Bench) -> None:
+    """With the OS defaults, TCP retransmits for about 15 minutes."""
     for given, seconds in ((bench.server.dsn, 20), (make_conninfo(bench.server.dsn, tcp_user_timeout=7000), 7)):
         with PostgresReceiver(given, schema=bench.schema) as store:
             with store.claim(f"r-{seconds}", Grant(7)).transaction() as conn:
@@ -60,7 +58,7 @@ def test_a_server_that_vanished_is_given_up_soon(bench: Bench) -> None:
 # Tables
 
 
-def test_what_is_no_database_is_refused() -> None:
+def test_invalid_database_type_is_rejected() -> None:
     for wrong in (None, 7, b"dbname=x", object()):
         database: Any = wrong
         with pytest.raises(TypeError, match="a conninfo string"):
@@ -76,19 +74,19 @@ def test_what_is_no_database_is_refused() -> None:
         "postgres://u:s3/cret@db",
     ],
 )
-def test_an_address_that_is_none_is_refused_and_its_password_not_shown(conninfo: str) -> None:
+def test_invalid_conninfo_is_rejected_without_leaking_password(conninfo: str) -> None:
     with pytest.raises(ValueError, match="invalid PostgreSQL connection string") as caught:
         PostgresReceiver(conninfo)
     assert "cret" not in "".join(traceback.format_exception(caught.value))
 
 
 @pytest.mark.parametrize(("lock_timeout", "idle_timeout"), [(5.0, 5.0), (1.0, 2.0), (1.0, 0.0), (float("nan"), 1.0)])
-def test_a_claim_has_to_outlast_a_stopped_transaction(lock_timeout: float, idle_timeout: float) -> None:
+def test_lock_timeout_must_exceed_positive_idle_timeout(lock_timeout: float, idle_timeout: float) -> None:
     with pytest.raises(ValueError, match="_timeout"):
         PostgresReceiver("", lock_timeout=lock_timeout, idle_timeout=idle_timeout)
 
 
-def test_missing_tables_say_that_the_migration_is_to_be_run(bench: Bench) -> None:
+def test_missing_tables_error_suggests_migrate(bench: Bench) -> None:
     store = PostgresReceiver(bench.server.dsn, schema='nobody\'s "%s" schéma')
     with store:
         for attempt in (lambda: store.claim("r", Grant(7)), lambda: store.mark("r")):
@@ -96,8 +94,8 @@ def test_missing_tables_say_that_the_migration_is_to_be_run(bench: Bench) -> Non
                 attempt()
 
 
-def test_the_migration_may_be_run_by_many_at_once_and_again_under_any_name(bench: Bench) -> None:
-    schema = f"{bench.schema} \"odd\" %s % 'name' é" + " and long" * 5  # PostgreSQL keeps 63 bytes
+def test_migrate_is_concurrent_and_idempotent_for_any_schema_name(bench: Bench) -> None:
+    schema = f"{bench.schema} \"odd\" %s % 'name' é" + " and long" * 5  # PostgreSQL truncates to 63 bytes.
     with ConnectionPool(bench.server.dsn, min_size=4) as pool:
         store = PostgresReceiver(pool, schema=schema)
         failures: list[Exception] = []
@@ -121,8 +119,8 @@ def test_the_migration_may_be_run_by_many_at_once_and_again_under_any_name(bench
         assert handle.read() == b"two"
 
 
-def test_a_role_with_a_schema_of_its_own_can_migrate(bench: Bench) -> None:
-    """It may make none in the database."""
+def test_schema_owner_can_migrate(bench: Bench) -> None:
+    """The role lacks the privilege to create schemas in the database."""
     role = f"owner_{bench.schema}"
     bench.sql(f"CREATE ROLE {role} LOGIN PASSWORD 'secret'")
     bench.sql(f"CREATE SCHEMA {role} AUTHORIZATION {role}")
@@ -132,7 +130,7 @@ def test_a_role_with_a_schema_of_its_own_can_migrate(bench: Bench) -> None:
         store.claim("r", Grant(7)).write(b"data")
 
 
-def test_any_name_is_kept_and_two_names_are_two_resources(bench: Bench) -> None:
+def test_distinct_names_are_stored_as_distinct_resources(bench: Bench) -> None:
     store = bench.open()
     names = ["a", "A", "a\0", "a\0b", "é", "e\u0301", "%", "%25", "%00", "'", '"', "\\", "\\x00", "🔒" * 63, " ", "\n"]
     for number, name in enumerate(names, 1):
@@ -146,7 +144,7 @@ def test_any_name_is_kept_and_two_names_are_two_resources(bench: Bench) -> None:
     assert len(bench.sql("SELECT resource FROM {}.marks")) == len(names)
 
 
-def test_a_mark_is_had_without_the_data(bench: Bench) -> None:
+def test_mark_does_not_read_data_table(bench: Bench) -> None:
     store = bench.open()
     store.claim("r", Grant(7)).write(b"data")
     bench.sql("DROP TABLE {}.data")
@@ -159,7 +157,7 @@ def test_a_mark_is_had_without_the_data(bench: Bench) -> None:
 @pytest.mark.parametrize(
     "damage", ["v = 2", "lock = '%'", "holder = 'é'", "lock = '%7a'", "op = 9007199254740992"], ids=str
 )
-def test_a_row_that_no_receiver_has_made_is_not_trusted(bench: Bench, damage: str) -> None:
+def test_invalid_mark_row_raises_mark_corrupt(bench: Bench, damage: str) -> None:
     store = bench.open()
     handle = store.claim("r", Grant(7))
     handle.write(b"data")
@@ -171,13 +169,13 @@ def test_a_row_that_no_receiver_has_made_is_not_trusted(bench: Bench, damage: st
 
 
 class Rounded(Loader):
-    """What a user may want of numbers; tokens must not go through it."""
+    """A lossy user-defined loader, which must never be applied to tokens."""
 
     def load(self, data: Any) -> float:
         return float(bytes(data))
 
 
-def test_the_users_converters_do_not_touch_tokens(bench: Bench) -> None:
+def test_custom_loaders_do_not_affect_tokens(bench: Bench) -> None:
     with bench.server.connect() as conn:
         for kind in ("int8", "text", "bytea"):
             conn.adapters.register_loader(kind, Rounded)
@@ -191,12 +189,12 @@ def test_the_users_converters_do_not_touch_tokens(bench: Bench) -> None:
                 store.claim("r", Grant(token - 1))
 
 
-# What it asks of the server
+# Server requirements
 
 
 @pytest.fixture(scope="module")
 def unsafe() -> Iterator[LocalPostgres]:
-    """Whatever a test makes of it."""
+    """Yield a dedicated server that tests may reconfigure."""
     with LocalPostgres() as server:
         yield server
 
@@ -210,7 +208,7 @@ def settle(server: LocalPostgres, **settings: str) -> None:
 
 
 def switch_off(server: LocalPostgres, setting: str) -> None:
-    """While it runs: sessions that are there learn of it before their next command."""
+    """Turn off a setting without a restart. Existing sessions apply it before their next command."""
 
     def shown() -> object:
         with server.connect() as conn:
@@ -223,9 +221,7 @@ def switch_off(server: LocalPostgres, setting: str) -> None:
 
 
 @pytest.mark.parametrize(("setting", "safe_with"), [("fsync", "Neon"), ("full_page_writes", "ZFS")])
-def test_a_server_that_loses_what_it_acknowledges_is_refused(
-    unsafe: LocalPostgres, setting: str, safe_with: str
-) -> None:
+def test_non_durable_server_is_rejected(unsafe: LocalPostgres, setting: str, safe_with: str) -> None:
     settle(unsafe)
     with PostgresReceiver(unsafe.dsn) as store:
         store.migrate()
@@ -246,7 +242,7 @@ def test_a_server_that_loses_what_it_acknowledges_is_refused(
         store.claim(f"r {setting}", Grant(8)).write(b"three")
 
 
-def test_a_standby_is_refused(unsafe: LocalPostgres) -> None:
+def test_standby_is_rejected(unsafe: LocalPostgres) -> None:
     settle(unsafe)
     with PostgresReceiver(unsafe.dsn) as store:
         store.migrate()
@@ -273,9 +269,7 @@ OTHERS = {"default_transaction_read_only": "on", "default_transaction_isolation"
 
 
 @pytest.mark.parametrize("settings", [ASYNCHRONOUS, ASYNCHRONOUS | OTHERS], ids=["asynchronous", "and others"])
-def test_defaults_of_asynchronous_read_only_or_serializable_are_overruled(
-    unsafe: LocalPostgres, settings: dict[str, str]
-) -> None:
+def test_unsafe_transaction_defaults_are_overridden(unsafe: LocalPostgres, settings: dict[str, str]) -> None:
     settle(unsafe, **settings)
     with unsafe.connect() as conn:
         conn.read_only = False
@@ -291,7 +285,7 @@ def test_defaults_of_asynchronous_read_only_or_serializable_are_overruled(
         lose_what_is_not_on_the_disk()
         assert store.mark(table) is not None
         handle.write(b"one")
-        handle.write(b"two")  # in one round trip
+        handle.write(b"two")  # Uses the single-round-trip path.
         lose_what_is_not_on_the_disk()
         assert handle.read() == b"two"
         with handle.transaction() as conn:
@@ -304,24 +298,24 @@ def test_defaults_of_asynchronous_read_only_or_serializable_are_overruled(
     settle(unsafe)
 
 
-def test_a_commit_that_the_server_has_answered_with_a_rollback_is_none() -> None:
+def test_commit_with_rollback_status_raises() -> None:
     with pytest.raises(psycopg.errors.InFailedSqlTransaction):
         check_committed(Send((), commit=True), [Result([], "ROLLBACK")])
 
 
-def test_a_server_that_does_not_tell_is_unverified() -> None:
+def test_unreadable_server_setting_warns_unverified() -> None:
     settings = Settings.of(2.0, 1.0, "verify")
     with pytest.warns(UnverifiedStore, match="fsync"):
         settings.judge("r", [None, b"on", b"150000", b"false"])
     assert settings.durability == "unverified"
     with warnings.catch_warnings():
         warnings.simplefilter("error")
-        settings.judge("r", [None, b"on", b"150000", b"false"])  # said once
+        settings.judge("r", [None, b"on", b"150000", b"false"])  # Warns only once.
     with pytest.raises(UnsafeStore, match="13 or later"):
         settings.judge("r", [b"on", b"on", b"120005", b"false"])
 
 
-def test_a_role_that_may_not_is_told_what_it_needs(bench: Bench) -> None:
+def test_permission_error_lists_required_privileges(bench: Bench) -> None:
     role = f"role_{bench.schema}"
     bench.sql(f"CREATE ROLE {role} LOGIN PASSWORD 'secret'")
     dsn = f"{bench.server.dsn} user={role} password=secret"
@@ -337,7 +331,7 @@ def test_a_role_that_may_not_is_told_what_it_needs(bench: Bench) -> None:
     assert (handle.read(), handle.delete()) == (b"two", True)
 
 
-# Through a transaction pooler
+# Transaction poolers
 
 
 @pytest.fixture(scope="module")
@@ -346,8 +340,8 @@ def pooler(zkfence_postgres: LocalPostgres) -> Iterator[LocalPgBouncer]:
         yield pooler
 
 
-def test_everything_works_through_a_transaction_pooler(bench: Bench, pooler: LocalPgBouncer) -> None:
-    # Two sessions of the server for many clients: whatever stayed in a session would be met by somebody else.
+def test_all_operations_work_through_transaction_pooler(bench: Bench, pooler: LocalPgBouncer) -> None:
+    # Many clients share two server sessions, so any leftover session state would affect another client.
     first, second = bench.open(pooler.dsn), bench.open(pooler.dsn)
     first.migrate()
     assert first.check() == "verified"
@@ -377,7 +371,7 @@ def test_everything_works_through_a_transaction_pooler(bench: Bench, pooler: Loc
 
 
 def prepared(bench: Bench, database: Any, resource: str) -> int:
-    """How many statements the session has kept after repeated writes."""
+    """Return the number of prepared statements in the session after repeated writes."""
     handle = bench.open(database).claim(resource, Grant(7))
     for number in range(8):
         handle.write(b"%d" % number)
@@ -386,7 +380,7 @@ def prepared(bench: Bench, database: Any, resource: str) -> int:
         return int(count)
 
 
-def test_statements_are_prepared_only_where_no_pooler_stands_in_between(bench: Bench, pooler: LocalPgBouncer) -> None:
+def test_statements_are_prepared_only_without_pooler(bench: Bench, pooler: LocalPgBouncer) -> None:
     with ConnectionPool(bench.server.dsn, min_size=1) as direct, ConnectionPool(pooler.dsn, min_size=1) as pooled:
         assert prepared(bench, direct, "a") > 0
         assert prepared(bench, pooled, "b") == 0
@@ -394,9 +388,9 @@ def test_statements_are_prepared_only_where_no_pooler_stands_in_between(bench: B
     assert prepared(bench, pooler.dsn, "d") == 0
 
 
-def test_nothing_is_prepared_where_the_users_own_statements_never_are(bench: Bench) -> None:
+def test_statements_are_not_prepared_with_client_cursor(bench: Bench) -> None:
     def reset(conn: psycopg.Connection[Any]) -> None:
-        conn.execute("DISCARD ALL")  # of which psycopg takes no notice with such a cursor
+        conn.execute("DISCARD ALL")  # With a ClientCursor, psycopg does not detect this.
 
     options = {"cursor_factory": psycopg.ClientCursor, "autocommit": True}
     with ConnectionPool(bench.server.dsn, min_size=1, kwargs=options, reset=reset) as pool:
@@ -407,7 +401,7 @@ def test_nothing_is_prepared_where_the_users_own_statements_never_are(bench: Ben
 
 
 @pytest.mark.parametrize("receiver", ["threads", "tasks"])
-def test_a_forked_child_has_connections_of_its_own(bench: Bench, receiver: str) -> None:
+def test_forked_child_opens_new_connections(bench: Bench, receiver: str) -> None:
     script = Path(__file__).with_name("tools") / "child.py"
     ran = subprocess.run(
         [
@@ -431,7 +425,7 @@ def test_a_forked_child_has_connections_of_its_own(bench: Bench, receiver: str) 
     assert first == parent != child
 
 
-def test_a_second_claimant_waits_through_a_pooler_too(bench: Bench, pooler: LocalPgBouncer) -> None:
+def test_newer_claim_waits_for_transaction_through_pooler(bench: Bench, pooler: LocalPgBouncer) -> None:
     handle = bench.open(pooler.dsn).claim("r", Grant(7))
     newer = bench.open(pooler.dsn)
     with handle.transaction() as conn:
@@ -445,7 +439,7 @@ def test_a_second_claimant_waits_through_a_pooler_too(bench: Bench, pooler: Loca
         handle.write(b"late")
 
 
-def test_a_mark_that_does_not_take_its_change_is_never_acknowledged(bench: Bench) -> None:
+def test_suppressed_mark_update_is_never_acknowledged(bench: Bench) -> None:
     store = bench.open()
     handle = store.claim("r", Grant(7))
     bench.sql("CREATE FUNCTION {}.keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'")

@@ -1,6 +1,6 @@
-"""PostgresReceiver for asyncio: what is its own besides the kit."""
+"""Tests of the async PostgresReceiver beyond the conformance kit."""
 
-# ruff: noqa: PT012  # it is the end of a block that raises
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ Body = Callable[[Any], Awaitable[None]]
 
 
 def run(bench: Bench, body: Body, *, given: str = "conninfo", dsn: str | None = None, **options: Any) -> None:
-    """Call ``body`` with a receiver."""
+    """Run ``body`` with an async receiver in a new event loop."""
     where = dsn or bench.server.dsn
 
     async def main() -> None:
         if given == "pool":
             async with AsyncConnectionPool(where, min_size=2, open=False) as pool:
-                await pool.wait()  # or a connection that comes late has seen nothing of what the others did
+                await pool.wait()  # Open all connections first, so that they all take part from the start.
                 await body(aio.PostgresReceiver(pool, schema=bench.schema, **options))
         elif given == "connection":
             async with await psycopg.AsyncConnection.connect(where) as conn:
@@ -49,7 +49,7 @@ async def insert(bench: Bench, conn: Any, *numbers: int) -> None:
 
 
 @pytest.mark.parametrize("given", ["conninfo", "pool", "connection"])
-def test_it_reads_writes_and_has_transactions(bench: Bench, given: str) -> None:
+def test_read_write_and_transaction(bench: Bench, given: str) -> None:
     async def body(store: aio.PostgresReceiver) -> None:
         await store.migrate()
         assert await store.check() == "verified"
@@ -86,7 +86,7 @@ def test_it_reads_writes_and_has_transactions(bench: Bench, given: str) -> None:
     assert bench.rows == [1, 4, 6]
 
 
-def test_through_a_transaction_pooler(bench: Bench) -> None:
+def test_concurrent_tasks_through_transaction_pooler(bench: Bench) -> None:
     async def body(store: aio.PostgresReceiver) -> None:
         async def work(name: str) -> None:
             handle = await store.claim(name, Grant(7))
@@ -102,7 +102,7 @@ def test_through_a_transaction_pooler(bench: Bench) -> None:
         run(bench, body, dsn=pooler.dsn)
 
 
-def test_a_server_that_vanished_is_given_up_soon(bench: Bench) -> None:
+def test_connections_set_tcp_user_timeout(bench: Bench) -> None:
     async def body(store: aio.PostgresReceiver) -> None:
         async with (await store.claim("r", Grant(7))).transaction() as conn:
             assert conn.info.get_parameters()["tcp_user_timeout"] == "20000"
@@ -111,12 +111,12 @@ def test_a_server_that_vanished_is_given_up_soon(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("given", ["conninfo", "pool"])
-def test_statements_are_prepared_only_where_no_pooler_stands_in_between(bench: Bench, given: str) -> None:
+def test_statements_are_prepared_only_without_pooler(bench: Bench, given: str) -> None:
     prepared = []
 
     async def body(store: aio.PostgresReceiver) -> None:
         handle = await store.claim(f"r{len(prepared)}", Grant(7))
-        for number in range(16):  # a pool's two connections take turns
+        for number in range(16):  # The pool alternates between its two connections.
             await handle.write(b"%d" % number)
         async with handle.transaction() as conn:
             cursor = await conn.execute("SELECT count(*) > 0 FROM pg_prepared_statements", prepare=False)
@@ -129,7 +129,7 @@ def test_statements_are_prepared_only_where_no_pooler_stands_in_between(bench: B
 
 
 @pytest.mark.parametrize("lost", ["request", "reply"])
-def test_a_transaction_whose_commitment_is_not_answered_is_looked_up(bench: Bench, lost: str) -> None:
+def test_unacknowledged_commit_is_resolved(bench: Bench, lost: str) -> None:
     with Proxy(bench.server.port) as proxy:
 
         async def body(store: aio.PostgresReceiver) -> None:
@@ -158,7 +158,7 @@ def test_a_transaction_whose_commitment_is_not_answered_is_looked_up(bench: Benc
     assert bench.rows == ([1] if lost == "reply" else [])
 
 
-def test_a_block_that_is_cancelled_rolls_back_and_its_connection_is_good(bench: Bench) -> None:
+def test_cancelled_block_rolls_back_and_connection_is_reusable(bench: Bench) -> None:
     async def body(store: aio.PostgresReceiver) -> None:
         handle = await store.claim("r", Grant(7))
         inside = asyncio.Event()
@@ -182,7 +182,7 @@ def test_a_block_that_is_cancelled_rolls_back_and_its_connection_is_good(bench: 
 
 
 @pytest.mark.parametrize("given", ["pool", "connection"])
-def test_a_cancellation_at_any_step_leaves_the_users_connections_good(bench: Bench, given: str) -> None:
+def test_cancellation_at_any_step_leaves_connections_usable(bench: Bench, given: str) -> None:
     async def body(store: aio.PostgresReceiver) -> None:
         handle = await store.claim("r", Grant(7))
         steps = 0
@@ -198,14 +198,14 @@ def test_a_cancellation_at_any_step_leaves_the_users_connections_good(bench: Ben
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
-            await handle.delete()  # several statements in one go
+            await handle.delete()  # Sends several statements in one batch.
             assert await handle.read() is None
         assert steps > 10
 
     run(bench, body, given=given)
 
 
-def test_a_request_that_is_cancelled_while_it_waits_changes_nothing(bench: Bench) -> None:
+def test_claim_cancelled_while_waiting_changes_nothing(bench: Bench) -> None:
     async def body(store: aio.PostgresReceiver) -> None:
         handle = await store.claim("r", Grant(7))
         newer = aio.PostgresReceiver(bench.server.dsn, schema=bench.schema)
@@ -222,7 +222,7 @@ def test_a_request_that_is_cancelled_while_it_waits_changes_nothing(bench: Bench
     assert bench.rows == [1]
 
 
-def test_receivers_that_share_one_connection_take_turns(bench: Bench) -> None:
+def test_receivers_sharing_connection_are_serialized(bench: Bench) -> None:
     async def main() -> None:
         async with await psycopg.AsyncConnection.connect(bench.server.dsn) as conn:
             first, second = (aio.PostgresReceiver(conn, schema=bench.schema) for _ in range(2))
@@ -240,7 +240,7 @@ def test_receivers_that_share_one_connection_take_turns(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("goes_on", [True, False])
-def test_a_holder_who_was_replaced_within_his_block_is_told_so(bench: Bench, goes_on: bool) -> None:
+def test_holder_superseded_during_block_gets_stale_token(bench: Bench, goes_on: bool) -> None:
     async def body(store: aio.PostgresReceiver) -> None:
         handle = await store.claim("r", Grant(7))
         with pytest.raises(StaleToken):
@@ -253,7 +253,7 @@ def test_a_holder_who_was_replaced_within_his_block_is_told_so(bench: Bench, goe
     run(bench, body)
 
 
-def test_a_request_within_the_own_block_says_so(bench: Bench) -> None:
+def test_nested_request_raises(bench: Bench) -> None:
     async def body(store: aio.PostgresReceiver) -> None:
         handle, other = await store.claim("r", Grant(7)), await store.claim("other", Grant(7))
         async with handle.transaction():

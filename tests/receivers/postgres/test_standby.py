@@ -1,4 +1,4 @@
-"""With a synchronous standby, nothing is reported as successful that only the primary has."""
+"""With a synchronous standby, a request succeeds only after it has been replicated."""
 
 import contextlib
 from concurrent.futures import ThreadPoolExecutor
@@ -21,7 +21,7 @@ def server():
 
 @contextlib.contextmanager
 def unreachable_standby(bench, pool):
-    """Commits wait for the standby. Yields what lists them."""
+    """Configure an unreachable synchronous standby and yield a function that lists the blocked commits."""
     with bench.server.connect(autocommit=True) as probe:
         bench.sql("ALTER SYSTEM SET synchronous_standby_names = 'unreachable'")
         bench.sql("SELECT pg_reload_conf()")
@@ -39,7 +39,7 @@ def unreachable_standby(bench, pool):
 
 @pytest.mark.parametrize("interrupt", ["pg_terminate_backend", "pg_cancel_backend"])
 @pytest.mark.parametrize("kind", ["block", "write", "claim"])
-def test_an_interrupted_commit_still_waits_for_the_standby(server, kind, interrupt):
+def test_interrupted_commit_still_waits_for_standby(server, kind, interrupt):
     with contextlib.closing(Bench(server)) as bench, ThreadPoolExecutor() as pool:
         store = bench.open()
         handle = store.claim("r", Grant(7))

@@ -1,6 +1,6 @@
-"""handle.transaction(): the user's own SQL under the lock of the mark's row."""
+"""``handle.transaction()`` runs the user's SQL while holding the mark's row lock."""
 
-# ruff: noqa: PT012  # it is the end of a block that raises
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ LEVELS: list[Any] = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_a_clean_end_commits_the_users_sql_with_the_requests_number(bench: Bench, level: Any) -> None:
+def test_clean_exit_commits_user_sql_and_op(bench: Bench, level: Any) -> None:
     handle = bench.open().claim("r", Grant(7))
     with handle.transaction(isolation_level=level) as conn:
         assert conn.execute("SHOW transaction_isolation").fetchone() == (level.lower(),)
@@ -60,7 +60,7 @@ def test_a_clean_end_commits_the_users_sql_with_the_requests_number(bench: Bench
     assert mark.written == 7
 
 
-def test_a_web_framework_may_run_the_ends_of_a_calls_block_in_different_threads(bench: Bench) -> None:
+def test_endpoint_block_can_enter_and_exit_in_different_threads(bench: Bench) -> None:
     handle = bench.open().claim("r", caller(Stamp(Token(7), op=1).to_headers()))
     block = handle.transaction()
     with ThreadPoolExecutor(1) as another:
@@ -73,14 +73,14 @@ def test_a_web_framework_may_run_the_ends_of_a_calls_block_in_different_threads(
     handle.write(b"data")
 
 
-def test_an_unknown_isolation_level_is_refused(bench: Bench) -> None:
+def test_unknown_isolation_level_is_rejected(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7))
     wrong: Any = "READ COMMITTED; DROP TABLE rows"
     with pytest.raises(ValueError, match="isolation_level"):
         handle.transaction(isolation_level=wrong)
 
 
-def test_the_users_own_error_rolls_back_and_goes_through_as_it_is(bench: Bench) -> None:
+def test_user_exception_rolls_back_and_propagates(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7))
     error = LookupError("mine")
     with pytest.raises(LookupError) as caught, handle.transaction() as conn:
@@ -90,7 +90,7 @@ def test_the_users_own_error_rolls_back_and_goes_through_as_it_is(bench: Bench) 
     assert (bench.rows, bench.op()) == ([], 1)
     with handle.transaction() as conn:
         bench.add(conn, 2)
-    assert (bench.rows, bench.op()) == ([2], 3)  # the number of the failed block is a gap
+    assert (bench.rows, bench.op()) == ([2], 3)  # The failed block's op number is skipped.
 
 
 def own_error(_: psycopg.Connection[Any]) -> None:
@@ -106,11 +106,11 @@ def bad_value(conn: psycopg.Connection[Any]) -> None:
     [((1, 100), errors.CheckViolation), ((1, 1), errors.UniqueViolation)],
     ids=["in the block", "at the commitment"],
 )
-def test_a_constraint_that_fails_is_psycopgs_error_and_keeps_nothing(
+def test_constraint_violation_rolls_back_and_raises_psycopg_error(
     bench: Bench, numbers: tuple[int, ...], expected: type[Exception]
 ) -> None:
     handle = bench.open().claim("r", Grant(7))
-    for _ in range(2):  # the second is no duplicate of the first
+    for _ in range(2):  # The second attempt must not be treated as a duplicate.
         with pytest.raises(expected), handle.transaction() as conn:
             bench.add(conn, *numbers)
         assert (bench.rows, bench.op()) == ([], 1)
@@ -119,7 +119,7 @@ def test_a_constraint_that_fails_is_psycopgs_error_and_keeps_nothing(
     assert bench.rows == [5]
 
 
-def test_a_block_that_goes_on_after_a_failed_statement_is_told_so(bench: Bench) -> None:
+def test_suppressed_statement_error_raises_store_failed(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7))
     with pytest.raises(StoreFailed, match="a statement failed"), handle.transaction() as conn:
         bench.add(conn, 1)
@@ -128,7 +128,7 @@ def test_a_block_that_goes_on_after_a_failed_statement_is_told_so(bench: Bench) 
     assert (bench.rows, bench.op()) == ([], 1)
 
 
-def test_savepoints_are_fine(bench: Bench) -> None:
+def test_savepoints_are_supported(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7))
     with handle.transaction() as conn:
         with conn.transaction():
@@ -150,7 +150,7 @@ BY_HAND: dict[str, tuple[Change, bool]] = {
 
 @pytest.mark.parametrize("then", [False, True], ids=["at its end", "and goes on"])
 @pytest.mark.parametrize("way", BY_HAND)
-def test_a_transaction_that_is_ended_by_hand_is_noticed(bench: Bench, way: str, then: bool) -> None:
+def test_manual_commit_or_rollback_is_detected(bench: Bench, way: str, then: bool) -> None:
     handle = bench.open().claim("r", Grant(7))
     change, committed = BY_HAND[way]
     with pytest.raises(TransactionEnded) as caught, handle.transaction() as conn:
@@ -167,9 +167,7 @@ def test_a_transaction_that_is_ended_by_hand_is_noticed(bench: Bench, way: str, 
 
 @pytest.mark.parametrize("hidden", [False, True])
 @pytest.mark.parametrize("end", ["commit", "rollback"])
-def test_what_a_replaced_holder_changes_after_he_has_ended_his_transaction_by_hand_is_refused(
-    bench: Bench, end: str, hidden: bool
-) -> None:
+def test_stale_write_after_manual_commit_or_rollback_is_rejected(bench: Bench, end: str, hidden: bool) -> None:
     store = bench.open()
     handle = store.claim("r", Grant(7))
     with pytest.raises(ReceiverError) as caught, handle.transaction() as conn:
@@ -180,15 +178,13 @@ def test_what_a_replaced_holder_changes_after_he_has_ended_his_transaction_by_ha
             bench.add(conn, 2)
         conn.commit()
     assert type(caught.value) is (OutcomeUnknown if end == "commit" else TransactionEnded)
-    with store.claim("r", Grant(9)).transaction() as conn:  # the same connection
+    with store.claim("r", Grant(9)).transaction() as conn:  # Reuses the same connection.
         bench.add(conn, 3)
     assert bench.rows == ([1, 3] if end == "commit" else [3])
 
 
 @pytest.mark.parametrize("way", ["COMMIT", "ROLLBACK"])
-def test_an_error_that_the_block_hides_after_it_has_ended_by_hand_says_what_was_committed(
-    bench: Bench, way: str
-) -> None:
+def test_suppressed_error_after_manual_commit_reports_outcome(bench: Bench, way: str) -> None:
     handle = bench.open().claim("r", Grant(7))
     with pytest.raises((TransactionEnded, StoreFailed)) as caught, handle.transaction() as conn:
         bench.add(conn, 1)
@@ -201,7 +197,7 @@ def test_an_error_that_the_block_hides_after_it_has_ended_by_hand_says_what_was_
 
 @pytest.mark.parametrize("fail", [own_error, bad_value], ids=["the user's own", "SQL"])
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK", "SELECT 1"])
-def test_an_error_after_a_commit_by_hand_says_that_a_part_was_committed(bench: Bench, end: str, fail: Change) -> None:
+def test_error_after_manual_commit_notes_partial_commit(bench: Bench, end: str, fail: Change) -> None:
     handle = bench.open().claim("r", Grant(7))
     with pytest.raises((LookupError, errors.DivisionByZero)) as caught, handle.transaction() as conn:
         bench.add(conn, 1)
@@ -213,7 +209,7 @@ def test_an_error_after_a_commit_by_hand_says_that_a_part_was_committed(bench: B
     assert bench.rows == ([1] if end == "COMMIT" else [])
 
 
-def test_one_connection_that_is_closed_in_the_block_has_applied_nothing(bench: Bench) -> None:
+def test_closing_connection_in_block_applies_nothing(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7))
     with pytest.raises(StoreFailed, match="nothing was changed"), handle.transaction() as conn:
         bench.add(conn, 1)
@@ -225,7 +221,7 @@ def test_one_connection_that_is_closed_in_the_block_has_applied_nothing(bench: B
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_a_newer_claim_waits_for_an_older_transaction_that_holds_the_row(bench: Bench, level: Any) -> None:
+def test_newer_claim_waits_for_older_transaction(bench: Bench, level: Any) -> None:
     older, newer = bench.open().claim("r", Grant(7)), bench.open()
     claimed = threading.Event()
 
@@ -248,8 +244,8 @@ def test_a_newer_claim_waits_for_an_older_transaction_that_holds_the_row(bench: 
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_an_older_transaction_that_waits_for_a_newer_claim_does_not_begin(bench: Bench, level: Any) -> None:
-    """Whatever state its isolation level shows it, it began before the claim was committed."""
+def test_older_transaction_is_rejected_after_waiting_for_newer_claim(bench: Bench, level: Any) -> None:
+    """The transaction starts before the claim commits, so its snapshot may still contain the old mark."""
     older = bench.open().claim("r", Grant(7))
     refused: list[Exception] = []
 
@@ -272,14 +268,14 @@ def test_an_older_transaction_that_waits_for_a_newer_claim_does_not_begin(bench:
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_a_transaction_sees_all_that_was_committed_under_the_mark_before(bench: Bench, level: Any) -> None:
+def test_transaction_sees_commits_of_previous_holder(bench: Bench, level: Any) -> None:
     with bench.open().claim("r", Grant(7)).transaction() as conn:
         bench.add(conn, 1)
     with bench.open().claim("r", Grant(8)).transaction(isolation_level=level) as conn:
         assert conn.execute(bench.filled("SELECT n FROM {}.rows")).fetchall() == [(1,)]
 
 
-def test_a_handle_whose_claim_the_store_has_forgotten_does_not_begin(bench: Bench) -> None:
+def test_transaction_fails_if_mark_was_deleted(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7))
     bench.sql("DELETE FROM {}.marks")
     with pytest.raises(MarkCorrupt), handle.transaction():
@@ -287,7 +283,7 @@ def test_a_handle_whose_claim_the_store_has_forgotten_does_not_begin(bench: Benc
     assert bench.sql("SELECT * FROM {}.marks") == []
 
 
-def test_a_transaction_that_comes_after_a_later_request_does_not_begin(bench: Bench) -> None:
+def test_out_of_order_transaction_is_rejected(bench: Bench) -> None:
     first, later = (Stamp(Token(7), LOCK, "guid", op=op) for op in (1, 5))
     handle = bench.open().claim("r", first)
     bench.open().claim("r", later)
@@ -295,28 +291,28 @@ def test_a_transaction_that_comes_after_a_later_request_does_not_begin(bench: Be
         pytest.fail("it must not begin")
 
 
-def test_a_reader_has_no_transaction(bench: Bench) -> None:
+def test_reader_cannot_open_transaction(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7, Mode.READ))
     with pytest.raises(ReadOnlyStamp), handle.transaction():
         pytest.fail("it must not begin")
 
 
 @pytest.mark.parametrize("goes_on", [True, False])
-def test_a_holder_who_was_replaced_within_his_block_is_told_so(bench: Bench, goes_on: bool) -> None:
+def test_holder_superseded_during_block_gets_stale_token(bench: Bench, goes_on: bool) -> None:
     handle = bench.open().claim("r", Grant(7))
     with contextlib.ExitStack() as newer, pytest.raises(StaleToken) as caught, handle.transaction() as conn:
         bench.add(conn, 1)
         bench.end_session(conn)
         bench.add(newer.enter_context(bench.open().claim("r", Grant(8)).transaction()), 2)
         if goes_on:
-            conn.execute("SELECT 1")  # while the newer one has the mark's row
+            conn.execute("SELECT 1")  # The newer holder still holds the mark's row lock.
     assert isinstance(caught.value.__cause__, psycopg.Error)
     assert bench.rows == [2]
 
 
 @pytest.mark.parametrize("goes_on", [True, False])
-def test_a_holder_who_has_lost_his_lock_within_his_block_is_told_so(bench: Bench, goes_on: bool) -> None:
-    """Before anybody else has come."""
+def test_lock_lost_during_block_raises_lock_lost(bench: Bench, goes_on: bool) -> None:
+    """The loss is reported even though no newer holder has claimed the resource yet."""
     grant = Grant(7)
     handle = bench.open().claim("r", grant)
     with pytest.raises(LockLost) as caught, handle.transaction() as conn:
@@ -329,7 +325,7 @@ def test_a_holder_who_has_lost_his_lock_within_his_block_is_told_so(bench: Bench
     assert bench.rows == []
 
 
-def test_a_holder_whose_session_was_ended_and_who_still_has_his_lock_gets_psycopgs_error(bench: Bench) -> None:
+def test_terminated_session_raises_psycopg_error_if_lock_is_held(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7))
     with pytest.raises(psycopg.OperationalError), handle.transaction() as conn:
         bench.end_session(conn)
@@ -372,16 +368,14 @@ with store.claim("r", Grant(7)).transaction() as conn:
 @pytest.mark.parametrize(
     ("how", "lock_timeout", "level"),
     [
-        ("before any SQL of its own", 300.0, "READ COMMITTED"),  # so long that only the server can be who ends it
+        ("before any SQL of its own", 300.0, "READ COMMITTED"),  # Only the server's idle timeout can unblock this.
         ("after some", 300.0, "SERIALIZABLE"),
         ("after a pipeline", 2.0, "READ COMMITTED"),
         ("in a COPY", 2.0, "READ COMMITTED"),
         ("in a large result", 2.0, "READ COMMITTED"),
     ],
 )
-def test_a_worker_that_is_stopped_in_its_transaction_does_not_keep_the_next_holder_out(
-    bench: Bench, how: str, lock_timeout: float, level: Any
-) -> None:
+def test_frozen_worker_does_not_block_next_holder(bench: Bench, how: str, lock_timeout: float, level: Any) -> None:
     root = Path(__file__).parents[3]
     with (
         subprocess.Popen(
@@ -394,11 +388,11 @@ def test_a_worker_that_is_stopped_in_its_transaction_does_not_keep_the_next_hold
         ) as worker,
         contextlib.ExitStack() as ending,
     ):
-        ending.callback(worker.kill)  # a failure would wait for it, and it is frozen
+        ending.callback(worker.kill)  # Otherwise a failure would hang waiting for the frozen process.
         assert worker.stdout is not None
         assert worker.stdout.readline() == "in the block\n", worker.communicate()
         freeze(worker.pid)
-        impatient = f"{bench.server.dsn} options='-c statement_timeout=1000'"  # as a role may have it
+        impatient = f"{bench.server.dsn} options='-c statement_timeout=1000'"  # Like a per-role setting.
         newer = bench.open(impatient, lock_timeout=lock_timeout, idle_timeout=min(10.0, lock_timeout / 2))
         with newer.claim("r", Grant(8)).transaction(isolation_level=level) as conn:
             assert conn.execute("SHOW statement_timeout").fetchone() == ("1s",)
@@ -410,7 +404,7 @@ def test_a_worker_that_is_stopped_in_its_transaction_does_not_keep_the_next_hold
     assert bench.rows == [2]
 
 
-def test_a_claim_throws_out_nobody_who_is_at_work_or_has_another_resource(bench: Bench) -> None:
+def test_claim_does_not_terminate_active_or_unrelated_sessions(bench: Bench) -> None:
     store = bench.open(lock_timeout=100, idle_timeout=90)
     handle, other = store.claim("r", Grant(7)), store.claim("other", Grant(7))
     work = "DO 'BEGIN WHILE NOT EXISTS (SELECT FROM {}.rows) LOOP PERFORM pg_sleep(0.01); END LOOP; END'"
@@ -424,20 +418,20 @@ def test_a_claim_throws_out_nobody_who_is_at_work_or_has_another_resource(bench:
             with pytest.raises(StoreBusy):
                 bench.open(lock_timeout=0.4, idle_timeout=0.2).claim("r", Grant(8))
         finally:
-            bench.add(bench.connection, 0)  # which ends the work
+            bench.add(bench.connection, 0)  # Ends the polling loop.
             at_work.join()
         bench.add(conn, 1)
         bench.add(conn_of_other, 2)
     assert bench.rows == [0, 1, 2]
 
 
-def test_a_claim_waits_for_lock_timeout_in_all_however_many_are_before_it(bench: Bench) -> None:
-    """PostgreSQL's own counts anew once the one before it has given up."""
+def test_lock_timeout_limits_total_wait_of_queued_claim(bench: Bench) -> None:
+    """PostgreSQL restarts its lock_timeout when the preceding waiter times out."""
     bench.open().claim("r", Grant(7))
 
     def wait(token: int, lock_timeout: float) -> float:
         store = bench.open(lock_timeout=lock_timeout, idle_timeout=0.1)
-        store.mark("r")  # it is connected
+        store.mark("r")  # Connect before starting the stopwatch.
         with Stopwatch() as watch, pytest.raises(StoreBusy, match="lock_timeout"):
             store.claim("r", Grant(token))
         return watch.seconds
@@ -446,10 +440,10 @@ def test_a_claim_waits_for_lock_timeout_in_all_however_many_are_before_it(bench:
         conn.execute(bench.filled("SELECT 1 FROM {}.marks FOR UPDATE"))
         executor.submit(wait, 8, 1.9)
         bench.wait_for_a_waiting_session()
-        assert executor.submit(wait, 9, 2.0).result() < 3.4  # not 1.9 and 2.0
+        assert executor.submit(wait, 9, 2.0).result() < 3.4  # A restarted timeout would take 3.9 s.
 
 
-def test_a_statement_that_the_server_cancels_is_busy(bench: Bench) -> None:
+def test_statement_timeout_raises_store_busy(bench: Bench) -> None:
     store = bench.open(f"{bench.server.dsn} options='-c statement_timeout=1000'")
     handle = store.claim("r", Grant(7))
     handle.write(b"data")
@@ -460,7 +454,7 @@ def test_a_statement_that_the_server_cancels_is_busy(bench: Bench) -> None:
     handle.write(b"more")
 
 
-def test_to_delete_may_take_longer_than_to_wait_for_the_row(bench: Bench) -> None:
+def test_delete_may_run_longer_than_lock_timeout(bench: Bench) -> None:
     handle = bench.open(lock_timeout=1.0, idle_timeout=0.5).claim("r", Grant(7))
     handle.write(b"data")
     bench.sql(
@@ -470,7 +464,7 @@ def test_to_delete_may_take_longer_than_to_wait_for_the_row(bench: Bench) -> Non
     assert handle.delete()
 
 
-def test_a_row_that_stays_locked_is_busy(bench: Bench) -> None:
+def test_locked_mark_row_raises_store_busy(bench: Bench) -> None:
     store = bench.open(lock_timeout=0.6, idle_timeout=0.5)
     handle = store.claim("r", Grant(7))
     handle.write(b"data")
@@ -485,11 +479,11 @@ def test_a_row_that_stays_locked_is_busy(bench: Bench) -> None:
     handle.write(b"more")
 
 
-# The user's connection
+# User-supplied connections
 
 
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_the_users_connection_is_as_before_afterwards(bench: Bench, autocommit: bool) -> None:
+def test_user_connection_state_is_restored(bench: Bench, autocommit: bool) -> None:
     with bench.server.connect(autocommit=autocommit, row_factory=dict_row) as conn:
         conn.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
         store = bench.open(conn)
@@ -511,7 +505,7 @@ def test_the_users_connection_is_as_before_afterwards(bench: Bench, autocommit: 
         assert conn.execute("SELECT count(*) AS prepared FROM pg_prepared_statements").fetchone() == {"prepared": 0}
 
 
-def test_one_connection_is_busy_within_its_own_block(bench: Bench) -> None:
+def test_single_connection_is_busy_inside_block(bench: Bench) -> None:
     with bench.server.connect() as conn:
         store = bench.open(conn)
         handle, other = store.claim("r", Grant(7)), store.claim("other", Grant(7))
@@ -523,7 +517,7 @@ def test_one_connection_is_busy_within_its_own_block(bench: Bench) -> None:
         assert other.read() == b"data"
 
 
-def test_receivers_that_share_one_connection_take_turns(bench: Bench) -> None:
+def test_receivers_sharing_connection_are_serialized(bench: Bench) -> None:
     with bench.server.connect() as conn, ThreadPoolExecutor(1) as executor:
         handle = bench.open(conn).claim("r", Grant(7))
         other = bench.open(conn)
@@ -536,7 +530,7 @@ def test_receivers_that_share_one_connection_take_turns(bench: Bench) -> None:
     assert bench.rows == [1]
 
 
-def test_a_signal_at_the_end_of_a_request_does_not_keep_the_connection(bench: Bench) -> None:
+def test_interrupt_during_cleanup_releases_connection(bench: Bench) -> None:
     def trace(frame: FrameType, event: str, argument: object) -> None:
         if frame.f_code is BorrowedConnection.finish.__code__:
             sys.settrace(None)
@@ -555,7 +549,7 @@ def test_a_signal_at_the_end_of_a_request_does_not_keep_the_connection(bench: Be
         assert handle.read() == b"next"
 
 
-def test_one_connection_in_a_transaction_of_the_users_is_not_used(bench: Bench) -> None:
+def test_connection_with_open_transaction_is_rejected(bench: Bench) -> None:
     with bench.server.connect() as conn:
         store = bench.open(conn)
         bench.add(conn, 1)
@@ -568,7 +562,7 @@ def test_one_connection_in_a_transaction_of_the_users_is_not_used(bench: Bench) 
     assert bench.rows == [1]
 
 
-def test_a_request_within_the_grants_own_block_says_so_and_the_block_goes_on(bench: Bench) -> None:
+def test_nested_request_raises_without_aborting_block(bench: Bench) -> None:
     store = bench.open()
     grant = Grant(7)
     handle = store.claim("r", grant)
@@ -581,7 +575,7 @@ def test_a_request_within_the_grants_own_block_says_so_and_the_block_goes_on(ben
     assert bench.rows == [1]
 
 
-def test_a_listener_hears_of_transactions(bench: Bench) -> None:
+def test_transactions_emit_events(bench: Bench) -> None:
     store = bench.open()
     old, new = store.claim("r", Grant(7)), store.claim("r", Grant(8))
     with hearing() as heard:

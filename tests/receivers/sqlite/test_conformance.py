@@ -1,4 +1,4 @@
-"""The kit over SqliteReceiver, as it is and for asyncio."""
+"""Conformance tests for SqliteReceiver, sync and async."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ class SqliteHarness(Harness):
     @contextlib.contextmanager
     def failing(self, resource: str) -> Iterator[None]:
         before = limits.getrlimit(limits.RLIMIT_FSIZE)
-        # A real error in the middle of the commit; one of a mark alone would go through.
+        # Cause a real I/O error during the commit. The limit is high enough to commit only a mark.
         most = Path(f"{self._path}-wal").stat().st_size + 100_000
         limits.setrlimit(limits.RLIMIT_FSIZE, (most, before[1]))
         try:
@@ -75,7 +75,7 @@ class SqliteHarness(Harness):
         request = Request(resource, Action.CHANGE, stamp, payload)
         try:
             with receiver.transaction(request) as connection:
-                connection.set_authorizer(None)  # which does not let users write these tables
+                connection.set_authorizer(None)  # The authorizer denies user writes to this table.
                 statement = "INSERT OR REPLACE INTO zkfence_data (resource, data) VALUES (?, ?)"
                 connection.execute(statement, (resource, payload))
         except AlreadyApplied:

@@ -31,7 +31,7 @@ def test_job_commits_marks_and_rows_together(store):
     assert state(store) == ([30], [3, 9])
 
 
-def test_one_stale_grant_rejects_the_whole_job(store):
+def test_one_stale_grant_rejects_whole_job(store):
     with pytest.raises(StaleToken, match="'b'"):
         transfer(store, {"a": Stamp(7, op=1), "b": Stamp(7, op=1)}, 30)
     assert state(store) == ([], [None, 8])

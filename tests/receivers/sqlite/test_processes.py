@@ -1,4 +1,4 @@
-"""SqliteReceiver in several processes: stopped ones, killed ones, forked ones."""
+"""SqliteReceiver with stopped, killed and forked processes."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def wait_until_stopped(child: subprocess.Popen[str]) -> None:
     assert os.WIFSTOPPED(os.waitpid(child.pid, os.WUNTRACED)[1])
 
 
-def test_a_stopped_process_that_has_the_database_is_named(
+def test_store_busy_names_stopped_process_holding_lock(
     path: Path, start: Callable[[str], subprocess.Popen[str]]
 ) -> None:
     child = start("stop-in-a-transaction")
@@ -62,7 +62,7 @@ def test_a_stopped_process_that_has_the_database_is_named(
     with SqliteReceiver(path, lock_timeout=0.2) as store:
         with pytest.raises(StoreBusy, match=rf"locked by process {child.pid} after 0\.2 s"):
             store.claim("another", Stamp(1, op=1))
-        mark = store.mark("r")  # reads wait for nobody
+        mark = store.mark("r")  # Reads do not block.
         assert mark is not None
         assert mark.token == 7
         child.send_signal(signal.SIGCONT)
@@ -70,9 +70,7 @@ def test_a_stopped_process_that_has_the_database_is_named(
         store.claim("another", Stamp(1, op=1))
 
 
-def test_a_process_that_was_killed_in_a_transaction_is_out_of_the_way_and_left_nothing(
-    path: Path, start: Callable[[str], subprocess.Popen[str]]
-) -> None:
+def test_killed_process_releases_lock_and_rolls_back(path: Path, start: Callable[[str], subprocess.Popen[str]]) -> None:
     child = start("stop-in-a-transaction")
     wait_until_stopped(child)
     child.kill()
@@ -83,15 +81,13 @@ def test_a_process_that_was_killed_in_a_transaction_is_out_of_the_way_and_left_n
         assert tables == []
 
 
-def test_a_child_that_was_forked_between_requests_loses_nothing(
-    path: Path, start: Callable[[str], subprocess.Popen[str]]
-) -> None:
+def test_fork_between_requests_loses_no_writes(path: Path, start: Callable[[str], subprocess.Popen[str]]) -> None:
     finish(start("fork-between-requests"))
     with SqliteReceiver(path) as store:
         assert store.claim("r", Stamp(9, op=1)).read() == b"two"
 
 
-def test_a_child_that_was_forked_in_a_block_leaves_the_database_alone(
+def test_fork_in_transaction_does_not_affect_database(
     path: Path, start: Callable[[str], subprocess.Popen[str]]
 ) -> None:
     finish(start("fork-in-a-block"))
@@ -102,9 +98,7 @@ def test_a_child_that_was_forked_in_a_block_leaves_the_database_alone(
         assert own.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
 
 
-def test_children_that_are_forked_while_threads_write_work(
-    path: Path, start: Callable[[str], subprocess.Popen[str]]
-) -> None:
+def test_fork_while_threads_write(path: Path, start: Callable[[str], subprocess.Popen[str]]) -> None:
     assert json.loads(finish(start("fork-while-threads-write"))) == [True] * 6
 
 
@@ -120,8 +114,8 @@ except ReceiverError:  # the database has lost its log
 
 
 @pytest.mark.parametrize("gone", [["-wal"], ["-shm"], ["-wal", "-shm"]])
-def test_who_lost_the_files_beside_the_database_is_divided_from_nobody(path: Path, gone: list[str]) -> None:
-    """Without them, others lock other files: both would be told that they have the database."""
+def test_deleted_wal_or_shm_file_fails_requests(path: Path, gone: list[str]) -> None:
+    """Other processes would recreate these files and lock the new copies, so two writers could run concurrently."""
     with SqliteReceiver(path) as store:
         handle = store.claim("r", Stamp(7, op=1))
         handle.write(b"data")

@@ -1,4 +1,4 @@
-"""Read-only SQLite receivers: they create nothing, and see every commit."""
+"""Read-only SQLite receivers create no files and see every commit."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def contents(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in directory.iterdir()}
 
 
-def test_a_reader_creates_no_database_tables_or_log(tmp_path):
+def test_reader_creates_no_database_tables_or_wal(tmp_path):
     path = tmp_path / "shop.db"
     with SqliteReceiver(path, read_only=True) as reader:
         assert (reader.snapshot("r"), contents(tmp_path)) == (None, {})
@@ -41,7 +41,7 @@ def test_a_reader_creates_no_database_tables_or_log(tmp_path):
         assert contents(tmp_path) == before
 
 
-def test_a_read_without_locks_is_repeated_if_a_writer_came_meanwhile(tmp_path, monkeypatch):
+def test_lock_free_read_is_retried_after_concurrent_write(tmp_path, monkeypatch):
     path, size_of, pending = tmp_path / "shop.db", _tables.size_of, [b"longer"]
     write(path, 1, b"old")
 
@@ -56,7 +56,7 @@ def test_a_read_without_locks_is_repeated_if_a_writer_came_meanwhile(tmp_path, m
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing the user requires root")
-def test_another_user_reads_the_log_of_a_crashed_writer_and_creates_no_index(tmp_path):
+def test_other_user_reads_wal_after_crash_without_creating_shm(tmp_path):
     with tempfile.TemporaryDirectory() as name:
         crashed = Path(name)
         with SqliteReceiver(tmp_path / "shop.db") as store:

@@ -1,4 +1,4 @@
-"""SqliteReceiver: which databases it takes, what it makes in them, and what its errors say."""
+"""SqliteReceiver: accepted databases, schema and error handling."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def store(path: Path) -> Iterator[SqliteReceiver]:
 
 @pytest.fixture
 def own(path: Path, store: SqliteReceiver) -> Iterator[sqlite3.Connection]:
-    """The user's own connection."""
+    """Yield a direct connection that bypasses the receiver."""
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as connection:
         yield connection
 
@@ -63,16 +63,16 @@ def run(code: str, *arguments: object) -> subprocess.CompletedProcess[str]:
     )
 
 
-# Which databases
+# Accepted databases
 
 
 @pytest.mark.parametrize("path", ["", ":memory:"])
-def test_a_database_in_memory_is_refused(path: str) -> None:
+def test_in_memory_database_is_rejected(path: str) -> None:
     with pytest.raises(UnsafeStore, match="in-memory"):
         SqliteReceiver(path)
 
 
-def test_what_is_no_path_is_refused(tmp_path: Path) -> None:
+def test_invalid_path_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="URI"):
         SqliteReceiver(f"file:{tmp_path}/store.db?mode=memory")
     with pytest.raises(TypeError):
@@ -84,13 +84,13 @@ def test_what_is_no_path_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("wrong", [-1, float("inf"), float("nan")])
-def test_what_is_no_timeout_is_refused(path: Path, wrong: float) -> None:
+def test_invalid_lock_timeout_is_rejected(path: Path, wrong: float) -> None:
     with pytest.raises(ValueError, match="lock_timeout"):
         SqliteReceiver(path, lock_timeout=wrong)
 
 
 @pytest.mark.parametrize("name", ["50% of?it&mode=memory#a 'file:' é", os.fsdecode(b"d\xe9p\xf4t")])
-def test_a_path_with_the_signs_of_a_uri_or_not_in_utf_8_is_a_path(tmp_path: Path, name: str) -> None:
+def test_path_may_contain_uri_characters_or_invalid_utf8(tmp_path: Path, name: str) -> None:
     folder = tmp_path / name
     folder.mkdir()
     with SqliteReceiver(folder / name) as store:
@@ -98,9 +98,7 @@ def test_a_path_with_the_signs_of_a_uri_or_not_in_utf_8_is_a_path(tmp_path: Path
     assert (folder / name).exists()
 
 
-def test_the_database_stays_the_same_when_the_process_changes_its_folder(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_relative_path_is_unaffected_by_chdir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     with SqliteReceiver("store.db") as store:
         handle = store.claim("r", Stamp(7, op=1))
@@ -112,17 +110,17 @@ def test_the_database_stays_the_same_when_the_process_changes_its_folder(
     assert list((tmp_path / "elsewhere").iterdir()) == []
 
 
-def test_a_database_that_can_only_be_read_is_refused(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_only_database_is_rejected(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     SqliteReceiver(path).close()
     real = os.access
     monkeypatch.setattr(
         os, "access", lambda asked, mode: asked != path and real(asked, mode)
-    )  # root may write anything
+    )  # Patched because root can write to any file.
     with pytest.raises(UnsafeStore, match="read-only"):
         SqliteReceiver(path)
 
 
-def test_a_journal_mode_that_stays_otherwise_is_refused(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_database_without_wal_support_is_rejected(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     real = sqlite3.connect
 
     def without_shared_memory(name: str, **options: object) -> sqlite3.Connection:
@@ -133,7 +131,7 @@ def test_a_journal_mode_that_stays_otherwise_is_refused(path: Path, monkeypatch:
         SqliteReceiver(path)
 
 
-def test_a_database_that_was_put_into_another_mode_is_put_back(path: Path) -> None:
+def test_journal_mode_and_synchronous_are_restored(path: Path) -> None:
     SqliteReceiver(path).close()
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as own:
         own.execute("PRAGMA journal_mode = DELETE")
@@ -143,7 +141,7 @@ def test_a_database_that_was_put_into_another_mode_is_put_back(path: Path) -> No
     assert found == ["wal", 3]
 
 
-def test_a_connection_that_does_not_write_through_is_refused(path: Path) -> None:
+def test_weak_synchronous_setting_is_rejected(path: Path) -> None:
     class Deaf(_database.Connection):
         def execute(self, statement: str, *values: object) -> sqlite3.Cursor:
             return super().execute(statement.replace("synchronous = 3", "synchronous = 1"), *values)  # type: ignore[arg-type]
@@ -154,20 +152,20 @@ def test_a_connection_that_does_not_write_through_is_refused(path: Path) -> None
             SqliteReceiver(path)
 
 
-def test_a_file_that_is_no_database_is_refused(path: Path) -> None:
+def test_non_database_file_is_rejected(path: Path) -> None:
     path.write_bytes(b"something else, and long enough to be looked at" * 100)
     with pytest.raises(StoreFailed, match="SQLITE_NOTADB"):
         SqliteReceiver(path)
 
 
-# The tables
+# Tables
 
 
-def test_the_migration_makes_what_the_receiver_makes(tmp_path: Path) -> None:
+def test_exported_migration_matches_automatic_schema(tmp_path: Path) -> None:
     shapes = []
     for name, make in (
         ("ours.db", lambda path: SqliteReceiver(path).close()),
-        ("theirs.db", lambda path: run_script(path, SqliteReceiver.migration() * 2)),  # twice does no harm
+        ("theirs.db", lambda path: run_script(path, SqliteReceiver.migration() * 2)),  # The script is idempotent.
     ):
         make(tmp_path / name)
         with contextlib.closing(sqlite3.connect(tmp_path / name)) as own:
@@ -183,7 +181,7 @@ def run_script(path: Path, script: str) -> None:
         own.executescript(script)
 
 
-def test_many_who_open_a_new_database_at_the_same_time_agree(path: Path) -> None:
+def test_concurrent_database_creation_succeeds(path: Path) -> None:
     with ThreadPoolExecutor(8) as pool:
         stores = list(pool.map(lambda _: SqliteReceiver(path), range(8)))
     for number, store in enumerate(stores):
@@ -191,7 +189,7 @@ def test_many_who_open_a_new_database_at_the_same_time_agree(path: Path) -> None
         store.close()
 
 
-def test_what_belongs_to_the_users_database_is_left_alone(path: Path) -> None:
+def test_user_tables_and_pragmas_are_preserved(path: Path) -> None:
     run_script(path, "PRAGMA user_version = 41; PRAGMA application_id = 42; CREATE TABLE stock (item)")
     with SqliteReceiver(path) as store:
         store.claim("r", Stamp(7, op=1)).write(b"data")
@@ -201,7 +199,7 @@ def test_what_belongs_to_the_users_database_is_left_alone(path: Path) -> None:
         assert own.execute("SELECT * FROM stock").fetchall() == []
 
 
-def test_tables_of_a_newer_format_are_refused(path: Path, own: sqlite3.Connection) -> None:
+def test_newer_table_format_is_rejected(path: Path, own: sqlite3.Connection) -> None:
     own.execute("INSERT INTO zkfence_format (version) VALUES (2)")
     with pytest.raises(UnsafeStore, match="format 2"):
         SqliteReceiver(path)
@@ -222,13 +220,11 @@ def test_tables_of_a_newer_format_are_refused(path: Path, own: sqlite3.Connectio
         "v = 'one'",
     ],
 )
-def test_a_mark_that_makes_no_sense_is_told_and_nothing_is_accepted(
-    store: SqliteReceiver, own: sqlite3.Connection, change: str
-) -> None:
+def test_invalid_mark_row_raises_mark_corrupt(store: SqliteReceiver, own: sqlite3.Connection, change: str) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     handle.write(b"data")
     own.execute("PRAGMA ignore_check_constraints = ON")
-    own.execute("PRAGMA writable_schema = ON")  # as an older build, or another tool, might have stored it
+    own.execute("PRAGMA writable_schema = ON")  # Drop the column types, as an older build or another tool might.
     own.execute("UPDATE sqlite_master SET sql = replace(replace(sql, ' TEXT NOT NULL,', ','), ' INTEGER', '')")
     own.close()
     with contextlib.closing(sqlite3.connect(store._database.path)) as without_types, without_types:
@@ -256,7 +252,7 @@ NAMES = [
 ]
 
 
-def test_every_name_is_a_resource_of_its_own(store: SqliteReceiver) -> None:
+def test_distinct_names_are_stored_as_distinct_resources(store: SqliteReceiver) -> None:
     for number, name in enumerate(NAMES, 1):
         assert store.mark(name) is None
         store.claim(name, Stamp(number, "n/\0lock\n", f"\0{name}", op=1)).write(name.encode())
@@ -267,7 +263,7 @@ def test_every_name_is_a_resource_of_its_own(store: SqliteReceiver) -> None:
         assert store.claim(name, Stamp(99, "n/\0lock\n", op=1)).read() == name.encode()
 
 
-def test_tokens_are_integers_for_sql_too(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_tokens_are_stored_as_sql_integers(store: SqliteReceiver, own: sqlite3.Connection) -> None:
     for token in (2**53 + 1, 2**63 - 1):
         store.claim("r", Stamp(token, op=1)).write(b"data")
         assert own.execute("SELECT token, written, typeof(token) FROM zkfence_marks").fetchone() == (
@@ -277,17 +273,15 @@ def test_tokens_are_integers_for_sql_too(store: SqliteReceiver, own: sqlite3.Con
         )
 
 
-def test_data_is_there_for_sql(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_data_is_readable_with_sql(store: SqliteReceiver, own: sqlite3.Connection) -> None:
     store.claim("reports/7", Stamp(7, op=1)).write(b"\0\xff")
     assert own.execute("SELECT data FROM zkfence_data WHERE resource = 'reports%2F7'").fetchone() == (b"\0\xff",)
 
 
-# Waiting and failing
+# Lock contention and failures
 
 
-def test_who_keeps_the_database_locked_is_named_and_reads_wait_for_nobody(
-    store: SqliteReceiver, own: sqlite3.Connection
-) -> None:
+def test_store_busy_names_lock_holder_and_reads_do_not_block(store: SqliteReceiver, own: sqlite3.Connection) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     handle.write(b"data")
     own.execute("BEGIN IMMEDIATE")
@@ -298,7 +292,7 @@ def test_who_keeps_the_database_locked_is_named_and_reads_wait_for_nobody(
     handle.write(b"more")
 
 
-def test_waiting_ends_at_one_deadline_for_threads_and_database_together(path: Path, own: sqlite3.Connection) -> None:
+def test_thread_lock_and_database_lock_share_one_deadline(path: Path, own: sqlite3.Connection) -> None:
     own.execute("BEGIN IMMEDIATE")
     with SqliteReceiver(path, lock_timeout=2.0) as store:
         outcomes: list[float] = []
@@ -308,16 +302,16 @@ def test_waiting_ends_at_one_deadline_for_threads_and_database_together(path: Pa
                 store.claim("r", Stamp(7, op=1))
             outcomes.append(watch.seconds)
 
-        assert store._connections.write_lock.acquire(0)  # as another thread has it
+        assert store._connections.write_lock.acquire(0)  # Simulate another thread holding the lock.
         waiting = threading.Thread(target=wait)
         waiting.start()
         waiting.join(1.5)
         store._connections.write_lock.release()
         waiting.join()
-    assert outcomes[0] < 3.0  # not 1.5 and 2.0
+    assert outcomes[0] < 3.0  # Separate timeouts would take 3.5 s.
 
 
-def test_threads_share_a_receiver_and_lose_nothing(store: SqliteReceiver, path: Path) -> None:
+def test_threads_share_receiver_without_losing_writes(store: SqliteReceiver, path: Path) -> None:
     with SqliteReceiver(path) as patient:
 
         def work(number: int) -> None:
@@ -330,7 +324,7 @@ def test_threads_share_a_receiver_and_lose_nothing(store: SqliteReceiver, path: 
             list(pool.map(work, range(16)))
 
 
-def test_a_full_disk_is_a_failure_and_nothing_was_changed(store: SqliteReceiver, path: Path) -> None:
+def test_full_disk_fails_without_changes(store: SqliteReceiver, path: Path) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     handle.write(b"data")
     [(connection,)] = [store._connections._idle]
@@ -344,7 +338,7 @@ def test_a_full_disk_is_a_failure_and_nothing_was_changed(store: SqliteReceiver,
     assert handle.read() == b"more"
 
 
-def test_what_sqlite_cannot_hold_is_a_failure_and_nothing_was_changed(store: SqliteReceiver) -> None:
+def test_oversized_value_fails_without_changes(store: SqliteReceiver) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     handle.write(b"data")
     [(connection,)] = [store._connections._idle]
@@ -355,7 +349,7 @@ def test_what_sqlite_cannot_hold_is_a_failure_and_nothing_was_changed(store: Sql
 
 
 class Failing(_database.Connection):
-    """Answers a COMMIT with an error that is set, before or after it was done."""
+    """A connection that, when armed, fails the next COMMIT either before or after executing it."""
 
     code, after = sqlite3.SQLITE_IOERR_FSYNC, False
     armed = False
@@ -372,7 +366,7 @@ class Failing(_database.Connection):
 
 
 @pytest.mark.parametrize("after", [False, True])
-def test_a_commit_that_could_not_be_synced_is_unknown_and_can_be_sent_again(
+def test_fsync_failure_raises_outcome_unknown_and_allows_resend(
     path: Path, monkeypatch: pytest.MonkeyPatch, after: bool
 ) -> None:
     monkeypatch.setattr(_database, "Connection", Failing)
@@ -390,8 +384,8 @@ def test_a_commit_that_could_not_be_synced_is_unknown_and_can_be_sent_again(
         store.claim("r", Stamp(8, op=2)).write(b"more")
 
 
-def test_a_connection_whose_commit_could_not_be_synced_stays_open(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Or else the next one to open the database would take for committed what is in the log and not on the disk."""
+def test_connection_stays_open_after_fsync_failure(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the next process to open the database would treat unsynced WAL frames as committed."""
     monkeypatch.setattr(_database, "Connection", Failing)
     with SqliteReceiver(path) as store:
         handle = store.claim("r", Stamp(7, op=1))
@@ -403,9 +397,7 @@ def test_a_connection_whose_commit_could_not_be_synced_stays_open(path: Path, mo
         assert not before[0].in_transaction
 
 
-def test_a_copy_is_acknowledged_when_what_the_first_one_did_is_certain_to_be_durable(
-    path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_duplicate_is_acknowledged_only_once_durable(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_database, "Connection", Failing)
     with SqliteReceiver(path) as store:
         store.apply_stamped("r", b"data", Stamp(7, op=1))
@@ -417,7 +409,7 @@ def test_a_copy_is_acknowledged_when_what_the_first_one_did_is_certain_to_be_dur
         assert store.apply_stamped("r", b"data", Stamp(7, op=1)).duplicate
 
 
-def test_a_closed_receiver_says_so(path: Path) -> None:
+def test_closed_receiver_raises_store_failed(path: Path) -> None:
     store = SqliteReceiver(path)
     handle = store.claim("r", Stamp(7, op=1))
     store.close()
@@ -429,18 +421,16 @@ def test_a_closed_receiver_says_so(path: Path) -> None:
         pass
 
 
-def test_a_receiver_that_is_forgotten_closes_its_connections(path: Path) -> None:
+def test_unclosed_receiver_closes_its_connections(path: Path) -> None:
     code = "import sys; from zkfence_receivers import SqliteReceiver, Stamp\n"
     code += "SqliteReceiver(sys.argv[1]).claim('r', Stamp(7, op=1)).write(b'data')"
     ended = run(code, path)
     assert (ended.returncode, ended.stderr) == (0, "")
-    assert not path.with_name("store.db-wal").exists()  # the last connection to be closed takes the log in
+    assert not path.with_name("store.db-wal").exists()  # Closing the last connection checkpoints and deletes the WAL.
 
 
 @pytest.mark.parametrize("how", ["replaced", "removed"])
-def test_a_database_that_was_replaced_under_the_receiver_is_not_written_to(
-    path: Path, tmp_path: Path, how: str
-) -> None:
+def test_replaced_or_deleted_database_fails_requests(path: Path, tmp_path: Path, how: str) -> None:
     with SqliteReceiver(tmp_path / "other.db") as other:
         other.claim("r", Stamp(3, op=1)).write(b"of the other")
     store = SqliteReceiver(path)
@@ -460,7 +450,7 @@ def test_a_database_that_was_replaced_under_the_receiver_is_not_written_to(
 
 
 @pytest.mark.parametrize("suffix", ["", "-wal", "-shm"])
-def test_a_lost_file_is_missed_in_a_folder_where_nothing_had_changed_for_a_while(path: Path, suffix: str) -> None:
+def test_deleted_file_is_detected_with_cached_directory_state(path: Path, suffix: str) -> None:
     with SqliteReceiver(path) as store:
         handle = store.claim("r", Stamp(7, op=1))
         [connection] = store._connections._idle
@@ -470,7 +460,7 @@ def test_a_lost_file_is_missed_in_a_folder_where_nothing_had_changed_for_a_while
             handle.write(b"late")
 
 
-def test_a_reset_is_kept_on_record(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_reset_is_recorded(store: SqliteReceiver, own: sqlite3.Connection) -> None:
     store.claim("a b", Stamp(99, op=1))
     store.reset_mark("a b", expect=99, to=5, reason="forged")  # type: ignore[arg-type]
     [(resource, record)] = own.execute("SELECT resource, record FROM zkfence_resets").fetchall()
@@ -487,19 +477,17 @@ async def _use(path: Path) -> bytes | None:
         return await handle.read()
 
 
-def test_it_serves_asyncio_in_threads(path: Path) -> None:
+def test_async_wrapper_runs_requests_in_threads(path: Path) -> None:
     assert asyncio.run(_use(path)) == b"data"
 
 
-def test_what_python_cannot_pass_on_is_a_failure_too() -> None:
+def test_overflow_error_is_translated_to_store_failed() -> None:
     with pytest.raises(StoreFailed, match="too large"), translated("r"):
         raise OverflowError("BLOB longer than INT_MAX bytes")
 
 
 @pytest.mark.parametrize("interrupted", [BorrowedConnection.__exit__, WriteTransaction.__exit__, Connections.give_back])
-def test_a_signal_at_the_end_of_a_request_does_not_keep_the_database(
-    tmp_path: Path, interrupted: Callable[..., object]
-) -> None:
+def test_interrupt_during_cleanup_releases_write_lock(tmp_path: Path, interrupted: Callable[..., object]) -> None:
     def trace(frame: FrameType, event: str, argument: object) -> None:
         if frame.f_code is interrupted.__code__:  # type: ignore[attr-defined]
             sys.settrace(None)
@@ -520,4 +508,4 @@ def test_a_signal_at_the_end_of_a_request_does_not_keep_the_database(
             executor.submit(handle.write, b"of another thread").result()
         other.claim("r", Stamp(8, op=1)).write(b"of another receiver")
     with warnings.catch_warnings(action="ignore"):
-        gc.collect()  # the connection of the interrupted request, which nobody has closed
+        gc.collect()  # Collect the interrupted request's unclosed connection.

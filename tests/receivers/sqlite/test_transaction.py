@@ -1,6 +1,6 @@
-"""SqliteHandle.transaction: the user's own SQL under the mark, and what must not happen in it."""
+"""``SqliteHandle.transaction()``: fenced user SQL and the statements that it forbids."""
 
-# ruff: noqa: PT012  # what is raised at the end of a block needs the block
+# ruff: noqa: PT012  # the exception is raised when the block exits
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def own(path: Path) -> Iterator[sqlite3.Connection]:
-    """The user's own connection, past the receiver."""
+    """Yield a direct connection that bypasses the receiver."""
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as connection:
         connection.execute("CREATE TABLE stock (item INTEGER PRIMARY KEY, amount INTEGER CHECK (amount >= 0))")
         connection.execute("INSERT INTO stock VALUES (1, 10)")
@@ -59,12 +59,12 @@ def amount(own: sqlite3.Connection) -> int:
 TAKE = "UPDATE stock SET amount = amount - 1 WHERE item = 1"
 
 
-def test_a_block_is_committed_with_its_mark_and_is_a_write(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_block_commits_with_mark_and_counts_as_write(store: SqliteReceiver, own: sqlite3.Connection) -> None:
     reader = store.claim("r", Stamp(6, holder="reader", mode=Mode.READ))
     handle = store.claim("r", Stamp(7, op=1))
     with handle.transaction() as connection:
         connection.execute(TAKE)
-        assert amount(own) == 10  # not yet
+        assert amount(own) == 10  # Not committed yet.
     assert amount(own) == 9
     mark = store.mark("r")
     assert mark is not None
@@ -75,7 +75,7 @@ def test_a_block_is_committed_with_its_mark_and_is_a_write(store: SqliteReceiver
     assert handle.read() == b"and on"
 
 
-def test_an_exception_rolls_back_and_comes_out_as_it_is(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_user_exception_rolls_back_and_propagates(store: SqliteReceiver, own: sqlite3.Connection) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     before = store.mark("r")
     for error in (RuntimeError("theirs"), KeyboardInterrupt(), sqlite3.OperationalError("theirs")):
@@ -93,7 +93,7 @@ def test_an_exception_rolls_back_and_comes_out_as_it_is(store: SqliteReceiver, o
     assert amount(own) == 9
 
 
-def test_a_holder_that_wakes_up_late_does_not_enter_the_block(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_stale_holder_and_reader_cannot_open_transaction(store: SqliteReceiver, own: sqlite3.Connection) -> None:
     zombie = store.claim("r", Stamp(7, op=1))
     store.claim("r", Stamp(8, op=1))
     with pytest.raises(StaleToken), zombie.transaction():
@@ -103,7 +103,7 @@ def test_a_holder_that_wakes_up_late_does_not_enter_the_block(store: SqliteRecei
         pytest.fail("entered")
 
 
-def test_nobody_claims_while_a_block_is_under_way(store: SqliteReceiver, path: Path) -> None:
+def test_open_transaction_blocks_newer_claim(store: SqliteReceiver, path: Path) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     with SqliteReceiver(path, lock_timeout=0.1) as other:
         with handle.transaction() as connection:
@@ -113,7 +113,7 @@ def test_nobody_claims_while_a_block_is_under_way(store: SqliteReceiver, path: P
         other.claim("r", Stamp(8, op=1))
 
 
-def test_a_change_from_within_the_block_is_told_and_a_read_is_served(store: SqliteReceiver) -> None:
+def test_nested_write_raises_but_nested_read_succeeds(store: SqliteReceiver) -> None:
     grant = Grant(7)
     handle = store.claim("r", grant)
     handle.write(b"data")
@@ -140,7 +140,7 @@ def test_a_change_from_within_the_block_is_told_and_a_read_is_served(store: Sqli
     store.claim("another", Stamp(7, op=1)).write(b"after it")
 
 
-# What ends the transaction
+# Ending the transaction early
 
 ENDS: dict[str, Callable[[sqlite3.Connection], object]] = {
     "COMMIT": lambda connection: connection.execute("COMMIT"),
@@ -159,7 +159,7 @@ ENDS: dict[str, Callable[[sqlite3.Connection], object]] = {
 
 @pytest.mark.parametrize("end", ENDS)
 @pytest.mark.parametrize("passed_over", [True, False])
-def test_a_transaction_that_is_ended_by_hand_is_told_and_nothing_of_the_block_stays(
+def test_ending_transaction_manually_raises_and_rolls_back(
     store: SqliteReceiver, own: sqlite3.Connection, end: str, passed_over: bool
 ) -> None:
     handle = store.claim("r", Stamp(7, op=1))
@@ -172,7 +172,7 @@ def test_a_transaction_that_is_ended_by_hand_is_told_and_nothing_of_the_block_st
         with quiet:
             ENDS[end](connection)
         with quiet:
-            connection.execute(TAKE)  # goes on, with a statement that SQLite knows already
+            connection.execute(TAKE)  # Continue with a statement that is already cached.
         with quiet:
             connection.execute("INSERT INTO stock VALUES (2, 2)")
     if expected is TransactionEnded:
@@ -184,7 +184,7 @@ def test_a_transaction_that_is_ended_by_hand_is_told_and_nothing_of_the_block_st
     assert amount(own) == 9
 
 
-def test_a_guard_that_was_taken_off_does_not_hide_a_commit(store: SqliteReceiver) -> None:
+def test_commit_is_detected_after_authorizer_is_removed(store: SqliteReceiver) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     with pytest.raises(TransactionEnded), handle.transaction() as connection:
         connection.set_authorizer(None)
@@ -209,7 +209,7 @@ FORBIDDEN = [
 
 
 @pytest.mark.parametrize("statement", FORBIDDEN)
-def test_what_would_undermine_the_receiver_is_denied(
+def test_statements_that_bypass_fencing_are_denied(
     store: SqliteReceiver, own: sqlite3.Connection, statement: str
 ) -> None:
     handle = store.claim("r", Stamp(7, op=1))
@@ -222,7 +222,7 @@ def test_what_would_undermine_the_receiver_is_denied(
     assert amount(own) == 10
 
 
-def test_a_trigger_of_the_users_cannot_reach_the_marks_either(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_user_trigger_cannot_modify_marks(store: SqliteReceiver, own: sqlite3.Connection) -> None:
     own.execute("CREATE TRIGGER mine AFTER UPDATE ON stock BEGIN DELETE FROM zkfence_marks; END")
     handle = store.claim("r", Stamp(7, op=1))
     with pytest.raises(StoreFailed, match="own tables"), handle.transaction() as connection:
@@ -230,7 +230,7 @@ def test_a_trigger_of_the_users_cannot_reach_the_marks_either(store: SqliteRecei
     assert store.mark("r") is not None
 
 
-def test_what_a_block_may_do(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_ddl_savepoints_and_safe_pragmas_are_allowed(store: SqliteReceiver, own: sqlite3.Connection) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     handle.write(b"data")
     with handle.transaction() as connection:
@@ -248,13 +248,13 @@ def test_what_a_block_may_do(store: SqliteReceiver, own: sqlite3.Connection) -> 
         connection.execute("CREATE TEMP TABLE mine (x)")
     assert own.execute("SELECT name FROM more ORDER BY id").fetchall() == [("one",), ("two",)]
     with handle.transaction() as connection, pytest.raises(sqlite3.OperationalError, match="no such table"):
-        connection.execute("SELECT * FROM mine")  # each block has a connection of its own
+        connection.execute("SELECT * FROM mine")  # Each block uses a new connection.
 
 
-def test_connections_are_prepared_as_the_user_wants(path: Path, own: sqlite3.Connection) -> None:
+def test_on_connect_configures_connection(path: Path, own: sqlite3.Connection) -> None:
     def prepare(connection: sqlite3.Connection) -> None:
         connection.execute("PRAGMA foreign_keys = ON")
-        connection.execute("PRAGMA synchronous = OFF")  # which it does not stay
+        connection.execute("PRAGMA synchronous = OFF")  # The receiver overrides this.
         connection.row_factory = sqlite3.Row
 
     with SqliteReceiver(path, on_connect=prepare) as store:
@@ -274,7 +274,7 @@ def test_connections_are_prepared_as_the_user_wants(path: Path, own: sqlite3.Con
         ("text_factory", bytes),
     ],
 )
-def test_what_rows_and_texts_are_to_the_user_is_nothing_to_the_receiver(
+def test_row_and_text_factories_do_not_affect_receiver(
     path: Path, own: sqlite3.Connection, attribute: str, value: object
 ) -> None:
     with SqliteReceiver(path, on_connect=lambda connection: setattr(connection, attribute, value)) as store:
@@ -286,9 +286,7 @@ def test_what_rows_and_texts_are_to_the_user_is_nothing_to_the_receiver(
         assert amount(own) == 9
 
 
-def test_a_deferred_constraint_that_is_not_met_is_a_failure_that_changed_nothing(
-    path: Path, own: sqlite3.Connection
-) -> None:
+def test_deferred_constraint_violation_fails_without_changes(path: Path, own: sqlite3.Connection) -> None:
     own.execute("CREATE TABLE more (item REFERENCES stock DEFERRABLE INITIALLY DEFERRED)")
     with SqliteReceiver(path, on_connect=lambda connection: connection.execute("PRAGMA foreign_keys = ON")) as store:
         handle = store.claim("r", Stamp(7, op=1))
@@ -303,7 +301,7 @@ def test_a_deferred_constraint_that_is_not_met_is_a_failure_that_changed_nothing
 
 
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
-def test_a_block_that_takes_the_guard_off_and_ends_its_transaction_is_found_out(
+def test_restarted_transaction_without_authorizer_is_detected(
     store: SqliteReceiver, path: Path, own: sqlite3.Connection, end: str
 ) -> None:
     handle = store.claim("r", Stamp(7, op=1))
@@ -322,7 +320,7 @@ def test_a_block_that_takes_the_guard_off_and_ends_its_transaction_is_found_out(
 
 
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
-def test_it_is_told_whether_such_a_block_had_committed(
+def test_transaction_ended_reports_whether_block_committed(
     store: SqliteReceiver, own: sqlite3.Connection, end: str
 ) -> None:
     handle = store.claim("r", Stamp(7, op=1))
@@ -334,7 +332,7 @@ def test_it_is_told_whether_such_a_block_had_committed(
     assert amount(own) == (9 if end == "COMMIT" else 10)
 
 
-def test_a_transaction_begun_while_preparing_is_refused(path: Path, own: sqlite3.Connection) -> None:
+def test_transaction_opened_in_on_connect_is_rejected(path: Path, own: sqlite3.Connection) -> None:
     with SqliteReceiver(path, on_connect=lambda connection: connection.execute("BEGIN")) as store:
         handle = store.claim("r", Stamp(7, op=1))
         with pytest.raises(ValueError, match="on_connect"), handle.transaction():
@@ -342,7 +340,7 @@ def test_a_transaction_begun_while_preparing_is_refused(path: Path, own: sqlite3
         handle.write(b"data")
 
 
-def test_a_commit_that_could_not_be_synced_is_unknown(
+def test_io_error_on_commit_raises_outcome_unknown(
     path: Path, own: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Failing(_database.Connection):
@@ -370,7 +368,7 @@ class Stock(Base):
 
 @contextlib.contextmanager
 def session_of(connection: sqlite3.Connection) -> Iterator[Session]:
-    """An SQLAlchemy session in the block's transaction: its commits and rollbacks are savepoints."""
+    """Yield a SQLAlchemy session that joins the block's transaction and uses savepoints to commit and roll back."""
     engine = create_engine("sqlite://", creator=lambda: connection, poolclass=StaticPool, skip_autocommit_rollback=True)
     with engine.connect() as outer:
         outer.begin()
@@ -378,7 +376,7 @@ def session_of(connection: sqlite3.Connection) -> Iterator[Session]:
             yield session
 
 
-def test_a_session_of_sqlalchemy_works_in_it(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_sqlalchemy_session_joins_transaction(store: SqliteReceiver, own: sqlite3.Connection) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     with handle.transaction() as connection, session_of(connection) as session:
         assert session.scalars(select(Stock.amount)).all() == [10]
@@ -390,7 +388,7 @@ def test_a_session_of_sqlalchemy_works_in_it(store: SqliteReceiver, own: sqlite3
         with session.begin_nested():
             session.add(Stock(item=4, amount=40))
         session.commit()
-        assert own.execute("SELECT item FROM stock").fetchall() == [(1,)]  # not before the block's end
+        assert own.execute("SELECT item FROM stock").fetchall() == [(1,)]  # Not visible until the block exits.
     assert own.execute("SELECT * FROM stock ORDER BY item").fetchall() == [(1, 10), (2, 20), (4, 40)]
     with pytest.raises(RuntimeError), handle.transaction() as connection, session_of(connection) as session:
         session.add(Stock(item=5, amount=50))
@@ -399,7 +397,7 @@ def test_a_session_of_sqlalchemy_works_in_it(store: SqliteReceiver, own: sqlite3
     assert own.execute("SELECT count(*) FROM stock").fetchall() == [(3,)]
 
 
-def test_a_session_that_commits_for_itself_is_told(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_sqlalchemy_session_commit_raises_transaction_ended(store: SqliteReceiver, own: sqlite3.Connection) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     with pytest.raises(TransactionEnded, match="executed COMMIT"), handle.transaction() as connection:
         engine = create_engine(
@@ -411,7 +409,7 @@ def test_a_session_that_commits_for_itself_is_told(store: SqliteReceiver, own: s
     assert own.execute("SELECT count(*) FROM stock").fetchall() == [(1,)]
 
 
-def test_a_listener_hears_of_transactions(store: SqliteReceiver) -> None:
+def test_transactions_emit_events(store: SqliteReceiver) -> None:
     old, new = store.claim("r", Grant(7)), store.claim("r", Grant(8))
     with hearing() as heard:
         with new.transaction():

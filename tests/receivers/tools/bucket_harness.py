@@ -1,4 +1,4 @@
-"""BucketHarness: the kit's way to marks and data in an object store, whichever client it is reached by."""
+"""Base conformance harness for object stores, independent of the client library."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class BucketHarness(Harness):
         raise NotImplementedError
 
     def keys(self, prefix: str) -> Sequence[str]:
-        """In their order."""
+        """Return the keys that start with ``prefix``, sorted."""
         raise NotImplementedError
 
     def _pointer(self, resource: str) -> str:
@@ -41,10 +41,10 @@ class BucketHarness(Harness):
             pointer = self.get(self._pointer(resource))
             if pointer is None:
                 return self.get(f"{self.prefix}/{resource}")
-            named = re.search(rb'"body":{"key":"([^"]+)"', pointer)  # a test may have damaged the rest
+            named = re.search(rb'"body":{"key":"([^"]+)"', pointer)  # A test may have corrupted the rest of the JSON.
             if named is None:
                 return None
-            if (data := self.get(named[1].decode())) is not None:  # somebody may have replaced it in between
+            if (data := self.get(named[1].decode())) is not None:  # A writer may have replaced the object.
                 return data
 
     def plant(self, resource: str, data: bytes) -> None:

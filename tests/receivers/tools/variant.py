@@ -1,4 +1,4 @@
-"""Variant: the conformance kit for a second way to a store that is proved already."""
+"""A reduced conformance run for an additional client of an already tested store."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from zkfence_receivers.conformance._checks._bench import Bench
 
 
 class Variant(ReceiverConformance):
-    """Shorter: what keeps clients apart is the same for them. Each process costs as much as fifty other tests."""
+    """Conformance suite with fewer iterations, for a variant that shares its locking with a fully tested receiver.
+
+    Starting one process takes as long as fifty other tests.
+    """
 
     stops, kills, seeds = 8, 1, range(2)
 

@@ -1,4 +1,4 @@
-"""Forks a writer for each token on standard input and kills it at a random moment: ``python -m … KIND ADDRESS…``."""
+"""Fork a writer for each token on stdin and kill it after a random delay: ``python -m … KIND ADDRESS…``."""
 
 import itertools
 import os
@@ -23,7 +23,7 @@ def write_forever(place, token, ready):
         began, line = time.monotonic(), b"%07d %07d\n" % (token, number)
         commit(place, dataset, dict.fromkeys(NAMES, line))
         with stream.open("wb") as file:
-            file.writelines([line * 2**16] * (9 if isinstance(place, S3) else 1))  # two parts
+            file.writelines([line * 2**16] * (9 if isinstance(place, S3) else 1))  # Two upload parts on S3.
             file.write(b"end")
         if number == 0:
             os.write(ready, b"%f" % (time.monotonic() - began))

@@ -1,4 +1,4 @@
-"""Stores that stream, and direct access to them as a worker without zkfence has it."""
+"""Storage backends for the streaming tests, with direct access that bypasses zkfence."""
 
 import os
 from pathlib import Path
@@ -23,7 +23,7 @@ class Files:
         return Path(path).read_bytes()
 
     def versions(self):
-        """How many versions, or remains of versions, take up space."""
+        """Return the number of complete or partial versions on disk."""
         ours = self.root / ".zkfence"
         paths = [*ours.glob("*.versions/*"), *ours.glob("*.temp"), *ours.glob("*.next"), *self.root.glob("[!.]*")]
         extra = {path.name for path in ours.glob("*.plain/*")} - {path.name for path in paths}

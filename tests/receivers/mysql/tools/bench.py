@@ -1,4 +1,4 @@
-"""A database of a test's own, and what tests of MySQLReceiver do in it."""
+"""A per-test database and helpers for MySQLReceiver tests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from zkfence_receivers.testing import LocalMariaDB
 
 
 class Bench:
-    """``numbers`` is a table of the user's own, with one column ``n``."""
+    """A migrated database with an application table ``numbers``, which has a single column ``n``."""
 
     def __init__(self, server: LocalMariaDB) -> None:
         self.server = server
@@ -57,12 +57,12 @@ class Bench:
         return "MariaDB" in self.connection.get_server_info()
 
     def waiting(self) -> bool:
-        """Whether a session waits for a row's lock."""
+        """Return whether any session is waiting for a row lock."""
         return self.sql("SHOW STATUS LIKE 'Innodb_row_lock_current_waits'") != (("Innodb_row_lock_current_waits", "0"),)
 
     @contextlib.contextmanager
     def setting(self, name: str, value: object) -> Iterator[None]:
-        """One of the server's, for a while."""
+        """Temporarily set a global server variable."""
         [(before,)] = self.sql(f"SELECT @@global.{name}")
         self.sql(f"SET GLOBAL {name} = %s", value)
         try:

@@ -1,4 +1,4 @@
-"""What the tests of the fence procedure and of protected tables share."""
+"""Shared helpers for the tests of the fence procedure and protected tables."""
 
 import contextlib
 import os
@@ -37,7 +37,7 @@ def rejected(reason="not-fenced"):
 
 @contextlib.contextmanager
 def account(bench, *grants):
-    """The options with which a user who has only ``grants`` connects."""
+    """Create a temporary user with only the given privileges and yield its connection options."""
     who = f"{bench.database}@'127.0.0.1'"
     bench.sql(f"CREATE USER {who} IDENTIFIED BY 'secret'")
     try:
@@ -49,7 +49,7 @@ def account(bench, *grants):
 
 
 def client(bench, *arguments, script="", program="mysql"):
-    """Run a command-line client in the bench's database."""
+    """Run a command-line client against the test database."""
     if not shutil.which(program):
         pytest.skip(f"needs {program}")
     server = bench.server

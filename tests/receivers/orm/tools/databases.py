@@ -1,4 +1,4 @@
-"""One interface to PostgreSQL and MariaDB. The user's table ``things`` starts with row 1, whose value is 0."""
+"""A common interface to PostgreSQL and MariaDB. The application table ``things`` starts with one row: id 1, value 0."""
 
 import sqlalchemy
 

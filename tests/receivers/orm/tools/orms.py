@@ -1,4 +1,6 @@
-"""One blocking interface to each kind of object that ``transaction()`` takes. ``given`` is that object."""
+"""Blocking adapters for each session or connection type that ``transaction()`` accepts. ``session`` is the wrapped
+object.
+"""
 
 import asyncio
 import contextlib
@@ -63,7 +65,7 @@ class Orm:
         return self.database.store.transaction(grants, session=self.given)
 
     def call(self, function):
-        """Run ``function`` with the blocking form of ``given``."""
+        """Call ``function`` with the synchronous session or connection."""
         return function(self.given)
 
     def add(self, *ids):
@@ -202,6 +204,6 @@ def name_of(setup):
 
 
 def only(*orms, on=None):
-    """Limit a test to these ORMs, and to one database."""
+    """Limit a test to the given ORMs and, with ``on``, to one database."""
     chosen = [each for each in SETUPS if (not orms or each[1] in orms) and on in (None, each[0])]
     return pytest.mark.parametrize("setup", chosen, ids=name_of, indirect=True)

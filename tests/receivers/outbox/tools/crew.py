@@ -1,7 +1,7 @@
-"""Workers and relays of one outbox, killed at random moments: ``crew.py KIND ADDRESS ZOOKEEPER URL KILLS``.
+"""Run outbox workers and relays and kill them at random: ``kill_runner.py KIND ADDRESS ZOOKEEPER URL KILLS``.
 
-Workers take orders in turn, and put the next numbers into the table ``numbers`` and into the outbox. At the end, the
-relays may finish what is there.
+Each worker locks a random order and inserts its next numbers into both the ``numbers`` table and the outbox. After the
+last kill, the relays drain the outbox.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ def work() -> None:
     with zkfence.connect(ZOOKEEPER, session_timeout=1.0) as zk, DATABASE.open() as store:
         outbox = Outbox(store)
         while True:
-            wait_until(lambda: DATABASE.count("sent IS NULL") < 20)  # or the relays would never finish
+            # Limit the backlog so that the relays can drain it.
+            wait_until(lambda: DATABASE.count("sent IS NULL") < 20)
             order = random.choice(ORDERS)
             grant = zkfence.FencedLock(zk, order).try_acquire()
             if grant is None:
@@ -55,14 +56,14 @@ def relay() -> None:
 
 
 def start(job: Callable[[], None]) -> int:
-    """A fork, because it has imported everything."""
+    """Run ``job`` in a loop in a child process and return its PID. Forking avoids repeating the imports."""
     child = os.fork()
     if child:
         return child
     while True:
         try:
             job()
-        except zkfence.ZkfenceError as error:  # a lost session, on a busy machine
+        except zkfence.ZkfenceError as error:  # The session can expire on a busy machine.
             print(f"{job.__name__}: {type(error).__name__}: {error}", file=sys.stderr)
 
 
@@ -72,12 +73,12 @@ def kill(child: int) -> None:
 
 
 with DATABASE.open() as first:
-    Outbox(first).failed()  # SQLite's table is made at the first use
+    Outbox(first).failed()  # SQLite creates the outbox table on first use.
 jobs = [work, work, relay, relay]
 crew = [start(job) for job in jobs]
 for _ in range(int(KILLS)):
     before = DATABASE.count("sent IS NOT NULL")
-    wait_until(lambda before=before: DATABASE.count("sent IS NOT NULL") > before)  # they have something to lose
+    wait_until(lambda before=before: DATABASE.count("sent IS NOT NULL") > before)  # Wait for progress between kills.
     time.sleep(random.uniform(0, 0.3))
     place = random.randrange(len(crew))
     kill(crew[place])

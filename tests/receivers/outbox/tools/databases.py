@@ -1,4 +1,4 @@
-"""The stores that can have an outbox, each in a database of its own, for tests and for their processes."""
+"""Adapters for the databases that support an outbox, shared by the tests and their subprocesses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from zkfence_receivers import MySQLReceiver, PostgresReceiver, SqliteReceiver
 
 
 class Database(ABC):
-    """``numbers`` is a table of the user's own."""
+    """A test database with an outbox and an application table ``numbers``."""
 
     outbox: ClassVar[str]
     marks: ClassVar[str]
@@ -34,27 +34,27 @@ class Database(ABC):
 
     @abstractmethod
     def connect(self) -> Any:
-        """In autocommit."""
+        """Open a connection in autocommit mode."""
 
     def sql(self, statement: str, *parameters: object) -> list[tuple[Any, ...]]:
-        """Over a connection that is closed at once: SQLite wants none to be open at a fork."""
+        """Run a statement on a temporary connection, because SQLite connections must not be open during a fork."""
         with contextlib.closing(self.connect()) as connection:
             return self.run(connection, statement, *parameters)
 
     def run(self, connection: Any, statement: str, *parameters: object) -> list[tuple[Any, ...]]:
-        """``statement`` has ``%s`` for its parameters, and ``{outbox}``."""
+        """Run ``statement``, which may contain ``%s`` parameters and the table placeholder ``{outbox}``."""
         cursor = connection.cursor()
         cursor.execute(statement.replace("{outbox}", self.outbox), parameters)
         return list(cursor.fetchall()) if cursor.description else []
 
     def count(self, which: str, connection: Any = None) -> int:
-        """Entries in the outbox."""
+        """Return the number of outbox entries that match the SQL condition."""
         statement = f"SELECT count(*) FROM {{outbox}} WHERE {which}"
         [(entries,)] = self.sql(statement) if connection is None else self.run(connection, statement)
         return int(entries)
 
     def break_down(self) -> None:
-        """Let everything fail until `mend`."""
+        """Make every request fail until `end_outage` is called."""
         self.sql(f"ALTER TABLE {self.marks} RENAME TO away")
         self.broken = True
 

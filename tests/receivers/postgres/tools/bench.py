@@ -1,4 +1,4 @@
-"""A schema of a test's own, and what tests of PostgresReceiver do in it."""
+"""A per-test schema and helpers for PostgresReceiver tests."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LOCK = "0f3c9a1e/reports"
 
 
 class Grant:
-    """What a receiver needs of a worker's grant: one counter for each resource. ``lost``: what its check raises."""
+    """A fake grant with one op counter per resource. ``check()`` raises ``lost`` if it is set."""
 
     lost: Exception | None = None
 
@@ -34,7 +34,7 @@ class Grant:
 
 
 class Bench:
-    """``rows`` is a table of the user's own, with one column ``n``."""
+    """A migrated schema with an application table ``rows``, which has a single column ``n``."""
 
     def __init__(self, server: LocalPostgres) -> None:
         self.server = server
@@ -74,11 +74,11 @@ class Bench:
         return int(op)
 
     def end_session(self, connection: psycopg.Connection[Any] | psycopg.AsyncConnection[Any]) -> None:
-        """As the server does with one that stands still for ``idle_timeout``."""
+        """Terminate the connection's backend, as the server does after ``idle_timeout``."""
         assert self.sql("SELECT pg_terminate_backend(%s, 60000)", connection.info.backend_pid) == [(True,)]
 
     def waiting(self) -> int:
-        """How many sessions wait for a row's lock."""
+        """Return the number of sessions that are waiting for a row lock."""
         [(waiting,)] = self.sql(
             "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE %s", f"%{self.schema}%"
         )

@@ -1,6 +1,6 @@
-"""A process that has used a receiver and forks: ``child.py threads|tasks DSN SCHEMA``.
+"""Script that uses a receiver and then forks: ``child.py threads|tasks DSN SCHEMA``.
 
-Prints which of the server's processes answer the receiver: before the fork, in the child, and in the parent afterwards.
+Prints the backend PID of the receiver's connection before the fork, in the child, and in the parent afterwards.
 """
 
 from __future__ import annotations

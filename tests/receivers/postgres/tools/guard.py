@@ -1,4 +1,4 @@
-"""What the tests of the fence routine and of protected tables share."""
+"""Shared helpers for the tests of the fence routine and protected tables."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .bench import LOCK, Bench
 
 
 def stamp(token: int, **changes: Any) -> Stamp:
-    """A delegate of the bench's grant with this token."""
+    """Return a delegate stamp for the fake grant with this token."""
     return Stamp(Token(token), **{"lock": LOCK, "holder": f"guid-{token}", **changes})
 
 
@@ -31,7 +31,7 @@ def fence(
 
 @contextlib.contextmanager
 def fenced(bench: Bench, *resources: str, token: int = 7) -> Iterator[None]:
-    """A transaction of the bench's connection."""
+    """Open a transaction on the test connection and call the fence routine for each resource."""
     with bench.connection.transaction():
         for resource in resources:
             fence(bench, resource, stamp(token))
@@ -46,6 +46,6 @@ def rejected(sqlstate: str = "ZK001", match: str | None = None) -> Iterator[None
 
 
 def run_tool(name: str, *arguments: str, script: str | None = None) -> subprocess.CompletedProcess[str]:
-    """Run psql or pg_dump in the server's version."""
+    """Run the psql or pg_dump binary that matches the server version."""
     tool = Path(find_postgres()).resolve().with_name(name)
     return subprocess.run([tool, *arguments], input=script, capture_output=True, text=True, check=False)

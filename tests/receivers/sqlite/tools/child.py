@@ -1,4 +1,4 @@
-"""Processes that use one SQLite database: ``child.py WHAT PATH``; see the tests for what each is for."""
+"""Subprocess scenarios for the SQLite tests: ``child.py SCENARIO PATH``."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def stop_in_a_transaction(path: str) -> None:
 
 
 def in_child(work: Callable[[], None]) -> int:
-    """Do it in a forked child; returns its pid."""
+    """Run ``work`` in a forked child and return the child's PID."""
     sys.stdout.flush()
     pid = os.fork()
     if pid:
@@ -42,7 +42,7 @@ def wait(pid: int) -> None:
 
 
 def fork_between_requests(path: str) -> None:
-    """The child writes on while the parent closes its receiver: what the child commits must not be lost."""
+    """Write in a child while the parent closes its receiver. The child's commits must not be lost."""
     store = SqliteReceiver(path)
     handle = store.claim("r", Stamp(7, op=1))
     handle.write(b"of the parent")
@@ -52,7 +52,7 @@ def fork_between_requests(path: str) -> None:
         child = store.claim("r", Stamp(8, op=1))
         child.write(b"one")
         os.close(gone)
-        os.read(go, 1)  # until the parent has closed its own
+        os.read(go, 1)  # Wait until the parent has closed its receiver.
         child.write(b"two")
 
     pid = in_child(work)
@@ -65,7 +65,9 @@ def fork_between_requests(path: str) -> None:
 
 
 def fork_in_a_block(path: str) -> None:
-    """Neither the receiver nor a new one works in the child, and the block's transaction stays the parent's."""
+    """Fork inside a transaction. The child must not be able to use that transaction or any receiver for the
+    database.
+    """
     store = SqliteReceiver(path)
     handle = store.claim("r", Stamp(7, op=1))
     handle.write(b"of the parent")
@@ -99,7 +101,7 @@ def fork_in_a_block(path: str) -> None:
     if leaving:
         assert len(leaving) == 2, leaving
         assert "forked process" in leaving[1]
-        sys.exit(0)  # in an orderly way, which ends all that Python knows of
+        sys.exit(0)  # Exit normally, so that Python runs all finalizers.
     handle.write(b"of the parent again")
     store.close()
 
@@ -107,7 +109,8 @@ def fork_in_a_block(path: str) -> None:
 def fork_while_threads_write(path: str) -> None:
     store = SqliteReceiver(path, lock_timeout=60)
     ended = threading.Event()
-    # SQLite's write lock is not fair: without this, a thread may still wait for its claim when the children are done.
+    # SQLite's write lock is not fair. Without the barrier, a thread may still be waiting to claim after the children
+    # exit.
     all_have_written = threading.Barrier(4, timeout=60)
 
     def write(number: int) -> None:
