@@ -1,4 +1,4 @@
-"""`zkfence demo` as users run it: a process whose children and temporary files can be told from those of others."""
+"""Fixtures that run `zkfence demo` as a subprocess and track its child processes and temporary files."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from zkfence_receivers.testing._wait import wait_until
 ZKFENCE = Path(sysconfig.get_path("scripts")) / "zkfence"
 PATIENCE = 90.0
 
-# Makes standard input the controlling terminal, so that a Ctrl-C that is typed there becomes SIGINT.
+# Makes stdin the controlling terminal, so that a typed Ctrl-C raises SIGINT.
 ON_A_TERMINAL = """
 import fcntl, os, sys, termios
 fcntl.ioctl(0, termios.TIOCSCTTY, 0)
@@ -28,7 +28,7 @@ os.execv(sys.argv[1], sys.argv[1:])
 
 
 class Demo:
-    """One run. ``output`` is what it has written to its standard output, or to its terminal, so far."""
+    """A `zkfence demo` subprocess. ``output`` accumulates the bytes read from its stdout or terminal."""
 
     def __init__(self, folder: Path, *arguments: str, terminal: bool = False, **environment: str) -> None:
         self.temp = folder / "tmp"
@@ -63,12 +63,12 @@ class Demo:
         return self._errors.read_text()
 
     def read_until(self, text: str) -> None:
-        """Wait until ``text`` has been written."""
+        """Read output until it contains ``text``."""
         while text.encode() not in self.output:
             assert self._read(), f"it ended before it wrote {text!r}:\n{self.output.decode()}\n{self.errors}"
 
     def wait(self) -> int:
-        """Read everything, wait for the end, and return the exit status."""
+        """Read the remaining output, wait for the process to exit, and return its exit status."""
         while self._read():
             pass
         return self.process.wait(PATIENCE)
@@ -77,11 +77,11 @@ class Demo:
         os.write(self._reading, keys)
 
     def processes(self) -> list[int]:
-        """Every process that was started by this run, itself included: they inherit its environment."""
+        """Return the pids of the demo and its descendants, identified by an inherited environment variable."""
         return [int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdigit() and self._is_ours(entry)]
 
     def leftovers(self) -> list[object]:
-        """Processes, and files in the folder for temporary files."""
+        """Return the processes and temporary files that still exist."""
         return [*self.processes(), *self.temp.iterdir()]
 
     def close(self) -> None:
@@ -96,7 +96,7 @@ class Demo:
         assert readable, f"nothing was written for {PATIENCE:g} s:\n{self.output.decode()}"
         try:
             chunk = os.read(self._reading, 65536)
-        except OSError:  # a terminal that nobody has open any more
+        except OSError:  # the other end of the terminal was closed
             return False
         self.output += chunk
         return bool(chunk)
@@ -113,7 +113,7 @@ StartDemo = Callable[..., Demo]
 
 @pytest.fixture(scope="module")
 def start_demo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StartDemo]:
-    """Starts a demo in folders of its own: ``start_demo("--json", terminal=True, PATH="")``."""
+    """Yield a factory that starts a demo in a new directory: ``start_demo("--json", terminal=True, PATH="")``."""
     with contextlib.ExitStack() as stack:
 
         def start(*arguments: str, terminal: bool = False, **environment: str) -> Demo:

@@ -1,4 +1,4 @@
-"""`zkfence check` on real servers: what it finds, what it says to do, and that it changes nothing."""
+"""Tests for `zkfence check` against real servers: findings, advice, and absence of side effects."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Told(NamedTuple):
     text: str
 
     def says(self, name: str) -> str:
-        """Status, finding and advice."""
+        """Return the status, description and advice of the named finding as one string."""
         return " ".join(self.findings[name][part] for part in ("status", "found", "advice"))
 
 
@@ -47,7 +47,7 @@ def check(*arguments: str, timeout: float = 60, auth: str | None = None) -> Told
 
 @pytest.fixture
 def guard(zkfence_zk: zkfence.Client, zkfence_namespace: str) -> Callable[..., str]:
-    """Makes a namespace that only workers may change, and for which ``others`` have an ACL of their own."""
+    """Return a factory that creates a namespace whose ACL has the workers' entry plus ``others``."""
 
     def make(*others: ACL) -> str:
         zkfence_zk.add_auth("digest", "worker:s3cret")
@@ -57,7 +57,7 @@ def guard(zkfence_zk: zkfence.Client, zkfence_namespace: str) -> Callable[..., s
     return make
 
 
-def test_where_all_is_well_nothing_is_to_be_done_and_nothing_stays(
+def test_healthy_setup_passes_without_side_effects(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: zkfence.Client, guard: Callable[..., str], tmp_path: Path
 ) -> None:
     namespace = guard()
@@ -78,7 +78,7 @@ def test_where_all_is_well_nothing_is_to_be_done_and_nothing_stays(
 
 
 @pytest.mark.parametrize(("others", "missing"), [([], "READ"), ([make_acl("world", "anyone", read=True)], "CREATE")])
-def test_without_credentials_it_says_which_permission_is_missing(
+def test_missing_permission_is_named_without_credentials(
     zkfence_ensemble: LocalEnsemble, guard: Callable[..., str], others: list[ACL], missing: str
 ) -> None:
     told = check("--zk", zkfence_ensemble.hosts, "--namespace", guard(*others))
@@ -87,7 +87,7 @@ def test_without_credentials_it_says_which_permission_is_missing(
     assert "--zk-auth" in told.says("namespace")
 
 
-def test_what_everybody_may_change_is_a_warning(
+def test_world_writable_namespace_warns(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     with FencedLock(zkfence_zk, "report-7", namespace=zkfence_namespace):
@@ -96,7 +96,7 @@ def test_what_everybody_may_change_is_a_warning(
     assert "acl=" in told.says("access")
 
 
-def test_a_chroot_that_is_missing_is_wrong_and_a_namespace_that_is_missing_is_not(
+def test_missing_chroot_fails_but_missing_namespace_passes(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     hosts = zkfence_ensemble.hosts + zkfence_namespace
@@ -108,21 +108,21 @@ def test_a_chroot_that_is_missing_is_wrong_and_a_namespace_that_is_missing_is_no
     assert zkfence_zk.get_children(zkfence_namespace) == []
 
 
-def test_a_session_timeout_that_is_not_granted_is_a_warning(zkfence_ensemble: LocalEnsemble) -> None:
+def test_clamped_session_timeout_warns(zkfence_ensemble: LocalEnsemble) -> None:
     told = check("--zk", zkfence_ensemble.hosts, "--session-timeout", "100")
     assert told.status == 0
     assert "warning timeout 60 s instead of the requested 100 s" in told.says("session")
     assert "maxSessionTimeout" in told.says("session")
 
 
-def test_a_clock_that_is_wrong_is_a_warning(zkfence_ensemble: LocalEnsemble, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clock_skew_warns(zkfence_ensemble: LocalEnsemble, monkeypatch: pytest.MonkeyPatch) -> None:
     now = time.time
     monkeypatch.setattr(time, "time", lambda: now() - 7200)
     told = check("--zk", zkfence_ensemble.hosts)
     assert (told.status, "warning the local clock is 7200 s behind" in told.says("clocks")) == (0, True)
 
 
-def test_servers_that_are_down_or_misspelt_are_told_while_the_others_are_enough(
+def test_unreachable_servers_only_warn_if_others_respond(
     zkfence_ensemble: LocalEnsemble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     look_up = socket.getaddrinfo
@@ -134,7 +134,7 @@ def test_servers_that_are_down_or_misspelt_are_told_while_the_others_are_enough(
 
     monkeypatch.setattr(socket, "getaddrinfo", without_the_slip)
     with socket.socket() as silent:
-        silent.bind(("127.0.0.1", 0))  # and does not listen
+        silent.bind(("127.0.0.1", 0))  # bound but not listening, so connections are refused
         down = f"127.0.0.1:{silent.getsockname()[1]}"
         told = check("--zk", f"zk1.exmaple:2181,{down},{zkfence_ensemble.hosts}")
         assert told.status == 0
@@ -144,7 +144,7 @@ def test_servers_that_are_down_or_misspelt_are_told_while_the_others_are_enough(
         assert check("--zk", f"zk1.exmaple:2181,{down}").status == 1
 
 
-def test_a_server_that_listens_at_one_address_of_its_name_is_well(
+def test_server_reachable_on_one_of_its_addresses_is_healthy(
     zkfence_ensemble: LocalEnsemble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     port, look_up = zkfence_ensemble.nodes[0].port, socket.getaddrinfo
@@ -155,13 +155,13 @@ def test_a_server_that_listens_at_one_address_of_its_name_is_well(
 
     monkeypatch.setattr(socket, "getaddrinfo", with_both)
     with socket.socket(socket.AF_INET6) as silent:
-        silent.bind(("::1", port))  # and does not listen
+        silent.bind(("::1", port))  # bound but not listening, so connections are refused
         told = check("--zk", f"both.example:{port}")
     assert (told.status, "ok 127.0.0.1, standalone" in told.says(f"both.example:{port}")) == (0, True)
     assert "1 of 1 servers" in told.says("quorum")
 
 
-def test_without_a_quorum_there_are_no_locks() -> None:
+def test_lost_quorum_fails() -> None:
     with LocalEnsemble(2) as ensemble:
         hanging = ensemble.leader()
         (left,) = ensemble.followers()
@@ -179,14 +179,12 @@ def another_ensemble() -> Iterator[LocalEnsemble]:
         yield ensemble
 
 
-def test_servers_that_do_not_belong_together_are_wrong(
-    zkfence_ensemble: LocalEnsemble, another_ensemble: LocalEnsemble
-) -> None:
+def test_servers_of_different_ensembles_fail(zkfence_ensemble: LocalEnsemble, another_ensemble: LocalEnsemble) -> None:
     told = check("--zk", f"{zkfence_ensemble.hosts},{another_ensemble.hosts}")
     assert (told.status, "separate ensembles" in told.says("quorum")) == (1, True)
 
 
-def test_connections_that_run_out_are_told_where_the_server_tells_them(another_ensemble: LocalEnsemble) -> None:
+def test_connection_limit_warns_if_server_reports_it(another_ensemble: LocalEnsemble) -> None:
     hosts, (node,) = another_ensemble.hosts, another_ensemble.nodes
     with ExitStack() as clients:
         for _ in range(8):
@@ -202,9 +200,7 @@ def test_connections_that_run_out_are_told_where_the_server_tells_them(another_e
     assert (told.status, "unknown" in told.says("connections")) == (0, True)
 
 
-def test_a_store_is_judged_and_one_that_hangs_does_not_keep_anybody_waiting(
-    zkfence_ensemble: LocalEnsemble, tmp_path: Path
-) -> None:
+def test_missing_or_hung_store_fails(zkfence_ensemble: LocalEnsemble, tmp_path: Path) -> None:
     told = check("--zk", zkfence_ensemble.hosts, str(tmp_path / "misspelt"))
     assert (told.status, "does not exist" in told.says("store")) == (1, True)
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -212,7 +208,7 @@ def test_a_store_is_judged_and_one_that_hangs_does_not_keep_anybody_waiting(
     assert (told.status, "timed out" in told.says("store")) == (1, True)
 
 
-def test_for_people_each_finding_is_a_line(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
+def test_text_output_has_one_line_per_finding(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     zk = ["--zk", zkfence_ensemble.hosts, "--namespace", zkfence_namespace]
     told = CliRunner().invoke(app, ["check", *zk, "--session-timeout", "100"])
     lines = told.stdout.splitlines()
@@ -220,7 +216,7 @@ def test_for_people_each_finding_is_a_line(zkfence_ensemble: LocalEnsemble, zkfe
     assert lines[-1] == "Healthy."
 
 
-def test_what_cannot_be_meant_is_a_wrong_argument(zkfence_ensemble: LocalEnsemble) -> None:
+def test_invalid_arguments_are_usage_errors(zkfence_ensemble: LocalEnsemble) -> None:
     hosts = zkfence_ensemble.hosts
     for wrong in (["--zk", f"{hosts}0000"], ["--zk", hosts, "--namespace", "zkfence"], ["--zk", hosts, "--timeout=-1"]):
         assert CliRunner().invoke(app, ["check", *wrong]).exit_code == 2
@@ -228,7 +224,7 @@ def test_what_cannot_be_meant_is_a_wrong_argument(zkfence_ensemble: LocalEnsembl
 
 @pytest.mark.parametrize("node", ["epoch", "locks/report-7", "locks/report-7/1"])
 @pytest.mark.parametrize("extra", [make_acl("world", "anyone", all=True), make_digest_acl("guest", "pw", read=True)])
-def test_a_node_more_open_than_its_namespace_is_reported(zkfence_ensemble, zkfence_zk, guard, node, extra):
+def test_node_with_wider_acl_than_namespace_warns(zkfence_ensemble, zkfence_zk, guard, node, extra):
     namespace = guard()
     zkfence_zk.set_acls(f"{namespace}/{node}", [WORKERS, extra])
     told = check("--zk", zkfence_ensemble.hosts, "--namespace", namespace, "--zk-auth", "digest:worker:s3cret")
@@ -238,7 +234,7 @@ def test_a_node_more_open_than_its_namespace_is_reported(zkfence_ensemble, zkfen
     assert WORKERS.id.id not in told.text
 
 
-def test_a_session_that_cannot_outlast_a_hung_leader_is_a_warning():
+def test_session_timeout_shorter_than_failover_warns():
     with LocalEnsemble(2, durable=False, tick_time=2, sync_limit=5) as ensemble:
         short, long = (check("--zk", ensemble.hosts, f"--session-timeout={seconds}") for seconds in (10, 30))
     assert short.status == 0
@@ -248,7 +244,7 @@ def test_a_session_that_cannot_outlast_a_hung_leader_is_a_warning():
     assert "tick" not in short.findings
 
 
-def test_a_tick_that_breaks_the_lease_is_a_warning():
+def test_tick_time_too_long_for_lease_warns():
     with LocalEnsemble(durable=False, tick_time=7, config={"minSessionTimeout": 1000}) as ensemble:
         for session_timeout, limit in ((10, 5000), (30, 6000)):
             found = check("--zk", ensemble.hosts, f"--session-timeout={session_timeout}")
@@ -260,7 +256,7 @@ def test_a_tick_that_breaks_the_lease_is_a_warning():
 @pytest.mark.parametrize(
     ("granted", "missing"), [("drw", "CREATE"), ("crw", "DELETE"), ("cdr", "WRITE"), ("cdw", "READ")]
 )
-def test_an_acl_that_makes_new_locks_unusable_fails(
+def test_acl_that_makes_new_locks_unusable_fails(
     zkfence_ensemble, zkfence_zk, zkfence_namespace, source, granted, missing
 ):
     acl = f"world:anyone:{granted}"
@@ -272,7 +268,7 @@ def test_an_acl_that_makes_new_locks_unusable_fails(
     zkfence_zk.delete(zkfence_namespace)  # fails if the check left a node behind
 
 
-def test_an_acl_that_cannot_be_inherited_fails_until_it_is_configured(zkfence_ensemble, guard):
+def test_uninheritable_acl_fails_unless_configured(zkfence_ensemble, guard):
     others = [make_digest_acl(user, "pw", create=True, delete=True, read=True, write=True) for user in "ab"]
     flags = "--zk", zkfence_ensemble.hosts, "--namespace", guard(*others), "--zk-auth", "digest:a:pw"
     assert check(*flags).status == 1

@@ -1,4 +1,4 @@
-"""The command line around the commands."""
+"""Tests for the CLI entry point: missing extras, version, help and usage errors."""
 
 from __future__ import annotations
 
@@ -21,27 +21,27 @@ def run(program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize("missing", ["typer", "rich"])
-def test_without_the_extra_it_says_what_to_install(missing: str) -> None:
+def test_missing_cli_extra_prints_install_hint(missing: str) -> None:
     ended = run(f"import sys; sys.modules[{missing!r}] = None; {MAIN}", "demo")
     assert ended.returncode == 2
     assert "pip install 'zkfence[cli]'" in ended.stderr
     assert "Traceback" not in ended.stderr
 
 
-def test_another_missing_module_is_not_blamed_on_the_extra() -> None:
+def test_unrelated_import_error_has_no_install_hint() -> None:
     ended = run(f"import sys; sys.modules['kazoo.client'] = None; {MAIN}", "demo")
     assert ended.returncode == 1
     assert "kazoo.client" in ended.stderr
     assert "zkfence[cli]" not in ended.stderr
 
 
-def test_the_version_is_that_of_the_distribution() -> None:
+def test_version_matches_distribution() -> None:
     ended = run(MAIN, "--version")
     assert (ended.returncode, ended.stdout) == (0, f"zkfence {version('zkfence')}\n")
 
 
-def test_a_command_does_not_import_what_the_others_need() -> None:
-    """Which takes longer than most of them."""
+def test_command_modules_are_imported_lazily() -> None:
+    """Importing all commands would take longer than running most of them."""
     others = "[name for name in sys.modules if name.startswith(('zkfence.cli._', 'zkfence.verify', 'zkfence.testing'))]"
     program = f"import atexit, sys; atexit.register(lambda: print({others}, file=sys.stderr)); {MAIN}"
     ended = run(program, "epoch", "--help")
@@ -51,7 +51,7 @@ def test_a_command_does_not_import_what_the_others_need() -> None:
     }
 
 
-def test_a_word_that_is_no_command_is_a_usage_error_and_may_be_a_slip() -> None:
+def test_unknown_command_suggests_closest_match() -> None:
     ended = run(MAIN, "verfiy")
     assert ended.returncode == 2
     assert "'verify'" in ended.stderr
@@ -62,7 +62,7 @@ def test_a_word_that_is_no_command_is_a_usage_error_and_may_be_a_slip() -> None:
     "arguments",
     ["{}", "receiver {}", "receiver check a {}", "run a --timeout={} -- true", "run -- psql {}", "run a {} -- true"],
 )
-def test_a_misplaced_store_url_is_shown_without_its_password(arguments: str, url: str) -> None:
+def test_misplaced_store_url_is_redacted(arguments: str, url: str) -> None:
     words = [word.format(url) for word in arguments.split()]
     ended = CliRunner(env={"ZKFENCE_ZK": "127.0.0.1:1"}).invoke(app, words)
     assert ended.exit_code in (2, 127)
@@ -70,7 +70,7 @@ def test_a_misplaced_store_url_is_shown_without_its_password(arguments: str, url
 
 
 @pytest.mark.parametrize("arguments", [["--help"], ["demo", "--help"]])
-def test_help_fits_a_terminal_of_80_columns(arguments: Sequence[str]) -> None:
+def test_help_fits_80_columns(arguments: Sequence[str]) -> None:
     ended = run(MAIN, *arguments)
     assert ended.returncode == 0
     assert all(len(line) <= 80 for line in ended.stdout.splitlines())
@@ -80,7 +80,7 @@ def test_help_fits_a_terminal_of_80_columns(arguments: Sequence[str]) -> None:
 @pytest.mark.parametrize(
     "arguments", [["--receiver", "tape"], ["--receiver", "file", "--redis", "redis://x"], ["--session-timeout", "0"]]
 )
-def test_wishes_that_cannot_be_granted_are_usage_errors(arguments: Sequence[str]) -> None:
+def test_invalid_demo_options_are_usage_errors(arguments: Sequence[str]) -> None:
     ended = run(MAIN, "demo", *arguments)
     assert ended.returncode == 2
     assert "Usage: " in ended.stderr

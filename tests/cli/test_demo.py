@@ -1,4 +1,4 @@
-"""zkfence demo, from its start to its verdicts."""
+"""End-to-end tests for `zkfence demo`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ BROKEN_STORE = Path(__file__).with_name("tools") / "broken_store"
 
 @pytest.fixture(scope="module")
 def started(start_demo: StartDemo) -> dict[str, Demo]:
-    """Both at once: most of their time they wait."""
+    """Start both demos concurrently, since they are idle most of the time."""
     return {
         "files": start_demo("--json", "--session-timeout", "2s"),
         "redis": start_demo("--receiver", "redis", ZKFENCE_ZK_TLS="1"),  # ignored for the demo's own server
@@ -49,33 +49,33 @@ def events(act: dict[str, Any], what: str) -> list[dict[str, Any]]:
 
 
 class TestOnFilesAsJson:
-    def test_tells_success_and_nothing_but_one_object(self, on_files: Demo, told: Told) -> None:
+    def test_prints_single_json_object_on_success(self, on_files: Demo, told: Told) -> None:
         assert told["ok"] is True
         assert told["error"] is None
         assert on_files.errors == ""
 
-    def test_leaves_no_process_and_no_file_behind(self, on_files: Demo) -> None:
+    def test_leaves_no_processes_or_files(self, on_files: Demo) -> None:
         assert on_files.leftovers() == []
 
-    def test_without_a_fence_the_acknowledged_update_of_b_is_lost(self, acts: Acts) -> None:
+    def test_unfenced_act_loses_acknowledged_update(self, acts: Acts) -> None:
         act = acts["1"]
         assert (act["late_write"], act["report"], act["lost"]) == ("accepted", [A1], [B1])
 
-    def test_fenced_the_late_write_is_refused_and_nothing_is_lost(self, acts: Acts) -> None:
+    def test_fenced_act_rejects_late_write(self, acts: Acts) -> None:
         act = acts["2"]
         assert (act["late_write"], act["report"], act["lost"], act["refused"]) == ("refused", [B1], [], [A1])
 
-    def test_fencing_alone_loses_what_was_written_between_read_and_first_write(self, acts: Acts) -> None:
+    def test_fencing_without_claim_loses_update(self, acts: Acts) -> None:
         act = acts["3a"]
         assert (act["late_write"], act["report"], act["lost"]) == ("accepted", [A1, B1], [A2])
         assert all("mark" in event for event in events(act, "wrote"))
 
-    def test_claim_first_loses_nothing(self, acts: Acts) -> None:
+    def test_claim_before_read_loses_no_update(self, acts: Acts) -> None:
         act = acts["3b"]
         assert (act["late_write"], act["report"], act["lost"], act["refused"]) == ("refused", [A1, B1], [], [A2])
 
     @pytest.mark.parametrize("number", ["2", "3b"])
-    def test_a_refusal_shows_both_tokens(self, acts: Acts, number: str) -> None:
+    def test_rejection_shows_both_tokens(self, acts: Acts, number: str) -> None:
         (refusal,) = events(acts[number], "refused")
         a, b = (event["token_dotted"] for event in events(acts[number], "granted"))
         assert refusal["error"].startswith("StaleToken: ")
@@ -83,12 +83,12 @@ class TestOnFilesAsJson:
         assert b in refusal["error"]
         assert (refusal["token_dotted"], refusal["mark_dotted"]) == (a, b)
 
-    def test_tokens_rise_over_all_acts(self, told: Told) -> None:
+    def test_tokens_increase_across_acts(self, told: Told) -> None:
         tokens = [Token.parse(event["token"]) for act in told["acts"] for event in events(act, "granted")]
         assert len(tokens) == 8
         assert tokens == sorted(set(tokens))
 
-    def test_the_lock_passes_on_only_after_the_session_of_the_paused_worker(self, told: Told) -> None:
+    def test_lock_is_regranted_only_after_session_expires(self, told: Told) -> None:
         for act in told["acts"]:
             seen = [(event["what"], event["worker"]) for event in act["events"]]
             assert (
@@ -98,12 +98,12 @@ class TestOnFilesAsJson:
                 < seen.index(("resumed", "A"))
             )
 
-    def test_in_the_third_act_the_late_write_comes_before_the_first_write_of_b(self, acts: Acts) -> None:
+    def test_act_3_resumes_stale_worker_between_read_and_write(self, acts: Acts) -> None:
         for number in ("3a", "3b"):
             seen = [(event["what"], event["worker"]) for event in acts[number]["events"]]
             assert seen.index(("read", "B")) < seen.index(("resumed", "A")) < seen.index(("wrote", "B"))
 
-    def test_times_never_go_back(self, told: Told) -> None:
+    def test_timestamps_are_monotonic(self, told: Told) -> None:
         times = [event["at"] for act in told["acts"] for event in act["events"]]
         assert times == sorted(times)
 
@@ -115,16 +115,16 @@ def on_redis(started: dict[str, Demo]) -> Demo:
 
 
 class TestOnRedisAsPlainText:
-    def test_leaves_no_process_and_no_file_behind(self, on_redis: Demo) -> None:
+    def test_leaves_no_processes_or_files(self, on_redis: Demo) -> None:
         assert on_redis.leftovers() == []
 
-    def test_is_lines_of_at_most_80_columns_without_control_codes(self, on_redis: Demo) -> None:
+    def test_output_fits_80_columns_without_control_codes(self, on_redis: Demo) -> None:
         text = on_redis.output.decode()
         assert all(len(line) <= 80 for line in text.splitlines())
         assert all(character.isprintable() for character in text.replace("\n", ""))
         assert on_redis.errors == ""
 
-    def test_tells_every_act_and_its_verdict(self, on_redis: Demo) -> None:
+    def test_prints_every_act_and_its_result(self, on_redis: Demo) -> None:
         text = on_redis.output.decode()
         places = [text.index(f"Act {number}: ") for number in ("1", "2", "3a", "3b")]
         assert places == sorted(places)
@@ -135,7 +135,7 @@ class TestOnRedisAsPlainText:
         assert "A holds 1.0" in text
         assert "B holds 1.1" in text
 
-    def test_ends_with_where_to_go_next(self, on_redis: Demo) -> None:
+    def test_last_line_points_to_readme(self, on_redis: Demo) -> None:
         assert "README" in on_redis.output.decode().splitlines()[-1]
 
 
@@ -155,19 +155,19 @@ def broken(on_broken_store: Demo) -> Acts:
 
 @pytest.mark.long
 class TestOnABrokenStore:
-    """The verdict is read from the store, whatever was acknowledged and refused on the way."""
+    """The demo must judge each act by the store's contents, not by the store's responses."""
 
-    def test_the_honest_acts_go_as_told(self, broken: Acts) -> None:
+    def test_unaffected_acts_pass(self, broken: Acts) -> None:
         assert [number for number in broken if broken[number]["as_told"]] == ["1", "3a"]
 
-    def test_a_store_that_takes_stale_writes_is_found_out(self, broken: Acts) -> None:
+    def test_accepted_stale_write_is_detected(self, broken: Acts) -> None:
         assert broken["2"]["lost"] == [B1]
 
-    def test_a_store_that_acknowledges_and_does_nothing_is_found_out(self, broken: Acts) -> None:
+    def test_dropped_acknowledged_write_is_detected(self, broken: Acts) -> None:
         assert broken["3b"]["late_write"] == "refused"
         assert broken["3b"]["lost"] == [B1]
 
-    def test_the_folder_that_is_kept_holds_what_was_told(self, on_broken_store: Demo, broken: Acts) -> None:
+    def test_kept_directory_matches_reported_contents(self, on_broken_store: Demo, broken: Acts) -> None:
         (folder,) = on_broken_store.leftovers()
         assert isinstance(folder, Path)
         assert on_broken_store.errors == f"The reports are in {folder}\n"

@@ -1,4 +1,4 @@
-"""However the demo ends, nothing of it stays behind."""
+"""Tests that `zkfence demo` cleans up after signals and startup failures."""
 
 from __future__ import annotations
 
@@ -23,30 +23,30 @@ FIRST_FENCED_ACT = "Act 2: "
 def has_java(demo: Demo) -> bool:
     programs = []
     for pid in demo.processes():
-        with contextlib.suppress(OSError):  # it has just ended
+        with contextlib.suppress(OSError):  # the process may have exited since it was listed
             programs.append(Path(f"/proc/{pid}/exe").readlink().name)
     return any("java" in program for program in programs)
 
 
 class TestCtrlC:
-    def test_while_zookeeper_starts(self, start_demo: StartDemo) -> None:
+    def test_cleans_up_during_zookeeper_startup(self, start_demo: StartDemo) -> None:
         demo = start_demo(terminal=True)
         assert wait_until(lambda: has_java(demo), 60)
         demo.type(b"\x03")
         assert demo.wait() == 130
         assert demo.leftovers() == []
 
-    def test_while_a_worker_is_stopped(self, start_demo: StartDemo) -> None:
+    def test_cleans_up_while_worker_is_paused(self, start_demo: StartDemo) -> None:
         demo = start_demo(terminal=True)
         demo.read_until(PAUSED)
         demo.type(b"\x03")
         assert demo.wait() == 130
         assert demo.leftovers() == []
-        assert demo.output.rindex(b"\x1b[?25h") > demo.output.rindex(b"\x1b[?25l")  # the cursor is back
+        assert demo.output.rindex(b"\x1b[?25h") > demo.output.rindex(b"\x1b[?25l")  # the cursor is visible again
 
 
 class TestSigterm:
-    def test_on_servers_of_others(
+    def test_cleans_up_external_servers(
         self, start_demo: StartDemo, zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, zkfence_redis: LocalRedis
     ) -> None:
         nodes = set(zkfence_zk.get_children("/"))
@@ -64,7 +64,7 @@ class TestSigterm:
             assert set(redis.keys()) <= keys
 
 
-def test_credentials_for_an_existing_zookeeper_come_from_the_environment(
+def test_zookeeper_credentials_are_read_from_environment(
     start_demo: StartDemo, zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     zkfence_zk.create(zkfence_namespace, acl=[make_digest_acl("demo", "secret", all=True)])
@@ -76,7 +76,7 @@ def test_credentials_for_an_existing_zookeeper_come_from_the_environment(
 
 
 class TestSigkill:
-    def test_takes_a_stopped_worker_along(self, start_demo: StartDemo) -> None:
+    def test_paused_worker_is_terminated(self, start_demo: StartDemo) -> None:
         demo = start_demo()
         demo.read_until(PAUSED)
         demo.process.kill()
@@ -93,7 +93,7 @@ class TestWhatIsMissing:
             (("--receiver", "redis"), {"ZKFENCE_REDIS_SERVER": "/nowhere"}, "No Redis server"),
         ],
     )
-    def test_a_server_is_said(
+    def test_missing_server_prints_install_hint(
         self, start_demo: StartDemo, arguments: Sequence[str], environment: Mapping[str, str], advice: str
     ) -> None:
         demo = start_demo(*arguments, **environment)

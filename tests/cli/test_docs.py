@@ -1,4 +1,4 @@
-"""`zkfence docs` shows the users' pages, here those of the clone."""
+"""Tests for `zkfence docs`, using the pages of the source checkout."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def _docs(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", code, "docs", *arguments], capture_output=True, text=True, check=False)
 
 
-def test_it_lists_the_pages_with_their_titles() -> None:
+def test_lists_pages_with_titles() -> None:
     listed = _docs()
 
     assert listed.returncode == 0
@@ -21,17 +21,17 @@ def test_it_lists_the_pages_with_their_titles() -> None:
 
 
 @pytest.mark.parametrize("name", ["locks", "locks.md", "docs/locks.md"])
-def test_it_shows_a_page_by_the_name_that_links_have(name: str) -> None:
+def test_page_is_found_by_name_or_link_target(name: str) -> None:
     assert _docs(name).stdout.startswith("# Locks\n")
 
 
-def test_what_tests_are_told_in_a_comment_is_not_shown() -> None:
+def test_html_comments_are_hidden() -> None:
     shown = _docs("security").stdout
     assert "<!--" not in shown
     assert "## TLS\n\n```python" in shown
 
 
-def test_it_says_which_pages_there_are_instead() -> None:
+def test_unknown_page_lists_available_pages() -> None:
     shown = _docs("lock")
 
     assert shown.returncode == 2

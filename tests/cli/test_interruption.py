@@ -1,4 +1,4 @@
-"""Signals end the demo where it waits, and nowhere else."""
+"""Tests that signals interrupt the demo only while it is waiting."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ def be_interrupted() -> None:
 
 
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-def test_a_wait_ends_at_once(signum: int) -> None:
+def test_signal_interrupts_wait_immediately(signum: int) -> None:
     with Interruption() as interruption, pytest.raises(Interrupted) as caught, interruption.waiting("it", 60):
         send(signum)
     assert caught.value.status == 128 + signum
 
 
-def test_whatever_does_not_wait_is_finished_first() -> None:
+def test_signal_is_deferred_until_next_wait() -> None:
     with Interruption() as interruption:
         send(signal.SIGTERM)
         with pytest.raises(Interrupted), interruption.waiting("it", 60):
             pytest.fail("the wait began")
 
 
-def test_the_clean_up_is_not_disturbed() -> None:
+def test_signals_are_ignored_during_cleanup() -> None:
     with Interruption() as interruption:
         interruption.end()
         send(signal.SIGINT)
@@ -62,12 +62,12 @@ def go_on() -> None:
 
 
 @pytest.mark.parametrize("library", [raise_another_error, go_on_waiting, go_on])
-def test_a_library_that_catches_everything_does_not_hide_the_signal(library: Callable[[], None]) -> None:
+def test_signal_survives_library_catching_base_exception(library: Callable[[], None]) -> None:
     with Interruption() as interruption, pytest.raises(Interrupted), interruption.waiting("it", 60):
         library()
 
 
-def test_a_wait_that_takes_too_long_fails_and_says_what_did_not_come() -> None:
+def test_wait_timeout_names_awaited_event() -> None:
     with (
         Interruption() as interruption,
         pytest.raises(DemoFailed, match="the answer"),
@@ -76,7 +76,7 @@ def test_a_wait_that_takes_too_long_fails_and_says_what_did_not_come() -> None:
         time.sleep(60)
 
 
-def test_what_was_ignored_stays_ignored() -> None:
+def test_ignored_signal_stays_ignored() -> None:
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
         with Interruption() as interruption, interruption.waiting("it", 60):
@@ -85,7 +85,7 @@ def test_what_was_ignored_stays_ignored() -> None:
         signal.signal(signal.SIGHUP, before)
 
 
-def test_the_handlers_of_others_come_back() -> None:
+def test_previous_signal_handlers_are_restored() -> None:
     before = signal.getsignal(signal.SIGINT)
     with Interruption():
         assert signal.getsignal(signal.SIGINT) != before

@@ -1,4 +1,4 @@
-"""`zkfence locks`: what people on call type, and what they see."""
+"""Tests for the `zkfence locks` commands."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Run = Callable[..., Result]
 
 @pytest.fixture
 def run(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> Run:
-    """``run("list --json")``, with a pipe where a terminal may be."""
+    """Return a function that runs a `zkfence locks` subcommand without a terminal: ``run("list --json")``."""
 
     def run(command: str, answer: str = "") -> Result:
         arguments = ["locks", *shlex.split(command), "--zk", zkfence_ensemble.hosts, "--namespace", zkfence_namespace]
@@ -33,12 +33,12 @@ def run(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> Run:
 
 @pytest.fixture
 def grant(zkfence_zk: zkfence.Client, zkfence_namespace: str) -> Grant:
-    """Of the lock "report 7"; "b" is free."""
+    """Acquire the lock "report 7". Also create the lock "b" and leave it free."""
     FencedLock(zkfence_zk, "b", namespace=zkfence_namespace).acquire(timeout=60).release()
     return FencedLock(zkfence_zk, "report 7", namespace=zkfence_namespace, info="[nightly] run").acquire(timeout=60)
 
 
-def test_who_holds_what(run: Run, grant: Grant) -> None:
+def test_list_and_show_report_holders(run: Run, grant: Grant) -> None:
     told = run("list")
     assert told.exit_code == 0, told.stderr
     head, row, foot = told.stdout.splitlines()
@@ -58,7 +58,7 @@ def test_who_holds_what(run: Run, grant: Grant) -> None:
     assert "InvalidName" in run("show ''").stderr
 
 
-def test_a_table_fits_the_screen_and_cannot_steer_it() -> None:
+def test_table_fits_width_and_strips_control_characters() -> None:
     columns = [Column("LOCK", least=4), Column("WAITING", is_number=True), Column("INFO", least=1)]
     rows = [["report", "7", "\x1b[2Jtwo\nlines"], ["日本語", "12", ""]]
     assert table(columns, rows, None) == [
@@ -69,7 +69,7 @@ def test_a_table_fits_the_screen_and_cannot_steer_it() -> None:
     assert table(columns, rows, 16) == ["LOCK  WAITING  …", "rep…        7  …", "日 …       12"]
 
 
-def test_watching_ends_with_ctrl_c(run: Run, grant: Grant, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_exits_on_ctrl_c(run: Run, grant: Grant, monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[float] = []
 
     def pause(seconds: float) -> None:
@@ -85,7 +85,7 @@ def test_watching_ends_with_ctrl_c(run: Run, grant: Grant, monkeypatch: pytest.M
     assert run("list --watch --json").exit_code == 2
 
 
-def test_a_lock_is_taken_away_after_a_yes_and_from_the_expected_holder_only(run: Run, grant: Grant) -> None:
+def test_break_requires_confirmation_and_expected_token(run: Run, grant: Grant) -> None:
     expect = f"--expect {grant.token.dotted}"
     for command, answer, status in (
         (f"break 'report 7' {expect}", "n\n", 1),
@@ -104,7 +104,7 @@ def test_a_lock_is_taken_away_after_a_yes_and_from_the_expected_holder_only(run:
     assert grant.lost.wait(60)
 
 
-def test_unused_names_are_removed_after_a_yes(run: Run, grant: Grant) -> None:
+def test_tidy_removes_idle_locks_after_confirmation(run: Run, grant: Grant) -> None:
     assert "idle     1: 'b'" in run("tidy --idle 0s --dry-run").stdout
     assert run("tidy --idle 0s", "n\n").exit_code == 1
     assert json.loads(run("tidy --idle 30d --yes --json").stdout)["removed"] == 0
@@ -114,7 +114,7 @@ def test_unused_names_are_removed_after_a_yes(run: Run, grant: Grant) -> None:
 
 
 @pytest.mark.parametrize("span", ["30", "d", "1e3d", "-1d", "1y"])
-def test_a_time_needs_its_unit(run: Run, span: str) -> None:
+def test_idle_duration_requires_valid_unit(run: Run, span: str) -> None:
     told = run(f"tidy --idle={span!r}")
     assert told.exit_code == 2
     assert "1h30m" in told.stderr

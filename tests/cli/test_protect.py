@@ -1,4 +1,4 @@
-"""`zkfence receiver protect`, `unprotect`, and what `check` reports about protected tables."""
+"""Tests for `zkfence receiver protect` and `unprotect`, and for `check` on protected tables."""
 
 import contextlib
 import json
@@ -52,7 +52,7 @@ def checked(db):
     return ended.status, found["facts"].get(f"protected table {db.table}"), " ".join(found["problems"])
 
 
-def test_a_table_is_audited_protected_checked_and_unprotected(db):
+def test_audit_protect_check_and_unprotect_table(db):
     assert run("protect", db.address, db.table, "--resource", "n-{n}", "--audit").status == 0
     db.sql(f"INSERT INTO {db.table} VALUES (1)")
     assert checked(db) == (0, "n-{n} (audit only)", "")
@@ -75,7 +75,7 @@ def test_a_table_is_audited_protected_checked_and_unprotected(db):
         assert (ended.status, said in ended.stderr, ended.stdout) == (1, True, "")
 
 
-def test_the_sql_is_printed_without_a_connection():
+def test_sql_option_needs_no_connection():
     protect = ("orders", "--resource", "order-{id}", "--audit", "--sql")
     printed = run("postgres", "protect", "postgresql://127.0.0.1:1/shop", *protect, "--schema", "fence").stdout
     expected = PostgresReceiver.protect_sql("orders", resource="order-{id}", audit=True, schema="fence")
@@ -84,6 +84,6 @@ def test_the_sql_is_printed_without_a_connection():
     assert printed == MySQLReceiver.unprotect_sql("orders")
 
 
-def test_other_stores_have_no_protected_tables(tmp_path):
+def test_protect_rejects_unsupported_store(tmp_path):
     ended = run("protect", str(tmp_path / "shop.db"), "orders", "--resource", "orders")
     assert (ended.status, "PostgreSQL" in ended.stderr, list(tmp_path.iterdir())) == (2, True, [])

@@ -1,4 +1,4 @@
-"""What `zkfence receiver …` does for every store, tried on files; `test_stores.py` has what is special to each."""
+"""Tests for the common `zkfence receiver` commands, on a file store. See `test_stores.py` for other stores."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def token_of(receiver: FileReceiver, resource: str) -> Token | None:
     return None if mark is None else mark.token
 
 
-def test_show_shows_the_mark_and_how_much_data_there_is(receiver: FileReceiver, root: Path) -> None:
+def test_show_prints_mark_and_data_size(receiver: FileReceiver, root: Path) -> None:
     nothing = run("file", "show", str(root), "report 7")
     assert (nothing.status, "never claimed" in nothing.stdout) == (3, True)
     receiver.claim("report 7", stamp(OLD)).write(b"x" * 1234)
@@ -47,13 +47,13 @@ def test_show_shows_the_mark_and_how_much_data_there_is(receiver: FileReceiver, 
     assert (shown.status, shown.stderr) == (0, "")
     for part in (f"token 2.9 ({OLD}), last written by 2.9", LOCK, "guid-a", "1,234 bytes"):
         assert part in shown.stdout
-    assert told.stderr == shown.stdout  # only the object goes to standard output
+    assert told.stderr == shown.stdout  # with --json, the text output goes to stderr
     fields = json.loads(told.stdout)
     assert (fields["mark"]["dotted"], fields["mark"]["token"]) == ("2.9", str(OLD))
     assert fields["data"] == {"bytes": 1234, "instead": None}
 
 
-def test_nothing_is_made_by_looking_at_it(root: Path) -> None:
+def test_read_only_commands_create_no_store(root: Path) -> None:
     for command in (["show", str(root), "r"], ["check", str(root)]):
         for kind in ([], ["file"]):
             looked = run(*kind, *command)
@@ -69,7 +69,7 @@ def test_nothing_is_made_by_looking_at_it(root: Path) -> None:
     assert run(*adopt, "--yes").status == 0
 
 
-def test_adopt_puts_data_under_a_lock_which_the_next_grant_can_claim(receiver: FileReceiver, root: Path) -> None:
+def test_adopted_data_can_be_claimed_by_next_grant(receiver: FileReceiver, root: Path) -> None:
     adopt = ["file", "adopt", str(root), "r"]
     assert "no data to adopt" in run(*adopt, "--lock", LOCK, "--yes").stderr
     (root / "r").write_bytes(b"old")
@@ -87,7 +87,7 @@ def test_adopt_puts_data_under_a_lock_which_the_next_grant_can_claim(receiver: F
     assert (again.status, "already has a mark" in again.stderr) == (1, True)
 
 
-def test_adopt_takes_a_grant_s_stamp(receiver: FileReceiver, root: Path) -> None:
+def test_adopt_accepts_stamp(receiver: FileReceiver, root: Path) -> None:
     adopt = ["file", "adopt", str(root), "r", "--yes"]
     (root / "r").write_bytes(b"old")
     reader = json.dumps(json.loads(stamp(7).to_json()) | {"mode": "read"})
@@ -100,7 +100,7 @@ def test_adopt_takes_a_grant_s_stamp(receiver: FileReceiver, root: Path) -> None
     assert token_of(receiver, "r") == OLD
 
 
-def test_reset_mark_undoes_a_forged_token_and_keeps_a_record(receiver: FileReceiver, root: Path) -> None:
+def test_reset_mark_reverts_forged_token_and_requires_reason(receiver: FileReceiver, root: Path) -> None:
     receiver.claim("r", stamp(FORGED))
     reset = ["file", "reset-mark", str(root), "r", "--to", "2.9", "--reason", "a forged token", "--expect"]
     wrong = run(*reset, "7.7", "--yes")
@@ -119,7 +119,7 @@ def test_reset_mark_undoes_a_forged_token_and_keeps_a_record(receiver: FileRecei
     assert (empty.status, "reason" in empty.stderr) == (1, True)
 
 
-def test_a_folder_of_files_is_told_as_one(receiver: FileReceiver, root: Path) -> None:
+def test_show_reports_folder_resource_as_directory(receiver: FileReceiver, root: Path) -> None:
     receiver.claim_folder("job", stamp(OLD)).write("a.csv", b"1,2")
     assert json.loads(run("file", "show", str(root), "job", "--json").stdout)["data"] == {
         "bytes": None, "instead": "a directory with 1 files",

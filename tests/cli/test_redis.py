@@ -1,4 +1,4 @@
-"""`zkfence receiver redis …`: the functions for other languages, unsafe servers, clusters, and URLs."""
+"""Tests for `zkfence receiver redis`: function deployment, safety checks, clusters and URLs."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def url(server: LocalRedis) -> str:
     return f"redis://:{SECRET}@{server.host}:{server.port}/0"
 
 
-def test_deploy_brings_the_library_once_and_names_the_reference(client: redis.Redis, url: str) -> None:
+def test_deploy_is_idempotent_and_links_protocol_docs(client: redis.Redis, url: str) -> None:
     client.function_flush()
     first = run("redis", "deploy", url)
     assert (first.status, first.stderr) == (0, "")
@@ -51,7 +51,7 @@ def test_deploy_brings_the_library_once_and_names_the_reference(client: redis.Re
     assert library[1] == b"zkfence_1"
 
 
-def test_what_deploy_prints_is_all_that_another_language_needs(client: redis.Redis) -> None:
+def test_printed_library_works_without_python_client(client: redis.Redis) -> None:
     client.function_flush()
     printed = run("redis", "deploy", "--print")
     client.execute_command("FUNCTION", "LOAD", printed.stdout)
@@ -62,14 +62,14 @@ def test_what_deploy_prints_is_all_that_another_language_needs(client: redis.Red
     assert run("redis", "deploy").status == 2
 
 
-def test_a_newer_library_stays(client: redis.Redis, url: str) -> None:
+def test_deploy_keeps_newer_library(client: redis.Redis, url: str) -> None:
     newer = run("redis", "deploy", "--print").stdout.replace("-- revision ", "-- revision 9", 1)
     client.execute_command("FUNCTION", "LOAD", "REPLACE", newer)
     assert "newer than this one" in run("redis", "deploy", url).stdout
     client.function_flush()
 
 
-def test_check_tells_a_safe_server_from_an_unsafe_one(client: redis.Redis, url: str) -> None:
+def test_check_detects_unsafe_server_settings(client: redis.Redis, url: str) -> None:
     safe = run("redis", "check", url, "--json")
     told = json.loads(safe.stdout)
     assert (safe.status, told["safe"], told["verified"], told["problems"]) == (0, True, True, [])
@@ -90,7 +90,7 @@ def test_check_tells_a_safe_server_from_an_unsafe_one(client: redis.Redis, url: 
     assert "UNKNOWN: " in blind.stdout
 
 
-def test_retire_rejects_a_server_that_could_evict_the_floor(client: redis.Redis, url: str, nobody: str) -> None:
+def test_retire_rejects_server_with_eviction_policy(client: redis.Redis, url: str, nobody: str) -> None:
     client.config_set("maxmemory-policy", "allkeys-lru")
     try:
         refused = run("retire", url, "order-", "--all-upgraded", "--zk", nobody)
@@ -100,7 +100,7 @@ def test_retire_rejects_a_server_that_could_evict_the_floor(client: redis.Redis,
     assert "maxmemory-policy is 'allkeys-lru'" in refused.stderr
 
 
-def test_check_looks_at_every_master_of_a_cluster() -> None:
+def test_commands_work_on_cluster() -> None:
     with LocalRedis(config={"cluster-enabled": "yes"}) as server, server.client() as node:
         node.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
         wait_until(lambda: node.cluster("info")["cluster_state"] == "ok", timeout=60.0)
@@ -114,13 +114,13 @@ def test_check_looks_at_every_master_of_a_cluster() -> None:
 
 
 @pytest.mark.parametrize("end", ["/reports", "/0/1", "/-1", "?databse=1"])
-def test_a_url_that_means_something_else_than_it_says_is_refused(url: str, end: str) -> None:
+def test_invalid_url_is_rejected(url: str, end: str) -> None:
     told = run("redis", "show", url.removesuffix("/0") + end, "r")
     assert told.status == 1
     assert told.stderr.startswith(("invalid Redis URL", "unknown option"))
 
 
-def test_no_password_is_ever_shown(server: LocalRedis, client: redis.Redis, url: str, nobody: str) -> None:
+def test_password_is_never_printed(server: LocalRedis, client: redis.Redis, url: str, nobody: str) -> None:
     wrong = url.replace(SECRET, "wr0ng-pass")
     unreachable = f"redis://user:{SECRET}@{nobody}/0?password={SECRET}"
     for bad in (
@@ -140,7 +140,7 @@ def test_no_password_is_ever_shown(server: LocalRedis, client: redis.Redis, url:
     by_environment = run("redis", "show", server.url, "r", ZKFENCE_REDIS_PASSWORD=SECRET)
     assert by_environment.status == 3
     assert masked("rediss://me:x@h:1/0?password=x&a=b") == "rediss://me:***@h:1/0?…"
-    assert masked("redis://secret@h/0") == "redis://***@h/0"  # redis-cli takes it for the password
+    assert masked("redis://secret@h/0") == "redis://***@h/0"  # redis-cli treats a lone user name as the password
     assert masked("unix:///tmp/socket") == "unix:///tmp/socket"
     for odd in ("redis://u:pa?ss@h", "redis://u:pa/ss@h", "redis://h/0?password=a@b", "pass"):
         assert masked(odd) in ("redis://…", "…")

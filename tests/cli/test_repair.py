@@ -1,4 +1,4 @@
-"""`zkfence epoch raise` and `zkfence namespace adopt`: the errors' own commands, run as they are printed."""
+"""Tests for `zkfence epoch raise` and `zkfence namespace adopt`, including the commands that errors suggest."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ PLAIN: dict[str, str | None] = {"ZKFENCE_ZK": None, "ZKFENCE_ZK_AUTH": None}
 
 
 def run(command: str, *, answer: str = "", hosts: str = "") -> subprocess.CompletedProcess[str]:
-    """Run a command of the command line. ``hosts`` is what the environment says."""
+    """Run a `zkfence` command line in a subprocess, with ``hosts`` as ZKFENCE_ZK."""
     program, *arguments = shlex.split(command)
     assert program == "zkfence"
     plain = {name: value for name, value in os.environ.items() if not name.startswith("ZKFENCE_ZK")}
@@ -39,7 +39,7 @@ def run(command: str, *, answer: str = "", hosts: str = "") -> subprocess.Comple
 
 
 class History:
-    """A ZooKeeper whose data can be copied, restored from the copy, and wiped."""
+    """A ZooKeeper server whose data can be backed up, restored and wiped."""
 
     def __init__(self, ensemble: LocalEnsemble, folder: Path) -> None:
         self._ensemble = ensemble
@@ -77,7 +77,7 @@ def stores(tmp_path: Path) -> Iterator[list[Receiver]]:
 
 
 def write(hosts: str, stores: list[Receiver], lock: str, times: int = 1) -> Token:
-    """A worker's day: take the lock, claim, write; in every store."""
+    """Acquire the lock, then claim and write in every store, ``times`` times. Return the last token."""
     with zkfence.connect(hosts) as zk:
         for time in range(times):
             with FencedLock(zk, lock).acquire(timeout=60) as grant:
@@ -99,7 +99,7 @@ def refused(hosts: str, stores: list[Receiver], lock: str) -> Refused:
     return errors[0]
 
 
-def test_after_zookeeper_was_made_anew(history: History, stores: list[Receiver]) -> None:
+def test_namespace_adopt_recovers_from_wiped_zookeeper(history: History, stores: list[Receiver]) -> None:
     last = {lock: write(history.hosts, stores, lock, times=3) for lock in ("a", "b")}
     history.wipe()
 
@@ -124,7 +124,7 @@ def test_after_zookeeper_was_made_anew(history: History, stores: list[Receiver])
             assert (mark.token, mark.lock) == (token, f"{lost}/{lock}")
 
 
-def test_after_zookeeper_was_restored_from_a_copy(history: History, stores: list[Receiver]) -> None:
+def test_epoch_raise_recovers_from_restored_backup(history: History, stores: list[Receiver]) -> None:
     for lock in ("a", "b"):
         write(history.hosts, stores, lock)
     history.copy()
@@ -144,18 +144,18 @@ def test_after_zookeeper_was_restored_from_a_copy(history: History, stores: list
         assert token > last.get(lock, last["a"])
 
 
-# --- the command line around it ---------------------------------------------------------------------------------
+# --- prompts, options and exit codes -----------------------------------------------------------------------------
 
 
 @pytest.fixture
 def namespace(zkfence_zk: zkfence.Client, zkfence_namespace: str) -> str:
-    """A namespace with a lock, of which token 1.0 was issued."""
+    """Return a namespace with one lock that has issued token 1.0."""
     with FencedLock(zkfence_zk, "a", namespace=zkfence_namespace):
         return zkfence_namespace
 
 
 def on(ensemble: LocalEnsemble, namespace: str, command: str, answer: str = "") -> Result:
-    """In this process, which is faster."""
+    """Run a command in this process, which is faster than a subprocess."""
     return CliRunner().invoke(
         app, shlex.split(f"{command} --zk {ensemble.hosts} --namespace {namespace}"), input=answer, env=PLAIN
     )
@@ -165,7 +165,7 @@ def epoch(zk: zkfence.Client, namespace: str) -> int:
     return int(zk.get(f"{namespace}/epoch")[0])
 
 
-def test_it_asks_first_and_no_is_no(
+def test_epoch_raise_requires_confirmation(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: zkfence.Client, namespace: str
 ) -> None:
     for answer in ("n\n", ""):
@@ -179,7 +179,7 @@ def test_it_asks_first_and_no_is_no(
     assert epoch(zkfence_zk, namespace) == 7
 
 
-def test_what_is_held_is_named_and_the_exit_status_tells(
+def test_remaining_holder_is_reported_with_status_3(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: zkfence.Client, namespace: str
 ) -> None:
     with FencedLock(zkfence_zk, "a", namespace=namespace) as grant:
@@ -212,7 +212,7 @@ def test_what_is_held_is_named_and_the_exit_status_tells(
         ("namespace adopt --id a/b --above 7.0", "not a namespace id"),
     ],
 )
-def test_what_would_do_harm_is_refused_even_with_yes(
+def test_harmful_repair_is_rejected_despite_yes(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: zkfence.Client, namespace: str, command: str, said: str
 ) -> None:
     told = on(zkfence_ensemble, namespace, f"{command} --yes")
@@ -223,25 +223,25 @@ def test_what_would_do_harm_is_refused_even_with_yes(
 
 
 @pytest.mark.parametrize("token", ["0", "0.0", "-1", "1.5.2", "1_0", "07", "1.2147483648", "4294967296.0", "x", "1e3"])
-def test_what_is_no_token_is_a_usage_error(token: str) -> None:
+def test_invalid_token_is_usage_error(token: str) -> None:
     told = CliRunner().invoke(app, ["epoch", "raise", "--zk", "127.0.0.1:1", f"--above={token}"])
     assert told.exit_code == 2
     assert "a token must be" in told.stderr
 
 
-def test_without_hosts_it_says_which_option_is_missing() -> None:
+def test_missing_hosts_error_names_option() -> None:
     told = CliRunner().invoke(app, ["epoch", "raise", "--above", "1.5"], env=PLAIN)
     assert told.exit_code == 2
     assert "--zk" in told.stderr
 
 
-def test_a_namespace_that_is_not_there_is_told(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
+def test_missing_namespace_suggests_adopt(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     told = on(zkfence_ensemble, zkfence_namespace, "epoch raise --above 1.5 --yes")
     assert told.exit_code == 1
     assert "namespace adopt" in told.stderr
 
 
-def test_a_guarded_namespace_takes_credentials_from_the_environment(
+def test_credentials_are_read_from_environment(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: zkfence.Client, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     zkfence_zk.add_auth("digest", "worker:secret")

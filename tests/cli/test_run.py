@@ -1,4 +1,4 @@
-"""`zkfence run`: a command in a process of its own, with children that would rather stay."""
+"""Tests for `zkfence run`: exit status, signals, job control and termination of the command's process tree."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from ..tools.proxy import Proxy
 from ..tools.waiting import PATIENCE, Stopwatch, eventually
 from .conftest import ON_A_TERMINAL, ZKFENCE
 
-# Ignores whatever can be ignored, and so do its child, its grandchild, and one that has left the group and the session.
+# A shell with children, a grandchild and a process in a new session, all of which ignore TERM, INT and HUP.
 STUBBORN = """
 trap "" TERM INT HUP
 sleep 1000 &
@@ -44,7 +44,7 @@ PROMPT = "what next? "
 
 
 class Run:
-    """`zkfence run LOCK … -- COMMAND`; the command and what it starts are known by a variable of their own."""
+    """A `zkfence run` subprocess. A unique environment variable identifies the command and its descendants."""
 
     def __init__(self, hosts: str, lock: str, *options: str, command: tuple[str, ...]) -> None:
         self._sign = f"ZKFENCE_TEST_COMMAND={uuid.uuid4().hex}"
@@ -54,7 +54,7 @@ class Run:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
-            process_group=0,  # a job, as a shell would start it
+            process_group=0,  # a separate process group, like a shell job
         )
 
     def line(self) -> str:
@@ -62,7 +62,7 @@ class Run:
         return self.process.stdout.readline()
 
     def family(self) -> list[str]:
-        """Whoever the command has started, and itself."""
+        """Return the command lines of the command and its running descendants."""
         found = []
         for entry in Path("/proc").glob("[0-9]*"):
             with contextlib.suppress(OSError):
@@ -95,10 +95,10 @@ def running(hosts: str, lock: str, *options: str, command: tuple[str, ...]) -> I
         eventually(lambda: not run.family(), "the command's end")
 
 
-def test_the_command_is_told_its_token_and_its_status_is_passed_on(
+def test_command_gets_token_and_status_is_propagated(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, zkfence_namespace: str, tmp_path: Path
 ) -> None:
-    script = tmp_path / "script"  # without a first line that says what runs it
+    script = tmp_path / "script"  # deliberately has no shebang line
     script.write_text('cat "$ZKFENCE_HEADERS"; echo "$ZKFENCE_TOKEN"; exit 3')
     script.chmod(0o755)
     with running(zkfence_ensemble.hosts, "a", "--namespace", zkfence_namespace, command=(str(script),)) as run:
@@ -130,21 +130,21 @@ def test_the_command_is_told_its_token_and_its_status_is_passed_on(
         (["", "--", "true"], 2, "a lock name must not be empty"),
     ],
 )
-def test_what_can_never_run_is_told_before_anybody_waits(arguments: list[str], status: int, said: str) -> None:
+def test_invalid_invocation_fails_before_connecting(arguments: list[str], status: int, said: str) -> None:
     ended = CliRunner(env={"ZKFENCE_ZK": "zk1:2181"}).invoke(app, ["run", *arguments])
     assert ended.exit_code == status
     assert said in ended.stderr
 
 
-def test_a_missing_chroot_ends_the_restart_loop(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
+def test_missing_chroot_stops_restart_loop(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     with running(zkfence_ensemble.hosts + zkfence_namespace, "a", "--restart", command=("true",)) as run:
         status, _, errors = run.end()
     [line] = errors.splitlines()
     assert (status, "MissingChroot" in line) == (125, True)
 
 
-def test_a_program_that_takes_the_lock_that_it_runs_under_is_told(zkfence_ensemble: LocalEnsemble) -> None:
-    """It would wait for itself for ever, without a word."""
+def test_command_acquiring_enclosing_lock_raises_would_deadlock(zkfence_ensemble: LocalEnsemble) -> None:
+    """Without deadlock detection, the program would hang silently."""
     program = (
         "import os, zkfence\n"
         "with zkfence.connect(os.environ['ZKFENCE_ZK']) as zk:\n"
@@ -157,7 +157,7 @@ def test_a_program_that_takes_the_lock_that_it_runs_under_is_told(zkfence_ensemb
     assert "WouldDeadlock" in errors
 
 
-def test_a_nested_run_detects_the_deadlock_behind_other_waiters(zkfence_ensemble, zkfence_zk, zkfence_namespace):
+def test_nested_run_detects_deadlock_behind_other_waiters(zkfence_ensemble, zkfence_zk, zkfence_namespace):
     name, options = "a&b=c ü", ("--namespace", zkfence_namespace)
     lock = FencedLock(zkfence_zk, name, namespace=zkfence_namespace)
     nested = (ZKFENCE, "run", "other", *options, "--", ZKFENCE, "run", name, *options, "--", "true")
@@ -172,14 +172,14 @@ def test_a_nested_run_detects_the_deadlock_behind_other_waiters(zkfence_ensemble
     assert (status, "WouldDeadlock" in errors) == (125, True)
 
 
-def test_a_temporary_lock_is_removed_after_the_command(zkfence_ensemble, zkfence_zk, zkfence_namespace):
+def test_temporary_lock_is_removed_after_command(zkfence_ensemble, zkfence_zk, zkfence_namespace):
     options = ("--namespace", zkfence_namespace, "--temporary")
     with running(zkfence_ensemble.hosts, "a", *options, command=("true",)) as run:
         assert run.end()[0] == 0
     eventually(lambda: not zkfence_zk.get_children(f"{zkfence_namespace}/locks"), "the lock is removed")
 
 
-def test_nested_runs_deadlock_on_a_semaphore_only_when_they_hold_all_permits(zkfence_ensemble, zkfence_namespace):
+def test_nested_semaphore_runs_deadlock_only_with_all_permits(zkfence_ensemble, zkfence_namespace):
     options = ("--namespace", zkfence_namespace, "--permits", "2")
     again = (ZKFENCE, "run", "a", *options, "--")
     nested = (*again, "sh", "-c", 'echo second; "$@"', "sh", *again, "echo", "third")
@@ -188,7 +188,7 @@ def test_nested_runs_deadlock_on_a_semaphore_only_when_they_hold_all_permits(zkf
     assert (status, out, "WouldDeadlock" in errors) == (125, "second\n", True)
 
 
-def test_a_signal_reaches_the_whole_group_and_what_the_command_leaves_behind_is_ended(
+def test_sigterm_terminates_process_group_and_orphans(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     options = ("--namespace", zkfence_namespace)
@@ -204,20 +204,18 @@ def test_a_signal_reaches_the_whole_group_and_what_the_command_leaves_behind_is_
         pass
 
 
-def test_a_stand_by_takes_over_again_until_it_is_told_to_end(
-    zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
-) -> None:
+def test_restart_reacquires_lock_until_sigint(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     options = ("--namespace", zkfence_namespace, "--restart")
     command = ("sh", "-c", 'echo "$ZKFENCE_TOKEN"; [ "$ZKFENCE_TOKEN" = 2147483648 ] || sleep 1000')
     with running(zkfence_ensemble.hosts, "a", *options, command=command) as run:
         assert [run.line(), run.line()] == ["2147483648\n", "2147483649\n"]
-        # A shell that is just starting a command keeps the signal to itself until that one has ended.
+        # A shell that is just starting a command defers the signal until that command exits.
         eventually(lambda: any(each.startswith("sleep") for each in run.family()), "it sleeps")
         run.process.send_signal(signal.SIGINT)
-        assert run.end()[0] == -signal.SIGINT  # so that a shell ends its loop, too
+        assert run.end()[0] == -signal.SIGINT  # killed by SIGINT, so a calling shell also stops its loop
 
 
-def test_a_terminal_has_job_control_and_a_stopped_command_keeps_its_lock(
+def test_job_control_works_and_suspended_command_keeps_lock(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     lock = FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
@@ -243,7 +241,7 @@ def test_a_terminal_has_job_control_and_a_stopped_command_keeps_its_lock(
 
 @contextlib.contextmanager
 def shell_on_a_terminal() -> Iterator[tuple[Callable[[str], object], Callable[[str], None]]]:
-    """What types, and what reads until there is a text."""
+    """Start an interactive bash on a pty. Yield functions to type text and to wait for output."""
     ours, theirs = os.openpty()
     said = b""
 
@@ -285,21 +283,19 @@ def check_that_nobody_lives_when_another_is_granted(ensemble: LocalEnsemble, cli
         network.refuse()
         for name, run in zip(names, started, strict=True):
             with FencedLock(client, name).acquire(timeout=PATIENCE):
-                # Nobody kills in time on a machine that stands still until the session is over.
+                # If the whole machine stalls past the session timeout, the kill cannot happen in time.
                 assert run.family() == [] or watch.held_up > 0.1
             status, _, errors = run.end()
             assert (status, "is lost" in errors) == (123, True)
 
 
-def test_no_process_of_the_command_lives_when_somebody_else_is_granted_the_lock(
-    zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient
-) -> None:
+def test_command_is_killed_before_lock_is_regranted(zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient) -> None:
     check_that_nobody_lives_when_another_is_granted(zkfence_ensemble, zkfence_zk, runs=2)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("_", range(10))
-def test_no_process_of_the_command_lives_when_somebody_else_is_granted_the_lock_50_times(
+def test_command_is_killed_before_lock_is_regranted_50_times(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, _: int
 ) -> None:
     check_that_nobody_lives_when_another_is_granted(zkfence_ensemble, zkfence_zk, runs=5)
@@ -307,7 +303,7 @@ def test_no_process_of_the_command_lives_when_somebody_else_is_granted_the_lock_
 
 @pytest.mark.long
 @pytest.mark.parametrize("silent", [5, 6])
-def test_a_server_that_is_slow_to_connect_to_does_not_cost_the_command_its_lock(
+def test_slow_initial_connection_does_not_lose_lock(
     silent: int, zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
 ) -> None:
     options = ("--namespace", zkfence_namespace, "--session-timeout", "4")
@@ -320,7 +316,7 @@ def test_a_server_that_is_slow_to_connect_to_does_not_cost_the_command_its_lock(
 
 
 @pytest.mark.parametrize("killed", ["front", "keeper"])
-def test_the_command_ends_with_whoever_looks_after_it_and_no_file_is_left(
+def test_killing_supervisor_kills_command_and_removes_files(
     killed: str,
     zkfence_ensemble: LocalEnsemble,
     zkfence_zk: KazooClient,
@@ -336,7 +332,7 @@ def test_the_command_ends_with_whoever_looks_after_it_and_no_file_is_left(
         assert run.line()
         assert len(list(tmp_path.iterdir())) == 1
         names = [Path(f"/proc/{run.keeper()}/{file}").read_text() for file in ("comm", "cmdline")]
-        assert "zkfence" not in "".join(names)  # or a `killall` would kill both
+        assert "zkfence" not in "".join(names)  # otherwise `killall zkfence` would kill both supervisor processes
         os.kill(run.process.pid if killed == "front" else run.keeper(), signal.SIGKILL)
         with FencedLock(zkfence_zk, "killed", namespace=zkfence_namespace).acquire(timeout=PATIENCE):
             assert run.family() == []
@@ -344,7 +340,7 @@ def test_the_command_ends_with_whoever_looks_after_it_and_no_file_is_left(
         assert list(tmp_path.iterdir()) == []
 
 
-def test_a_full_stderr_pipe_delays_neither_the_kill_nor_the_restart(zkfence_ensemble, zkfence_zk, zkfence_namespace):
+def test_full_stderr_pipe_does_not_block_kill_or_restart(zkfence_ensemble, zkfence_zk, zkfence_namespace):
     program = (
         "import os, select, time\n"
         "while select.select([], [2], [], 0)[1]: os.write(2, b'x' * 4096)\n"
@@ -359,7 +355,7 @@ def test_a_full_stderr_pipe_delays_neither_the_kill_nor_the_restart(zkfence_ense
         eventually(run.family, "the command is restarted", every=0.1)
 
 
-def test_new_nodes_get_the_given_acl_or_inherit_it(zkfence_ensemble, zkfence_zk, zkfence_namespace):
+def test_new_nodes_use_given_or_inherited_acl(zkfence_ensemble, zkfence_zk, zkfence_namespace):
     entry = make_digest_acl("worker", "pw", all=True)
     zkfence_zk.add_auth("digest", "worker:pw")
     options = ("--namespace", zkfence_namespace, "--zk-auth", "digest:worker:pw")
@@ -385,7 +381,7 @@ sys.exit(worker.returncode)
 
 @pytest.fixture
 def start(zkfence_ensemble, zkfence_namespace):
-    """Starts a run under the lock of the `lock` fixture."""
+    """Yield a factory that starts `zkfence run` on the same lock as the `lock` fixture."""
     with contextlib.ExitStack() as stack:
         yield lambda *options, command: stack.enter_context(
             running(zkfence_ensemble.hosts, "a", "--namespace", zkfence_namespace, *options, command=command)
@@ -397,7 +393,7 @@ def lock(zkfence_zk, zkfence_namespace):
     return FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
 
 
-def test_every_signal_is_forwarded_and_a_reload_does_not_end_the_standby(start, lock, zkfence_zk):
+def test_signals_are_forwarded_without_stopping_restart_loop(start, lock, zkfence_zk):
     run = start("--restart", command=(sys.executable, "-c", SERVICE))
     assert run.line() == "ready\n"
     others = {signal.SIGKILL, signal.SIGSTOP, signal.SIGCHLD, signal.SIGTERM, signal.SIGINT}
@@ -408,7 +404,7 @@ def test_every_signal_is_forwarded_and_a_reload_does_not_end_the_standby(start, 
     assert "ready\n" in iter(run.line, "")
 
 
-def test_a_warm_shutdown_spares_the_workers_and_skips_the_minimum_hold(start):
+def test_signal_main_only_spares_workers_and_skips_minimum_hold(start):
     run = start("--signal-main-only", "--restart", "--hold-at-least", "1h", command=(sys.executable, "-c", SERVICE))
     assert run.line() == "ready\n"
     run.process.send_signal(signal.SIGHUP)
@@ -417,14 +413,14 @@ def test_a_warm_shutdown_spares_the_workers_and_skips_the_minimum_hold(start):
     assert run.end() == (0, "", "")
 
 
-def test_a_hangup_that_terminates_the_command_ends_the_standby(start):
+def test_fatal_sighup_stops_restart_loop(start):
     run = start("--restart", command=("sh", "-c", "echo; exec sleep 1000"))
     assert run.line()
     run.process.send_signal(signal.SIGHUP)
     assert run.end() == (128 + signal.SIGHUP, "", "")
 
 
-def test_a_job_that_is_stopped_while_waiting_neither_runs_nor_blocks_others(start, lock):
+def test_suspended_waiter_neither_runs_nor_blocks_others(start, lock):
     with lock:
         run = start(command=("sh", "-c", 'echo "$ZKFENCE_TOKEN"; exec sleep 1000'))
         eventually(lambda: len(lock.contenders()) == 2, "the run is queued")
@@ -437,19 +433,19 @@ def test_a_job_that_is_stopped_while_waiting_neither_runs_nor_blocks_others(star
     eventually(run.is_stopped, "the job is stopped with its command")
 
 
-def test_a_background_writer_finishes_after_the_command_has_exited(start):
+def test_background_writer_may_finish_after_command_exits(start):
     run = start(command=("sh", "-c", "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; echo flushed) & exit 255"))
     assert run.end() == (255, "flushed\n", "")
 
 
-def test_a_background_process_that_does_not_finish_is_terminated_and_reported(start):
+def test_lingering_background_process_is_terminated_and_reported(start):
     run = start(command=("sh", "-c", "sleep 1000 &"))
     status, _, errors = run.end()
     assert (status, "terminating sleep" in errors, run.family()) == (0, True, [])
 
 
 @pytest.mark.parametrize("status", [123, 143])
-def test_interrupting_a_background_writer_is_not_a_success(status, start, zkfence_zk, zkfence_namespace):
+def test_interrupted_background_writer_gives_failure_status(status, start, zkfence_zk, zkfence_namespace):
     run = start(command=("sh", "-c", "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; echo; sleep 1000) &"))
     assert run.line()
     if status == 123:
@@ -459,7 +455,7 @@ def test_interrupting_a_background_writer_is_not_a_success(status, start, zkfenc
     assert run.end()[0] == status
 
 
-def test_a_denied_release_preserves_the_exit_status_and_frees_the_lock(start, lock):
+def test_denied_release_preserves_exit_status_and_frees_lock(start, lock):
     status, _, errors = start("--acl", "world:anyone:crwa", command=("sh", "-c", "exit 3")).end()
     assert (status, "AccessDenied" in errors, "Traceback" in errors) == (3, True, False)
     assert lock.contenders() == []
@@ -473,14 +469,14 @@ def test_closed_descriptors_stay_closed(zkfence_ensemble, zkfence_namespace):
         assert ended.returncode == status
 
 
-def test_a_reader_sees_the_end_of_output_that_the_command_closes(start):
+def test_reader_gets_eof_when_command_closes_stdout(start):
     run = start(command=("sh", "-c", "exec sleep 1000 >&-"))
     assert select.select([run.process.stdout], [], [], PATIENCE)[0]
     assert (run.line(), run.process.poll()) == ("", None)
 
 
 @pytest.mark.parametrize("ended_by", ["time", "signal", "loss"])
-def test_the_minimum_hold_preserves_the_exit_status(ended_by, start, lock, zkfence_zk):
+def test_minimum_hold_preserves_exit_status(ended_by, start, lock, zkfence_zk):
     run = start("--hold-at-least", "300ms" if ended_by == "time" else "1h", command=("sh", "-c", "echo $$; exit 7"))
     command = Path("/proc", run.line().strip())
     eventually(lambda: not command.exists(), "the command has exited")
@@ -495,7 +491,7 @@ def test_the_minimum_hold_preserves_the_exit_status(ended_by, start, lock, zkfen
 
 
 @pytest.mark.parametrize("store", ["my data", "sqlite:marks.db?lock_timeout=5s"])
-def test_the_exported_store_url_works_from_another_directory(store, start, tmp_path, monkeypatch):
+def test_exported_store_url_works_from_another_directory(store, start, tmp_path, monkeypatch):
     (tmp_path / "50%?" / "my data").mkdir(parents=True)
     monkeypatch.chdir(tmp_path / "50%?")
     Path("marks.db").touch()
@@ -506,12 +502,12 @@ def test_the_exported_store_url_works_from_another_directory(store, start, tmp_p
         assert receiver.mark("a").token == int(token)
 
 
-def test_files_in_the_exported_store_url_are_absolute(monkeypatch):
+def test_exported_store_url_has_absolute_paths(monkeypatch):
     monkeypatch.chdir("/usr")
     url = "rediss://localhost?password_file={0}secret&prefix=a&ssl_ca_certs={0}ca.pem&ssl_keyfile=/key"
     assert absolute(url.format("")) == url.format("/usr/")
 
 
-def test_a_misspelled_store_is_not_created(start, tmp_path):
+def test_misspelled_store_is_not_created(start, tmp_path):
     assert start("--store", str(tmp_path / "typo.db"), command=("true",)).end()[0] == 125
     assert list(tmp_path.iterdir()) == []

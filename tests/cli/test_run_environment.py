@@ -1,4 +1,4 @@
-"""`zkfence run` is invisible to its command and to systemd, apart from the documented variables."""
+"""Tests that `zkfence run` is transparent to its command and to systemd, except for the documented variables."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _ADDED = ("TOKEN", "LOCK", "HOLDER", "SLOT", "RESOURCE", "HEADERS", "STAMP", "SE
 
 
 @pytest.mark.parametrize("locale", [{}, {b"LC_CTYPE": b"POSIX"}, {b"LC_CTYPE": b"C.UTF-8"}])
-def test_the_environment_is_passed_on_exactly(zkfence_memory: MemoryZooKeeper, locale) -> None:
+def test_environment_is_passed_through_unchanged(zkfence_memory: MemoryZooKeeper, locale) -> None:
     given = {b"PATH": os.defpath.encode(), b"odd.name": b"\xe9\n", b"EMPTY": b"", b"LISTEN_PID": b"1", **locale}
     command = [ZKFENCE, "run", "job", "--zk", zkfence_memory.hosts, "--", "env", "-0"]
     found = dict(each.split(b"=", 1) for each in subprocess.check_output(command, env=given).split(b"\0")[:-1])
@@ -39,7 +39,7 @@ socket.socket(fileno=3).accept()[0].sendall(b"served")
 """
 
 
-def test_a_standby_feeds_the_watchdog_and_every_restart_gets_the_socket(zkfence_memory, tmp_path) -> None:
+def test_standby_pings_watchdog_and_restarts_inherit_socket(zkfence_memory, tmp_path) -> None:
     systemd = ["sh", "-c", 'LISTEN_FDS=1 LISTEN_PID=$$ WATCHDOG_PID=$$ exec "$@" 3<&0 </dev/null', "sh"]
     run = [ZKFENCE, "run", "job", "--zk", zkfence_memory.hosts, "--restart", "--", sys.executable, "-c", _SERVICE]
     variables = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "40000", "LISTEN_PIDFDID": "7"}
@@ -72,7 +72,7 @@ assert not (pinged(0.3) and pinged(0.3))  # one may have been in flight when the
 """
 
 
-def test_a_hung_command_is_not_hidden_from_the_watchdog(zkfence_memory, tmp_path) -> None:
+def test_watchdog_is_not_pinged_for_hung_command(zkfence_memory, tmp_path) -> None:
     variables = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "40000"}
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(variables["NOTIFY_SOCKET"])
@@ -80,7 +80,7 @@ def test_a_hung_command_is_not_hidden_from_the_watchdog(zkfence_memory, tmp_path
         subprocess.run(run, stdin=manager, env=os.environ | variables, timeout=PATIENCE, check=True)
 
 
-def test_a_standby_reports_that_it_cannot_connect(zkfence_memory: MemoryZooKeeper) -> None:
+def test_standby_reports_connection_loss(zkfence_memory: MemoryZooKeeper) -> None:
     with Proxy(zkfence_memory.hosts) as proxy, zkfence.connect(zkfence_memory.hosts, session_timeout=30) as zk:
         lock = zkfence.FencedLock(zk, "job")
         with lock, running(proxy.address, "job", command=("true",)) as run:

@@ -1,4 +1,4 @@
-"""`zkfence receiver STORE serve`, in a process of its own, and a worker that reaches the store only there."""
+"""Tests for `zkfence receiver STORE serve`, run as a subprocess and accessed over HTTP."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from .conftest import ZKFENCE
 
 @contextmanager
 def serving(*arguments: str, files: int = 0, **environment: str) -> Iterator[tuple[str, subprocess.Popen[str]]]:
-    """Yields its URL, and the process; which ends orderly, if it has not ended before. ``files``: that it may open."""
+    """Start a gateway, yield its URL and process, and assert a clean shutdown. ``files`` limits open files."""
     command = [str(ZKFENCE), "receiver", *arguments, "--listen", "127.0.0.1:0"]
     if files:
         command = ["sh", "-c", f'ulimit -n {files}; exec "$@"', "sh", *command]
@@ -47,8 +47,9 @@ def serving(*arguments: str, files: int = 0, **environment: str) -> Iterator[tup
             yield found[1], process
             process.terminate()
             assert process.wait(60) == 0
-            log = [line for line in process.stderr if " from 127.0.0.1: " not in line]  # but for what was refused
-            assert log == []  # uvicorn complains of clients that keep it longer than it waits
+            # skip the log lines of rejected requests
+            log = [line for line in process.stderr if " from 127.0.0.1: " not in line]
+            assert log == []  # uvicorn logs an error if clients delay its shutdown past the timeout
         finally:
             process.kill()
 
@@ -61,7 +62,7 @@ def files(tmp_path: Path) -> list[str]:
 
 @pytest.fixture(params=["file", "sqlite", "redis", "postgres", "s3"])
 def store(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """How the command line names an empty store."""
+    """Return the command-line arguments that serve an empty store."""
     match request.param:
         case "file":
             return ["file", "serve", str(tmp_path)]
@@ -86,7 +87,7 @@ def store(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mo
             return ["s3", "serve", f"s3://{s3.bucket}/{tmp_path.name}", "--endpoint-url", s3.url]
 
 
-def test_a_worker_without_the_stores_credentials_is_fenced(store: list[str]) -> None:
+def test_gateway_rejects_stale_writes(store: list[str]) -> None:
     with serving(*store) as (url, _), HttpReceiver(url) as receiver:
         old = receiver.claim("report-7", Grant(7))
         old.write(b"old")
@@ -99,7 +100,7 @@ def test_a_worker_without_the_stores_credentials_is_fenced(store: list[str]) -> 
         assert new.delete()
 
 
-def test_its_operator_sees_in_log_and_metrics_what_was_refused(files: list[str]) -> None:
+def test_rejections_appear_in_log_and_metrics(files: list[str]) -> None:
     with serving(*files, "--metrics", "127.0.0.1:0") as (url, process), HttpReceiver(url) as receiver:
         assert process.stderr is not None
         metrics = process.stderr.readline().rpartition(" ")[2].strip()
@@ -113,7 +114,7 @@ def test_its_operator_sees_in_log_and_metrics_what_was_refused(files: list[str])
         eventually(lambda: re.search(count, urlopen(metrics, timeout=60).read().decode()), "it was counted")
 
 
-# Takes a lock, and tells the stamp of a request that it has not sent when it is paused.
+# Acquires a lock and prints a stamp, which the test sends after pausing the process.
 HOLDER = """
 import sys, zkfence
 with zkfence.connect(sys.argv[1], session_timeout=4) as zk, zkfence.FencedLock(zk, "r", namespace=sys.argv[2]) as grant:
@@ -122,7 +123,7 @@ with zkfence.connect(sys.argv[1], session_timeout=4) as zk, zkfence.FencedLock(z
 """
 
 
-def test_it_asks_zookeeper_whether_a_paused_worker_still_has_its_lock(
+def test_check_lease_rejects_expired_holder(
     files: list[str], zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     zookeeper = ("--zk", zkfence_ensemble.hosts, "--namespace", zkfence_namespace)
@@ -142,13 +143,13 @@ def test_it_asks_zookeeper_whether_a_paused_worker_still_has_its_lock(
     assert (Path(files[-1]) / "r").read_bytes() == b"in time"
 
 
-def test_a_signal_that_comes_at_once_ends_it_too(files: list[str]) -> None:
+def test_sigterm_right_after_startup_exits_cleanly(files: list[str]) -> None:
     for _ in range(3):
-        with serving(*files, ZKFENCE_ZK="zk1:2181"):  # it is there for other commands
+        with serving(*files, ZKFENCE_ZK="zk1:2181"):  # ZKFENCE_ZK is ignored without --check-lease
             pass
 
 
-def test_the_second_half_of_an_answer_does_not_wait_for_the_first() -> None:
+def test_connections_use_tcp_nodelay() -> None:
     with (
         _listening("127.0.0.1", 0) as listener,
         socket.create_connection(listener.getsockname()),
@@ -157,7 +158,7 @@ def test_the_second_half_of_an_answer_does_not_wait_for_the_first() -> None:
         assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
-def test_the_largest_data_is_what_was_asked_for(files: list[str]) -> None:
+def test_max_bytes_limits_payload_size(files: list[str]) -> None:
     with serving(*files, "--max-bytes", "10") as (url, _), HttpReceiver(url) as receiver:
         handle = receiver.claim("r", Grant(7))
         handle.write(b"x" * 10)
@@ -165,7 +166,7 @@ def test_the_largest_data_is_what_was_asked_for(files: list[str]) -> None:
             handle.write(b"x" * 11)
 
 
-def test_a_request_that_is_under_way_is_answered_before_the_end(files: list[str]) -> None:
+def test_shutdown_completes_request_in_flight(files: list[str]) -> None:
     with serving(*files) as (url, process), HttpReceiver(url) as receiver:
         handle = receiver.claim("r", Grant(7))
         lock = next((Path(files[-1]) / ".zkfence").glob("r*.lock"))
@@ -173,7 +174,7 @@ def test_a_request_that_is_under_way_is_answered_before_the_end(files: list[str]
             done = threading.Event()
             writing = threading.Thread(target=lambda: (handle.write(b"data"), done.set()))
             writing.start()
-            assert not done.wait(3)  # which a busy machine may need until it has the request
+            assert not done.wait(3)  # gives a slow machine time to receive the request
             process.send_signal(signal.SIGTERM)
             assert not done.wait(0.5)
         writing.join(60)
@@ -181,7 +182,7 @@ def test_a_request_that_is_under_way_is_answered_before_the_end(files: list[str]
     assert (Path(files[-1]) / "r").read_bytes() == b"data"
 
 
-def test_clients_that_stay_connected_keep_nobody_out(files: list[str]) -> None:
+def test_idle_connections_do_not_block_new_clients(files: list[str]) -> None:
     with serving(*files, files=64) as (url, process), HttpReceiver(url, timeout=20) as receiver, ExitStack() as clients:
         host, _, port = url.removeprefix("http://").partition(":")
 
@@ -194,7 +195,7 @@ def test_clients_that_stay_connected_keep_nobody_out(files: list[str]) -> None:
             return client.recv(1000)
 
         for _ in range(15):
-            for _ in range(5):  # more at once would be told to come back in a second
+            for _ in range(5):  # a larger burst would be rejected with a one-second retry hint
                 connect()
             assert ask("GET /health").startswith(b"HTTP/1.1 204 ")
         receiver.claim("r", Grant(7)).write(b"data")
@@ -215,7 +216,7 @@ def _locked(lock: Path) -> Iterator[None]:
         yield
 
 
-def test_it_wants_the_key_and_speaks_tls(files: list[str], tmp_path: Path) -> None:
+def test_tls_gateway_requires_key(files: list[str], tmp_path: Path) -> None:
     authority, certificate, trusting = trustme.CA(), tmp_path / "gateway.pem", ssl.create_default_context()
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(certificate)
     authority.configure_trust(trusting)
@@ -228,7 +229,7 @@ def test_it_wants_the_key_and_speaks_tls(files: list[str], tmp_path: Path) -> No
             stranger.claim("r", Grant(8))
 
 
-def test_a_renewed_certificate_and_key_need_no_restart(files: list[str], tmp_path: Path) -> None:
+def test_renewed_certificate_and_key_need_no_restart(files: list[str], tmp_path: Path) -> None:
     certificate, key = tmp_path / "gateway.pem", tmp_path / "key"
     trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(certificate)
     key.write_text("first")
@@ -247,13 +248,13 @@ def refused(*arguments: str, **environment: str) -> str:
     return str(result.output)
 
 
-def test_nobody_opens_a_store_to_the_network_by_mistake(files: list[str]) -> None:
+def test_public_address_requires_key(files: list[str]) -> None:
     for address in ("0.0.0.0:0", "[::]:0"):
         assert "ZKFENCE_GATEWAY_KEY" in refused(*files, "--listen", address)
     assert "printable ASCII" in refused(*files, "--listen", "0.0.0.0:0", ZKFENCE_GATEWAY_KEY="two words")
 
 
-def test_what_cannot_be_served_is_told_before_it_listens(files: list[str], tmp_path: Path) -> None:
+def test_invalid_configuration_fails_before_listening(files: list[str], tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         assert "in use" in refused(*files, "--listen", f"127.0.0.1:{port}")

@@ -1,4 +1,4 @@
-"""`zkfence receiver check` and a gateway's /health fail when a claim would, and name the cause."""
+"""Tests that `zkfence receiver check` and the gateway's /health fail, with the cause, if a claim would fail."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def server() -> Iterator[LocalRedis]:
 
 
 @pytest.mark.parametrize("rules", ["resetkeys ~other:*", "-set", "-exists", "-@scripting", "-mset", "-strlen"])
-def test_a_redis_user_without_a_permission(server: LocalRedis, rules: str) -> None:
+def test_check_reports_missing_redis_permission(server: LocalRedis, rules: str) -> None:
     url = f"redis://app:pw@{server.host}:{server.port}?prefix=app"
     with server.client() as admin:
         admin.execute_command("ACL", "SETUSER", "app", "on", ">pw", "~app:*", "+@all")
@@ -58,7 +58,7 @@ def test_a_redis_user_without_a_permission(server: LocalRedis, rules: str) -> No
     assert "lacks a permission" in failure("check", url)
 
 
-def test_a_full_redis_that_still_accepts_claims(server):
+def test_check_reports_redis_out_of_memory(server):
     assert run("check", server.url).status == 0
     with server.client() as admin:
         assert admin.keys() == [b"zkfence:{zkfence-health}:mark"]
@@ -66,7 +66,7 @@ def test_a_full_redis_that_still_accepts_claims(server):
     assert "maxmemory" in failure("check", server.url)
 
 
-def test_a_permission_that_is_missing_on_one_cluster_node() -> None:
+def test_check_reports_missing_permission_on_one_cluster_node() -> None:
     with LocalRedisCluster(masters=2, config={"cluster-node-timeout": 60_000}) as cluster:
         url = f"redis://{','.join(f'{node.host}:{node.port}' for node in cluster.nodes)}?cluster=true"
         assert run("check", url).status == 0
@@ -77,7 +77,7 @@ def test_a_permission_that_is_missing_on_one_cluster_node() -> None:
                 admin.execute_command("ACL", "SETUSER", "default", "+set")
 
 
-def test_the_options_of_the_url_are_checked(server: LocalRedis) -> None:
+def test_check_honors_url_options(server: LocalRedis) -> None:
     assert "replicas" in failure("check", f"{server.url}?replicas=1&replicas_timeout=10ms")
     assert "different values" in failure("redis", "check", f"{server.url}?prefix=a", "--prefix", "zkfence")
     with server.client() as admin:
@@ -86,7 +86,7 @@ def test_the_options_of_the_url_are_checked(server: LocalRedis) -> None:
     assert run("check", f"{server.url}?durability=asserted").status == 3
 
 
-def test_a_tls_mismatch(tmp_path: Path) -> None:
+def test_check_reports_tls_mismatch(tmp_path: Path) -> None:
     authority, ca, pem = trustme.CA(), str(tmp_path / "ca.pem"), str(tmp_path / "server.pem")
     authority.cert_pem.write_to_path(ca)
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
@@ -102,7 +102,7 @@ def test_a_tls_mismatch(tmp_path: Path) -> None:
         assert "no TLS" in failure("check", f"rediss://127.0.0.1:{both.port}?socket_connect_timeout=200ms")
 
 
-def test_a_proxy_that_disconnects_at_unknown_commands() -> None:
+def test_check_reports_proxy_that_drops_connections() -> None:
     def disconnect() -> None:
         with suppress(OSError):
             while True:
@@ -120,7 +120,7 @@ def test_a_proxy_that_disconnects_at_unknown_commands() -> None:
         proxy.shutdown(socket.SHUT_RDWR)
 
 
-def test_a_gateway_whose_redis_became_a_replica(server: LocalRedis, nobody: str) -> None:
+def test_gateway_is_unhealthy_while_redis_is_replica(server: LocalRedis, nobody: str) -> None:
     with server.client() as client, serving(gateway(RedisReceiver(client))) as url:
         assert run("check", url).status == 0
         client.replicaof(*nobody.split(":"))
@@ -130,7 +130,7 @@ def test_a_gateway_whose_redis_became_a_replica(server: LocalRedis, nobody: str)
         eventually(lambda: run("check", url).status == 0, "it has recovered")
 
 
-def test_a_gateway_with_a_key_or_lease_validation() -> None:
+def test_check_covers_gateway_key_and_lease_validation() -> None:
     def unreachable(_: object) -> bool:
         raise TimeoutError("ZooKeeper is down")
 
@@ -142,7 +142,7 @@ def test_a_gateway_with_a_key_or_lease_validation() -> None:
         assert "ZooKeeper is down" in failure("check", url)
 
 
-def test_a_postgres_role_without_a_privilege(zkfence_postgres: LocalPostgres) -> None:
+def test_check_reports_missing_postgres_privilege(zkfence_postgres: LocalPostgres) -> None:
     check = (
         "postgres",
         "check",
@@ -162,7 +162,7 @@ def test_a_postgres_role_without_a_privilege(zkfence_postgres: LocalPostgres) ->
             assert "permission denied" in failure(*check)
 
 
-def test_a_mysql_user_without_a_privilege_or_a_read_only_server(zkfence_mariadb: LocalMariaDB) -> None:
+def test_check_reports_missing_mysql_privilege_or_read_only(zkfence_mariadb: LocalMariaDB) -> None:
     url = f"mysql://probe:pw@127.0.0.1:{zkfence_mariadb.port}/probed"
     with zkfence_mariadb.connect() as connection, connection.cursor() as admin:
         admin.execute("CREATE DATABASE probed")
@@ -183,14 +183,14 @@ def test_a_mysql_user_without_a_privilege_or_a_read_only_server(zkfence_mariadb:
             admin.execute("SET GLOBAL read_only = 0")
 
 
-def test_a_locked_sqlite_database(tmp_path: Path) -> None:
+def test_check_reports_locked_sqlite_database(tmp_path: Path) -> None:
     SqliteReceiver(tmp_path / "store.db").close()
     with closing(sqlite3.connect(tmp_path / "store.db")) as other:
         other.execute("BEGIN IMMEDIATE")
         assert "StoreBusy" in failure("check", f"{tmp_path}/store.db?lock_timeout=10ms")
 
 
-def test_a_full_disk_behind_a_gateway(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_check_reports_full_disk_behind_gateway(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(_: int) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
@@ -200,7 +200,7 @@ def test_a_full_disk_behind_a_gateway(tmp_path: Path, monkeypatch: pytest.Monkey
         assert "No space left" in failure("check", url)
 
 
-def test_concurrent_checks_do_not_fail_each_other(server: LocalRedis) -> None:
+def test_concurrent_checks_succeed(server: LocalRedis) -> None:
     from zkfence_receivers._health import check_health
 
     with server.client() as client, ThreadPoolExecutor(8) as pool:

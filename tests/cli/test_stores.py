@@ -1,4 +1,4 @@
-"""Every kind of store on the command line: its address, what only it has, and that no password is shown."""
+"""Tests for each store type on the command line: addresses, specific options and password redaction."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ OLD, FORGED = Token.of(2, 9), Token(2**63 - 1)
 
 @dataclass
 class Case:
-    """``address`` and ``options``: what people type; ``plant``: puts data there that is none of the receiver's."""
+    """A store and its CLI ``address`` and ``options``. ``plant`` writes data directly, bypassing the receiver."""
 
     kind: str
     receiver: Receiver
@@ -106,7 +106,7 @@ def case(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
                 obstore = pytest.importorskip("obstore")
                 from tests.receivers.object_store.tools.google import google
 
-                monkeypatch.setenv("GOOGLE_BEARER_TOKEN", "local")  # nobody looks for one elsewhere
+                monkeypatch.setenv("GOOGLE_BEARER_TOKEN", "local")  # prevents a credential lookup
                 cloud = stack.enter_context(google())
                 bucket, prefix = cloud.store(), tmp_path.name
                 yield Case(
@@ -124,7 +124,7 @@ def stamp(token: int) -> Stamp:
     return Stamp(Token(token), LOCK, f"guid-{token}", op=1)
 
 
-def test_every_kind_of_store_is_checked_shown_adopted_and_repaired(case: Case) -> None:
+def test_check_show_adopt_and_reset_mark_on_every_store(case: Case) -> None:
     checked = json.loads(case.run("check", "--json"))
     assert (checked["safe"], checked["problems"]) == (True, [])
     assert case.receiver.mark("zkfence-health") is not None
@@ -139,7 +139,7 @@ def test_every_kind_of_store_is_checked_shown_adopted_and_repaired(case: Case) -
     case.run("reset-mark", "r", "--expect", str(FORGED), "--to", "2.9", "--reason", "forged, ticket 4711", "--yes")
     assert case.receiver.claim("r", stamp(OLD + 1)).read() == b"12345"
 
-    if case.plant is not None:  # in SQL databases, data is always the receiver's own
+    if case.plant is not None:  # SQL stores cannot contain data that the receiver did not write
         case.plant(b"before zkfence")
         assert json.loads(case.run("show", "p", "--json", status=3))["data"]["bytes"] == 14
         case.run("adopt", "p", "--lock", LOCK, "--yes")
@@ -172,7 +172,7 @@ def test_every_kind_of_store_is_checked_shown_adopted_and_repaired(case: Case) -
         ("file:///srv/reports", "file"),
     ],
 )
-def test_an_address_tells_which_kind_of_store_it_is(
+def test_store_type_is_inferred_from_address(
     address: str, kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
@@ -183,13 +183,13 @@ def test_an_address_tells_which_kind_of_store_it_is(
 
 
 @pytest.mark.parametrize("address", ["ftp://me:secret@host/", "host:6379", "/no/such/secret", "~nobody-secret/x", ""])
-def test_what_is_no_address_is_told_with_what_to_type_instead(address: str) -> None:
+def test_invalid_address_error_lists_valid_forms(address: str) -> None:
     with pytest.raises(AddressError, match=r"redis://.*s3://") as raised:
         store_at(address)
     assert "secret" not in str(raised.value)
 
 
-def test_an_address_alone_is_enough(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_type_argument_is_optional(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "reports").mkdir()
     for file in ("reports", "reports.db"):
@@ -198,7 +198,7 @@ def test_an_address_alone_is_enough(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         assert "5 bytes" in run("show", f"~/{file}", "r").stdout
 
 
-def test_a_check_leaves_what_is_no_store_yet_as_it_is(tmp_path: Path) -> None:
+def test_check_does_not_modify_uninitialized_store(tmp_path: Path) -> None:
     folder, database = tmp_path / "reports", tmp_path / "shop.db"
     folder.mkdir()
     with closing(sqlite3.connect(database)) as shop:
@@ -211,7 +211,7 @@ def test_a_check_leaves_what_is_no_store_yet_as_it_is(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("address", ["", "file:"])
-def test_a_variable_that_is_not_set_makes_no_store_of_the_current_folder(
+def test_empty_address_does_not_mean_current_directory(
     address: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -219,7 +219,7 @@ def test_a_variable_that_is_not_set_makes_no_store_of_the_current_folder(
     assert (ended.status, "empty" in ended.stderr, list(tmp_path.iterdir())) == (1, True, [])
 
 
-def test_migration_prints_what_makes_the_tables(zkfence_postgres: LocalPostgres) -> None:
+def test_migration_prints_working_schema_sql(zkfence_postgres: LocalPostgres) -> None:
     printed = run("postgres", "migration", "--schema", "printed").stdout
     with zkfence_postgres.connect(autocommit=True) as connection:
         connection.execute(printed.encode())
@@ -231,7 +231,7 @@ def test_migration_prints_what_makes_the_tables(zkfence_postgres: LocalPostgres)
 @pytest.mark.parametrize(
     ("version", "told"), [("3.40.1", True), ("3.44.6", False), ("3.50.7", False), ("3.51.2", True), ("3.53.0", False)]
 )
-def test_an_sqlite_that_can_damage_its_database_is_told(
+def test_check_warns_about_sqlite_versions_with_corruption_bug(
     version: str, told: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sqlite3.sqlite_version", version)
@@ -241,7 +241,7 @@ def test_an_sqlite_that_can_damage_its_database_is_told(
     assert (checked.status, f"SQLite {version} can damage" in checked.stdout) == (0, told)
 
 
-def test_a_database_whose_settings_are_better_than_they_look_is_taken_as_it_is(zkfence_postgres: LocalPostgres) -> None:
+def test_asserted_option_skips_durability_check(zkfence_postgres: LocalPostgres) -> None:
     with PostgresReceiver(zkfence_postgres.dsn, schema="asserted") as store:
         store.migrate()
     checked = run("postgres", "check", zkfence_postgres.dsn, "--asserted", "--schema", "asserted")
@@ -252,12 +252,12 @@ def test_a_database_whose_settings_are_better_than_they_look_is_taken_as_it_is(z
 
 
 @pytest.mark.parametrize("name", ["", "\udcff"])
-def test_what_names_no_schema_is_a_wrong_argument(name: str) -> None:
+def test_invalid_schema_name_is_usage_error(name: str) -> None:
     ended = run("postgres", "migration", "--schema", name)
     assert (ended.status, "schema name must be" in ended.stderr) == (2, True)
 
 
-def test_a_server_that_is_not_there_is_told_without_its_password(zkfence_postgres: LocalPostgres, nobody: str) -> None:
+def test_connection_error_hides_password(zkfence_postgres: LocalPostgres, nobody: str) -> None:
     ended = run(
         "postgres", "show", psycopg.conninfo.make_conninfo(zkfence_postgres.dsn, port=nobody.partition(":")[2]), "r"
     )
@@ -269,21 +269,21 @@ def test_a_server_that_is_not_there_is_told_without_its_password(zkfence_postgre
     "address",
     ["redis://me:s3cret@h/", "postgresql://me:p@s3cret@127.0.0.1/d", "postgresql://me:s3cret/x@127.0.0.1/d", "s3cret"],
 )
-def test_no_piece_of_a_password_is_taken_for_something_else_and_shown(address: str) -> None:
+def test_malformed_address_does_not_leak_password(address: str) -> None:
     ended = run("postgres", "show", address, "r")
     assert (ended.status, "%40" in ended.stderr, "s3cret" in ended.stderr) == (1, True, False)
 
 
-def test_without_obstore_it_is_told_which_extra_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_obstore_error_names_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "obstore", None)
     monkeypatch.delitem(sys.modules, "zkfence_receivers._object_store._obstore", raising=False)
     monkeypatch.delattr("zkfence_receivers._object_store._obstore", raising=False)
-    monkeypatch.setenv("GOOGLE_BEARER_TOKEN", "local")  # nobody looks for one elsewhere
+    monkeypatch.setenv("GOOGLE_BEARER_TOKEN", "local")  # prevents a credential lookup
     ended = run("check", "gs://bucket/prefix", "--json")
     assert (ended.status, "zkfence[objects]" in ended.stderr) == (1, True)
 
 
 @pytest.mark.parametrize("url", ["bucket/prefix", "s3://bucket", "s3:///prefix"])
-def test_a_bucket_that_is_none_is_told_before_anything_is_sent(url: str) -> None:
+def test_invalid_s3_url_is_usage_error(url: str) -> None:
     ended = run("s3", "show", url, "r")
     assert (ended.status, "s3://bucket/prefix" in ended.stderr) == (2, True)

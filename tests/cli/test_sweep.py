@@ -1,4 +1,4 @@
-"""`zkfence receiver sweep` on whole stores."""
+"""Tests for `zkfence receiver sweep`."""
 
 import json
 from contextlib import closing
@@ -29,7 +29,7 @@ def place(request, tmp_path, monkeypatch):
         yield place
 
 
-def test_it_removes_the_expired_versions_of_every_resource(place):
+def test_removes_expired_versions_of_every_resource(place):
     with place.open() as store:
         for token in (1, 2):
             for name in NAMES:
@@ -44,7 +44,7 @@ def test_it_removes_the_expired_versions_of_every_resource(place):
         assert all(contents(store.snapshot(name)) == {"a": b"2"} for name in NAMES)
 
 
-def test_it_reports_a_damaged_resource_and_sweeps_the_others(tmp_path):
+def test_reports_damaged_resource_and_continues(tmp_path):
     place = Files(tmp_path)
     with place.open() as store:
         for token in (1, 2):

@@ -1,4 +1,4 @@
-"""zkfence put and zkfence get"""
+"""Tests for `zkfence put` and `zkfence get`."""
 
 import os
 import pty
@@ -27,7 +27,7 @@ def shell(tmp_path):
 
 @pytest.fixture
 def store(tmp_path, monkeypatch):
-    """With the environment that `zkfence run --store` provides."""
+    """Yield a file store, and set the variables that `zkfence run --store` would export."""
     ours = stamp(5)
     values = {"TOKEN": 5, "LOCK": ours.lock, "HOLDER": ours.holder, "RESOURCE": "r", "RUN_STORE": tmp_path}
     for name, value in values.items():
@@ -37,7 +37,7 @@ def store(tmp_path, monkeypatch):
         yield store
 
 
-def test_a_script_writes_and_reads_under_a_lock(shell, zookeeper):
+def test_script_writes_and_reads_under_lock(shell, zookeeper):
     script = "zkfence put -- seq 3 && zkfence get >copy && echo 4 >>copy && zkfence put <copy"
     run = f"zkfence run dump --zk {zookeeper} --store ./store -- sh -c '{script}'"
     done = shell(f"mkdir store && {run} && zkfence get dump --store ./store")
@@ -60,14 +60,14 @@ def test_a_script_writes_and_reads_under_a_lock(shell, zookeeper):
         ("zkfence get >/dev/full", 1),
     ],
 )
-def test_a_failure_has_its_exit_status_and_changes_nothing(shell, store, tmp_path, script, status):
+def test_failure_sets_exit_status_and_keeps_data(shell, store, tmp_path, script, status):
     done = shell(script)
     assert (done.returncode, (tmp_path / "r").read_bytes()) == (status, b"old")
     assert b"Traceback" not in done.stderr
     assert not list(tmp_path.rglob("*.stage"))
 
 
-def test_a_dataset_is_read_through_its_path(shell, store):
+def test_dataset_is_read_by_path(shell, store):
     with store.claim_dataset("sales", Grant(5)).stage() as stage:
         Path(stage.path, "a").write_text("data")
     assert shell('zkfence get sales || cat "$(zkfence get sales --path)/a"').stdout == b"data"
@@ -79,17 +79,17 @@ def test_get_creates_no_store(shell, tmp_path):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing the owner requires root")
-def test_root_reads_another_users_store_and_leaves_nothing_behind(shell, store, tmp_path):
+def test_root_reads_other_users_store_without_creating_files(shell, store, tmp_path):
     before = sorted(tmp_path.rglob("*"))
     done = shell('chown -R 65534 . && zkfence get && cat "$(zkfence get --path)" && zkfence receiver show . r')
     assert (done.returncode, done.stdout[:6], sorted(tmp_path.rglob("*"))) == (0, b"oldold", before)
 
 
-def test_the_path_of_a_file_outlasts_the_next_write(shell, store):
+def test_file_path_stays_valid_after_next_write(shell, store):
     assert shell('path=$(zkfence get --path) && zkfence put -- echo new && cat "$path"').stdout == b"old"
 
 
-def test_a_terminal_shows_progress(shell, store):
+def test_progress_is_shown_on_terminal(shell, store):
     screen, terminal = pty.openpty()
     with os.fdopen(screen, "rb", 0) as output, os.fdopen(terminal, "wb"):
         assert shell("zkfence put -- head -c 3145728 /dev/zero", stderr=terminal).returncode == 0

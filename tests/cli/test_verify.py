@@ -1,4 +1,4 @@
-"""`zkfence verify`."""
+"""Tests for `zkfence verify`."""
 
 from __future__ import annotations
 
@@ -34,19 +34,19 @@ def clean(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def broken(clean: Path) -> Path:
-    """Another store takes its place, which knows nothing of the claim."""
+    """Add a violation to the history: a stale write, accepted by a new store that never saw the claim."""
     with Recorder(clean, "other") as recorder:
         recorder.receiver(MemoryReceiver()).apply_stamped("report-7", b"old", stamp(2))
     return clean
 
 
-def test_a_clean_history_ends_with_status_0(clean: Path) -> None:
+def test_clean_history_exits_with_status_0(clean: Path) -> None:
     ended = run(clean)
     assert ended.exit_code == 0
     assert "No violations" in ended.output
 
 
-def test_a_violation_is_shown_with_a_lane_for_each_process(broken: Path) -> None:
+def test_violation_is_shown_with_one_column_per_process(broken: Path) -> None:
     ended = run(broken)
     assert ended.exit_code == 1
     assert "1. fenced: report-7" in ended.output
@@ -58,7 +58,7 @@ def test_a_violation_is_shown_with_a_lane_for_each_process(broken: Path) -> None
     assert claim.index("┌") == accepted.index("└") < write.index("┌")
 
 
-def test_a_violation_is_shown_where_not_every_character_can_be(broken: Path) -> None:
+def test_diagram_falls_back_to_ascii(broken: Path) -> None:
     environment = os.environ | {"PYTHONIOENCODING": "latin-1", "COLUMNS": "100"}
     ended = subprocess.run(
         [sys.executable, "-c", "from zkfence.cli import main; main()", "verify", broken],
@@ -68,7 +68,7 @@ def test_a_violation_is_shown_where_not_every_character_can_be(broken: Path) -> 
     assert "+ claim 1.3" in ended.stdout
 
 
-def test_json_has_all_of_it_and_nothing_else_goes_to_standard_output(broken: Path) -> None:
+def test_json_output_is_complete_and_parseable(broken: Path) -> None:
     ended = run(broken, "--json")
     assert ended.exit_code == 1
     told = json.loads(ended.stdout)
@@ -79,7 +79,7 @@ def test_json_has_all_of_it_and_nothing_else_goes_to_standard_output(broken: Pat
     assert [operation["token"] for operation in violation["evidence"]] == [str(Token.of(1, 3)), str(Token.of(1, 2))]
 
 
-def test_half_a_line_is_told(clean: Path) -> None:
+def test_truncated_line_is_reported(clean: Path) -> None:
     [path] = clean.iterdir()
     path.write_bytes(path.read_bytes()[:-5])
     ended = run(path)
@@ -88,7 +88,7 @@ def test_half_a_line_is_told(clean: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [None, "", "something else\n"])
-def test_what_is_no_history_ends_with_status_2(tmp_path: Path, content: str | None) -> None:
+def test_invalid_history_exits_with_status_2(tmp_path: Path, content: str | None) -> None:
     if content is not None:
         (tmp_path / "a.jsonl").write_text(content)
     ended = run(tmp_path)
@@ -96,14 +96,14 @@ def test_what_is_no_history_ends_with_status_2(tmp_path: Path, content: str | No
     assert str(tmp_path) in ended.stderr
 
 
-def test_a_history_in_which_nothing_happens_is_not_called_clean(tmp_path: Path) -> None:
+def test_empty_history_exits_with_status_2(tmp_path: Path) -> None:
     Recorder(tmp_path).close()
     ended = run(tmp_path)
     assert ended.exit_code == 2
     assert "nothing was recorded" in ended.stderr
 
 
-def test_a_folder_without_a_transaction_log_ends_with_status_2(clean: Path) -> None:
+def test_missing_transaction_log_exits_with_status_2(clean: Path) -> None:
     ended = run(clean, "--zk-log", clean)
     assert ended.exit_code == 2
     assert "no transaction log" in ended.stderr

@@ -1,4 +1,4 @@
-"""What the tests of the connection share: clients on a real server, and what may stand between the two."""
+"""Fixtures for the client tests: clients, a fault-injecting proxy and unresponsive servers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from zkfence.testing import LocalEnsemble
 
 @pytest.fixture
 def connect(zkfence_ensemble: LocalEnsemble) -> Iterator[Callable[..., zkfence.Client]]:
-    """Clients on the real server, or on other ``hosts``, ended with the test."""
+    """Yield a factory for clients of the shared server, or of ``hosts``. They are closed after the test."""
     with ExitStack() as stack:
         yield lambda hosts="", **options: stack.enter_context(
             zkfence.connect(hosts or zkfence_ensemble.hosts, **options)
@@ -37,7 +37,7 @@ def server_to_hurt() -> Iterator[LocalEnsemble]:
 
 @pytest.fixture
 def restless(server_to_hurt: LocalEnsemble) -> Iterator[LocalEnsemble]:
-    """A server that the test may pause and kill."""
+    """Yield a running server that the test may pause or kill."""
     (server,) = server_to_hurt.nodes
     if not server.running:
         server.restart()
@@ -48,11 +48,11 @@ def restless(server_to_hurt: LocalEnsemble) -> Iterator[LocalEnsemble]:
 
 
 class Proxy:
-    """Stands between clients and a server, and spoils what the server says."""
+    """A TCP proxy that can fragment or truncate the server's responses."""
 
     def __init__(self, port: int, *, family: socket.AddressFamily = socket.AF_INET) -> None:
-        self.piece: int | None = None  # deliver so many bytes at a time, each in a packet of its own
-        self.cut_after: int | None = None  # end the connection after so many more bytes of the server
+        self.piece: int | None = None  # if set, deliver responses in packets of this many bytes
+        self.cut_after: int | None = None  # if set, close the connection after this many more response bytes
         self._target = ("127.0.0.1", port)
         self._listener = socket.create_server(("::1" if family == socket.AF_INET6 else "127.0.0.1", 0), family=family)
         self.port: int = self._listener.getsockname()[1]
@@ -115,14 +115,14 @@ def proxy(zkfence_ensemble: LocalEnsemble) -> Iterator[Proxy]:
 
 @pytest.fixture
 def proxy6(zkfence_ensemble: LocalEnsemble) -> Iterator[Proxy]:
-    """One that listens on ::1."""
+    """Yield a proxy that listens on ::1."""
     with contextlib.closing(Proxy(zkfence_ensemble.nodes[0].port, family=socket.AF_INET6)) as proxy:
         yield proxy
 
 
 @pytest.fixture
 def blackhole() -> Iterator[str]:
-    """An address that does not even refuse: its queue of connections is full, and nobody takes them."""
+    """Yield an address at which connection attempts time out, because its listen backlog is full."""
     with ExitStack() as stack:
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
         for _ in range(3):
@@ -134,6 +134,6 @@ def blackhole() -> Iterator[str]:
 
 @pytest.fixture
 def mute() -> Iterator[str]:
-    """A server that takes connections and says nothing, as one that is hung."""
+    """Yield the address of a server that accepts connections but never responds."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield f"127.0.0.1:{listener.getsockname()[1]}"

@@ -1,4 +1,4 @@
-"""An argument of the wrong type is converted or rejected, never taken for its truth value."""
+"""Tests that boolean arguments of the wrong type are parsed or rejected, never coerced with bool()."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from zkfence_receivers import FileReceiver, HttpReceiver, MemoryReceiver, MySQLR
 from zkfence_receivers.conformance import Grant
 
 
-def test_an_unclear_boolean_is_rejected(zkfence_memory, tmp_path):
+def test_ambiguous_boolean_is_rejected(zkfence_memory, tmp_path):
     hosts = zkfence_memory.hosts
     with zkfence.connect(hosts) as zk, EtcdClient(hosts) as etcd, Recorder(tmp_path / "history") as recorder:
         calls = [
@@ -39,7 +39,7 @@ def test_an_unclear_boolean_is_rejected(zkfence_memory, tmp_path):
         MySQLReceiver(f"mysql://{hosts}/db?ssl_verify_cert=ture")
 
 
-def test_false_as_text_means_false(zkfence_memory, tmp_path):
+def test_false_strings_are_parsed_as_false(zkfence_memory, tmp_path):
     with zkfence.connect(zkfence_memory.hosts, tls="false", connect_timeout=5) as zk:
         lock = zkfence.FencedLock(zk, "a", reentrant="No")
         with lock, pytest.raises(zkfence.WouldDeadlock):
@@ -53,6 +53,6 @@ def test_false_as_text_means_false(zkfence_memory, tmp_path):
 
 
 @pytest.mark.parametrize("other", [{"ca": __file__}, {"certfile": __file__}, {"verify": False}, {"check_hostname": 0}])
-def test_an_ssl_context_excludes_other_tls_settings(zkfence_memory, other):
+def test_ssl_context_conflicts_with_other_tls_options(zkfence_memory, other):
     with pytest.raises(ValueError, match="cannot be combined"):
         zkfence.connect(zkfence_memory.hosts, tls=ssl.create_default_context(), **other)

@@ -1,4 +1,4 @@
-"""Ending: quickly, whatever the servers do, and on the server too where that is possible."""
+"""Tests that stopping a client is fast in any server state, and closes the session if possible."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from zkfence.testing import LocalEnsemble
 
 Connect = Callable[..., zkfence.Client]
 
-AT_MOST = 4.0  # seconds; the promise is 5, of a session timeout of 30
+AT_MOST = 4.0  # seconds; the guarantee is 5, even with a session timeout of 30
 
 
 def started_on(hosts: str, **options: object) -> zkfence.Client:
@@ -35,7 +35,7 @@ def thread_of(client: zkfence.Client) -> threading.Thread:
     return thread
 
 
-def test_a_stop_ends_the_session_on_the_server(connect: Connect, zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_stop_closes_session_on_server(connect: Connect, zk: zkfence.Client, zkfence_namespace: str) -> None:
     client = connect(session_timeout=30.0)
     client.create(zkfence_namespace, ephemeral=True)
     thread = thread_of(client)
@@ -47,11 +47,11 @@ def test_a_stop_ends_the_session_on_the_server(connect: Connect, zk: zkfence.Cli
         client.stop()
     client.close()
     client.close()
-    client.start()  # and it can begin anew
+    client.start()  # a closed client can be restarted
     assert client.exists("/") is not None
 
 
-def test_leaving_the_with_block_of_a_hung_server_is_quick(restless: LocalEnsemble) -> None:
+def test_context_exit_is_fast_with_hung_server(restless: LocalEnsemble) -> None:
     with quickly(AT_MOST), zkfence.connect(restless.hosts, session_timeout=30.0) as client:
         thread = thread_of(client)
         restless.nodes[0].pause()
@@ -60,7 +60,7 @@ def test_leaving_the_with_block_of_a_hung_server_is_quick(restless: LocalEnsembl
     assert client._connection._write_sock is None
 
 
-def test_a_stop_while_the_server_is_down_is_quick(restless: LocalEnsemble, connect: Connect) -> None:
+def test_stop_is_fast_while_server_is_down(restless: LocalEnsemble, connect: Connect) -> None:
     client = connect(restless.hosts, session_timeout=30.0)
     restless.nodes[0].kill()
     eventually(lambda: not client.connected, "the loss was noticed")
@@ -70,7 +70,7 @@ def test_a_stop_while_the_server_is_down_is_quick(restless: LocalEnsemble, conne
     eventually(lambda: not thread.is_alive(), "its thread has ended")
 
 
-def test_a_stop_while_a_server_is_being_connected_is_quick(mute: str, blackhole: str) -> None:
+def test_stop_is_fast_while_connecting(mute: str, blackhole: str) -> None:
     for hosts in (mute, blackhole, f"{mute},{blackhole}"):
         client = started_on(hosts)
         thread = thread_of(client)
@@ -81,7 +81,7 @@ def test_a_stop_while_a_server_is_being_connected_is_quick(mute: str, blackhole:
         eventually(lambda thread=thread: not thread.is_alive(), "its thread has ended")
 
 
-def test_a_stop_in_a_tls_handshake_is_quick(mute: str) -> None:
+def test_stop_is_fast_during_tls_handshake(mute: str) -> None:
     from zkfence._client._tls import tls_context
 
     client = started_on(mute, tls=tls_context())
@@ -93,7 +93,7 @@ def test_a_stop_in_a_tls_handshake_is_quick(mute: str) -> None:
     eventually(lambda: not thread.is_alive(), "its thread has ended")
 
 
-def test_a_stop_while_a_host_name_is_looked_up_is_quick(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stop_is_fast_during_dns_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
     from kazoo.protocol import connection
 
     release = threading.Event()
@@ -110,14 +110,12 @@ def test_a_stop_while_a_host_name_is_looked_up_is_quick(monkeypatch: pytest.Monk
         client.close()
     assert thread.is_alive()
     assert client._connection._write_sock is not None
-    release.set()  # it closes what it has open when it can
+    release.set()  # the thread closes its sockets once the lookup returns
     thread.join(60)
     assert client._connection._write_sock is None
 
 
-def test_a_callback_that_blocks_does_not_hold_up_the_stop(
-    connect: Connect, zk: zkfence.Client, zkfence_namespace: str
-) -> None:
+def test_blocking_callback_does_not_delay_stop(connect: Connect, zk: zkfence.Client, zkfence_namespace: str) -> None:
     client = connect()
     client.create(zkfence_namespace, ephemeral=True)
     called, release = threading.Event(), threading.Event()
@@ -136,7 +134,7 @@ def test_a_callback_that_blocks_does_not_hold_up_the_stop(
         release.set()
 
 
-def test_a_state_listener_may_stop_the_client(connect: Connect, restless: LocalEnsemble) -> None:
+def test_state_listener_can_stop_client(connect: Connect, restless: LocalEnsemble) -> None:
     client = connect(restless.hosts)
     thread = thread_of(client)
     client.add_listener(lambda state: client.stop())
@@ -145,7 +143,7 @@ def test_a_state_listener_may_stop_the_client(connect: Connect, restless: LocalE
 
 
 @pytest.mark.parametrize("kind", ["mute", "blackhole"])
-def test_connecting_keeps_its_timeout_whatever_the_server_does(kind: str, request: pytest.FixtureRequest) -> None:
+def test_connect_timeout_applies_to_unresponsive_server(kind: str, request: pytest.FixtureRequest) -> None:
     hosts = request.getfixturevalue(kind)
     threads = set(threading.enumerate())
 
@@ -157,7 +155,7 @@ def test_connecting_keeps_its_timeout_whatever_the_server_does(kind: str, reques
     eventually(lambda: set(threading.enumerate()) <= threads, "no thread is left")
 
 
-def test_an_interrupt_while_connecting_leaves_no_client_behind(mute: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_connect_leaks_no_threads(mute: str, monkeypatch: pytest.MonkeyPatch) -> None:
     threads = set(threading.enumerate())
 
     def interrupted(self: object, timeout: float | None = None) -> bool:
@@ -197,7 +195,7 @@ def leaving(hosts: str, path: str, how: str) -> subprocess.Popen[str]:
     return process
 
 
-def test_a_process_that_ends_without_a_stop_ends_its_session(
+def test_process_exit_closes_session(
     zkfence_ensemble: LocalEnsemble, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     with leaving(zkfence_ensemble.hosts, zkfence_namespace, "plain") as process:
@@ -209,9 +207,7 @@ def test_a_process_that_ends_without_a_stop_ends_its_session(
 
 
 @pytest.mark.parametrize("how", ["with", "plain"])
-def test_a_process_ends_quickly_though_the_server_hangs(
-    restless: LocalEnsemble, zkfence_namespace: str, how: str
-) -> None:
+def test_process_exit_is_fast_with_hung_server(restless: LocalEnsemble, zkfence_namespace: str, how: str) -> None:
     with leaving(restless.hosts, zkfence_namespace, how) as process:
         restless.nodes[0].pause()
         with quickly(AT_MOST):
@@ -219,10 +215,10 @@ def test_a_process_ends_quickly_though_the_server_hangs(
     assert process.returncode == 0
 
 
-def test_a_request_that_a_stop_overtakes_is_answered_and_not_sent_later(
+def test_request_racing_with_stop_fails_and_is_never_sent(
     connect: Connect, zk: zkfence.Client, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A thread may be held up between its look at the client's state and its entry in the queue."""
+    """stop() can run after a thread has checked the client's state but before it enqueues its request."""
     client = connect()
 
     class HeldUp(dict[str, Any]):

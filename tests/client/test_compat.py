@@ -1,4 +1,4 @@
-"""What the loop relies on in kazoo."""
+"""Tests for the kazoo internals that the client depends on, and for the fallback if they change."""
 
 from __future__ import annotations
 
@@ -21,27 +21,27 @@ from zkfence._client._compat import KNOWN_VERSIONS, check_kazoo, incompatibiliti
 from zkfence.testing import LocalEnsemble
 
 
-def test_the_kazoo_that_is_installed_keeps_it() -> None:
+def test_installed_kazoo_is_compatible() -> None:
     assert incompatibilities() == []
 
 
-def test_the_versions_that_were_read() -> None:
+def test_known_kazoo_versions() -> None:
     assert KNOWN_VERSIONS == ("2.11",)
 
 
 @pytest.mark.parametrize("version", ["2.12.0", "2.1", "2.10.0", "2.110.0", "3.0"])
-def test_another_version_is_unknown(monkeypatch: pytest.MonkeyPatch, version: str) -> None:
+def test_unknown_version_is_incompatible(monkeypatch: pytest.MonkeyPatch, version: str) -> None:
     monkeypatch.setattr(kazoo, "__version__", version)
     assert incompatibilities() == [f"version {version} is not 2.11"]
 
 
 @pytest.mark.parametrize("version", ["2.11", "2.11.3"])
-def test_a_known_version(monkeypatch: pytest.MonkeyPatch, version: str) -> None:
+def test_known_version_is_compatible(monkeypatch: pytest.MonkeyPatch, version: str) -> None:
     monkeypatch.setattr(kazoo, "__version__", version)
     assert incompatibilities() == []
 
 
-def test_a_changed_method_of_the_loop_selects_the_fallback(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_changed_loop_method_selects_fallback(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ConnectionHandler, "_read_socket", lambda self, timeout: None)
     monkeypatch.delattr(ConnectionHandler, "_send_ping")
     check_kazoo()
@@ -52,20 +52,20 @@ def test_a_changed_method_of_the_loop_selects_the_fallback(monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("name", ["protocol.connection._CONNECTION_DROP", "client.KazooClient._call"])
-def test_a_missing_attribute_names_the_version_to_install(name):
+def test_missing_attribute_error_names_version_to_install(name):
     program = f"import kazoo.client; del kazoo.{name}; from zkfence import FencedLock"
     error = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60).stderr
     assert name.rpartition(".")[2] in error.splitlines()[-1]
     assert "pip install 'kazoo==2.11.*'" in error.splitlines()[-1]
 
 
-def test_a_kazoo_that_keeps_fired_watches_is_rejected(monkeypatch):
+def test_kazoo_that_keeps_fired_watches_is_rejected(monkeypatch):
     monkeypatch.setattr(ConnectionHandler, "_read_watch_event", lambda self, buffer, offset: None)
     with pytest.raises(ImportError, match="fired watches"):
         check_kazoo()
 
 
-def test_locks_work_with_an_unknown_version(monkeypatch, connect, zkfence_namespace):
+def test_locks_work_with_unknown_version(monkeypatch, connect, zkfence_namespace):
     monkeypatch.setattr(kazoo, "__version__", "2.12.0")
     first, second = (FencedLock(connect(session_timeout=30), "a", namespace=zkfence_namespace) for _ in range(2))
     assert not first._session.client._has_own_loop
@@ -77,7 +77,7 @@ def test_locks_work_with_an_unknown_version(monkeypatch, connect, zkfence_namesp
     assert tokens == sorted(set(tokens))
 
 
-def test_a_reconnect_invalidates_the_cache_even_if_kazoo_keeps_its_watches(monkeypatch, connect, zkfence_ensemble):
+def test_reconnect_invalidates_cache_even_if_kazoo_keeps_watches(monkeypatch, connect, zkfence_ensemble):
     monkeypatch.setattr(KazooClient, "_reset_watchers", lambda self: None)
     namespace = f"/{uuid.uuid4().hex}"
     with Proxy(zkfence_ensemble.hosts) as proxy:
@@ -95,7 +95,7 @@ def test_a_reconnect_invalidates_the_cache_even_if_kazoo_keeps_its_watches(monke
         zk.stop()
 
 
-def test_private_kazoo_attributes_are_used_only_in_the_client_package():
+def test_only_client_package_uses_private_kazoo_attributes():
     client = KazooClient()
     private = {name for owner in (client, client._connection) for name in dir(owner) if re.match("_[a-z]", name)}
     package = Path(zkfence.__file__).parent
@@ -109,18 +109,19 @@ def test_private_kazoo_attributes_are_used_only_in_the_client_package():
     assert uses == []
 
 
-def test_kazoos_loop_asks_select_first_and_reads_then() -> None:
-    """`Connection` is called in the first round of kazoo's loop, because its channel says that there is something to
-    read, and never comes back to it before the session is closed."""
+def test_kazoo_loop_calls_select_before_read() -> None:
+    """`Connection` takes over in the first iteration of kazoo's loop, because its socket reports itself readable. It
+    does not return until the session is closed.
+    """
     names = ConnectionHandler._connect_attempt.__code__.co_names
     order = ["_connect", "reset", "select", "_read_socket", "CLOSE_RESPONSE", "_send_request", "_send_ping"]
     assert [name for name in names if name in order] == order
 
 
-def test_the_stop_of_a_client_of_kazoos_own_gives_its_locks_back(
+def test_stopping_plain_kazoo_client_releases_locks(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
-    """Versions before 2.11 never told the server, so that locks stayed until the session had timed out."""
+    """Before 2.11, kazoo did not close the session, so locks stayed held until it expired."""
     client = KazooClient(zkfence_ensemble.hosts, timeout=60.0)
     client.start()
     grant = FencedLock(client, "a", namespace=zkfence_namespace).acquire(timeout=60)

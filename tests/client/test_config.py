@@ -1,4 +1,4 @@
-"""The same settings reach the library and the commands from arguments, flags, variables and secret files."""
+"""Tests for configuring the library and the CLI through arguments, flags, variables and secret files."""
 
 from __future__ import annotations
 
@@ -48,14 +48,14 @@ def invoke(line):
         lambda zk: zkfence.FencedReadLock(zk, "job"),
     ],
 )
-def test_locks_and_commands_share_the_environment(make, zkfence_namespace):
+def test_locks_and_commands_share_environment_settings(make, zkfence_namespace):
     with zkfence.connect() as zk, make(zk).acquire():
         assert zk.negotiated_timeout == 30
         assert zk.get_acls(f"{zkfence_namespace}/locks/job")[0] == [ACL]
         assert len(json.loads(invoke("locks show job --json").stdout)["contenders"]) == 1
 
 
-def test_asyncio_and_lease_checks_use_the_environment(zkfence_namespace):
+def test_asyncio_and_lease_checks_use_environment(zkfence_namespace):
     async def main():
         async with zkfence.aio.connect() as zk, zkfence.aio.FencedLock(zk, "job") as grant:
             assert zk.negotiated_timeout == 30
@@ -65,7 +65,7 @@ def test_asyncio_and_lease_checks_use_the_environment(zkfence_namespace):
     asyncio.run(main())
 
 
-def test_a_call_with_hosts_ignores_the_environment(monkeypatch):
+def test_explicit_hosts_disable_environment_settings(monkeypatch):
     for variable in VARIABLES.values():
         monkeypatch.setenv(variable, "not valid")
     with MemoryZooKeeper() as server, zkfence.connect(server.hosts) as zk, zkfence.FencedLock(zk, "job"):
@@ -75,7 +75,7 @@ def test_a_call_with_hosts_ignores_the_environment(monkeypatch):
     assert (config.connect_timeout, config.tls, config.check_hostname) == (15, False, True)
 
 
-def test_arguments_and_flags_override_the_environment(monkeypatch, zkfence_namespace):
+def test_arguments_and_flags_override_environment(monkeypatch, zkfence_namespace):
     monkeypatch.setenv("ZKFENCE_ZK_TLS", "true")
     monkeypatch.setenv("ZKFENCE_ZK_CA", "missing.pem")
     first, second = f"{zkfence_namespace}/a", f"{zkfence_namespace}/b"
@@ -89,14 +89,14 @@ def test_arguments_and_flags_override_the_environment(monkeypatch, zkfence_names
         assert invoke(f"locks show job --no-zk-tls --namespace {first}").exit_code == 0
 
 
-def test_a_trailing_newline_is_not_part_of_a_secret(monkeypatch):
+def test_trailing_newline_is_stripped_from_secret(monkeypatch):
     with zkfence.connect() as zk, zkfence.FencedLock(zk, "job"):
         monkeypatch.delenv("ZKFENCE_ZK_AUTH_FILE")
         monkeypatch.setenv("ZKFENCE_ZK_AUTH", "digest:worker:s3:cret \n")
         assert invoke("locks show job").exit_code == 0
 
 
-def test_commands_accept_durations_and_a_rebuilt_namespace_gets_the_acl(zkfence_namespace):
+def test_commands_accept_durations_and_adopt_applies_acl(zkfence_namespace):
     for line in (
         "namespace adopt --id abc --above 1.0 --wait 1m30s --yes",
         "check --timeout 1m --session-timeout 30s",
@@ -124,12 +124,12 @@ def test_commands_accept_durations_and_a_rebuilt_namespace_gets_the_acl(zkfence_
         ("ZKFENCE_CONNECT_TIMEOUT", "soon"),
         ("ZKFENCE_ZK_TLS", "maybe"),
         ("ZKFENCE_ACL", "digest:worker:hunter2:cdrw"),
-        ("ZKFENCE_ZK_AUTH", "digest:worker:hunter2"),  # conflicts with the file
+        ("ZKFENCE_ZK_AUTH", "digest:worker:hunter2"),  # conflicts with ZKFENCE_ZK_AUTH_FILE
         ("ZKFENCE_ZK_AUTH_FILE", "digest:worker:hunter2"),
         ("ZKFENCE_ZK_SASL", "worker:hunter2"),
     ],
 )
-def test_errors_name_the_variable_and_hide_secrets(monkeypatch, variable, value):
+def test_errors_name_variable_and_hide_secrets(monkeypatch, variable, value):
     monkeypatch.setenv(variable, value)
     with pytest.raises(ValueError, match=variable) as caught:
         zkfence.connect()
@@ -139,13 +139,13 @@ def test_errors_name_the_variable_and_hide_secrets(monkeypatch, variable, value)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_secret_file_is_literal_but_for_its_encoding_and_is_read_again(tmp_path, encoding):
+def test_secret_file_is_reread_and_decoded_verbatim(tmp_path, encoding):
     config = load({}, environment=True)
     (tmp_path / "auth").write_bytes('digest:worker: "é" # x \r\n \r\n'.encode(encoding))
     assert config.credentials() == ([("digest", 'worker: "é" # x ')], None)
 
 
-def test_variables_from_a_windows_file_mean_the_same(monkeypatch):
+def test_bom_and_crlf_in_variables_are_ignored(monkeypatch):
     expected = load({}, environment=True)
     for name in (
         "ZKFENCE_ZK",
@@ -159,14 +159,14 @@ def test_variables_from_a_windows_file_mean_the_same(monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["\ufeffZKFENCE_NAMESPACE", "ZKFENCE_NAMESPACE "])
-def test_a_damaged_variable_name_does_not_select_the_default_namespace(monkeypatch, name):
+def test_malformed_variable_name_is_rejected(monkeypatch, name):
     monkeypatch.delenv("ZKFENCE_NAMESPACE")
     monkeypatch.setenv(name, "/reports")
     with pytest.raises(ValueError, match="name of ZKFENCE_NAMESPACE"):
         zkfence.connect()
 
 
-def test_flags_follow_the_rule_of_variables(nobody):
+def test_flags_are_validated_like_variables(nobody):
     for words in (
         ["locks", "list", "--namespace", "/reports # production"],
         ["receiver", "redis", "check", f"redis://{nobody}", "--prefix", "reports # production"],
@@ -174,11 +174,11 @@ def test_flags_follow_the_rule_of_variables(nobody):
         assert "contains a comment" in CliRunner().invoke(app, words).output
 
 
-def test_the_repr_hides_secrets():
+def test_repr_hides_secrets():
     assert "worker" not in repr(load({}, environment=True))
 
 
-def test_a_program_under_run_sees_the_same_configuration():
+def test_child_of_run_gets_same_configuration():
     program = "from zkfence._config import load; print(load({}, environment=True))"
     command = [Path(sys.executable).with_name("zkfence"), "run", "job", "--", sys.executable, "-c", program]
     assert subprocess.check_output(command, text=True).strip() == repr(load({}, environment=True))

@@ -1,4 +1,4 @@
-"""connect: what it takes, what it refuses, and what it keeps to itself."""
+"""Tests for `connect()`: argument validation, name resolution, credentials and redaction of secrets."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from .conftest import Proxy
         *("user@zk1", "zk1?x", "zk1#x", "zk1/a/../b", "zk1/./a", "zk1/a\nb", "zk1/\N{GRINNING FACE}"),
     ],
 )
-def test_hosts_that_cannot_mean_anything_are_refused_at_once(hosts: str) -> None:
+def test_invalid_hosts_are_rejected(hosts: str) -> None:
     with pytest.raises(ValueError, match="hosts="):
         zkfence.connect(hosts)
 
@@ -54,7 +54,7 @@ def test_hosts_that_cannot_mean_anything_are_refused_at_once(hosts: str) -> None
         ("zk://zk1:2181,zk2:2181/a", "zk1:2181,zk2:2181/a"),
     ],
 )
-def test_hosts_may_be_typed_as_people_do(hosts: str, meant: str) -> None:
+def test_hosts_are_normalized(hosts: str, meant: str) -> None:
     assert read_hosts(hosts) == meant
     assert zkfence.Client(hosts).hosts == KazooClient(meant).hosts
 
@@ -62,28 +62,28 @@ def test_hosts_may_be_typed_as_people_do(hosts: str, meant: str) -> None:
 @pytest.mark.parametrize(
     "hosts", ["worker:geheim@zk1:2181", "zk1,worker:geheim@zk2/a", "zk://worker:ge/heim@zk1", "worker:#geheim@zk1"]
 )
-def test_a_password_among_the_hosts_is_told_to_nobody(hosts: str) -> None:
+def test_password_in_hosts_is_not_leaked(hosts: str) -> None:
     with pytest.raises(ValueError, match="auth=") as caught:
         zkfence.connect(hosts)
     assert "heim" not in "".join(traceback.format_exception(caught.value))
 
 
 @pytest.mark.parametrize("hosts", [2181, b"zk1:2181", ["zk1:2181"]])
-def test_hosts_are_a_text(hosts: Any) -> None:
+def test_hosts_must_be_string(hosts: Any) -> None:
     with pytest.raises(TypeError, match="hosts must be a string"):
         zkfence.connect(hosts)
 
 
 @pytest.mark.parametrize("name", ["session_timeout", "connect_timeout"])
 @pytest.mark.parametrize("value", [0, -1, math.nan, math.inf, 1e300])
-def test_a_timeout_is_positive_and_finite(name: str, value: float) -> None:
+def test_timeout_must_be_positive_and_finite(name: str, value: float) -> None:
     with pytest.raises(ValueError, match=name):
         zkfence.connect("zk1", **{name: value})
 
 
 @pytest.mark.parametrize("name", ["session_timeout", "connect_timeout"])
 @pytest.mark.parametrize("value", [b"10", True, [1]])
-def test_a_timeout_is_a_number(name: str, value: Any) -> None:
+def test_timeout_of_wrong_type_is_rejected(name: str, value: Any) -> None:
     with pytest.raises(TypeError, match=name):
         zkfence.connect("zk1", **{name: value})
 
@@ -91,12 +91,12 @@ def test_a_timeout_is_a_number(name: str, value: Any) -> None:
 @pytest.mark.parametrize(
     ("theirs", "ours"), [("use_ssl", "tls"), ("verify_certs", "verify"), ("auth_data", "auth"), ("timeout", "session_")]
 )
-def test_kazoos_names_are_answered_with_ours(theirs: str, ours: str) -> None:
+def test_kazoo_argument_names_suggest_replacement(theirs: str, ours: str) -> None:
     with pytest.raises(TypeError, match=f"takes {ours}"):
         zkfence.connect("zk1", **{theirs: 1})
 
 
-def test_an_option_that_nobody_knows_and_a_handler_are_refused() -> None:
+def test_unknown_argument_and_handler_are_rejected() -> None:
     with pytest.raises(
         TypeError, match=r"connect\(\) has no argument nonsense=: valid arguments are acl, auth, .*, client_id, "
     ):
@@ -108,19 +108,19 @@ def test_an_option_that_nobody_knows_and_a_handler_are_refused() -> None:
 
 
 @pytest.mark.parametrize("auth", ["digest", ["ab"], [("digest",)], [("digest", b"anna:geheim")], 7, [("digest", 1)]])
-def test_credentials_of_the_wrong_kind_are_refused_and_not_told(auth: Any) -> None:
+def test_malformed_auth_is_rejected_without_leaking_it(auth: Any) -> None:
     with pytest.raises(TypeError, match="auth must be a list of pairs") as caught:
         zkfence.connect("zk1", auth=auth)
     assert "geheim" not in str(caught.value)
 
 
-def test_nobody_there_is_told_with_the_cause(nobody: str) -> None:
+def test_refused_connection_is_reported_with_cause(nobody: str) -> None:
     raised(NotConnected, f"{nobody}: .*refused", lambda: zkfence.connect(nobody, connect_timeout=0.3))
 
 
 @pytest.fixture
 def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
-    """The only host names that are known, each with its address."""
+    """Patch DNS to resolve only the host names in the returned name-to-address dict."""
     known: dict[str, str] = {}
     look_up = socket.getaddrinfo
 
@@ -133,12 +133,12 @@ def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
     return known
 
 
-def test_a_name_that_does_not_exist_is_told(names: dict[str, str], nobody: str) -> None:
+def test_unresolvable_host_is_reported(names: dict[str, str], nobody: str) -> None:
     reasons = f"zk-typo:2181: .*not known; {nobody}: .*refused"
     raised(NotConnected, reasons, lambda: zkfence.connect(f"zk-typo,{nobody}", connect_timeout=0.3))
 
 
-def test_a_name_may_appear_late(
+def test_failed_dns_lookup_is_retried(
     names: dict[str, str], zkfence_ensemble: LocalEnsemble, caplog: pytest.LogCaptureFixture
 ) -> None:
     with zkfence.Client(f"zk.example:{zkfence_ensemble.nodes[0].port}") as client:
@@ -148,7 +148,7 @@ def test_a_name_may_appear_late(
         assert live.wait(60)
 
 
-def test_a_session_outlives_the_name_servers(
+def test_session_survives_dns_outage(
     names: dict[str, str],
     zkfence_ensemble: LocalEnsemble,
     connect: Callable[..., zkfence.Client],
@@ -170,13 +170,17 @@ def test_a_session_outlives_the_name_servers(
     assert client.client_id == session
 
 
-def test_an_ipv6_address(proxy6: Proxy, connect: Callable[..., zkfence.Client], zkfence_namespace: str) -> None:
+def test_connects_to_ipv6_address(
+    proxy6: Proxy, connect: Callable[..., zkfence.Client], zkfence_namespace: str
+) -> None:
     client = connect(f"[::1]:{proxy6.port}")
     client.create(zkfence_namespace)
     assert client.command(b"ruok") == "imok"
 
 
-def test_a_chroot(zk: zkfence.Client, connect: Callable[..., zkfence.Client], zkfence_namespace: str) -> None:
+def test_chroot_is_applied_and_warns_if_missing(
+    zk: zkfence.Client, connect: Callable[..., zkfence.Client], zkfence_namespace: str
+) -> None:
     hosts = ",".join(f"{host}:{port}" for host, port in zk.hosts) + zkfence_namespace
     with pytest.warns(UserWarning, match="the chroot does not exist"):
         connect(hosts)
@@ -205,7 +209,7 @@ def test_secrets_are_never_logged(
     password = client.client_id[1]
     states: list[str] = []
     client.add_listener(states.append)
-    client._call(_CONNECTION_DROP, None)  # now the session is taken up with its password
+    client._call(_CONNECTION_DROP, None)  # reconnecting sends the session password
     eventually(lambda: "CONNECTED" in states, "connected again")
     assert client.get(zkfence_namespace)[0] == b""
     assert "Sending request" in caplog.text
@@ -214,7 +218,7 @@ def test_secrets_are_never_logged(
         assert secret not in repr(client)
 
 
-def test_the_log_keeps_the_place_and_hides_what_is_secret(caplog: pytest.LogCaptureFixture) -> None:
+def test_redacting_logger_hides_secrets_and_keeps_call_site(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(1, "x")
     logger = RedactingLogger(logging.getLogger("x"))
     logger.debug("sent %s", Auth(0, "digest", "anna:geheim"))
@@ -227,7 +231,7 @@ def test_the_log_keeps_the_place_and_hides_what_is_secret(caplog: pytest.LogCapt
     assert [record.filename for record in caplog.records] == ["test_connect.py"] * 3
 
 
-def test_credentials_are_used_from_the_first_request_on(
+def test_credentials_apply_to_first_request(
     connect: Callable[..., zkfence.Client], zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     connect(auth=[("digest", "anna:geheim")]).create(zkfence_namespace, acl=CREATOR_ALL_ACL)
@@ -235,12 +239,12 @@ def test_credentials_are_used_from_the_first_request_on(
         zk.get(zkfence_namespace)
 
 
-def test_credentials_that_are_refused_are_told(connect: Callable[..., zkfence.Client]) -> None:
+def test_rejected_credentials_raise_access_denied(connect: Callable[..., zkfence.Client]) -> None:
     with pytest.raises(zkfence.AccessDenied, match="rejected the credentials"):
         connect(auth=[("nonsense", "x")])
 
 
-def test_sasl_that_cannot_work_is_refused_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unusable_sasl_options_fail_before_connecting(monkeypatch: pytest.MonkeyPatch) -> None:
     for sasl, why in (
         ({}, "needs a mechanism"),
         ({"mechanism": "DIGEST-MD5", "username": "anna"}, "needs a username and a password"),

@@ -1,4 +1,4 @@
-"""The loop between connecting and the end, against real servers."""
+"""Tests for the connection's I/O loop against real servers."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def descriptors() -> int:
 
 
 def work(client: KazooClient, root: str, rounds: int) -> None:
-    """A bit of everything, each answer checked."""
+    """Send a mix of request types and check each response."""
     client.ensure_path(root)
     for number in range(rounds):
         created = client.create_async(f"{root}/x-", b"d" * number, ephemeral=True, sequence=True, include_data=True)
@@ -65,7 +65,7 @@ def work(client: KazooClient, root: str, rounds: int) -> None:
         assert client.sync(root) == root
 
 
-def test_every_kind_of_request_is_answered_to_many_threads(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_mixed_requests_from_many_threads(zk: zkfence.Client, zkfence_namespace: str) -> None:
     assert isinstance(zk._connection, Connection)
     errors: list[BaseException] = []
 
@@ -83,7 +83,7 @@ def test_every_kind_of_request_is_answered_to_many_threads(zk: zkfence.Client, z
     assert not errors
 
 
-def test_a_connection_that_sleeps_is_woken_by_each_request(zk: zkfence.Client) -> None:
+def test_request_wakes_idle_connection_thread(zk: zkfence.Client) -> None:
     for _ in range(10):
         time.sleep(0.03)
         assert zk.exists_async("/").get(timeout=60) is not None
@@ -96,9 +96,7 @@ def in_thread(function: Callable[[], object]) -> None:
     assert not thread.is_alive()
 
 
-def test_a_thread_sends_its_request_itself_unless_it_is_the_main_one(
-    zk: zkfence.Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_only_non_main_threads_send_directly(zk: zkfence.Client, monkeypatch: pytest.MonkeyPatch) -> None:
     senders: set[threading.Thread] = set()
     enqueue = Connection._enqueue
 
@@ -122,7 +120,7 @@ def test_a_thread_sends_its_request_itself_unless_it_is_the_main_one(
     in_thread(ask)
 
 
-def test_what_was_sent_over_a_broken_connection_is_not_owed_on_the_next_one(zk: zkfence.Client) -> None:
+def test_reconnect_resets_response_deadline(zk: zkfence.Client) -> None:
     states: list[str] = []
 
     def broken(state: str) -> None:
@@ -138,9 +136,7 @@ def test_what_was_sent_over_a_broken_connection_is_not_owed_on_the_next_one(zk: 
     assert states == [KazooState.SUSPENDED, KazooState.CONNECTED]
 
 
-def test_threads_that_send_while_the_connection_breaks_get_their_own_answers(
-    zk: zkfence.Client, zkfence_namespace: str
-) -> None:
+def test_responses_match_requests_across_reconnects(zk: zkfence.Client, zkfence_namespace: str) -> None:
     zk.create(zkfence_namespace)
     session, is_over = zk.client_id, threading.Event()
     rounds, errors = [0] * 4, []
@@ -172,10 +168,10 @@ def test_threads_that_send_while_the_connection_breaks_get_their_own_answers(
     assert not zk._pending
 
 
-def test_a_ping_does_not_disturb_a_thread_that_is_sending(connect: Connect) -> None:
+def test_ping_does_not_interfere_with_concurrent_send(connect: Connect) -> None:
     client = connect(session_timeout=3.0)
     connection, session = client._connection, client.client_id
-    connection._ro_mode = itertools.repeat(None)  # at a server that only reads, no request puts a ping off
+    connection._ro_mode = itertools.repeat(None)  # in read-only mode, requests do not postpone pings
     plain, ping, is_due = connection._socket._sock, connection._ping, threading.Event()
 
     def ping_then(*arguments: Any) -> None:
@@ -190,7 +186,7 @@ def test_a_ping_does_not_disturb_a_thread_that_is_sending(connect: Connect) -> N
             with memoryview(data):
                 if threading.current_thread() is asking:
                     assert is_due.wait(60)
-                    threading.Event().wait(0.1)  # so that a ping that does not wait has the time to go wrong
+                    threading.Event().wait(0.1)  # gives an unsynchronized ping time to interfere
                 return plain.send(data)
 
     connection._ping = ping_then
@@ -205,16 +201,14 @@ def test_a_ping_does_not_disturb_a_thread_that_is_sending(connect: Connect) -> N
 
 
 @pytest.mark.parametrize("piece", [1, 7])
-def test_answers_may_come_in_pieces_of_any_size(
+def test_fragmented_responses_are_reassembled(
     proxy: Proxy, connect: Connect, zkfence_namespace: str, piece: int
 ) -> None:
     proxy.piece = piece
     work(connect(proxy.hosts), zkfence_namespace, 3)
 
 
-def test_a_connection_that_ends_in_the_middle_of_an_answer_is_made_anew(
-    proxy: Proxy, connect: Connect, zkfence_namespace: str
-) -> None:
+def test_reconnects_after_truncated_response(proxy: Proxy, connect: Connect, zkfence_namespace: str) -> None:
     client = connect(proxy.hosts)
     session = client.client_id
     client.create(zkfence_namespace, b"d" * 100)
@@ -226,7 +220,7 @@ def test_a_connection_that_ends_in_the_middle_of_an_answer_is_made_anew(
     assert client.client_id == session
 
 
-def test_large_answers_and_large_requests(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_large_requests_and_responses(zk: zkfence.Client, zkfence_namespace: str) -> None:
     zk.create(zkfence_namespace)
     data = os.urandom(1_000_000)
     paths = [f"{zkfence_namespace}/{number}" for number in range(8)]
@@ -235,7 +229,7 @@ def test_large_answers_and_large_requests(zk: zkfence.Client, zkfence_namespace:
     assert all(answer.get(timeout=60)[0] == data for answer in [zk.get_async(path) for path in paths])
 
 
-def test_ten_thousand_requests_leave_nothing_behind(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_many_requests_leak_no_resources(zk: zkfence.Client, zkfence_namespace: str) -> None:
     zk.create(zkfence_namespace)
     threads, open_files = set(threading.enumerate()), descriptors()
     seen: list[WatchedEvent] = []
@@ -267,7 +261,7 @@ def test_many_watches_fire_once_each(zk: zkfence.Client, connect: Connect, zkfen
     assert not any(zk._data_watchers.values())
 
 
-def test_a_request_that_cannot_be_sent_fails_alone(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_serialization_error_fails_only_its_request(zk: zkfence.Client, zkfence_namespace: str) -> None:
     class Nonsense:
         type = 4
 
@@ -281,7 +275,7 @@ def test_a_request_that_cannot_be_sent_fails_alone(zk: zkfence.Client, zkfence_n
     assert zk.exists(zkfence_namespace) is None
 
 
-def test_an_error_that_kazoo_does_not_know_costs_the_connection_and_not_the_client(
+def test_unknown_error_code_does_not_end_session(
     connect: Connect, monkeypatch: pytest.MonkeyPatch, zkfence_namespace: str
 ) -> None:
     zk = connect()
@@ -298,8 +292,8 @@ def test_an_error_that_kazoo_does_not_know_costs_the_connection_and_not_the_clie
     assert zk.client_id == session
 
 
-def test_an_answer_that_the_server_leaves_out_is_a_lost_connection(zk: zkfence.Client) -> None:
-    """Seen in a campaign: a create had no answer, and the next request had one."""
+def test_missing_response_raises_connection_loss(zk: zkfence.Client) -> None:
+    """Regression test: a server skipped the response to a create, but responded to the next request."""
     zk.exists("/")
     left_out = zk.handler.async_result()
     zk._pending.append((Exists("/", None), left_out, 1_000_000))
@@ -310,24 +304,22 @@ def test_an_answer_that_the_server_leaves_out_is_a_lost_connection(zk: zkfence.C
     assert zk.retry(zk.exists, "/")
 
 
-def test_transaction_ids_go_on_behind_the_largest(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_xid_wraps_around(zk: zkfence.Client, zkfence_namespace: str) -> None:
     zk._connection._xid = 2**31 - 3
     for _ in range(6):
         assert zk.exists(zkfence_namespace) is None
     assert zk._connection._xid == 4
 
 
-def test_an_idle_session_is_kept_alive(connect: Connect, zkfence_namespace: str) -> None:
+def test_idle_session_is_kept_alive(connect: Connect, zkfence_namespace: str) -> None:
     client = connect(session_timeout=4.0)
     session = client.client_id
-    time.sleep(5)  # it may be late with a ping by two seconds and more
+    time.sleep(5)  # the 4 s session timeout tolerates a ping that is over 2 s late
     assert client.exists(zkfence_namespace) is None
     assert client.client_id == session
 
 
-def test_a_session_without_requests_of_its_own_is_kept_alive_while_events_come(
-    connect: Connect, zkfence_namespace: str
-) -> None:
+def test_session_is_kept_alive_while_only_receiving_events(connect: Connect, zkfence_namespace: str) -> None:
     client, other = connect(session_timeout=4.0), connect()
     session = client.client_id
     other.create(zkfence_namespace)
@@ -336,7 +328,7 @@ def test_a_session_without_requests_of_its_own_is_kept_alive_while_events_come(
         other.create(path)
     for answer in [client.get_async(path, watch=lambda event: None) for path in paths]:
         answer.get(timeout=60)
-    for path in paths:  # an event each 15 ms or more
+    for path in paths:  # at least 15 ms between events
         other.delete(path)
         time.sleep(0.015)
     assert client.exists("/") is not None
@@ -344,7 +336,7 @@ def test_a_session_without_requests_of_its_own_is_kept_alive_while_events_come(
 
 
 @pytest.mark.parametrize("run", [lambda function: function(), in_thread], ids=["main thread", "thread"])
-def test_a_server_that_hangs_is_given_up_though_requests_go_on(
+def test_hung_server_is_detected_despite_ongoing_requests(
     restless: LocalEnsemble, connect: Connect, run: Callable[[Callable[[], object]], None]
 ) -> None:
     client = connect(restless.hosts, session_timeout=3.0)
@@ -364,9 +356,7 @@ def test_a_server_that_hangs_is_given_up_though_requests_go_on(
     assert client.retry(client.exists, "/") is not None
 
 
-def test_more_requests_than_kazoos_queue_takes_can_wait_for_the_connection(
-    restless: LocalEnsemble, connect: Connect
-) -> None:
+def test_thousands_of_requests_can_queue_while_disconnected(restless: LocalEnsemble, connect: Connect) -> None:
     client = connect(restless.hosts, session_timeout=20.0)
     restless.nodes[0].kill()
     eventually(lambda: not client.connected, "the loss was noticed")
@@ -374,11 +364,11 @@ def test_more_requests_than_kazoos_queue_takes_can_wait_for_the_connection(
     restless.nodes[0].restart()
     eventually(lambda: all(answer.ready() for answer in answers), "every request has an answer")
     for answer in answers:
-        with contextlib.suppress(ConnectionLoss, SessionExpiredError):  # a busy machine may be too late for the session
+        with contextlib.suppress(ConnectionLoss, SessionExpiredError):  # the session may expire on a slow machine
             assert answer.get() is not None
 
 
-def test_a_session_that_has_expired_is_told_and_replaced(zk: zkfence.Client, zkfence_ensemble: LocalEnsemble) -> None:
+def test_expired_session_is_reported_and_replaced(zk: zkfence.Client, zkfence_ensemble: LocalEnsemble) -> None:
     states: list[str] = []
     zk.add_listener(states.append)
     assert zk.client_id is not None
@@ -392,7 +382,7 @@ def test_a_session_that_has_expired_is_told_and_replaced(zk: zkfence.Client, zkf
     assert zk.client_id[0] != session
 
 
-def test_kazoos_own_way_of_testing_an_expiry_works(zk: zkfence.Client) -> None:
+def test_kazoo_fault_injection_sentinels_work(zk: zkfence.Client) -> None:
     from kazoo.protocol.connection import _CONNECTION_DROP, _SESSION_EXPIRED
 
     states: list[str] = []
@@ -406,7 +396,7 @@ def test_kazoos_own_way_of_testing_an_expiry_works(zk: zkfence.Client) -> None:
     eventually(lambda: states[2:] == [KazooState.LOST, KazooState.CONNECTED], "a new session")
 
 
-def test_credentials_of_a_running_client_are_used(connect: Connect, zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_add_auth_applies_to_running_client(connect: Connect, zk: zkfence.Client, zkfence_namespace: str) -> None:
     owner = connect()
     assert owner.add_auth("digest", "anna:secret") is True
     owner.create(zkfence_namespace, acl=CREATOR_ALL_ACL)
@@ -415,10 +405,8 @@ def test_credentials_of_a_running_client_are_used(connect: Connect, zk: zkfence.
     assert connect(auth=[("digest", "anna:secret")]).get(zkfence_namespace)[0] == b""
 
 
-def test_credentials_that_are_added_meanwhile_take_no_answer_from_another_request(
-    zk: zkfence.Client, zkfence_namespace: str
-) -> None:
-    """A server answers credentials at once, and so before the writes in front of them."""
+def test_add_auth_does_not_mismatch_pending_responses(zk: zkfence.Client, zkfence_namespace: str) -> None:
+    """The server responds to an auth request immediately, ahead of writes that were sent earlier."""
     zk.create(zkfence_namespace)
     session = zk.client_id
     before = [zk.create_async(f"{zkfence_namespace}/{number}") for number in range(50)]
@@ -429,7 +417,7 @@ def test_credentials_that_are_added_meanwhile_take_no_answer_from_another_reques
     assert zk.client_id == session
 
 
-def test_credentials_that_are_refused_end_the_client(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_rejected_credentials_close_client(zk: zkfence.Client, zkfence_namespace: str) -> None:
     with pytest.raises(AuthFailedError):
         zk.add_auth("nonsense", "x")
     eventually(lambda: zk.client_state == KeeperState.CLOSED, "the client is closed")
@@ -438,7 +426,7 @@ def test_credentials_that_are_refused_end_the_client(zk: zkfence.Client, zkfence
 
 
 @pytest.mark.parametrize("level", [logging.DEBUG, 1])
-def test_requests_are_logged_when_that_is_wanted(
+def test_requests_are_logged_at_debug_level(
     connect: Connect, caplog: pytest.LogCaptureFixture, level: int, zkfence_namespace: str
 ) -> None:
     caplog.set_level(level, "kazoo.client")
@@ -447,9 +435,7 @@ def test_requests_are_logged_when_that_is_wanted(
 
 
 @pytest.mark.parametrize("request_", ["exists", "create", "sync"])
-def test_a_users_callback_that_blocks_holds_nothing_up(
-    zk: zkfence.Client, zkfence_namespace: str, request_: str
-) -> None:
+def test_blocking_callback_does_not_delay_requests(zk: zkfence.Client, zkfence_namespace: str, request_: str) -> None:
     release = threading.Event()
     called = threading.Event()
 
@@ -468,7 +454,7 @@ def test_a_users_callback_that_blocks_holds_nothing_up(
 
 
 @pytest.mark.skipif(not hasattr(signal, "setitimer"), reason="no interval timers")
-def test_a_storm_of_signals_leaves_the_client_behind_by_no_request(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_signal_storm_leaves_no_pending_requests(zk: zkfence.Client, zkfence_namespace: str) -> None:
     class Interrupted(BaseException):
         pass
 
@@ -529,7 +515,7 @@ with zkfence.connect(sys.argv[1]) as zk:
 """
 
 
-def test_a_forked_child_has_no_part_in_the_session(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
+def test_forked_child_does_not_share_session(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     done = subprocess.run(
         [sys.executable, "-c", CHILD, zkfence_ensemble.hosts, zkfence_namespace],
         capture_output=True,

@@ -1,4 +1,4 @@
-"""Three servers: one after the other may go."""
+"""Failover tests on a three-server ensemble."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from zkfence.testing import LocalEnsemble
 
 @pytest.fixture
 def ensemble() -> Iterator[LocalEnsemble]:
-    """It serves reads when it has lost its quorum; sessions without a quorum are local ones."""
+    """Yield an ensemble whose servers serve reads, using local sessions, when they lose the quorum."""
     local = {"localSessionsEnabled": "true", "localSessionsUpgradingEnabled": "true"}
     with LocalEnsemble(3, durable=False, config=local, jvm_options=["-Dreadonlymode.enabled=true"]) as ensemble:
         yield ensemble
 
 
-def test_the_session_outlives_the_leader(ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
+def test_session_survives_leader_failure(ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     with zkfence.connect(ensemble.hosts, session_timeout=20.0) as client:
         session = client.client_id
         client.create(zkfence_namespace, ephemeral=True)
@@ -56,14 +56,14 @@ def test_the_session_outlives_the_leader(ensemble: LocalEnsemble, zkfence_namesp
         leader.wait_until_serving()
 
 
-def test_a_read_only_client_is_content_with_a_server_without_a_quorum_until_it_finds_one_that_has(
+def test_read_only_client_switches_to_writable_server(
     ensemble: LocalEnsemble,
 ) -> None:
     cut_off, *others = ensemble.nodes
     for node in others:
         node.pause()
     configuration = cut_off.folder / "zoo.cfg"
-    # Nobody lives there. (One that has served the ensemble would refuse its sessions, too.)
+    # Isolate the server with unused peer addresses. (If it had served the ensemble, it would refuse sessions.)
     configuration.write_text(re.sub(r"(?m)^(server\.\d+=)127\.0\.0\.1", r"\g<1>127.0.0.2", configuration.read_text()))
     cut_off.restart()
     with zkfence.connect(ensemble.hosts, session_timeout=6.0, read_only=True, randomize_hosts=False) as reader:
@@ -75,7 +75,7 @@ def test_a_read_only_client_is_content_with_a_server_without_a_quorum_until_it_f
             node.resume()
 
         def can_write() -> bool:
-            assert reader.retry(reader.exists, "/zookeeper") is not None  # busily
+            assert reader.retry(reader.exists, "/zookeeper") is not None  # keeps the connection busy during the search
             return reader.client_state == KeeperState.CONNECTED
 
         eventually(can_write, "it has found one that can write")

@@ -1,4 +1,4 @@
-"""The messages in a server's stream."""
+"""Tests for splitting the server's byte stream into messages."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def stream_of(messages: list[bytes]) -> bytes:
 
 
 @given(st.lists(st.binary(min_size=16, max_size=80), max_size=12), st.randoms(use_true_random=False))
-def test_the_messages_are_the_same_however_the_stream_is_cut(messages: list[bytes], chance: random.Random) -> None:
+def test_framing_is_independent_of_chunk_boundaries(messages: list[bytes], chance: random.Random) -> None:
     stream = stream_of(messages)
     frames = Frames()
     found = []
@@ -32,7 +32,7 @@ def test_the_messages_are_the_same_however_the_stream_is_cut(messages: list[byte
     assert found == messages
 
 
-def test_a_large_message_is_put_together_once() -> None:
+def test_large_message_is_assembled_once() -> None:
     message = bytes(4_000_000)
     stream = stream_of([message])
     frames = Frames()
@@ -43,6 +43,6 @@ def test_a_large_message_is_put_together_once() -> None:
 
 
 @pytest.mark.parametrize("length", [-1, 0, 15, -(2**31)])
-def test_what_no_server_sends_drops_the_connection(length: int) -> None:
+def test_invalid_length_drops_connection(length: int) -> None:
     with pytest.raises(ConnectionDropped, match="invalid"):
         Frames().find(struct.pack("!i", length))

@@ -1,4 +1,4 @@
-"""What kazoo's public extension point can do, for a kazoo that zkfence does not know: its own loop, on our handler."""
+"""Tests for the fallback on unknown kazoo versions: kazoo's I/O loop with zkfence's handler."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def work(client: zkfence.Client, root: str, rounds: int) -> None:
         assert client.exists(path) is None
 
 
-def test_an_unknown_kazoo_keeps_its_loop_and_is_told_once(
+def test_unknown_kazoo_uses_fallback_and_warns_once(
     connect: Connect, caplog: pytest.LogCaptureFixture, zkfence_namespace: str
 ) -> None:
     caplog.set_level(logging.WARNING, "zkfence")
@@ -55,7 +55,7 @@ def test_an_unknown_kazoo_keeps_its_loop_and_is_told_once(
     work(clients[0], zkfence_namespace, 3)
 
 
-def test_many_threads(connect: Connect, zkfence_namespace: str) -> None:
+def test_requests_from_many_threads(connect: Connect, zkfence_namespace: str) -> None:
     client = connect()
     errors: list[BaseException] = []
 
@@ -74,7 +74,7 @@ def test_many_threads(connect: Connect, zkfence_namespace: str) -> None:
     assert not client._connection._read_sock._wakeups
 
 
-def test_answers_in_pieces_and_connections_that_end(proxy: Proxy, connect: Connect, zkfence_namespace: str) -> None:
+def test_fragmented_and_truncated_responses(proxy: Proxy, connect: Connect, zkfence_namespace: str) -> None:
     client = connect(proxy.hosts)
     proxy.piece = 3
     work(client, zkfence_namespace, 3)
@@ -84,22 +84,22 @@ def test_answers_in_pieces_and_connections_that_end(proxy: Proxy, connect: Conne
     assert client.retry(client.get, zkfence_namespace)[0] == b""
 
 
-def test_a_large_answer(connect: Connect, zkfence_namespace: str) -> None:
+def test_large_response(connect: Connect, zkfence_namespace: str) -> None:
     client = connect()
     data = bytes(1_000_000)
     client.create(zkfence_namespace, data)
     assert client.get(zkfence_namespace)[0] == data
 
 
-def test_an_idle_session_is_kept_alive(connect: Connect) -> None:
+def test_idle_session_is_kept_alive(connect: Connect) -> None:
     client = connect(session_timeout=4.0)
     session = client.client_id
-    time.sleep(5)  # it may be late with a ping by two seconds and more
+    time.sleep(5)  # the 4 s session timeout tolerates a ping that is over 2 s late
     assert client.exists("/") is not None
     assert client.client_id == session
 
 
-def test_requests_without_number_may_wait_and_a_stop_is_quick(restless: LocalEnsemble, connect: Connect) -> None:
+def test_many_requests_can_queue_and_stop_is_fast(restless: LocalEnsemble, connect: Connect) -> None:
     client = connect(restless.hosts, session_timeout=30.0)
     restless.nodes[0].pause()
     answers = [client.exists_async("/") for _ in range(3000)]
@@ -116,7 +116,7 @@ def test_requests_without_number_may_wait_and_a_stop_is_quick(restless: LocalEns
     eventually(lambda: not thread.is_alive(), "its thread has ended")
 
 
-def test_select_of_anything_else_is_kazoos() -> None:
+def test_select_supports_ordinary_sockets() -> None:
     handler = Handler()
     ours, theirs = socket.socketpair()
     with ours, theirs:
@@ -126,7 +126,7 @@ def test_select_of_anything_else_is_kazoos() -> None:
         assert handler.select([], [ours], [], 10) == ([], [ours], [])
 
 
-def test_what_never_blocks_is_told_at_once_and_what_may_block_in_a_thread_of_its_own() -> None:
+def test_only_non_blocking_callbacks_run_inline() -> None:
     handler = Handler()
     handler.start()
     told: list[int] = []
@@ -144,7 +144,7 @@ def test_what_never_blocks_is_told_at_once_and_what_may_block_in_a_thread_of_its
 
     try:
         handler.dispatch_callback(Callback("watch", at_once, (False,)))
-        handler.dispatch_callback(Callback("watch", at_once, (True,)))  # it is logged, and the connection goes on
+        handler.dispatch_callback(Callback("watch", at_once, (True,)))  # the error is logged, not propagated
         assert told == [threading.get_ident()] * 2
         handler.dispatch_callback(Callback("watch", slow, ()))
         assert slowly.wait(60)

@@ -1,4 +1,4 @@
-"""A client without a connection: what it logs, and what becomes of its session where ZooKeeper has gone back."""
+"""Tests for outages: logging, reconnecting, and session handling after ZooKeeper is restored or wiped."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ Connect = Callable[..., zkfence.Client]
 
 @pytest.fixture
 def proxy(restless: LocalEnsemble) -> Iterator[Proxy]:
-    """Keeps clients from a server that is about to serve: it may leave a connection without any answer."""
+    """Yield a proxy that can keep clients off a starting server, which may leave a connection hanging."""
     with Proxy(restless.hosts) as proxy:
         yield proxy
 
 
 def restore(server: LocalNode, proxy: Proxy, backup: Path | None = None) -> None:
-    """Let the server go on with other data, or without any. Clients come back when the proxy is healed."""
+    """Restart the server from ``backup``, or with no data. Clients reconnect after ``proxy.heal()``."""
     proxy.refuse()
     server.kill()
     shutil.rmtree(server.folder / "data")
@@ -50,7 +50,7 @@ def restore(server: LocalNode, proxy: Proxy, backup: Path | None = None) -> None
     server.wait_until_serving()
 
 
-def test_a_client_of_a_zookeeper_that_was_made_anew_begins_a_new_session(
+def test_client_starts_new_session_after_server_is_wiped(
     restless: LocalEnsemble, proxy: Proxy, connect: Connect, zkfence_namespace: str
 ) -> None:
     client, store = connect(proxy.address, session_timeout=3.0), MemoryReceiver()
@@ -60,7 +60,7 @@ def test_a_client_of_a_zookeeper_that_was_made_anew_begins_a_new_session(
         store.claim("report", grant)
         client.add_listener(lambda state: told.append((state, time.monotonic(), grant.lost.is_set())))
         restore(restless.nodes[0], proxy)
-        assert grant.lost.wait(60)  # a fast machine has the server back before
+        assert grant.lost.wait(60)  # on a fast machine, the server is back before the lease expires
         proxy.heal()
         with lock.acquire(timeout=60) as again, pytest.raises(WrongNamespace):
             store.claim("report", again)
@@ -70,14 +70,14 @@ def test_a_client_of_a_zookeeper_that_was_made_anew_begins_a_new_session(
     assert given_up_at - lost_at > 3.0
 
 
-def test_a_session_that_a_backup_brings_back_is_ended_with_its_nodes(
+def test_session_restored_from_backup_is_closed(
     restless: LocalEnsemble,
     proxy: Proxy,
     connect: Connect,
     zkfence_namespace: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Its client has deleted them since."""
+    """The backup contains an ephemeral node that the client has since deleted."""
     monkeypatch.setattr(_outage, "PATIENCE", 0.0)
     [server] = restless.nodes
     client = connect(proxy.address, session_timeout=50.0)
@@ -92,7 +92,7 @@ def test_a_session_that_a_backup_brings_back_is_ended_with_its_nodes(
 
 
 @pytest.mark.parametrize("scheme", ["sasl", "digest"])
-def test_a_client_reconnects_to_a_restored_server_that_requires_authentication(monkeypatch, tmp_path, connect, scheme):
+def test_reconnects_to_restored_server_requiring_authentication(monkeypatch, tmp_path, connect, scheme):
     monkeypatch.setattr(_outage, "PATIENCE", 0.0)
     jaas = tmp_path / "jaas.conf"
     jaas.write_text('Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_w="pw"; };')
@@ -120,7 +120,7 @@ def test_a_client_reconnects_to_a_restored_server_that_requires_authentication(m
         client.stop()
 
 
-def test_a_reconnect_uses_the_renewed_secret_file(zkfence_ensemble, zkfence_namespace, monkeypatch, tmp_path):
+def test_reconnect_rereads_secret_file(zkfence_ensemble, zkfence_namespace, monkeypatch, tmp_path):
     secret = tmp_path / "auth"
     secret.write_text("digest:worker:old\n")
     monkeypatch.setenv("ZKFENCE_ZK", zkfence_ensemble.hosts)
@@ -137,7 +137,7 @@ def test_a_reconnect_uses_the_renewed_secret_file(zkfence_ensemble, zkfence_name
         assert [client.get(f"{zkfence_namespace}-{user}")[0] for user in ("worker", "extra")] == [b"x", b"x"]
 
 
-def test_connect_continues_if_its_first_session_expires(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connect_retries_if_first_session_expires(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
     exists, sessions = zkfence.Client.exists_async, []
 
     def expire_first(client, path):
@@ -153,9 +153,7 @@ def test_connect_continues_if_its_first_session_expires(connect: Connect, monkey
     assert client.client_id not in (None, sessions[0])
 
 
-def test_a_server_that_refuses_while_it_starts_ends_no_session(
-    connect: Connect, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_single_dropped_handshake_does_not_end_session(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_outage, "PATIENCE", 0.0)
     client = connect(session_timeout=30.0)
     session, take, refused = client.client_id, SearchingConnection._connect, threading.Event()
@@ -174,7 +172,7 @@ def test_a_server_that_refuses_while_it_starts_ends_no_session(
     assert client.client_id == session
 
 
-def test_a_client_of_kazoos_own_is_told_what_it_needs(
+def test_plain_kazoo_client_logs_restart_advice(
     restless: LocalEnsemble, proxy: Proxy, zkfence_namespace: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     client = KazooClient(proxy.address, timeout=0.5, connection_retry={"max_tries": -1, "max_delay": 0.2})
@@ -197,7 +195,7 @@ def test_a_client_of_kazoos_own_is_told_what_it_needs(
     client.close()
 
 
-def test_an_outage_has_a_line_when_it_begins_one_now_and_then_and_one_when_it_ends(
+def test_outage_is_logged_at_start_periodically_and_at_end(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     clock = 0.0
@@ -219,7 +217,7 @@ def test_an_outage_has_a_line_when_it_begins_one_now_and_then_and_one_when_it_en
     ]
 
 
-def test_the_log_of_an_outage_is_short(proxy: Proxy, connect: Connect, caplog: pytest.LogCaptureFixture) -> None:
+def test_short_outage_logs_only_two_lines(proxy: Proxy, connect: Connect, caplog: pytest.LogCaptureFixture) -> None:
     client = connect(proxy.address, session_timeout=30.0, logger=logging.getLogger("its own"))
 
     def told() -> list[str]:
@@ -227,7 +225,7 @@ def test_the_log_of_an_outage_is_short(proxy: Proxy, connect: Connect, caplog: p
 
     proxy.refuse()
     eventually(lambda: not client.connected, "disconnected")
-    time.sleep(0.5)  # some more tries
+    time.sleep(0.5)  # allow a few more connection attempts
     proxy.heal()
     eventually(lambda: client.connected and len(told()) > 1, "connected again")
     assert [message.partition(":")[0].split(" after")[0] for message in told()] == [

@@ -1,4 +1,4 @@
-"""What a client is told when a server lets it in no further."""
+"""Tests for the errors raised when a server rejects a client (SASL, connection limit)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SASL = {"mechanism": "DIGEST-MD5", "username": "worker", "password": "secret"}
 
 @pytest.fixture(scope="module")
 def strict(tmp_path_factory) -> Iterator[LocalEnsemble]:
-    """A server that serves one client at a time, and only after a login."""
+    """Yield a server that requires SASL and allows only one connection at a time."""
     sasl = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"
     config = {"sessionRequireClientSASLAuth": "true", "authProvider.1": sasl, "maxClientCnxns": 1}
     jaas = tmp_path_factory.mktemp("sasl") / "jaas.conf"
@@ -34,17 +34,17 @@ def strict(tmp_path_factory) -> Iterator[LocalEnsemble]:
         yield ensemble
 
 
-def test_a_client_without_the_sasl_that_the_servers_want_is_told_at_once(strict: LocalEnsemble) -> None:
+def test_missing_sasl_raises_access_denied(strict: LocalEnsemble) -> None:
     with pytest.raises(AccessDenied, match="sasl="):
         zkfence.connect(strict.hosts, connect_timeout=60.0)
 
 
-def test_a_wrong_sasl_password_is_reported(strict):
+def test_wrong_sasl_password_raises_access_denied(strict):
     with pytest.raises(AccessDenied):
         zkfence.connect(strict.hosts, sasl=SASL | {"password": "wrong"}, connect_timeout=60.0)
 
 
-def test_a_lock_survives_a_disconnect_during_the_sasl_exchange(strict):
+def test_lock_survives_disconnect_during_sasl_exchange(strict):
     with (
         closing(Proxy(strict.nodes[0].port)) as proxy,
         zkfence.connect(proxy.hosts, sasl=SASL, session_timeout=60.0) as client,
@@ -63,7 +63,7 @@ def test_a_lock_survives_a_disconnect_during_the_sasl_exchange(strict):
         assert zkfence.is_current(client, grant.stamp("a"))
 
 
-def test_a_running_client_that_the_servers_do_not_want_any_more_does_not_come_back(strict: LocalEnsemble) -> None:
+def test_client_closes_after_auth_failure(strict: LocalEnsemble) -> None:
     with zkfence.Client(strict.hosts) as client:
         assert client.start_async().wait(60)
         with pytest.raises(AuthFailedError):
@@ -71,14 +71,15 @@ def test_a_running_client_that_the_servers_do_not_want_any_more_does_not_come_ba
         eventually(lambda: client.client_state == KeeperState.CLOSED, "the client is closed")
 
 
-def test_a_kazoo_client_is_told_when_it_wants_a_lock(strict: LocalEnsemble) -> None:
+def test_plain_kazoo_client_raises_access_denied_on_acquire(strict: LocalEnsemble) -> None:
     with strict.client() as client, pytest.raises(AccessDenied, match="sasl="):
         FencedLock(client, "a").acquire(timeout=60.0)
 
 
-def test_a_client_too_many_for_the_server_is_told_of_the_limit(strict: LocalEnsemble) -> None:
+def test_connection_limit_error_names_max_client_cnxns(strict: LocalEnsemble) -> None:
     def connect_as_the_second() -> None:
-        with socket.create_connection(("127.0.0.1", strict.nodes[0].port)):  # which is too many itself at first
+        # may itself exceed the limit until earlier connections close
+        with socket.create_connection(("127.0.0.1", strict.nodes[0].port)):
             zkfence.connect(strict.hosts, connect_timeout=0.5)
 
     assert isinstance(raised(ZkfenceError, "maxClientCnxns", connect_as_the_second), NotConnected)

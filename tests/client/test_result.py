@@ -1,4 +1,4 @@
-"""The answer to one request."""
+"""Tests for `Result`, the future that holds the response to a request."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def handler() -> Iterator[Handler]:
     handler.stop()
 
 
-def test_it_gives_the_value_to_everybody_who_waits(handler: Handler) -> None:
+def test_all_waiters_get_value(handler: Handler) -> None:
     result = handler.async_result()
     got: list[object] = []
     threads = [threading.Thread(target=lambda: got.append(result.get(timeout=60))) for _ in range(5)]
@@ -39,7 +39,7 @@ def test_it_gives_the_value_to_everybody_who_waits(handler: Handler) -> None:
     assert result.exception is None
 
 
-def test_it_raises_the_exception(handler: Handler) -> None:
+def test_get_raises_stored_exception(handler: Handler) -> None:
     result = handler.async_result()
     assert (result.ready(), result.successful(), result.exception) == (False, False, None)
     error = LookupError()
@@ -51,7 +51,7 @@ def test_it_raises_the_exception(handler: Handler) -> None:
     assert result.exception is error
 
 
-def test_waiting_ends_with_its_timeout(handler: Handler) -> None:
+def test_wait_and_get_time_out(handler: Handler) -> None:
     result = handler.async_result()
     started = time.monotonic()
     assert not result.wait(0.05)
@@ -60,11 +60,11 @@ def test_waiting_ends_with_its_timeout(handler: Handler) -> None:
     with pytest.raises(KazooTimeoutError):
         result.get_nowait()
     assert 0.09 < time.monotonic() - started < 5
-    result.set(1)  # who has given up waiting is no obstacle
+    result.set(1)  # waiters that timed out must not break set()
     assert result.get() == 1
 
 
-def test_an_answer_that_comes_just_before_the_waiter_enters_itself_is_not_missed(handler: Handler) -> None:
+def test_value_set_just_before_waiter_registers_is_seen(handler: Handler) -> None:
     result = handler.async_result()
 
     class Waiters(deque[Any]):
@@ -78,7 +78,7 @@ def test_an_answer_that_comes_just_before_the_waiter_enters_itself_is_not_missed
     assert time.monotonic() - started < 5
 
 
-def test_no_answer_is_missed_by_many_threads(handler: Handler) -> None:
+def test_concurrent_set_and_get_lose_no_wakeup(handler: Handler) -> None:
     for _ in range(300):
         result = handler.async_result()
         setter = threading.Thread(target=result.set)
@@ -87,7 +87,7 @@ def test_no_answer_is_missed_by_many_threads(handler: Handler) -> None:
         setter.join()
 
 
-def test_callbacks_run_in_the_thread_for_completions_once_each(handler: Handler) -> None:
+def test_callbacks_run_once_in_completion_thread(handler: Handler) -> None:
     result = handler.async_result()
     called: list[tuple[str, threading.Thread, Result]] = []
     done = threading.Event()
@@ -116,7 +116,7 @@ def test_callbacks_run_in_the_thread_for_completions_once_each(handler: Handler)
     assert threading.current_thread() not in threads
 
 
-def test_a_callback_that_is_no_users_needs_no_thread(handler: Handler) -> None:
+def test_internal_callback_runs_inline(handler: Handler) -> None:
     result = handler.async_result()
     called: list[threading.Thread] = []
 
@@ -126,9 +126,7 @@ def test_a_callback_that_is_no_users_needs_no_thread(handler: Handler) -> None:
     assert called == [threading.current_thread()]
 
 
-def test_a_callback_that_fails_once_the_handler_is_stopped_does_not_hurt_the_others(
-    handler: Handler, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_failing_callback_after_stop_does_not_skip_others(handler: Handler, caplog: pytest.LogCaptureFixture) -> None:
     handler.stop()
     result = handler.async_result()
     called = []

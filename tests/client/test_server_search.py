@@ -1,4 +1,4 @@
-"""Which servers are tried, and for how long, when some of them have vanished or hang."""
+"""Tests for the order and timeouts of connection attempts when servers are down or hung."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from zkfence.testing import LocalEnsemble
 
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Everybody gets little time in the first round."""
+    """Shorten the per-server timeout of the first round of connection attempts."""
     monkeypatch.setattr(_server_search, "_PATIENCE", 0.3)
 
 
 @pytest.mark.parametrize("named", ["each by its own name", "all by one name"])
-def test_machines_that_say_nothing_cost_a_small_part_of_the_session(
+def test_session_survives_reconnect_past_unresponsive_servers(
     zkfence_ensemble: LocalEnsemble,
     connect: Callable[..., zkfence.Client],
     blackhole: str,
@@ -53,7 +53,7 @@ def test_machines_that_say_nothing_cost_a_small_part_of_the_session(
     assert client.client_id == session
 
 
-def test_a_server_that_says_nothing_leaves_time_for_the_others_in_a_short_connect_timeout(
+def test_hung_server_does_not_consume_connect_timeout(
     zkfence_ensemble: LocalEnsemble, connect: Callable[..., zkfence.Client], mute: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_server_search, "_PATIENCE", 60.0)
@@ -61,7 +61,7 @@ def test_a_server_that_says_nothing_leaves_time_for_the_others_in_a_short_connec
     assert connect(hosts, session_timeout=60.0, connect_timeout=8.0, randomize_hosts=False).connected
 
 
-def test_a_server_may_come_back_at_another_address(
+def test_reconnect_follows_changed_dns_address(
     zkfence_ensemble: LocalEnsemble, connect: Callable[..., zkfence.Client], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     look_up, states = socket.getaddrinfo, list[str]()
@@ -82,9 +82,9 @@ def test_a_server_may_come_back_at_another_address(
     assert client.client_id == session
 
 
-def test_the_server_that_was_lost_is_tried_last() -> None:
+def test_failed_server_is_tried_last() -> None:
     with contextlib.ExitStack() as stack:
-        bound = [stack.enter_context(socket.socket()) for _ in range(3)]  # and nobody listens
+        bound = [stack.enter_context(socket.socket()) for _ in range(3)]  # not listening, so connections are refused
         for each in bound:
             each.bind(("127.0.0.1", 0))
         client = zkfence.Client(",".join(f"127.0.0.1:{each.getsockname()[1]}" for each in bound))
@@ -96,20 +96,20 @@ def test_the_server_that_was_lost_is_tried_last() -> None:
     assert connection._patience <= _server_search._PATIENCE, "a server that refuses, and starts, may hang after that"
 
 
-def test_to_leave_a_server_is_nothing_where_the_client_is_closed() -> None:
+def test_leave_server_does_nothing_on_closed_client() -> None:
     client = zkfence.Client("127.0.0.1:1,127.0.0.2:1")
     client._connection.has_choice = True
     client.leave_server()
     assert not client._queue
 
 
-def test_a_grant_outlives_the_server_that_its_client_was_connected_to(
+def test_grant_survives_hung_server(
     zkfence_ensemble: LocalEnsemble,
     connect: Callable[..., zkfence.Client],
     zkfence_namespace: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(PingTimer, "gone", lambda *_: False)  # which can be too late for a lease
+    monkeypatch.setattr(PingTimer, "gone", lambda *_: False)  # the ping timeout alone can be too slow to save a lease
     with Proxy(zkfence_ensemble.hosts) as mine:
         hosts = f"{mine.address},{zkfence_ensemble.hosts}"
         client = connect(hosts, session_timeout=8.0, randomize_hosts=False)
@@ -122,11 +122,11 @@ def test_a_grant_outlives_the_server_that_its_client_was_connected_to(
             grant.check()
 
 
-def test_a_holder_spends_less_time_at_a_silent_server(zkfence_ensemble, connect, mute, zkfence_namespace, monkeypatch):
+def test_lock_holder_uses_shorter_attempt_timeout(zkfence_ensemble, connect, mute, zkfence_namespace, monkeypatch):
     client = connect(f"{zkfence_ensemble.hosts},{mute}", session_timeout=12.0, randomize_hosts=False)
     allowed, expect = [], client.handler.expect
     monkeypatch.setattr(client.handler, "expect", lambda *attempt: (allowed.append(attempt[-1]), expect(*attempt)))
-    monkeypatch.setattr(_server_search, "_HANDSHAKES", 0)  # a busy machine is like a slow link
+    monkeypatch.setattr(_server_search, "_HANDSHAKES", 0)  # ignore handshake time, which a busy machine inflates
     assert client._connection._attempt_timeout() == 3.0
     with zkfence.FencedLock(client, "a", namespace=zkfence_namespace):
         client.leave_server()
@@ -135,7 +135,7 @@ def test_a_holder_spends_less_time_at_a_silent_server(zkfence_ensemble, connect,
 
 
 @pytest.mark.parametrize(("handshake", "silent", "allowed"), [(0.5, 0, 1.5), (0.0, 2, 2.0), (9.0, 0, 3.0)])
-def test_a_holder_allows_more_time_for_slow_links_and_overloaded_servers(handshake, silent, allowed):
+def test_attempt_timeout_grows_for_slow_links_and_servers(handshake, silent, allowed):
     connection = zkfence.Client("127.0.0.1:1,127.0.0.1:2", 12.0)._connection
     connection._silent = set(connection._expand_client_hosts()[:silent])
     connection._handshake, connection.is_holding = handshake, lambda: True

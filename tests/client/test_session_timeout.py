@@ -1,4 +1,4 @@
-"""The session timeout that the servers have agreed to."""
+"""Tests for the negotiated session timeout."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ def stock(zkfence_ensemble: LocalEnsemble) -> Iterator[KazooClient]:
 
 
 def told(caplog: pytest.LogCaptureFixture) -> list[str]:
-    """And not of a connection that a busy machine has lost."""
+    """Return the log messages about the session timeout, ignoring unrelated connection warnings."""
     return [message for message in caplog.messages if "a session timeout" in message]
 
 
 @pytest.mark.parametrize(("wish", "answer"), [(0.05, 0.4), (7.3, 7.3), (1000.0, 60.0)])
-def test_it_is_what_the_server_says(
+def test_negotiated_timeout_comes_from_server(
     connect: Connect, wish: float, answer: float, caplog: pytest.LogCaptureFixture
 ) -> None:
     client = connect(session_timeout=wish)
@@ -43,7 +43,7 @@ def test_it_is_what_the_server_says(
         assert f"a session timeout of {answer:g} s instead of {wish:g} s" in warning
 
 
-def test_it_is_told_before_anybody_hears_that_the_client_is_connected(zkfence_ensemble: LocalEnsemble) -> None:
+def test_negotiated_timeout_is_set_before_listeners_run(zkfence_ensemble: LocalEnsemble) -> None:
     client = zkfence.Client(zkfence_ensemble.hosts, 500.0)
     assert client.negotiated_timeout is None
     seen: list[float | None] = []
@@ -53,14 +53,14 @@ def test_it_is_told_before_anybody_hears_that_the_client_is_connected(zkfence_en
         assert seen == [60.0]
 
 
-def test_it_follows_the_servers_and_warns_once_for_each_value(
+def test_renegotiation_updates_timeout_and_warns_once_per_value(
     connect: Connect,
     restless: LocalEnsemble,
     caplog: pytest.LogCaptureFixture,
     request: pytest.FixtureRequest,
 ) -> None:
     caplog.set_level(logging.WARNING, "zkfence")
-    client = connect(restless.hosts, session_timeout=0.1)  # a long one waits for a server that is not ready
+    client = connect(restless.hosts, session_timeout=0.1)  # a short timeout retries sooner if the server is not ready
     assert client.negotiated_timeout == 0.4
     settings = restless.nodes[0].folder / "zoo.cfg"
     original = settings.read_text()
@@ -75,21 +75,19 @@ def test_it_follows_the_servers_and_warns_once_for_each_value(
     assert ("0.4 s" in first, "3 s" in second) == (True, True)
 
 
-def test_a_stock_client_that_is_not_started_has_none(stock: KazooClient) -> None:
+def test_plain_kazoo_client_has_no_timeout_before_start(stock: KazooClient) -> None:
     assert negotiated_timeout_of(stock) is None
     stock.start()
     assert negotiated_timeout_of(stock) == 7.0
 
 
-def test_a_stock_client_that_is_connected_already_is_asked_without_a_word_to_the_server(stock: KazooClient) -> None:
+def test_timeout_is_read_from_connected_plain_kazoo_client(stock: KazooClient) -> None:
     stock.start()
     stock.exists("/")
     assert negotiated_timeout_of(stock) == 7.0
 
 
-def test_a_stock_client_tells_it_at_the_next_connect_at_the_latest(
-    stock: KazooClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_plain_kazoo_timeout_is_known_after_next_reconnect(stock: KazooClient, monkeypatch: pytest.MonkeyPatch) -> None:
     from zkfence._client import _session_timeout
 
     monkeypatch.setattr(_session_timeout, "_from_loop", lambda connection: None)

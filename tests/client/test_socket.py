@@ -1,4 +1,4 @@
-"""The socket to a server."""
+"""Tests for `BufferedSocket`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from zkfence._client._socket import BufferedSocket
 
 @pytest.fixture
 def pair() -> Iterator[tuple[BufferedSocket, socket.socket]]:
-    """A channel, and the server at its other end."""
+    """Yield a `BufferedSocket` and its peer, which plays the server."""
     ours, theirs = socket.socketpair()
     ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
     theirs.settimeout(10)
@@ -25,7 +25,7 @@ def pair() -> Iterator[tuple[BufferedSocket, socket.socket]]:
         yield sock, theirs
 
 
-def test_what_is_sent_leaves_with_the_flush(pair: tuple[BufferedSocket, socket.socket]) -> None:
+def test_send_is_buffered_until_flush(pair: tuple[BufferedSocket, socket.socket]) -> None:
     sock, server = pair
     sock.send(b"one")
     sock.send(b"two")
@@ -36,7 +36,7 @@ def test_what_is_sent_leaves_with_the_flush(pair: tuple[BufferedSocket, socket.s
     assert server.recv(10) == b"onetwo"
 
 
-def test_what_the_system_does_not_take_at_once_follows_in_order(pair: tuple[BufferedSocket, socket.socket]) -> None:
+def test_partial_writes_preserve_order(pair: tuple[BufferedSocket, socket.socket]) -> None:
     sock, server = pair
     sent = bytes(range(256)) * 8192
     sock.send(sent)
@@ -52,7 +52,7 @@ def test_what_the_system_does_not_take_at_once_follows_in_order(pair: tuple[Buff
     assert sock.wants == select.POLLIN
 
 
-def test_what_has_come_is_read_ahead(pair: tuple[BufferedSocket, socket.socket]) -> None:
+def test_recv_reads_ahead(pair: tuple[BufferedSocket, socket.socket]) -> None:
     sock, server = pair
     server.sendall(b"abcdef")
     assert sock.pending() == 0
@@ -63,7 +63,7 @@ def test_what_has_come_is_read_ahead(pair: tuple[BufferedSocket, socket.socket])
         sock.recv(1)
 
 
-def test_what_was_read_ahead_is_received_first(pair: tuple[BufferedSocket, socket.socket]) -> None:
+def test_receive_returns_buffered_data_first(pair: tuple[BufferedSocket, socket.socket]) -> None:
     sock, server = pair
     server.sendall(b"abc")
     assert sock.recv(1) == b"a"
@@ -75,7 +75,7 @@ def test_what_was_read_ahead_is_received_first(pair: tuple[BufferedSocket, socke
     assert sock.receive() == b""
 
 
-def test_an_announced_socket_passes_for_readable_once(pair: tuple[BufferedSocket, socket.socket]) -> None:
+def test_announce_makes_socket_readable_once(pair: tuple[BufferedSocket, socket.socket]) -> None:
     sock, _ = pair
     sock.announce()
     assert sock.has_input
@@ -83,7 +83,7 @@ def test_an_announced_socket_passes_for_readable_once(pair: tuple[BufferedSocket
     assert not sock.has_input
 
 
-def test_a_broken_connection_is_an_error_when_it_is_flushed(pair: tuple[BufferedSocket, socket.socket]) -> None:
+def test_flush_raises_on_broken_connection(pair: tuple[BufferedSocket, socket.socket]) -> None:
     sock, server = pair
     server.close()
     sock.send(b"x")
@@ -91,7 +91,7 @@ def test_a_broken_connection_is_an_error_when_it_is_flushed(pair: tuple[Buffered
         sock.flush()
 
 
-def test_until_it_must_not_block_it_is_an_ordinary_socket() -> None:
+def test_blocking_mode_behaves_like_plain_socket() -> None:
     ours, theirs = socket.socketpair()
     with contextlib.closing(BufferedSocket(ours)) as sock, theirs:
         ours.settimeout(10)
@@ -101,7 +101,7 @@ def test_until_it_must_not_block_it_is_an_ordinary_socket() -> None:
         assert sock.recv(10) == b"rw"
 
 
-def test_a_client_does_without_poll_where_eventlet_has_taken_it_away(
+def test_client_works_without_select_poll(
     connect: Callable[..., zkfence.Client], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delattr(select, "poll")

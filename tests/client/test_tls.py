@@ -1,4 +1,4 @@
-"""TLS, with a real ZooKeeper that speaks it."""
+"""TLS tests against a real ZooKeeper server."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _PASSWORD = "geheim"
 
 @dataclass(frozen=True)
 class Secured:
-    """A server that speaks TLS only to clients with a certificate, as ``localhost``."""
+    """A server whose TLS port has a certificate for ``localhost`` and requires client certificates."""
 
     ensemble: LocalEnsemble
     port: int
@@ -72,14 +72,14 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
         "ssl.trustStore.type": "PEM",
         "ssl.clientAuth": "need",
     }
-    # Debian's zookeeper.jar names most of Netty, and not all that it needs.
+    # The manifest of Debian's zookeeper.jar omits some of the Netty jars that it needs.
     netty = [jar for name in ("codec", "resolver") if (jar := DEBIAN_JARS / f"netty-{name}.jar").exists()]
     classpath = ":".join([find_installation().classpath, *map(str, netty)])
     with LocalEnsemble(classpath=classpath, config=settings, durable=False) as ensemble:
         yield Secured(ensemble, port, folder)
 
 
-def test_a_server_with_the_right_name_is_talked_to(secured: Secured, zkfence_namespace: str) -> None:
+def test_connects_with_matching_certificate(secured: Secured, zkfence_namespace: str) -> None:
     with secured.connect() as client:
         data = bytes(900_000)
         client.create(zkfence_namespace, data, ephemeral=True)
@@ -90,15 +90,13 @@ def test_a_server_with_the_right_name_is_talked_to(secured: Secured, zkfence_nam
     assert secured.ensemble.nodes[0].role() == "standalone"
 
 
-def test_a_server_that_hangs_in_the_handshake_is_left_for_the_next(
-    secured: Secured, mute: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_hung_handshake_fails_over_to_next_server(secured: Secured, mute: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_server_search, "_PATIENCE", 0.3)
     with secured.connect(f"{mute},{secured.localhost}", session_timeout=60.0, randomize_hosts=False) as client:
         assert client.connected
 
 
-def test_a_reconnect_uses_the_renewed_certificate_and_reports_why_it_fails(secured: Secured, tmp_path, caplog) -> None:
+def test_reconnect_reloads_certificates_and_logs_failures(secured: Secured, tmp_path, caplog) -> None:
     certfile, valid = tmp_path / "client.pem", (secured.folder / "client.pem").read_bytes()
     cafile, authority = tmp_path / "ca.pem", (secured.folder / "ca.pem").read_bytes()
     certfile.write_bytes(valid)
@@ -107,7 +105,7 @@ def test_a_reconnect_uses_the_renewed_certificate_and_reports_why_it_fails(secur
         states = []
         client.add_listener(states.append)
 
-        certfile.write_bytes(valid[:100])  # a renewal in progress
+        certfile.write_bytes(valid[:100])  # simulate a partially written renewal
         client._call(_CONNECTION_DROP, None)
         eventually(lambda: states == ["SUSPENDED", "CONNECTED"], "it reconnects with the previous certificate")
         assert "cannot reload the ZooKeeper credentials" in caplog.text
@@ -122,7 +120,7 @@ def test_a_reconnect_uses_the_renewed_certificate_and_reports_why_it_fails(secur
         eventually(lambda: client.connected, "it reconnects with the renewed files")
 
 
-def test_the_callers_context_decides_whom_to_trust(secured: Secured) -> None:
+def test_custom_ssl_context_controls_trust(secured: Secured) -> None:
     certfile = secured.folder / "client.pem"
     trusting, other = (tls_context(ca=secured.folder / ca, certfile=certfile) for ca in ("ca.pem", "stranger.pem"))
     with zkfence.connect(secured.localhost, tls=trusting) as client:
@@ -130,7 +128,7 @@ def test_the_callers_context_decides_whom_to_trust(secured: Secured) -> None:
     raised(NotConnected, "certificate", lambda: zkfence.connect(secured.localhost, tls=other, connect_timeout=0.7))
 
 
-def test_many_threads(secured: Secured, zkfence_namespace: str) -> None:
+def test_requests_from_many_threads(secured: Secured, zkfence_namespace: str) -> None:
     with secured.connect() as client:
         client.create(zkfence_namespace)
         done = []
@@ -149,26 +147,26 @@ def test_many_threads(secured: Secured, zkfence_namespace: str) -> None:
         assert done == [True] * 6
 
 
-def test_a_server_with_another_name_is_refused(secured: Secured) -> None:
+def test_hostname_mismatch_is_rejected(secured: Secured) -> None:
     error = secured.refused("certificate verify failed: IP address mismatch", f"127.0.0.1:{secured.port}")
     assert error.__cause__ is not None
     with secured.connect(f"127.0.0.1:{secured.port}", check_hostname=False) as client:
         assert client.connected
 
 
-def test_a_server_of_another_authority_is_refused(secured: Secured) -> None:
+def test_untrusted_server_certificate_is_rejected(secured: Secured) -> None:
     for ca in (secured.folder / "stranger.pem", None):
         secured.refused("certificate verify failed: unable to get local issuer certificate", ca=ca)
     with secured.connect(ca=None, check_hostname=False, verify=False) as client:
         assert client.connected
 
 
-def test_a_client_without_the_right_certificate_is_told_that_it_was_refused(secured: Secured) -> None:
+def test_rejected_client_certificate_is_reported(secured: Secured) -> None:
     for certfile in (None, secured.folder / "strange-client.pem"):
         secured.refused(r"Last attempt: localhost:\d+: .*(alert|EOF|reset)", certfile=certfile)
 
 
-def test_an_encrypted_key(secured: Secured) -> None:
+def test_encrypted_key_requires_correct_password(secured: Secured) -> None:
     key = {"certfile": secured.folder / "client.pem", "keyfile": secured.folder / "encrypted.pem"}
     with secured.connect(**key, keyfile_password=_PASSWORD) as client:
         assert client.connected
@@ -180,28 +178,28 @@ def test_an_encrypted_key(secured: Secured) -> None:
         secured.connect(**key)
 
 
-def test_plain_and_tls_do_not_understand_each_other_and_that_is_told(secured: Secured) -> None:
+def test_tls_and_plaintext_mismatch_is_reported(secured: Secured) -> None:
     with pytest.raises(NotConnected, match="Last attempt: localhost:"):
         zkfence.connect(secured.localhost, connect_timeout=0.7)
     secured.refused("Last attempt: 127.0.0.1:", secured.ensemble.hosts)
 
 
-def test_tls_is_1_2_or_later_and_checks_by_default() -> None:
+def test_default_context_verifies_and_requires_tls_1_2() -> None:
     context = tls_context()
     assert context.minimum_version == ssl.TLSVersion.TLSv1_2
     assert context.check_hostname
     assert context.verify_mode == ssl.CERT_REQUIRED
 
 
-def test_a_file_may_be_named_from_the_users_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ca_path_expands_tilde(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     with pytest.raises(FileNotFoundError, match=f"^{tmp_path}/ca.pem does not exist$"):
         tls_context(ca="~/ca.pem")
-    with pytest.raises(ValueError, match="path is empty"):  # and not the current folder
+    with pytest.raises(ValueError, match="path is empty"):  # must not resolve to the current directory
         tls_context(ca="")
 
 
-def test_what_does_not_fit_together_is_refused(secured: Secured, tmp_path: Path) -> None:
+def test_invalid_tls_options_are_rejected(secured: Secured, tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="TLS is required for ca, keyfile_password"):
         zkfence.connect("zk1", ca="x", keyfile_password=_PASSWORD)
     with pytest.raises(ValueError, match="check_hostname=False"):
@@ -230,7 +228,7 @@ def test_what_does_not_fit_together_is_refused(secured: Secured, tmp_path: Path)
         ("127.0.0.1:{port} --zk-tls --zk-ca ca.pem --zk-certfile client.pem", 1, "address mismatch"),
     ],
 )
-def test_the_health_check_names_the_tls_problem(secured, zkfence_ensemble, monkeypatch, flags, status, finding):
+def test_health_check_diagnoses_tls_problems(secured, zkfence_ensemble, monkeypatch, flags, status, finding):
     monkeypatch.chdir(secured.folder)
     flags = flags.format(port=secured.port, plain=secured.ensemble.hosts, without_netty=zkfence_ensemble.hosts)
 

@@ -1,4 +1,4 @@
-"""What wakes the connection's thread."""
+"""Tests for `WakeupSocketpair`, which wakes the connection thread from poll()."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def wakeup() -> Iterator[WakeupSocketpair]:
 
 
 def sleep_on(wakeup: WakeupSocketpair, timeout: float) -> bool:
-    """As the connection's thread does; tells whether it was woken, or did not have to sleep."""
+    """Sleep like the connection thread. Return whether a wakeup ended or prevented the sleep."""
     poller = select.poll()
     poller.register(wakeup, select.POLLIN)
     may = wakeup.begin_sleep()
@@ -30,7 +30,7 @@ def sleep_on(wakeup: WakeupSocketpair, timeout: float) -> bool:
     return not may or bool(events)
 
 
-def test_it_counts_wakeups(wakeup: WakeupSocketpair) -> None:
+def test_wakeups_are_counted(wakeup: WakeupSocketpair) -> None:
     assert wakeup.send(b"\0") == 1
     wakeup.send(b"\0")
     assert wakeup.has_input
@@ -40,19 +40,19 @@ def test_it_counts_wakeups(wakeup: WakeupSocketpair) -> None:
         wakeup.recv(1)
 
 
-def test_a_wakeup_never_blocks_though_nobody_reads(wakeup: WakeupSocketpair) -> None:
+def test_send_never_blocks_without_reader(wakeup: WakeupSocketpair) -> None:
     wakeup.begin_sleep()
     for _ in range(100_000):
         wakeup.send(b"\0")
     assert sleep_on(wakeup, 10)
 
 
-def test_a_wakeup_before_the_sleep_prevents_it(wakeup: WakeupSocketpair) -> None:
+def test_pending_wakeup_prevents_sleep(wakeup: WakeupSocketpair) -> None:
     wakeup.send(b"\0")
     assert not wakeup.begin_sleep()
 
 
-def test_a_wakeup_ends_the_sleep(wakeup: WakeupSocketpair) -> None:
+def test_wakeup_interrupts_sleep(wakeup: WakeupSocketpair) -> None:
     waker = threading.Timer(0.05, wakeup.send, [b"\0"])
     waker.start()
     assert sleep_on(wakeup, 10)
@@ -60,7 +60,7 @@ def test_a_wakeup_ends_the_sleep(wakeup: WakeupSocketpair) -> None:
 
 
 class Interleaved(deque[int]):
-    """The wakeups of a pair, where something happens in another thread at the worst moment."""
+    """A wakeup queue with hooks that simulate another thread running at a critical point."""
 
     def __init__(
         self, *, before_counting: Callable[[], object] = bool, after_looking: Callable[[], object] = bool
@@ -80,26 +80,26 @@ class Interleaved(deque[int]):
         return seen
 
 
-def test_a_thread_that_falls_asleep_before_the_wakeup_is_counted_is_woken(wakeup: WakeupSocketpair) -> None:
+def test_sleep_starting_during_send_is_interrupted(wakeup: WakeupSocketpair) -> None:
     wakeup._wakeups = Interleaved(before_counting=wakeup.begin_sleep)
     wakeup.send(b"\0")
     assert select.select([wakeup], [], [], 0)[0]
 
 
-def test_a_thread_is_woken_by_a_wakeup_that_comes_after_its_last_look(wakeup: WakeupSocketpair) -> None:
+def test_wakeup_right_after_queue_check_is_delivered(wakeup: WakeupSocketpair) -> None:
     wakeup._wakeups = Interleaved(after_looking=lambda: wakeup.send(b"\0"))
     assert wakeup.begin_sleep()
     assert select.select([wakeup], [], [], 0)[0]
 
 
-def test_a_closed_pair_cannot_wake_a_sleeper(wakeup: WakeupSocketpair) -> None:
+def test_send_raises_after_close(wakeup: WakeupSocketpair) -> None:
     wakeup.begin_sleep()
     wakeup.close()
     with pytest.raises(OSError, match="Bad file descriptor"):
         wakeup.send(b"\0")
 
 
-def test_no_wakeup_is_lost_between_the_last_look_and_the_sleep(wakeup: WakeupSocketpair) -> None:
+def test_no_wakeup_is_lost_under_contention(wakeup: WakeupSocketpair) -> None:
     work: deque[int] = deque()
     done = threading.Semaphore(0)
     missed = []

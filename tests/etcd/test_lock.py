@@ -1,4 +1,4 @@
-"""EtcdLock on a real etcd: what a FencedLock promises, and what can go wrong on the way there."""
+"""Tests for `EtcdLock` against a real etcd: the `FencedLock` guarantees and failure handling."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def lock(etcd: EtcdClient) -> EtcdLock:
 
 
 def lock_of(client: EtcdClient, **options: Any) -> EtcdLock:
-    """One that no other test has. A key that is left behind is there for longer than a test waits."""
+    """Return a lock with a unique name. Its long TTL keeps a leaked key from expiring during the test."""
     return EtcdLock(client, f"reports/{uuid.uuid4().hex}", ttl=600, **options)
 
 
@@ -65,10 +65,10 @@ def in_thread(call: Any) -> threading.Thread:
     return thread
 
 
-# --- as everybody uses it ---------------------------------------------------------------------------------------
+# --- basic usage -------------------------------------------------------------------------------------------------
 
 
-def test_each_grant_has_a_higher_token_and_only_one_holds(lock: EtcdLock) -> None:
+def test_lock_is_exclusive_and_tokens_increase(lock: EtcdLock) -> None:
     with lock as first:
         assert lock.try_acquire() is None
         with pytest.raises(LockTimeout, match="within 0 s"):
@@ -85,13 +85,13 @@ def test_each_grant_has_a_higher_token_and_only_one_holds(lock: EtcdLock) -> Non
     assert lock.contenders() == []
 
 
-def test_a_block_may_end_in_another_thread(lock: EtcdLock) -> None:
+def test_context_can_be_exited_in_another_thread(lock: EtcdLock) -> None:
     in_thread(lock.__enter__).join()
     lock.__exit__()
     assert lock.contenders() == []
 
 
-def test_those_who_wait_are_served_in_line(lock: EtcdLock) -> None:
+def test_waiters_are_served_in_fifo_order(lock: EtcdLock) -> None:
     served = []
 
     def work() -> None:
@@ -110,9 +110,7 @@ def test_those_who_wait_are_served_in_line(lock: EtcdLock) -> None:
     assert served == list(enumerate(line[1:]))
 
 
-def test_who_waits_too_long_is_told_who_has_it_and_leaves_nothing_behind(
-    zkfence_etcd: LocalEtcd, etcd: EtcdClient
-) -> None:
+def test_timeout_names_holder_and_removes_waiter(zkfence_etcd: LocalEtcd, etcd: EtcdClient) -> None:
     lock = lock_of(etcd, info="nightly run")
     with lock as grant, zkfence_etcd.client() as other:
         waiting = EtcdLock(other, lock.name, ttl=600)
@@ -123,7 +121,7 @@ def test_who_waits_too_long_is_told_who_has_it_and_leaves_nothing_behind(
         eventually(lambda: [each.token for each in lock.contenders()] == [grant.token], "only the holder is left")
 
 
-def test_who_waits_too_long_is_told_who_has_it_by_then(
+def test_timeout_names_current_holder_after_handover(
     zkfence_etcd: LocalEtcd, lock: EtcdLock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second, end = lock.acquire(), [], threading.Event()
@@ -151,8 +149,8 @@ def test_who_waits_too_long_is_told_who_has_it_by_then(
     assert told.value.holder.holder == second[0].holder
 
 
-def test_who_waits_only_keeps_its_lease(lock: EtcdLock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hundreds who wrote to etcd at each beat kept it so busy that leases ended."""
+def test_waiter_renews_lease_without_writing(lock: EtcdLock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression test: hundreds of waiters writing on every heartbeat overloaded etcd until leases expired."""
     post, asked = EtcdClient._post, []
 
     def note(client: EtcdClient, method: str, *arguments: Any, **options: Any) -> Any:
@@ -167,14 +165,14 @@ def test_who_waits_only_keeps_its_lease(lock: EtcdLock, monkeypatch: pytest.Monk
     thread.join()
 
 
-def test_a_thread_that_would_wait_for_itself_is_told(lock: EtcdLock) -> None:
+def test_reacquire_in_same_thread_raises_would_deadlock(lock: EtcdLock) -> None:
     with lock, pytest.raises(WouldDeadlock, match="or release it first"):
         lock.acquire()
     with lock:
         pass
 
 
-def test_an_interrupt_leaves_nothing_behind(lock: EtcdLock, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupt_removes_waiter(lock: EtcdLock, monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupt(*_: object) -> None:
         raise KeyboardInterrupt
 
@@ -195,7 +193,7 @@ def test_an_interrupt_leaves_nothing_behind(lock: EtcdLock, monkeypatch: pytest.
 
 @pytest.mark.parametrize("kind", [TimeoutError, ConnectionError, ValueError])
 @pytest.mark.parametrize("during", ["watch", "kv/txn"])
-def test_the_error_of_a_signal_handler_reaches_the_caller(
+def test_signal_handler_exception_propagates_to_caller(
     zkfence_etcd: LocalEtcd, lock: EtcdLock, kind: type[Exception], during: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     request, handled = HTTPConnection.request, threading.Event()
@@ -224,7 +222,7 @@ def test_the_error_of_a_signal_handler_reaches_the_caller(
         signal.signal(signal.SIGUSR1, before)
 
 
-def test_listeners_hear_of_it(lock: EtcdLock) -> None:
+def test_lock_events_are_emitted(lock: EtcdLock) -> None:
     heard: list[events.Event] = []
     end = events.listen(heard.append)
     with lock:
@@ -237,7 +235,7 @@ def test_listeners_hear_of_it(lock: EtcdLock) -> None:
 # --- receivers --------------------------------------------------------------------------------------------------
 
 
-def test_every_receiver_refuses_whoever_is_late(lock: EtcdLock, tmp_path: Any) -> None:
+def test_receivers_reject_stale_token(lock: EtcdLock, tmp_path: Any) -> None:
     stores = [MemoryReceiver(), FileReceiver(tmp_path / "files"), SqliteReceiver(tmp_path / "store.db")]
     with lock as early:
         late = [early.stamp("r") for _ in stores]
@@ -253,7 +251,7 @@ def test_every_receiver_refuses_whoever_is_late(lock: EtcdLock, tmp_path: Any) -
             store.close()
 
 
-def test_a_delegate_writes_until_a_successor_claims(lock):
+def test_delegate_can_write_until_successor_claims(lock):
     store = MemoryReceiver()
     with lock as grant:
         holder, task = store.claim("r", grant), store.claim("r", grant.delegate())
@@ -265,18 +263,18 @@ def test_a_delegate_writes_until_a_successor_claims(lock):
         task.write(b"late")
 
 
-def test_the_tokens_of_another_cluster_are_not_compared(lock: EtcdLock, etcd: EtcdClient) -> None:
+def test_token_from_other_namespace_is_rejected(lock: EtcdLock, etcd: EtcdClient) -> None:
     store = MemoryReceiver()
     with lock as grant:
         store.claim("r", grant)
-    elsewhere = EtcdLock(etcd, lock.name, namespace=f"/{uuid.uuid4().hex}")  # has an id of its own, too
+    elsewhere = EtcdLock(etcd, lock.name, namespace=f"/{uuid.uuid4().hex}")  # has a different id, like another cluster
     with elsewhere as grant, pytest.raises(WrongNamespace) as refused:
         store.claim("r", grant)
     assert "ZooKeeper" not in str(refused.value)
     assert refused.value.command == ""
 
 
-def test_a_restored_etcd_is_told_from_a_holder_that_is_late(lock: EtcdLock) -> None:
+def test_restored_etcd_raises_token_regressed(lock: EtcdLock) -> None:
     store = MemoryReceiver()
     with lock as grant:
         before_the_restore = replace(grant.stamp("r"), token=Token(grant.token + 10**9), holder="gone")
@@ -286,7 +284,7 @@ def test_a_restored_etcd_is_told_from_a_holder_that_is_late(lock: EtcdLock) -> N
         assert refused.value.command == ""
 
 
-# --- losing it --------------------------------------------------------------------------------------------------
+# --- lock loss ---------------------------------------------------------------------------------------------------
 
 
 def revoke(etcd: EtcdClient, grant: EtcdGrant) -> None:
@@ -299,7 +297,7 @@ def delete(etcd: EtcdClient, grant: EtcdGrant) -> None:
 
 
 @pytest.mark.parametrize("take_away", [revoke, delete])
-def test_a_holder_hears_that_its_lock_was_taken_away(etcd: EtcdClient, take_away: Any) -> None:
+def test_holder_detects_revoked_lease_or_deleted_key(etcd: EtcdClient, take_away: Any) -> None:
     grant = EtcdLock(etcd, uuid.uuid4().hex, ttl=3).acquire()
     handle = MemoryReceiver().claim("r", grant)
     take_away(etcd, grant)
@@ -311,7 +309,7 @@ def test_a_holder_hears_that_its_lock_was_taken_away(etcd: EtcdClient, take_away
     grant.release()
 
 
-def test_closing_the_client_notifies_its_holders_and_frees_their_locks(zkfence_etcd: LocalEtcd, lock: EtcdLock) -> None:
+def test_close_notifies_holders_and_frees_locks(zkfence_etcd: LocalEtcd, lock: EtcdLock) -> None:
     client, notified = zkfence_etcd.client(), SimpleQueue[EtcdGrant]()
     strict = EtcdLock(client, lock.name, ttl="10m", raise_if_lost=True)
     with strict as released:
@@ -327,20 +325,18 @@ def test_closing_the_client_notifies_its_holders_and_frees_their_locks(zkfence_e
 
 
 @pytest.mark.parametrize("take_away", [revoke, delete])
-def test_raise_if_lost_detects_a_loss_since_the_last_renewal(etcd, take_away):
+def test_raise_if_lost_detects_loss_since_last_renewal(etcd, take_away):
     with pytest.raises(LockLost), lock_of(etcd, raise_if_lost=True) as grant:
         take_away(etcd, grant)
 
 
-def test_raise_if_lost_does_not_replace_the_error_of_the_block(etcd: EtcdClient) -> None:
+def test_raise_if_lost_does_not_mask_exception(etcd: EtcdClient) -> None:
     with pytest.raises(KeyError), lock_of(etcd, raise_if_lost=True):  # noqa: PT012
         etcd.close()
         raise KeyError
 
 
-def test_who_is_cut_off_knows_it_before_anybody_else_can_have_the_lock(
-    zkfence_etcd: LocalEtcd, etcd: EtcdClient
-) -> None:
+def test_partitioned_holder_expires_before_lock_is_regranted(zkfence_etcd: LocalEtcd, etcd: EtcdClient) -> None:
     name = uuid.uuid4().hex
     with Proxy(zkfence_etcd.endpoint, PlainLink) as proxy, EtcdClient(proxy.address) as cut_off:
         grant = EtcdLock(cut_off, name, ttl=2).acquire()
@@ -356,7 +352,7 @@ def test_who_is_cut_off_knows_it_before_anybody_else_can_have_the_lock(
         grant.release()
 
 
-def test_a_restart_of_etcd_takes_no_lock_away(zkfence_etcd: LocalEtcd, lock: EtcdLock) -> None:
+def test_grant_survives_etcd_restart(zkfence_etcd: LocalEtcd, lock: EtcdLock) -> None:
     with lock as grant:
         zkfence_etcd.kill()
         zkfence_etcd.restart()
@@ -365,7 +361,7 @@ def test_a_restart_of_etcd_takes_no_lock_away(zkfence_etcd: LocalEtcd, lock: Etc
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_a_forked_child_holds_nothing_and_takes_locks_of_its_own(lock: EtcdLock, etcd: EtcdClient) -> None:
+def test_forked_child_inherits_no_grant_but_can_acquire(lock: EtcdLock, etcd: EtcdClient) -> None:
     with lock as grant:
         child = os.fork()
         if child == 0:
@@ -386,11 +382,11 @@ def test_a_forked_child_holds_nothing_and_takes_locks_of_its_own(lock: EtcdLock,
         assert lock.try_acquire() is None
 
 
-# --- requests and servers that fail -----------------------------------------------------------------------------
+# --- request and server failures ---------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("method", ["lease/grant", "kv/txn", "lease/revoke"])
-def test_a_lost_reply_does_no_harm(lock: EtcdLock, method: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lost_response_is_retried_safely(lock: EtcdLock, method: str, monkeypatch: pytest.MonkeyPatch) -> None:
     post, lost = EtcdClient._post, []
 
     def lose_the_first(client: EtcdClient, asked: str, *arguments: Any, **options: Any) -> Any:
@@ -410,7 +406,7 @@ def test_a_lost_reply_does_no_harm(lock: EtcdLock, method: str, monkeypatch: pyt
 @pytest.mark.parametrize(
     ("code", "message"), [(2, "raft proposal dropped"), (9, "etcdserver: not leader"), (14, "etcdserver: no leader")]
 )
-def test_every_request_is_retried_during_a_leader_change(
+def test_requests_are_retried_during_leader_change(
     zkfence_etcd: LocalEtcd, code: int, message: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with EtcdClient([zkfence_etcd.endpoint] * 3, user="worker") as client:
@@ -429,7 +425,7 @@ def test_every_request_is_retried_during_a_leader_change(
     assert failed >= {"auth/authenticate", "lease/grant", "kv/txn", "lease/revoke"}
 
 
-def test_a_renewal_that_spans_an_election_is_repeated(
+def test_renewal_spanning_election_is_retried(
     etcd: EtcdClient, lock: EtcdLock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def in_an_old_term(*arguments: Any) -> Any:
@@ -446,7 +442,7 @@ def test_a_renewal_that_spans_an_election_is_repeated(
 
 
 @pytest.mark.parametrize("fault", ["compaction", "silent watch"])
-def test_a_waiter_notices_a_release_that_its_watch_missed(
+def test_waiter_detects_release_missed_by_watch(
     zkfence_etcd: LocalEtcd, lock: EtcdLock, fault: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def release_first(key: str, revision: int, until: float) -> None:
@@ -464,12 +460,12 @@ def test_a_waiter_notices_a_release_that_its_watch_missed(
             assert successor.token > grant.token
 
 
-def test_a_server_that_is_gone_is_left_for_the_next(zkfence_etcd: LocalEtcd, nobody: str) -> None:
+def test_fails_over_to_next_endpoint(zkfence_etcd: LocalEtcd, nobody: str) -> None:
     with EtcdClient(f"{nobody}, http://{zkfence_etcd.endpoint}") as client, lock_of(client) as grant:
         grant.check()
 
 
-def test_without_an_answer_nobody_knows_whether_it_is_free(nobody: str) -> None:
+def test_unreachable_etcd_raises_instead_of_reporting_busy(nobody: str) -> None:
     with EtcdClient(nobody) as client:
         with pytest.raises(NoAnswer, match=r"etcd did not respond within 0\.1 s"):
             EtcdLock(client, "a").acquire(timeout=0.1)
@@ -479,13 +475,13 @@ def test_without_an_answer_nobody_knows_whether_it_is_free(nobody: str) -> None:
         EtcdLock(client, "a").acquire()
 
 
-def test_etcd_is_told_who_asks(zkfence_etcd: LocalEtcd) -> None:
+def test_authentication_with_user_and_password(zkfence_etcd: LocalEtcd) -> None:
     with (
         zkfence_etcd.client(user="root", password="secret") as root,
         zkfence_etcd.client() as stranger,
         zkfence_etcd.client(user="root", password="wrong") as liar,
     ):
-        with lock_of(root):  # authentication is off, as yet
+        with lock_of(root):  # authentication is still disabled here
             ask(root, "auth/user/add", name="root", password="secret")
             ask(root, "auth/role/add", name="root")
             ask(root, "auth/user/grant", user="root", role="root")
@@ -501,10 +497,11 @@ def test_etcd_is_told_who_asks(zkfence_etcd: LocalEtcd) -> None:
             ask(root, "auth/disable")
 
 
-def test_a_change_of_etcds_users_takes_no_lock_away(tmp_path: Path) -> None:
+def test_grant_survives_etcd_auth_change(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_text("a secret for signatures")
-    options = [f"--auth-token=jwt,sign-method=HS256,priv-key={secret}"]  # void after each change, unlike simple ones
+    # unlike simple tokens, JWTs are invalidated by every auth change
+    options = [f"--auth-token=jwt,sign-method=HS256,priv-key={secret}"]
     with LocalEtcd(options=options) as server, server.client(user="root", password="secret") as root:
         ask(root, "auth/user/add", name="root", password="secret")
         ask(root, "auth/role/add", name="root")
@@ -515,7 +512,7 @@ def test_a_change_of_etcds_users_takes_no_lock_away(tmp_path: Path) -> None:
             assert [each.token for each in EtcdLock(worker, grant.lock_name).contenders()] == [grant.token]
 
 
-def test_a_watch_that_etcd_cancels_is_not_waited_for(etcd: EtcdClient) -> None:
+def test_cancelled_watch_returns_early(etcd: EtcdClient) -> None:
     key = b64encode(uuid.uuid4().bytes).decode()
     ask(etcd, "kv/put", key=key)
     revision = int(ask(etcd, "kv/put", key=key)["header"]["revision"])
@@ -526,26 +523,26 @@ def test_a_watch_that_etcd_cancels_is_not_waited_for(etcd: EtcdClient) -> None:
 
 
 @pytest.mark.parametrize("value", ["", "text", "7", "[7]"])
-def test_other_programs_can_stand_in_the_line(lock: EtcdLock, etcd: EtcdClient, value: str) -> None:
-    """``etcdctl lock``, or a ``concurrency.Mutex`` in Go."""
+def test_key_of_other_program_blocks_acquisition(lock: EtcdLock, etcd: EtcdClient, value: str) -> None:
+    """The key could belong to ``etcdctl lock`` or to Go's ``concurrency.Mutex``."""
     key = f"/zkfence/locks/{lock.name.replace('/', '%2F')}/694d77aa9e38260f"
     ask(etcd, "kv/put", key=b64encode(key.encode()).decode(), value=b64encode(value.encode()).decode())
     assert lock.try_acquire() is None
     raised(LockTimeout, f"another program, with the key {key}", lambda: lock.acquire(timeout=0.1))
 
 
-def test_what_etcd_refuses_is_told_in_its_words(etcd: EtcdClient) -> None:
+def test_etcd_error_message_is_propagated(etcd: EtcdClient) -> None:
     with pytest.raises(EtcdFailed, match="too large lease TTL"):
         EtcdLock(etcd, "a", ttl=10**10).acquire()
 
 
 @pytest.mark.parametrize("endpoints", ["", "etcd1:port", "ftp://etcd1", "http://etcd1/v3", "http://me:secret@etcd1"])
-def test_an_endpoint_that_is_none_is_told(endpoints: str) -> None:
+def test_invalid_endpoint_is_rejected(endpoints: str) -> None:
     with pytest.raises(ValueError, match="'host:2379'") as told:
         EtcdClient(endpoints)
     assert "secret" not in str(told.value)
 
 
-def test_a_certificates_path_is_no_context() -> None:
+def test_tls_argument_rejects_certificate_path() -> None:
     with pytest.raises(TypeError, match="cafile="):
         EtcdClient("https://etcd1", tls="ca.pem")  # type: ignore[arg-type]

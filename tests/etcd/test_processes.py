@@ -1,4 +1,4 @@
-"""Workers on one etcd, killed and paused while they hold the lock: what comes late is refused, and nothing is lost."""
+"""Tests that kill and pause etcd lock holders, and verify that late writes are rejected and no update is lost."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ RESOURCE = "report"
 
 
 class Crew:
-    """Workers, and what can happen to the one that holds the lock."""
+    """A pool of worker processes, with methods to kill or pause the current lock holder."""
 
     def __init__(self, etcd: EtcdClient, endpoint: str, store: LocalRedis, history: Path) -> None:
         self._command = [sys.executable, str(WORKER), endpoint, store.url, str(history)]
@@ -45,7 +45,7 @@ class Crew:
         self.hire()
 
     def pause_holder(self) -> None:
-        """Until somebody else has claimed the report."""
+        """Pause the lock holder until another worker has claimed the resource."""
         pid = self._holder()
         freeze(pid)
         before = self._last_token()
@@ -53,7 +53,7 @@ class Crew:
         thaw(pid)
 
     def _holder(self) -> int:
-        """One that is alive: what was killed has the lock until its lease ends."""
+        """Wait for a live holder and return its pid. A killed worker holds the lock until its lease expires."""
         while True:
             for first in self._lock.contenders()[:1]:
                 if first.pid in self._workers:
@@ -68,7 +68,7 @@ class Crew:
         for worker in self._workers.values():
             worker.terminate()
         for worker in self._workers.values():
-            assert worker.wait(60) in (0, -signal.SIGTERM)  # the newest one may have no handler yet
+            assert worker.wait(60) in (0, -signal.SIGTERM)  # the newest worker may not have installed its handler yet
 
 
 @contextmanager
@@ -82,12 +82,12 @@ def crew(server: LocalEtcd, store: LocalRedis, history: Path, size: int) -> Iter
 
 
 def refused(history: Path) -> list[Operation]:
-    """The late writes that have reached the store."""
+    """Return the writes that the store rejected as stale."""
     operations = read_history(history).operations
     return [each for each in operations if (each.action, each.error) == ("write", "StaleToken")]
 
 
-def test_the_late_write_of_a_paused_holder_is_refused(
+def test_late_write_of_paused_holder_is_rejected(
     zkfence_etcd: LocalEtcd, zkfence_redis: LocalRedis, tmp_path: Path
 ) -> None:
     with crew(zkfence_etcd, zkfence_redis, tmp_path, 2) as workers:
@@ -107,7 +107,7 @@ with zkfence.exit_on_signals(grace=0):
 """
 
 
-def test_the_end_of_the_grace_period_removes_holders_and_waiters(zkfence_etcd: LocalEtcd) -> None:
+def test_grace_period_expiry_removes_holders_and_waiters(zkfence_etcd: LocalEtcd) -> None:
     command = [sys.executable, "-c", STUCK_WORKER, zkfence_etcd.endpoint]
     with zkfence_etcd.client() as etcd, subprocess.Popen(command) as worker:
         lock = EtcdLock(etcd, "stuck")
@@ -120,7 +120,9 @@ def test_the_end_of_the_grace_period_removes_holders_and_waiters(zkfence_etcd: L
 
 
 @pytest.mark.long
-def test_eight_workers_for_a_minute(zkfence_etcd: LocalEtcd, zkfence_redis: LocalRedis, tmp_path: Path) -> None:
+def test_eight_workers_stay_consistent_under_random_faults(
+    zkfence_etcd: LocalEtcd, zkfence_redis: LocalRedis, tmp_path: Path
+) -> None:
     end, pauses, kills = time.monotonic() + 60, 0, 0
     with crew(zkfence_etcd, zkfence_redis, tmp_path, 8) as workers:
         while time.monotonic() < end:

@@ -1,4 +1,4 @@
-"""What the tests of the asyncio face share. A test that is a coroutine function runs in a loop of its own."""
+"""Fixtures for the asyncio lock tests. Each async test runs in a new event loop."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 
 @pytest.fixture(scope="session")
 def zkfence_ensemble() -> Iterator[LocalEnsemble]:
-    """A server of our own: these tests make it stand still, and their crowds need not wait for a disk."""
+    """Yield a dedicated server, because these tests pause it. It skips fsync to handle many waiters quickly."""
     with LocalEnsemble(durable=False) as ensemble:
         yield ensemble
 
 
 @pytest.fixture
 def connect(zkfence_ensemble: LocalEnsemble) -> Iterator[Callable[..., zkfence.Client]]:
-    """Clients on the real server, ended with the test."""
+    """Yield a factory for clients, which are closed after the test."""
     with ExitStack() as stack:
         yield lambda **options: stack.enter_context(
             zkfence.connect(zkfence_ensemble.hosts, **{"session_timeout": 30.0, **options})
@@ -63,19 +63,19 @@ def lock(zk: zkfence.Client, zkfence_namespace: str) -> FencedLock:
 
 @pytest.fixture
 def other(other_zk: zkfence.Client, zkfence_namespace: str) -> FencedLock:
-    """The same lock, in another session."""
+    """Return the same lock as the ``lock`` fixture, on a different session."""
     return FencedLock(other_zk, "a", namespace=zkfence_namespace)
 
 
 class Nodes:
-    """Looks at the nodes of the lock ``a`` the way an administrator would."""
+    """Inspects the contender nodes of a namespace directly in ZooKeeper."""
 
     def __init__(self, zk: KazooClient, namespace: str) -> None:
         self._zk = zk
         self._locks = f"{namespace}/locks"
 
     def now(self) -> list[str]:
-        """Every contender of every lock in the namespace (and so of a semaphore's slots)."""
+        """Return the paths of all contenders of all locks in the namespace, including semaphore slots."""
         found: list[str] = []
         with suppress(NoNodeError):
             for name in self._zk.get_children(self._locks):
@@ -88,11 +88,11 @@ class Nodes:
         return len(await asyncio.to_thread(self.now))
 
     async def become(self, number: int) -> None:
-        """Wait until there are so many contenders."""
+        """Wait until there are exactly ``number`` contenders."""
         await eventually(lambda: len(self.now()) == number, f"{number} contenders")
 
     async def reach(self, number: int) -> None:
-        """Wait until there are at least so many contenders."""
+        """Wait until there are at least ``number`` contenders."""
         await eventually(lambda: len(self.now()) >= number, f"{number} contenders")
 
 
@@ -102,14 +102,14 @@ def nodes(connect: Callable[..., zkfence.Client], zkfence_namespace: str) -> Nod
 
 
 async def eventually(condition: Callable[[], bool], what: str) -> None:
-    """``condition`` may block."""
+    """Wait until ``condition`` is true. It is polled in a thread, so it may block."""
     await asyncio.to_thread(waiting.eventually, condition, what)
 
 
 class Interrupted(Coroutine[Any, Any, T], Generic[T]):
-    """Runs a coroutine in its task, and cancels it at its ``point``-th await (from 1) that really waits.
+    """A coroutine wrapper that cancels its task at the ``point``-th suspension (counting from 1).
 
-    ``late``: in the very iteration of the loop in which what it waits for has come; otherwise while it waits.
+    With ``late``, it cancels in the loop iteration in which the awaited result arrives; otherwise, during the wait.
     """
 
     def __init__(self, coroutine: Coroutine[Any, Any, T], point: int, *, late: bool) -> None:
@@ -144,7 +144,7 @@ class Interrupted(Coroutine[Any, Any, T], Generic[T]):
 
 
 class Ticker:
-    """A task that measures for how long the event loop did nothing else."""
+    """An async context manager that measures the longest stall of the event loop."""
 
     def __init__(self) -> None:
         self.longest = 0.0

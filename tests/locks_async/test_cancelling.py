@@ -1,4 +1,4 @@
-"""Cancellation, wherever it comes: the node is gone or the lock is owned, never neither."""
+"""Tests that cancellation at any point either deletes the contender's node or leaves the lock with its caller."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def become_a_reader(lock: Any) -> None:
 
 
 class Interrupt(BaseException):
-    """Such as Ctrl-C."""
+    """A stand-in for KeyboardInterrupt."""
 
 
 USES = [acquire_and_release, try_and_release, enter, enter_acquisition, become_a_reader]
@@ -61,7 +61,7 @@ USES = [acquire_and_release, try_and_release, enter, enter_acquisition, become_a
 @pytest.mark.parametrize("held", [False, True], ids=["free", "held"])
 @pytest.mark.parametrize("kind", [FencedLock, FencedSemaphore])
 @pytest.mark.parametrize("use", USES)
-async def test_a_cancellation_at_any_await_leaves_no_node(
+async def test_cancellation_at_any_await_leaves_no_node(
     zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes, use: Callable[[Any], Coroutine[Any, Any, None]],
     kind: Any, held: bool, late: bool,
 ) -> None:  # fmt: skip
@@ -77,7 +77,7 @@ async def test_a_cancellation_at_any_await_leaves_no_node(
         interrupted = Interrupted(use(lock), point, late=late)
         task = asyncio.create_task(interrupted)
         if grant is not None:
-            # To wait for the holder is one of the awaits.
+            # Release only after the task has queued, so that waiting for the holder is also a cancellation point.
             while not task.done() and await nodes.number() == before:
                 await asyncio.sleep(0.002)
             await grant.release()
@@ -90,12 +90,12 @@ async def test_a_cancellation_at_any_await_leaves_no_node(
             point += 1
         elif cancelled:
             break
-        # Otherwise each answer was there already, so that nothing was waited for: once more.
+        # Otherwise all responses were ready and the task never suspended, so retry the same point.
     assert cancelled
 
 
 @pytest.mark.parametrize("how", ["timeout", "wait_for", "group"])
-async def test_what_cancels_in_the_standard_library_leaves_no_node(
+async def test_asyncio_timeouts_and_task_groups_leave_no_node(
     lock: FencedLock, other: FencedLock, nodes: Nodes, how: str
 ) -> None:
     async with lock:
@@ -117,7 +117,7 @@ async def test_what_cancels_in_the_standard_library_leaves_no_node(
     await (await other.acquire(timeout=60)).release()
 
 
-async def test_500_random_cancellations_leave_no_node_and_the_lock_works(
+async def test_random_cancellations_leave_no_nodes(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
 ) -> None:
     chance = random.Random(20240229)
@@ -152,11 +152,11 @@ async def test_500_random_cancellations_leave_no_node_and_the_lock_works(
 
 
 @pytest.mark.parametrize("late", [False, True], ids=["while it waits", "as the answer comes"])
-async def test_a_cancelled_release_removes_the_node_all_the_same(
+async def test_cancelled_release_still_deletes_node(
     lock: FencedLock, other: FencedLock, nodes: Nodes, late: bool
 ) -> None:
     cancelled = False
-    while not cancelled:  # an answer may be there before it is waited for
+    while not cancelled:  # retry if the response arrived before release() suspended
         grant = await asyncio.create_task(lock.acquire())
         try:
             await asyncio.create_task(Interrupted(grant.release(), 1, late=late))
@@ -168,7 +168,7 @@ async def test_a_cancelled_release_removes_the_node_all_the_same(
 
 
 @pytest.mark.parametrize("step", ["os.getpid", "zkfence._grant_async.leave_now"])
-async def test_an_interrupted_release_releases_all_the_same(
+async def test_interrupted_release_still_deletes_node(
     lock: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     def interrupt(*_: object) -> None:
@@ -182,10 +182,8 @@ async def test_an_interrupted_release_releases_all_the_same(
     await nodes.become(0)
 
 
-async def test_a_grant_that_was_interrupted_on_its_way_to_the_caller_is_none(
-    lock: FencedLock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The task that goes on is not told that it holds the lock."""
+async def test_interrupt_while_creating_grant_releases_lock(lock: FencedLock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The task must be able to acquire the lock again without a false WouldDeadlock."""
 
     def interrupt(*arguments: object, **options: object) -> None:
         monkeypatch.undo()
@@ -198,7 +196,7 @@ async def test_a_grant_that_was_interrupted_on_its_way_to_the_caller_is_none(
         assert grant.token.sequence == 1
 
 
-async def test_a_release_that_was_cancelled_while_zookeeper_was_away_is_made_up_for(
+async def test_release_cancelled_during_outage_completes_later(
     zk: zkfence.Client, lock: FencedLock, nodes: Nodes, zkfence_ensemble: LocalEnsemble
 ) -> None:
     grant = await lock.acquire()
@@ -217,11 +215,12 @@ async def test_a_release_that_was_cancelled_while_zookeeper_was_away_is_made_up_
     await (await lock.acquire(timeout=60)).release()
 
 
-async def test_a_crowd_that_is_cancelled_leaves_without_looking_for_its_nodes(
+async def test_mass_cancellation_does_not_search_for_nodes(
     lock: FencedLock, other: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """To look for a node costs a read per contender. So nothing is looked for that was not sent yet, or whose answer
-    is about to come."""
+    """Searching for a node costs one read per contender. It is skipped if the create was not sent yet, or if its
+    response is about to arrive.
+    """
     sent: list[Operation] = []
     send = Kazoo.send
 
@@ -242,7 +241,7 @@ async def test_a_crowd_that_is_cancelled_leaves_without_looking_for_its_nodes(
     assert len(sent) <= 1500
 
 
-def test_the_end_of_asyncio_run_leaves_nothing(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
+def test_asyncio_run_shutdown_removes_waiters(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
     async def main() -> Grant:
         grant = await lock.acquire()
         waiting = [asyncio.create_task(other.acquire()) for _ in range(20)]
@@ -262,12 +261,12 @@ def run_until_it_waits(loop: asyncio.AbstractEventLoop, nodes: Nodes, number: in
 
 
 @pytest.mark.parametrize("forgotten", [False, True])
-def test_a_waiter_whose_loop_was_closed_does_not_hold_up_the_line(
+def test_waiter_on_closed_loop_does_not_block_queue(
     lock: FencedLock, other: FencedLock, nodes: Nodes, forgotten: bool
 ) -> None:
-    """The loop was not run to its end: nobody cancels the task, and nobody will ever go on with it."""
+    """The loop is closed with pending tasks, which are never cancelled or resumed."""
     closed = asyncio.new_event_loop()
-    closed.set_exception_handler(lambda loop, context: None)  # it says that the task was pending
+    closed.set_exception_handler(lambda loop, context: None)  # silence the "task was pending" errors
     grant = closed.run_until_complete(lock.acquire())
     waiting: list[Any] = [closed.create_task(lock.acquire()) for _ in range(3)]
     run_until_it_waits(closed, nodes, 4)
@@ -284,10 +283,10 @@ def test_a_waiter_whose_loop_was_closed_does_not_hold_up_the_line(
 
     asyncio.run(main())
     waiting.clear()
-    gc.collect()  # while the loop is there to tell
+    gc.collect()  # finalize the tasks while the loop's exception handler is still set
 
 
-def test_a_loop_that_was_closed_while_requests_were_under_way_disturbs_nobody(
+def test_closing_loop_with_requests_in_flight_is_harmless(
     lock: FencedLock, nodes: Nodes, zkfence_ensemble: LocalEnsemble, caplog: pytest.LogCaptureFixture
 ) -> None:
     asyncio.run(acquire_and_release(lock))
@@ -312,7 +311,7 @@ def test_a_loop_that_was_closed_while_requests_were_under_way_disturbs_nobody(
     gc.collect()
 
 
-async def test_a_cancellation_is_never_taken_for_a_timeout(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
+async def test_cancellation_is_not_reported_as_timeout(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
     async with lock:
         task = asyncio.create_task(other.acquire(timeout=60))
         await nodes.become(2)
@@ -324,7 +323,7 @@ async def test_a_cancellation_is_never_taken_for_a_timeout(lock: FencedLock, oth
         await nodes.become(1)
 
 
-async def test_a_cancelled_connect_leaves_no_session(zkfence_ensemble: LocalEnsemble) -> None:
+async def test_cancelled_connect_leaves_no_session(zkfence_ensemble: LocalEnsemble) -> None:
     def sessions() -> int:
         return zkfence_ensemble.nodes[0]._ask("cons").count("sid=0x")
 

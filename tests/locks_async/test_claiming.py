@@ -1,4 +1,4 @@
-"""A grant of asyncio at a receiver for asyncio."""
+"""Tests for using asyncio grants with asyncio receivers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from zkfence_receivers._receiver_async import turn_of
 from zkfence_receivers.aio import in_threads
 
 
-async def test_a_grant_claims_reads_and_writes(lock: FencedLock) -> None:
+async def test_claim_read_and_write(lock: FencedLock) -> None:
     store = in_threads(MemoryReceiver())
     async with lock as grant:
         report = await store.claim("report", grant)
@@ -26,7 +26,7 @@ async def test_a_grant_claims_reads_and_writes(lock: FencedLock) -> None:
                 await report.write(b"within the block")
 
 
-async def test_a_holder_whose_claim_is_stale_is_told_that_tokens_went_back(lock: FencedLock, other: FencedLock) -> None:
+async def test_stale_claim_of_current_holder_raises_token_regressed(lock: FencedLock, other: FencedLock) -> None:
     store = in_threads(MemoryReceiver())
     async with lock as grant:
         own = grant.stamp("other")
@@ -37,5 +37,5 @@ async def test_a_holder_whose_claim_is_stale_is_told_that_tokens_went_back(lock:
         assert later.dotted in caught.value.command
         assert isinstance(caught.value.__cause__, StaleToken)
     with pytest.raises(StaleToken) as refused:
-        await store.claim("report", own)  # from elsewhere: nobody to ask
+        await store.claim("report", own)  # a bare stamp has no grant to confirm that the lock is held
     assert type(refused.value) is StaleToken

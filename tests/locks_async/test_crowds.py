@@ -1,4 +1,4 @@
-"""Thousands of tasks on one session: in order, without a thread each, and without blocking the event loop."""
+"""Tests with thousands of tasks on one session: FIFO order, bounded threads, and no event loop stalls."""
 
 from __future__ import annotations
 
@@ -27,22 +27,22 @@ from zkfence.testing import LocalEnsemble
 
 from .conftest import Nodes, Ticker, eventually
 
-PAUSE = 20.0  # seconds for which the server stands still, unless the loop goes on
-STALL = 10.0  # far less than that
+PAUSE = 20.0  # seconds until a paused server is resumed if the event loop is blocked
+STALL = 10.0  # longest tolerated event loop stall in seconds; must be well below PAUSE
 
 
 def threads() -> int:
-    """How many there are, without those in which the tests look at nodes."""
+    """Return the number of threads, excluding the asyncio executor threads that the tests use."""
     return sum(not thread.name.startswith("asyncio_") for thread in threading.enumerate())
 
 
 @asynccontextmanager
 async def deaf(ensemble: LocalEnsemble, client: KazooClient) -> AsyncIterator[None]:
-    """The server stands still, and what is sent to it is soon stuck: kazoo's connection thread too."""
+    """Pause the server and shrink the send buffer, so that kazoo's connection thread soon blocks on writes."""
     connection = client._connection
     connection._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)  # type: ignore[attr-defined]
     (server,) = ensemble.nodes
-    # From a thread: a loop that is blocked would wait for the server for ever.
+    # Resume from a timer thread, because a blocked event loop could never do it.
     resumption = threading.Timer(PAUSE, server.resume)
     server.pause()
     resumption.start()
@@ -55,7 +55,7 @@ async def deaf(ensemble: LocalEnsemble, client: KazooClient) -> AsyncIterator[No
 
 
 async def start(lock: FencedLock, number: int, timeout: float) -> list[asyncio.Task[Grant]]:
-    """Tasks that acquire. Nothing is sent to the server in between, but the loop has a chance to breathe."""
+    """Start ``number`` acquiring tasks, yielding to the event loop after every 100."""
     tasks = []
     for _ in range(number):
         tasks.append(asyncio.create_task(lock.acquire(timeout=timeout)))
@@ -64,7 +64,7 @@ async def start(lock: FencedLock, number: int, timeout: float) -> list[asyncio.T
     return tasks
 
 
-async def test_hundreds_of_tasks_are_served_in_the_order_in_which_they_came_without_threads_or_stalls(
+async def test_waiters_are_served_in_order_without_threads_or_stalls(
     zkfence_zk: KazooClient, zkfence_namespace: str, zkfence_ensemble: LocalEnsemble, nodes: Nodes
 ) -> None:
     lock = FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
@@ -84,7 +84,7 @@ async def test_hundreds_of_tasks_are_served_in_the_order_in_which_they_came_with
         for number in range(400):
             group.create_task(wait(number))
         await nodes.become(401)
-        assert threads() <= before + 1  # one for errands: it is held for more than a second
+        assert threads() <= before + 1  # a background thread starts once the lock is held for over a second
         async with deaf(zkfence_ensemble, zkfence_zk), Ticker() as ticker:
             asking = [asyncio.create_task(lock.holder()) for _ in range(300)]
             await asyncio.sleep(1.5)
@@ -98,10 +98,10 @@ async def test_hundreds_of_tasks_are_served_in_the_order_in_which_they_came_with
     assert most <= before + 1
 
 
-async def test_2000_acquisitions_on_a_stock_client_do_not_block_the_loop_while_the_server_stands_still(
+async def test_plain_kazoo_client_does_not_block_loop_on_hung_server(
     zkfence_zk: KazooClient, zkfence_namespace: str, zkfence_ensemble: LocalEnsemble, nodes: Nodes
 ) -> None:
-    """kazoo's pipe holds some 270 requests, and the next one waits in the middle of the event loop."""
+    """kazoo's wakeup pipe holds about 270 requests. Sending one more would block the event loop."""
     lock = FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
     async with lock:
         async with deaf(zkfence_ensemble, zkfence_zk), Ticker() as ticker:
@@ -112,13 +112,13 @@ async def test_2000_acquisitions_on_a_stock_client_do_not_block_the_loop_while_t
     assert ticker.longest < STALL
 
 
-async def test_a_pipe_that_others_have_filled_does_not_block_the_loop(
+async def test_pipe_filled_by_other_requests_does_not_block_loop(
     zkfence_zk: KazooClient, zkfence_namespace: str, zkfence_ensemble: LocalEnsemble, nodes: Nodes
 ) -> None:
     lock = FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
     async with lock:
         async with deaf(zkfence_ensemble, zkfence_zk), Ticker() as ticker:
-            stuck = [zkfence_zk.get_async("/" + "x" * 900_000)]  # more than the kernel takes
+            stuck = [zkfence_zk.get_async("/" + "x" * 900_000)]  # larger than the kernel's socket buffer
             stuck += [zkfence_zk.get_async("/x") for _ in range(200)]
             tasks = await start(lock, 500, timeout=1.5)
             await asyncio.gather(*tasks, return_exceptions=True)
@@ -127,10 +127,10 @@ async def test_a_pipe_that_others_have_filled_does_not_block_the_loop(
     assert ticker.longest < STALL
 
 
-async def test_a_crowd_that_arrives_at_once_does_not_wake_at_once(
+async def test_simultaneous_waiters_cause_no_thundering_herd(
     zkfence_zk: KazooClient, zkfence_namespace: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All of them have guessed the same name for their node, and watch it; and then it goes."""
+    """All waiters predict the same node name and watch it, so its deletion could wake them all."""
     lock = FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
     sent: list[Operation] = []
     send = Kazoo.send
@@ -148,12 +148,13 @@ async def test_a_crowd_that_arrives_at_once_does_not_wake_at_once(
             group.create_task(use())
         await nodes.become(201)
         monkeypatch.setattr(Kazoo, "send", record)
-    assert sum(isinstance(operation, Children) for operation in sent) <= 40  # where few are left, it is cheaper
+    # listing is cheaper when few waiters remain
+    assert sum(isinstance(operation, Children) for operation in sent) <= 40
 
 
 @pytest.fixture
 def requests(monkeypatch: pytest.MonkeyPatch, zkfence_namespace: str) -> list[Operation]:
-    """What is sent to the server about this test's locks."""
+    """Record the requests sent for this test's namespace."""
     sent: list[Operation] = []
     request = Kazoo._request
 
@@ -167,8 +168,8 @@ def requests(monkeypatch: pytest.MonkeyPatch, zkfence_namespace: str) -> list[Op
 
 
 def listings() -> int:
-    """How many are kept in memory."""
-    gc.collect()  # replies know their batch, and it them: nothing else would clear them away while all wait
+    """Return the number of `Listing` objects in memory."""
+    gc.collect()  # replies and their batch form a reference cycle
     return sum(type(each) is Listing for each in gc.get_objects())
 
 
@@ -178,7 +179,7 @@ async def use(lock: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", [FencedLock, FencedReadLock])
-async def test_a_crowd_that_does_not_know_the_lock_is_not_listed_for_each_of_it(
+async def test_new_waiters_share_child_listings(
     zkfence_zk: KazooClient, zkfence_namespace: str, nodes: Nodes, requests: list[Operation], kind: Any
 ) -> None:
     before = listings()
@@ -191,17 +192,17 @@ async def test_a_crowd_that_does_not_know_the_lock_is_not_listed_for_each_of_it(
     assert requests.count(counter) < 50
 
 
-async def test_new_names_that_are_used_at_once_do_not_compete(
+async def test_concurrent_creation_of_locks_rarely_conflicts(
     zkfence_zk: KazooClient, zkfence_namespace: str, requests: list[Operation]
 ) -> None:
     await use(FencedLock(zkfence_zk, "a", namespace=zkfence_namespace))
     requests.clear()
     await asyncio.gather(*(use(FencedLock(zkfence_zk, f"b{n}", namespace=zkfence_namespace)) for n in range(100)))
     openings = [each for each in requests if isinstance(each, Multi) and len(each.operations) > 1]
-    assert len(openings) < 150  # each one that fails is sent again
+    assert len(openings) < 150  # each conflict adds a retry to the 100 transactions
 
 
-async def test_a_newcomer_does_not_overtake_a_task_that_is_about_to_send() -> None:
+async def test_new_request_does_not_overtake_woken_task() -> None:
     session = Session.of(client := KazooClient("127.0.0.1:1"))
     limit = RequestLimit.of(session)
     reserved: list[str] = []
@@ -213,13 +214,13 @@ async def test_a_newcomer_does_not_overtake_a_task_that_is_about_to_send() -> No
     full = limit.enter(LIMIT, lambda: None)
     first = asyncio.create_task(reserve("first"))
     await asyncio.sleep(0)
-    limit.leave(full)  # there is room for both, and the first is being woken
+    limit.leave(full)  # frees capacity for both tasks and wakes the first
     await asyncio.gather(asyncio.create_task(reserve("newcomer")), first)
     assert reserved == ["first", "newcomer"]
     client.close()
 
 
-def test_locks_take_turns_when_more_is_to_be_sent_than_there_is_room_for() -> None:
+def test_request_limit_serves_locks_round_robin() -> None:
     limit = RequestLimit()
     full = limit.enter(LIMIT, lambda: None)
     sent: list[str] = []
@@ -232,7 +233,7 @@ def test_locks_take_turns_when_more_is_to_be_sent_than_there_is_room_for() -> No
     assert sent == ["a1", "b1", "c1", "a2", "b2", "a3"]
 
 
-async def test_who_wants_a_free_lock_does_not_wait_for_the_crowd_at_another_one(
+async def test_free_lock_is_not_delayed_by_contended_lock(
     zkfence_zk: KazooClient, zkfence_namespace: str, requests: list[Operation]
 ) -> None:
     crowded, free = (FencedLock(zkfence_zk, name, namespace=zkfence_namespace) for name in ("a", "b"))
@@ -249,7 +250,7 @@ async def test_who_wants_a_free_lock_does_not_wait_for_the_crowd_at_another_one(
     assert [free._lock_path in repr(each) for each in requests].index(True) < 40
 
 
-async def test_no_more_than_the_limit_is_in_flight(
+async def test_requests_in_flight_stay_within_limit(
     zkfence_zk: KazooClient, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lock = FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
@@ -270,7 +271,7 @@ async def test_no_more_than_the_limit_is_in_flight(
     assert limit._in_use == 0
 
 
-async def test_many_cycles_let_nothing_grow(zkfence_zk: KazooClient, zkfence_namespace: str) -> None:
+async def test_repeated_acquisition_leaks_no_resources(zkfence_zk: KazooClient, zkfence_namespace: str) -> None:
     lock = FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
     session = lock._session
     held = HeldLocks.of(session)
@@ -289,7 +290,7 @@ async def test_many_cycles_let_nothing_grow(zkfence_zk: KazooClient, zkfence_nam
 
     await cycle(20)
     before = await asyncio.to_thread(sizes)
-    before[2] += 1  # kazoo makes one for each of its waits
+    before[2] += 1  # kazoo opens a temporary file descriptor for each select()
     await asyncio.gather(*(asyncio.create_task(cycle(10)) for _ in range(20)))
     await eventually(
         lambda: all(now <= then for now, then in zip(sizes(), before, strict=True)), f"{before}, {sizes()}"

@@ -1,4 +1,4 @@
-"""Leadership for tasks: the work is cancelled when it has to end, and nothing else is."""
+"""Tests for asyncio `Leadership`, which cancels only the leader's work when a term ends."""
 
 from __future__ import annotations
 
@@ -15,9 +15,7 @@ from zkfence.testing import LocalEnsemble
 from .conftest import Nodes
 
 
-async def test_the_work_is_cancelled_when_the_lock_is_lost_and_at_a_stop(
-    lock: FencedLock, other_zk: zkfence.Client
-) -> None:
+async def test_work_is_cancelled_on_lock_loss_and_stop(lock: FencedLock, other_zk: zkfence.Client) -> None:
     leadership = Leadership(lock)
     tokens = []
     async for term in leadership:
@@ -28,14 +26,14 @@ async def test_the_work_is_cancelled_when_the_lock_is_lost_and_at_a_stop(
                 await asyncio.to_thread(other_zk.delete, grant.path)
             else:
                 leadership.stop()
-        with pytest.raises(GrantReleased):  # at the end of the block, and not when the loop comes to it
+        with pytest.raises(GrantReleased):  # released when the block exits, not at the next iteration
             grant.check()
     assert len(tokens) == 2
     assert tokens[0] < tokens[1]
     assert await lock.holder() is None
 
 
-async def test_an_outage_ends_the_term_and_the_next_one_comes_after_it(
+async def test_outage_ends_term_and_new_term_follows(
     connect: Callable[..., zkfence.Client], zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
 ) -> None:
     (server,) = zkfence_ensemble.nodes
@@ -54,7 +52,7 @@ async def test_an_outage_ends_the_term_and_the_next_one_comes_after_it(
     assert tokens[0] < tokens[1]
 
 
-async def test_who_stands_by_hears_of_an_event(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
+async def test_until_event_stops_standby(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
     stopping = asyncio.Event()
     async with lock as grant:
         standing_by = asyncio.create_task(anext(aiter(Leadership(other, until=stopping)), None))
@@ -64,7 +62,7 @@ async def test_who_stands_by_hears_of_an_event(lock: FencedLock, other: FencedLo
         assert nodes.now() == [grant.path]
 
 
-async def test_errors_and_cancellations_of_the_work_leave_the_loop_and_the_lock(lock: FencedLock, nodes: Nodes) -> None:
+async def test_error_or_cancellation_propagates_and_releases_lock(lock: FencedLock, nodes: Nodes) -> None:
     async def lead(error: BaseException) -> None:
         async for term in Leadership(lock):
             async with term:
@@ -75,6 +73,6 @@ async def test_errors_and_cancellations_of_the_work_leave_the_loop_and_the_lock(
             await lead(error)
         assert await lock.holder() is None
 
-    async for _ in Leadership(lock):  # without a block of its own
+    async for _ in Leadership(lock):  # the term is never entered with `async with`
         break
     await nodes.become(0)

@@ -1,4 +1,4 @@
-"""The asyncio face on a real server: holding, waiting, giving up."""
+"""Tests for the asyncio lock API against a real server: acquiring, waiting and timeouts."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from zkfence_receivers import MemoryReceiver, StaleToken
 from .conftest import Nodes
 
 
-async def test_a_lock_is_held_in_two_lines(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
+async def test_async_with_acquires_and_releases(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
     async with lock as grant:
         assert grant.token.dotted == "1.0"
         assert await other.try_acquire() is None
@@ -39,7 +39,7 @@ async def test_a_lock_is_held_in_two_lines(lock: FencedLock, other: FencedLock, 
     assert await nodes.number() == 0
 
 
-async def test_a_grant_is_what_receivers_ask_for(lock: FencedLock) -> None:
+async def test_async_grant_works_with_sync_receiver(lock: FencedLock) -> None:
     store = MemoryReceiver()
     async with lock as grant:
         report = await asyncio.to_thread(store.claim, "report-7", grant)
@@ -52,9 +52,7 @@ async def test_a_grant_is_what_receivers_ask_for(lock: FencedLock) -> None:
         store.apply_stamped("report-7", b"late", late)
 
 
-async def test_threads_and_tasks_contend_for_the_same_lock(
-    lock: FencedLock, other_zk: zkfence.Client, zkfence_namespace: str
-) -> None:
+async def test_threads_and_tasks_share_lock(lock: FencedLock, other_zk: zkfence.Client, zkfence_namespace: str) -> None:
     of_threads = zkfence.FencedLock(other_zk, "a", namespace=zkfence_namespace)
     async with lock as grant:
         waiting = asyncio.create_task(asyncio.to_thread(of_threads.acquire, timeout=20))
@@ -67,7 +65,7 @@ async def test_threads_and_tasks_contend_for_the_same_lock(
     held.release()
 
 
-async def test_an_acquisition_is_a_coroutine_too(lock: FencedLock) -> None:
+async def test_acquire_can_be_used_as_coroutine(lock: FencedLock) -> None:
     task = asyncio.create_task(lock.acquire(timeout=60))
     await (await task).release()
     async with asyncio.TaskGroup() as group:
@@ -76,12 +74,12 @@ async def test_an_acquisition_is_a_coroutine_too(lock: FencedLock) -> None:
     await (await asyncio.wait_for(lock.acquire(), 60)).release()
 
 
-async def test_an_acquisition_that_is_not_awaited_is_told_of(lock: FencedLock) -> None:
+async def test_unawaited_acquire_warns(lock: FencedLock) -> None:
     with pytest.warns(RuntimeWarning, match="never awaited"):
         lock.acquire()
 
 
-async def test_who_holds_and_who_waits(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
+async def test_holder_and_contenders_describe_queue(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
     assert await lock.holder() is None
     async with lock as grant:
         waiting = asyncio.create_task(other.acquire())
@@ -93,10 +91,10 @@ async def test_who_holds_and_who_waits(lock: FencedLock, other: FencedLock, node
     await (await waiting).release()
 
 
-async def test_a_line_is_listed_for_as_long_as_zookeeper_answers(
+async def test_contenders_timeout_applies_per_response(
     lock: FencedLock, other: FencedLock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However long it is: the session timeout is for each answer."""
+    """The whole call may take longer than the session timeout, as long as no single response does."""
     session, now, do = lock._session, lock._session.now, Driver._do
     passed = 0.0
 
@@ -113,7 +111,7 @@ async def test_a_line_is_listed_for_as_long_as_zookeeper_answers(
     assert passed > session.session_timeout
 
 
-async def test_a_timeout_is_met_and_leaves_no_node(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
+async def test_timeout_raises_and_leaves_no_node(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
     async with lock:
         started = time.monotonic()
         with pytest.raises(LockTimeout) as caught:
@@ -125,12 +123,12 @@ async def test_a_timeout_is_met_and_leaves_no_node(lock: FencedLock, other: Fenc
             await other.acquire(timeout=0)
 
 
-async def test_who_gives_up_is_told_who_has_the_lock_or_that_nobody_answers(
+async def test_timeout_names_holder_or_raises_no_answer(
     lock: FencedLock, other: FencedLock, zkfence_ensemble: LocalEnsemble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with lock as grant:
         holder = None
-        while holder is None:  # on a busy machine the answer may come after the deadline
+        while holder is None:  # on a busy machine, the holder lookup may miss the deadline
             with pytest.raises(LockTimeout) as caught:
                 await other.acquire(timeout=0.1)
             assert not isinstance(caught.value, NoAnswer)
@@ -152,10 +150,8 @@ async def test_who_gives_up_is_told_who_has_the_lock_or_that_nobody_answers(
             server.resume()
 
 
-async def test_each_of_many_gives_up_at_its_own_deadline_while_predecessors_leave_one_by_one(
-    lock: FencedLock, nodes: Nodes
-) -> None:
-    """One deadline for a whole call: it does not begin anew with each predecessor."""
+async def test_timeout_is_not_reset_when_predecessors_leave(lock: FencedLock, nodes: Nodes) -> None:
+    """One deadline covers the whole call, regardless of how many predecessors it waits for."""
     deadlines = [1 + 0.01 * number for number in range(100)]
 
     async def wait(timeout: float) -> float:
@@ -172,11 +168,11 @@ async def test_each_of_many_gives_up_at_its_own_deadline_while_predecessors_leav
 
 
 @pytest.mark.parametrize("timeout", [0, 1e10, float("inf")])
-async def test_any_timeout_gets_a_free_lock(lock: FencedLock, timeout: float) -> None:
+async def test_free_lock_is_acquired_with_any_timeout(lock: FencedLock, timeout: float) -> None:
     await (await lock.acquire(timeout=timeout)).release()
 
 
-async def test_bad_options_are_refused_at_once(zk: zkfence.Client, lock: FencedLock) -> None:
+async def test_invalid_arguments_raise_without_await(zk: zkfence.Client, lock: FencedLock) -> None:
     with pytest.raises(ValueError, match="timeout"):
         lock.acquire(timeout=-1)
     with pytest.raises(TypeError, match="connect"):
@@ -186,19 +182,19 @@ async def test_bad_options_are_refused_at_once(zk: zkfence.Client, lock: FencedL
 
 
 @pytest.mark.parametrize("name", ["sequential_gevent_handler", "sequential_eventlet_handler"])
-def test_a_client_on_greenlets_is_refused(name: str) -> None:
+def test_greenlet_client_is_rejected(name: str) -> None:
     client = KazooClient("127.0.0.1:1")
     client.handler.name = name
     with pytest.raises(TypeError, match="threading handler"):
         FencedLock(client, "a")
 
 
-async def test_a_client_that_was_never_started_is_told_of() -> None:
+async def test_unstarted_client_raises_not_connected() -> None:
     with pytest.raises(NotConnected, match="start"):
         await FencedLock(KazooClient("127.0.0.1:1"), "a").acquire()
 
 
-async def test_a_client_that_is_closed_while_it_waits_ends_the_wait(
+async def test_stopping_client_aborts_waiting_acquire(
     lock: FencedLock, connect: Callable[..., zkfence.Client], zkfence_namespace: str, nodes: Nodes
 ) -> None:
     client = connect()
@@ -211,19 +207,17 @@ async def test_a_client_that_is_closed_while_it_waits_ends_the_wait(
         await nodes.become(1)
 
 
-async def test_a_task_that_would_wait_for_itself_is_told(lock: FencedLock, nodes: Nodes) -> None:
+async def test_reacquire_in_same_task_raises_would_deadlock(lock: FencedLock, nodes: Nodes) -> None:
     async with lock:
         with pytest.raises(WouldDeadlock):
             await lock.acquire()
         assert await lock.try_acquire() is None
-        other_task = asyncio.create_task(lock.acquire())  # may wait: the holder is another task
+        other_task = asyncio.create_task(lock.acquire())  # a different task may wait for the lock
         await nodes.become(2)
     await (await other_task).release()
 
 
-async def test_a_reentrant_lock_gives_its_holder_the_same_token(
-    zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
-) -> None:
+async def test_reentrant_acquire_returns_same_token(zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes) -> None:
     lock = FencedLock(zk, "a", namespace=zkfence_namespace, reentrant=True)
     async with lock as outer:
         async with lock as inner:
@@ -236,7 +230,7 @@ async def test_a_reentrant_lock_gives_its_holder_the_same_token(
     assert await nodes.number() == 0
 
 
-async def test_readers_hold_side_by_side_and_a_writer_alone(
+async def test_readers_share_lock_and_writer_is_exclusive(
     zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
 ) -> None:
     reader = FencedReadLock(zk, "a", namespace=zkfence_namespace)
@@ -257,9 +251,7 @@ async def test_readers_hold_side_by_side_and_a_writer_alone(
     assert await nodes.number() == 0
 
 
-async def test_a_writer_becomes_a_reader_and_no_other_writer_gets_in_between(
-    zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
-) -> None:
+async def test_downgrade_admits_readers_but_no_writer(zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes) -> None:
     reader = FencedReadLock(zk, "a", namespace=zkfence_namespace)
     writer = FencedWriteLock(zk, "a", namespace=zkfence_namespace)
     written = await asyncio.create_task(writer.acquire())
@@ -277,7 +269,7 @@ async def test_a_writer_becomes_a_reader_and_no_other_writer_gets_in_between(
     assert await nodes.number() == 0
 
 
-async def test_a_semaphore_has_as_many_holders_as_permits_each_in_its_slot(
+async def test_semaphore_limits_holders_and_assigns_distinct_slots(
     zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
 ) -> None:
     semaphore = FencedSemaphore(zk, "a", permits=3, namespace=zkfence_namespace)
@@ -303,7 +295,7 @@ async def test_a_semaphore_has_as_many_holders_as_permits_each_in_its_slot(
     await nodes.become(0)
 
 
-async def test_a_second_release_does_nothing(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
+async def test_release_is_idempotent(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
     grant = await lock.acquire()
     await grant.release()
     async with other:
@@ -311,8 +303,8 @@ async def test_a_second_release_does_nothing(lock: FencedLock, other: FencedLock
         assert await nodes.number() == 1
 
 
-async def test_a_lock_may_be_left_in_another_task_than_it_was_entered_in(lock: FencedLock, nodes: Nodes) -> None:
-    """As the teardown of many a fixture does."""
+async def test_context_can_be_exited_in_another_task(lock: FencedLock, nodes: Nodes) -> None:
+    """Async fixtures often run their teardown in a different task."""
     stack = AsyncExitStack()
     await asyncio.create_task(stack.enter_async_context(lock))
     assert await nodes.number() == 1
@@ -320,19 +312,19 @@ async def test_a_lock_may_be_left_in_another_task_than_it_was_entered_in(lock: F
     assert await nodes.number() == 0
 
 
-async def test_leaving_a_lock_that_nobody_has_entered_is_told_of(lock: FencedLock) -> None:
+async def test_exit_without_enter_raises(lock: FencedLock) -> None:
     async with lock:
         with pytest.raises(RuntimeError, match="not entered"):
             await asyncio.create_task(lock.__aexit__(None, None, None))
 
 
-async def test_a_grant_is_not_pickled(lock: FencedLock) -> None:
+async def test_grant_cannot_be_pickled(lock: FencedLock) -> None:
     async with lock as grant:
         with pytest.raises(TypeError, match="delegate"):
             pickle.dumps(grant)
 
 
-def test_two_loops_in_two_threads_share_a_client_and_a_lock(lock: FencedLock, zk: zkfence.Client) -> None:
+def test_two_event_loops_share_client_and_lock(lock: FencedLock, zk: zkfence.Client) -> None:
     holders = Holders()
 
     async def contend() -> None:
@@ -352,5 +344,5 @@ def test_two_loops_in_two_threads_share_a_client_and_a_lock(lock: FencedLock, zk
     assert len(holders.tokens) == 100
 
 
-async def test_the_face_is_found_where_it_was_not_imported(zk: Any) -> None:
+async def test_aio_is_accessible_as_package_attribute(zk: Any) -> None:
     assert zkfence.aio.FencedLock is FencedLock

@@ -1,4 +1,4 @@
-"""Several locks at once for tasks: what differs from threads."""
+"""Tests for the asyncio-specific behavior of `FencedLocks`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def locks(zk: zkfence.Client, zkfence_namespace: str) -> FencedLocks:
     return FencedLocks(zk, ["b", "a"], namespace=zkfence_namespace)
 
 
-async def test_tasks_that_name_them_in_any_order_do_not_deadlock(
+async def test_any_name_order_is_deadlock_free(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     holders = Holders()
@@ -41,7 +41,7 @@ async def test_tasks_that_name_them_in_any_order_do_not_deadlock(
     holders.check()
 
 
-async def test_a_missing_one_keeps_no_other(
+async def test_failed_acquire_releases_other_locks(
     locks: FencedLocks, lock: FencedLock, other_zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     async with FencedLock(other_zk, "b", namespace=zkfence_namespace):
@@ -56,7 +56,7 @@ async def test_a_missing_one_keeps_no_other(
 
 
 @pytest.mark.parametrize("late", [False, True], ids=["while it waits", "as the answer comes"])
-async def test_a_cancellation_at_any_await_leaves_no_node(locks: FencedLocks, nodes: Nodes, late: bool) -> None:
+async def test_cancellation_at_any_await_leaves_no_node(locks: FencedLocks, nodes: Nodes, late: bool) -> None:
     async def enter() -> None:
         async with locks:
             pass
@@ -72,7 +72,7 @@ async def test_a_cancellation_at_any_await_leaves_no_node(locks: FencedLocks, no
         await nodes.become(0)
         if interrupted.happened:
             point += 1
-        elif cancelled >= 4:  # both locks are taken and released
+        elif cancelled >= 4:  # one acquire and one release for each of the two locks
             break
-        # Otherwise an answer was there already, so that less was waited for: once more.
+        # Otherwise a response was ready and the task suspended less often, so retry the same point.
     assert cancelled >= 4

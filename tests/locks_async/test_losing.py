@@ -1,4 +1,4 @@
-"""How a task learns that its grant is lost."""
+"""Tests for how asyncio tasks are notified of a lost grant."""
 
 from __future__ import annotations
 
@@ -19,11 +19,9 @@ from zkfence.testing import LocalEnsemble
 from .conftest import Nodes, eventually
 
 
-async def test_a_deleted_node_sets_lost_and_calls_the_callbacks_on_the_loop(
-    lock: FencedLock, other_zk: zkfence.Client
-) -> None:
+async def test_deleted_node_sets_lost_and_runs_callbacks_on_loop(lock: FencedLock, other_zk: zkfence.Client) -> None:
     loop = asyncio.get_running_loop()
-    loop.set_debug(True)  # so that it refuses what comes from another thread
+    loop.set_debug(True)  # debug mode rejects calls from other threads
     called: list[Grant] = []
     awaited = asyncio.Event()
     variable: contextvars.ContextVar[str] = contextvars.ContextVar("variable", default="")
@@ -35,7 +33,7 @@ async def test_a_deleted_node_sets_lost_and_calls_the_callbacks_on_the_loop(
     async def coroutine(grant: Grant) -> None:
         assert asyncio.get_running_loop() is loop
         assert variable.get() == "as it was"
-        async with lock as again:  # it may use the lock
+        async with lock as again:  # a callback may acquire the lock
             assert again.token > grant.token
         awaited.set()
 
@@ -57,7 +55,7 @@ async def test_a_deleted_node_sets_lost_and_calls_the_callbacks_on_the_loop(
     assert await lock.holder() is None
 
 
-async def test_the_end_of_a_block_tells_of_the_loss_where_that_is_wanted(
+async def test_raise_if_lost_raises_on_exit_without_masking_errors(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     lock = FencedLock(zk, "a", namespace=zkfence_namespace, raise_if_lost=True)
@@ -76,7 +74,7 @@ async def test_the_end_of_a_block_tells_of_the_loss_where_that_is_wanted(
             await lose(enter(), ZeroDivisionError())
 
 
-async def test_who_asks_late_is_told_at_once(lock: FencedLock, other_zk: zkfence.Client) -> None:
+async def test_on_lost_fires_immediately_if_already_lost(lock: FencedLock, other_zk: zkfence.Client) -> None:
     grant = await lock.acquire()
     await asyncio.to_thread(other_zk.delete, grant.path)
     await eventually(lambda: grant.remaining() == 0, "it is lost")
@@ -86,7 +84,7 @@ async def test_who_asks_late_is_told_at_once(lock: FencedLock, other_zk: zkfence
     assert await asyncio.wait_for(told, 60) is grant
 
 
-async def test_a_callback_that_fails_is_logged(
+async def test_failing_on_lost_callback_is_logged(
     lock: FencedLock, other_zk: zkfence.Client, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def fail(grant: Grant) -> None:
@@ -98,7 +96,7 @@ async def test_a_callback_that_fails_is_logged(
         await eventually(lambda: "on_lost callback of lock 'a' failed" in caplog.text, "the log tells")
 
 
-async def test_a_release_is_no_loss(lock: FencedLock) -> None:
+async def test_release_does_not_set_lost(lock: FencedLock) -> None:
     called: list[Grant] = []
     grant = await lock.acquire()
     grant.on_lost(called.append)
@@ -109,7 +107,7 @@ async def test_a_release_is_no_loss(lock: FencedLock) -> None:
         assert not lost.is_set()
 
 
-async def test_a_session_that_is_lost_loses_the_grant_and_puts_the_waiters_at_the_end_of_the_line(
+async def test_session_expiry_loses_grant_and_requeues_waiters(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, nodes: Nodes, zkfence_ensemble: LocalEnsemble
 ) -> None:
     async with other as held:
@@ -131,10 +129,10 @@ async def test_a_session_that_is_lost_loses_the_grant_and_puts_the_waiters_at_th
     await again.release()
 
 
-async def test_a_request_that_kazoo_loses_with_the_session_is_given_up(
+async def test_request_dropped_with_expired_session_is_abandoned(
     lock: FencedLock, zk: zkfence.Client, zkfence_ensemble: LocalEnsemble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise whoever waits without a timeout would wait for ever."""
+    """If kazoo never completes the request, an acquire without a timeout must not hang."""
     lost = lose_a_create(lock._session.kazoo, monkeypatch)
     acquiring = asyncio.create_task(asyncio.wait_for(lock.acquire(), 20))
     await asyncio.to_thread(lost.wait, 60)
@@ -142,10 +140,10 @@ async def test_a_request_that_kazoo_loses_with_the_session_is_given_up(
     await (await acquiring).release()
 
 
-async def test_an_outage_longer_than_the_lease_sets_lost(
+async def test_outage_longer_than_lease_sets_lost(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, zkfence_ensemble: LocalEnsemble
 ) -> None:
-    """By the deadline, and not when the servers come back."""
+    """The loss is signaled at the lease deadline, without waiting for the server to return."""
     lock = FencedLock(connect(session_timeout=2.0), "a", namespace=zkfence_namespace)
     async with lock as grant:
         (server,) = zkfence_ensemble.nodes
@@ -158,7 +156,7 @@ async def test_an_outage_longer_than_the_lease_sets_lost(
             server.resume()
 
 
-def test_a_loss_after_the_loop_was_closed_disturbs_nobody(
+def test_loss_after_loop_is_closed_is_harmless(
     lock: FencedLock, other_zk: zkfence.Client, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def hold() -> Grant:
@@ -180,7 +178,7 @@ def test_a_loss_after_the_loop_was_closed_disturbs_nobody(
 
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork.*:DeprecationWarning")
-async def test_a_forked_child_holds_nothing(lock: FencedLock, nodes: Nodes) -> None:
+async def test_forked_child_does_not_inherit_grant(lock: FencedLock, nodes: Nodes) -> None:
     async with lock as grant:
         child = os.fork()
         if not child:
@@ -188,7 +186,7 @@ async def test_a_forked_child_holds_nothing(lock: FencedLock, nodes: Nodes) -> N
                 with pytest.raises(ForkedError):
                     grant.check()
                 with pytest.raises(StopIteration):
-                    grant.release().send(None)  # ends at once, and does nothing
+                    grant.release().send(None)  # completes without suspending, as a no-op
                 with pytest.raises(ForkedError):
                     lock.acquire().send(None)
             except BaseException:

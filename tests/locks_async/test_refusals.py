@@ -1,4 +1,4 @@
-"""Refusals for the moment, for tasks: a server that is too busy is asked again."""
+"""Tests that asyncio locks retry requests that an overloaded server rejects."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from zkfence.testing import LocalEnsemble
 from .conftest import Nodes
 
 
-async def test_a_server_that_is_too_busy_is_asked_again(
+async def test_throttled_requests_are_retried(
     zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, nodes: Nodes
 ) -> None:
     with (

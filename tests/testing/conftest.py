@@ -1,4 +1,4 @@
-"""An ensemble of this folder's own: its tests kill and pause servers, which the shared ones must not suffer."""
+"""A dedicated ensemble for these tests, which kill and pause servers and so cannot use the shared one."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def three_nodes() -> Iterator[LocalEnsemble]:
 
 @pytest.fixture
 def ensemble3(three_nodes: LocalEnsemble) -> Iterator[LocalEnsemble]:
-    """Three servers, all of them up before and after the test, whatever it did to them."""
+    """Yield the three-server ensemble, and resume or restart its servers after the test."""
     yield three_nodes
     for node in three_nodes.nodes:
         if node.running:

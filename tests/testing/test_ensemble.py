@@ -1,4 +1,4 @@
-"""LocalEnsemble: real ZooKeeper servers that come up, fall, come back, and go."""
+"""Tests for `LocalEnsemble`: startup, fault injection, restart and cleanup."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def follows(node: LocalNode) -> bool:
     return wait_until(lambda: node.role() == "follower", timeout=60.0)
 
 
-def test_one_server_stands_alone_and_serves(one_node: LocalEnsemble) -> None:
+def test_single_server_runs_standalone(one_node: LocalEnsemble) -> None:
     [node] = one_node.nodes
     assert node.role() == "standalone"
     assert one_node.leader() is node
@@ -38,14 +38,14 @@ def test_one_server_stands_alone_and_serves(one_node: LocalEnsemble) -> None:
         assert zk.get("/served")[0] == b"yes"
 
 
-def test_three_servers_are_one_leader_and_two_followers_when_the_start_returns(three_nodes: LocalEnsemble) -> None:
-    # The first test of these three: nobody has waited for anything but their start.
+def test_start_waits_for_leader_and_followers(three_nodes: LocalEnsemble) -> None:
+    # This is the first test to use the ensemble, so only start() has waited for it.
     assert sorted(str(node.role()) for node in three_nodes.nodes) == ["follower", "follower", "leader"]
     assert three_nodes.leader() not in three_nodes.followers()
     assert re.fullmatch(r"127\.0\.0\.1:\d+(,127\.0\.0\.1:\d+){2}", three_nodes.hosts)
 
 
-def test_only_the_loopback_interface_is_listened_on(ensemble3: LocalEnsemble) -> None:
+def test_listens_only_on_loopback(ensemble3: LocalEnsemble) -> None:
     listening = set()
     for table in ("tcp", "tcp6"):
         for line in Path(f"/proc/net/{table}").read_text().splitlines()[1:]:
@@ -60,14 +60,14 @@ def test_only_the_loopback_interface_is_listened_on(ensemble3: LocalEnsemble) ->
     assert {address for port, address in listening if port in ports} <= loopback
 
 
-def test_sessions_longer_than_twenty_ticks_are_granted(one_node: LocalEnsemble) -> None:
+def test_session_timeout_above_twenty_ticks_is_granted(one_node: LocalEnsemble) -> None:
     with one_node.client(session_timeout=30.0) as zk:
         assert zk.client_id is not None
         [session] = [line for line in zk.command(b"cons").splitlines() if f"sid=0x{zk.client_id[0]:x}," in line]
         assert "to=30000," in session
 
 
-def test_a_killed_leader_is_replaced_and_comes_back_as_a_follower_with_its_data(ensemble3: LocalEnsemble) -> None:
+def test_killed_leader_is_replaced_and_rejoins_as_follower(ensemble3: LocalEnsemble) -> None:
     with ensemble3.client() as zk:
         zk.create("/before")
     old = ensemble3.leader()
@@ -85,7 +85,7 @@ def test_a_killed_leader_is_replaced_and_comes_back_as_a_follower_with_its_data(
         assert {"before", "after"} <= set(zk.get_children("/"))
 
 
-def test_a_paused_leader_is_replaced_and_its_own_word_is_not_taken_when_it_resumes(ensemble3: LocalEnsemble) -> None:
+def test_resumed_old_leader_is_not_reported_as_leader(ensemble3: LocalEnsemble) -> None:
     old = ensemble3.leader()
     old.pause()
     assert old.running
@@ -98,7 +98,7 @@ def test_a_paused_leader_is_replaced_and_its_own_word_is_not_taken_when_it_resum
     assert follows(old)
 
 
-def test_a_session_outlives_the_election(ensemble3: LocalEnsemble) -> None:
+def test_session_survives_election(ensemble3: LocalEnsemble) -> None:
     with ensemble3.client(session_timeout=20.0) as zk:
         zk.create("/survivor", ephemeral=True)
         before = zk.client_id
@@ -109,7 +109,7 @@ def test_a_session_outlives_the_election(ensemble3: LocalEnsemble) -> None:
         assert zk.exists("/survivor")
 
 
-def test_without_a_majority_there_is_no_quorum(ensemble3: LocalEnsemble) -> None:
+def test_no_quorum_without_majority(ensemble3: LocalEnsemble) -> None:
     killed, paused, left = ensemble3.nodes
     killed.kill()
     paused.pause()
@@ -120,7 +120,7 @@ def test_without_a_majority_there_is_no_quorum(ensemble3: LocalEnsemble) -> None
         ensemble3.leader(timeout=0.0)
 
 
-def test_whoever_answers_on_the_port_of_a_server_that_is_down_does_not_speak_for_it(one_node: LocalEnsemble) -> None:
+def test_role_ignores_other_process_on_dead_server_port(one_node: LocalEnsemble) -> None:
     [node] = one_node.nodes
     node.kill()
     with socket.create_server(("127.0.0.1", node.port)) as listener:
@@ -143,7 +143,7 @@ def pretend_to_lead(listener: socket.socket) -> None:
         connection.sendall(b"Mode: leader\n")
 
 
-def test_a_restart_of_one_or_all_keeps_data_and_ports(one_node: LocalEnsemble) -> None:
+def test_restart_keeps_data_and_ports(one_node: LocalEnsemble) -> None:
     hosts = one_node.hosts
     with one_node.client() as zk:
         zk.create("/kept", b"1")
@@ -155,7 +155,7 @@ def test_a_restart_of_one_or_all_keeps_data_and_ports(one_node: LocalEnsemble) -
             assert zk.get("/kept")[0] == b"1"
 
 
-def test_a_paused_server_can_be_stopped_and_started_again(one_node: LocalEnsemble) -> None:
+def test_paused_server_can_be_stopped_and_restarted(one_node: LocalEnsemble) -> None:
     [node] = one_node.nodes
     node.pause()
     node.stop()
@@ -166,13 +166,11 @@ def test_a_paused_server_can_be_stopped_and_started_again(one_node: LocalEnsembl
     one_node.wait_for_quorum()
 
 
-def test_close_leaves_no_process_and_no_folder_whatever_letters_are_in_its_path(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_close_cleans_up_with_non_ascii_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     top = tmp_path / "Müller \\u0041 \N{CAT FACE}"
     top.mkdir()
     monkeypatch.setattr(tempfile, "tempdir", str(top))
-    monkeypatch.setenv("LC_ALL", "C")  # in which Java knows ASCII alone
+    monkeypatch.setenv("LC_ALL", "C")  # restricts Java to ASCII file names
     ensemble = LocalEnsemble(1)
     ensemble.start()
     [node] = ensemble.nodes
@@ -189,14 +187,14 @@ def test_close_leaves_no_process_and_no_folder_whatever_letters_are_in_its_path(
         _ = ensemble.hosts
 
 
-def test_a_second_start_is_refused(one_node: LocalEnsemble) -> None:
+def test_second_start_is_rejected(one_node: LocalEnsemble) -> None:
     with pytest.raises(ServerFailed, match="already started"):
         one_node.start()
     with pytest.raises(ServerFailed, match="already running"):
         one_node.nodes[0].start()
 
 
-def test_arguments_arrive_in_the_configuration_of_the_server() -> None:
+def test_arguments_are_applied_to_server_config() -> None:
     options = {"durable": False, "tick_time": 0.1, "max_session_timeout": 7.0, "heap": "48m"}
     with LocalEnsemble(1, **options, config={"jute.maxbuffer": 2_000_000, "initLimit": 9}) as ensemble:
         with ensemble.client() as zk:
@@ -208,12 +206,12 @@ def test_arguments_arrive_in_the_configuration_of_the_server() -> None:
     assert re.search(r"os.memory.max=4\dMB", environment)
 
 
-def test_an_ensemble_of_no_servers_is_refused() -> None:
+def test_empty_ensemble_is_rejected() -> None:
     with pytest.raises(ValueError, match="at least one"):
         LocalEnsemble(0)
 
 
-def test_a_port_that_was_taken_meanwhile_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_port_conflict_is_retried_with_new_port(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("127.0.0.1", 0)) as somebody:
         taken = somebody.getsockname()[1]
         answers = iter([[taken, *_server.free_ports(2)], _server.free_ports(3)])

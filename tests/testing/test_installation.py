@@ -1,4 +1,4 @@
-"""Which ZooKeeper and which Java are taken, and what is said where there is none."""
+"""Tests for locating ZooKeeper and Java, and for the errors raised if they are missing."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from zkfence.testing._installation import find_installation
 
 @pytest.fixture
 def bare(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
-    """A machine with a Java and no ZooKeeper; the path of an empty folder."""
+    """Simulate a machine with Java but no ZooKeeper. Return the empty directory used for PATH and jars."""
     java = tmp_path / "jre" / "bin" / "java"
     java.parent.mkdir(parents=True)
     java.write_text("#!/bin/sh\n")
@@ -34,9 +34,7 @@ def touch(path: Path) -> Path:
     return path
 
 
-def test_nothing_at_all_says_what_was_looked_for_and_what_to_install(
-    bare: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_error_lists_searched_locations_and_install_hint(bare: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("JAVA_HOME")
     with pytest.raises(ServerNotFound) as failure:
         LocalEnsemble().start()
@@ -47,7 +45,7 @@ def test_nothing_at_all_says_what_was_looked_for_and_what_to_install(
     assert "apt install libzookeeper-java default-jre-headless" in message
 
 
-def test_what_is_there_is_not_called_missing(bare: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_names_only_missing_component(bare: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(ServerNotFound) as failure:
         find_installation()
     assert "no Java" not in str(failure.value)
@@ -58,7 +56,7 @@ def test_what_is_there_is_not_called_missing(bare: Path, monkeypatch: pytest.Mon
     assert "no ZooKeeper" not in str(failure.value)
 
 
-def test_the_first_place_that_is_set_is_taken(bare: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_classpath_source_precedence(bare: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     debian = touch(bare / "zookeeper.jar")
     assert find_installation().classpath.split(os.pathsep)[0] == str(debian)
 
@@ -76,7 +74,7 @@ def test_the_first_place_that_is_set_is_taken(bare: Path, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("variable", ["ZOOKEEPER_HOME", "ZKFENCE_ZOOKEEPER_CLASSPATH"])
-def test_a_place_that_is_set_but_empty_is_an_error_and_no_other_version_is_taken(
+def test_invalid_configured_location_does_not_fall_back(
     bare: Path, monkeypatch: pytest.MonkeyPatch, variable: str
 ) -> None:
     touch(bare / "zookeeper.jar")
@@ -85,12 +83,12 @@ def test_a_place_that_is_set_but_empty_is_an_error_and_no_other_version_is_taken
         find_installation()
 
 
-def test_a_classpath_of_which_nothing_exists_is_named(bare: Path) -> None:
+def test_nonexistent_classpath_is_named_in_error(bare: Path) -> None:
     with pytest.raises(ServerNotFound, match=r"classpath='/nowhere/a.jar:/nowhere/\*'"):
         LocalEnsemble(classpath="/nowhere/a.jar:/nowhere/*").start()
 
 
-def test_java_on_the_path_is_taken_where_java_home_has_none(bare: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_java_falls_back_from_java_home_to_path(bare: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     touch(bare / "zookeeper.jar")
     java = touch(bare / "java")
     java.chmod(0o755)
@@ -99,7 +97,7 @@ def test_java_on_the_path_is_taken_where_java_home_has_none(bare: Path, monkeypa
     assert find_installation().java == str(java)
 
 
-def test_a_release_folder_runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_starts_from_release_directory(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     installed = find_installation().classpath.split(os.pathsep)
     jars = [Path(entry) for entry in installed if Path(entry).is_file()]
     if not jars:
@@ -112,14 +110,14 @@ def test_a_release_folder_runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) 
         ensemble.wait_for_quorum()
 
 
-def test_a_server_that_ends_while_starting_is_told_with_the_end_of_its_log(tmp_path: Path) -> None:
+def test_startup_failure_includes_log_tail(tmp_path: Path) -> None:
     with pytest.raises(ServerFailed, match="node-1 exited with status 1") as failure:
         LocalEnsemble(classpath=str(tmp_path)).start()
     assert "Could not find or load main class" in failure.value.log
     assert failure.value.log in str(failure.value)
 
 
-def test_a_configuration_that_zookeeper_refuses_is_told_with_its_words() -> None:
+def test_invalid_config_error_includes_server_message() -> None:
     with pytest.raises(ServerFailed) as failure:
         LocalEnsemble(config={"tickTime": "often"}).start()
     assert 'For input string: "often"' in failure.value.log

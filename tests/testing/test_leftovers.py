@@ -1,4 +1,4 @@
-"""However an interpreter ends, its local servers and their folders go with it."""
+"""Tests that local servers and their directories are removed however the interpreter exits."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def run(program: str) -> subprocess.Popen[str]:
 
 
 def told_by(child: subprocess.Popen[str]) -> tuple[Path, list[int]]:
-    """The workspace and the server pids that a child has told."""
+    """Read the workspace path and the server pids from the child's stdout."""
     assert child.stdout is not None
     workspace, *pids = child.stdout.readline().split()
     return Path(workspace), [int(pid) for pid in pids]
@@ -83,7 +83,7 @@ def names(process: Path, workspace: Path) -> bool:
 
 
 @pytest.mark.parametrize("ending", ORDERLY)
-def test_an_interpreter_that_ends_without_closing_has_cleaned_up_when_it_is_gone(ending: str) -> None:
+def test_normal_exit_cleans_up_before_terminating(ending: str) -> None:
     with run(REDIS + TELL + ORDERLY[ending]) as child:
         workspace, pids = told_by(child)
     assert not workspace.exists()
@@ -92,14 +92,14 @@ def test_an_interpreter_that_ends_without_closing_has_cleaned_up_when_it_is_gone
 
 
 @pytest.mark.parametrize("ending", ABRUPT)
-def test_an_interpreter_that_ends_abruptly_leaves_nothing(ending: str) -> None:
+def test_abrupt_exit_cleans_up(ending: str) -> None:
     with run(REDIS + TELL + ABRUPT[ending]) as child:
         workspace, pids = told_by(child)
     assert_nothing_is_left(workspace, pids)
 
 
 @pytest.mark.parametrize("sent", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL, signal.SIGHUP])
-def test_an_interpreter_that_is_ended_by_a_signal_leaves_nothing(sent: signal.Signals) -> None:
+def test_exit_by_signal_cleans_up(sent: signal.Signals) -> None:
     with run(REDIS + TELL + WAIT) as child:
         workspace, pids = told_by(child)
         child.send_signal(sent)
@@ -107,13 +107,13 @@ def test_an_interpreter_that_is_ended_by_a_signal_leaves_nothing(sent: signal.Si
 
 
 @pytest.mark.parametrize("ending", [ORDERLY["falls off its end"], ABRUPT["kills itself"]], ids=["orderly", "abrupt"])
-def test_an_ensemble_goes_with_its_interpreter(ending: str) -> None:
+def test_ensemble_is_removed_on_interpreter_exit(ending: str) -> None:
     with run(ZOOKEEPER + TELL + ending) as child:
         workspace, pids = told_by(child)
     assert_nothing_is_left(workspace, pids)
 
 
-def test_an_interrupt_while_it_starts_leaves_nothing(tmp_path: Path) -> None:
+def test_interrupt_during_startup_cleans_up(tmp_path: Path) -> None:
     program = f"import tempfile; tempfile.tempdir = {str(tmp_path)!r}\n" + ZOOKEEPER + WAIT
     with run(program) as child:
         assert wait_until(lambda: list(tmp_path.glob("*/node-1/pid")), timeout=60.0)
@@ -125,7 +125,7 @@ def test_an_interrupt_while_it_starts_leaves_nothing(tmp_path: Path) -> None:
     assert wait_until(lambda: not list(tmp_path.iterdir()), timeout=60.0)
 
 
-def test_a_fork_that_ends_in_an_orderly_way_leaves_the_servers_to_its_parent() -> None:
+def test_exit_of_forked_child_keeps_servers_running() -> None:
     fork = """
 import os, sys
 child = os.fork()
@@ -140,7 +140,7 @@ os.waitpid(child, 0)
     assert_nothing_is_left(workspace, pids)
 
 
-def test_a_fork_that_lives_on_does_not_keep_the_servers_of_a_killed_parent() -> None:
+def test_surviving_fork_does_not_prevent_cleanup() -> None:
     fork = """
 import os, time
 fork = os.fork()
@@ -156,7 +156,7 @@ if fork == 0:
     os.kill(fork_pid, signal.SIGKILL)
 
 
-def test_a_fork_cannot_control_the_servers_nor_make_the_guard_forget_them() -> None:
+def test_forked_child_cannot_control_or_unregister_servers() -> None:
     fork = """
 import os
 from zkfence_receivers.testing import ServerFailed
@@ -179,8 +179,8 @@ refused = os.waitpid(child, 0)[1] == 0
     assert_nothing_is_left(workspace, pids)
 
 
-def test_a_server_is_out_of_reach_of_the_terminal() -> None:
-    # A Ctrl-C goes to the terminal's foreground process group, and its end (a hang-up) to its session.
+def test_server_is_detached_from_terminal() -> None:
+    # Ctrl-C signals the terminal's foreground process group, and a hangup signals its session.
     with LocalRedis() as server:
         assert os.getpgid(server.pid) != os.getpgrp()
         assert os.getsid(server.pid) != os.getsid(0)

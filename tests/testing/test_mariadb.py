@@ -1,4 +1,4 @@
-"""LocalMariaDB: a real server that comes up, falls, comes back, and goes."""
+"""Tests for `LocalMariaDB`: durability, authentication, restart and configuration."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from zkfence_receivers.testing import LocalMariaDB
 SAFE = "@@innodb_flush_log_at_trx_commit, @@innodb_doublewrite, @@sync_binlog"
 
 
-def test_it_is_durable_keeps_others_out_and_comes_back_from_a_kill(zkfence_mariadb: LocalMariaDB) -> None:
+def test_server_is_durable_private_and_survives_kill(zkfence_mariadb: LocalMariaDB) -> None:
     with zkfence_mariadb.connect(autocommit=True) as connection, connection.cursor() as cursor:
         cursor.execute(f"SELECT {SAFE}, @@bind_address")
         assert cursor.fetchone() in [(1, 1, 1, "127.0.0.1"), (1, "ON", 1, "127.0.0.1")]  # MariaDB, MySQL
@@ -25,7 +25,7 @@ def test_it_is_durable_keeps_others_out_and_comes_back_from_a_kill(zkfence_maria
     assert (zkfence_mariadb.folder / "data").stat().st_mode & 0o077 == 0
 
 
-def test_configuration_is_as_in_my_cnf() -> None:
+def test_config_sets_server_variables() -> None:
     config = {"log_bin": "binlog", "server_id": 7, "sync_binlog": 0}
     with LocalMariaDB(config=config) as server, server.connect() as connection, connection.cursor() as cursor:
         cursor.execute("SELECT @@log_bin, @@server_id, @@sync_binlog")

@@ -1,4 +1,4 @@
-"""MemoryZooKeeper: answers as a real server does, and can make a lock be lost."""
+"""Tests for `MemoryZooKeeper`: equivalence to a real server, and simulated lock loss."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from zkfence import FencedLock, FencedLocks
 from zkfence.testing import LocalEnsemble, MemoryZooKeeper
 from zkfence_receivers import MemoryReceiver, StaleToken
 
-# --- the same requests to both: (method of the client, arguments, options), or a list of them as a transaction --------
+# --- differential test: a request is (method, arguments, options), and a list is a transaction -------------------
 
 paths = st.sampled_from(["/a", "/a/b", "/a/b/c", "/d", "/e\x01"])
 data = st.sampled_from([b"", b"x"])
@@ -48,7 +48,7 @@ requests = st.lists(
 
 
 class Replay:
-    """Asks one server, below a node of its own."""
+    """Sends requests to one server, under a new chroot."""
 
     _numbers = itertools.count()
 
@@ -73,16 +73,16 @@ class Replay:
             return comparable(error)
 
     def events(self) -> list[object]:
-        """What the watches have told."""
+        """Return the watch events, after waiting for pending ones to be delivered."""
         told = threading.Event()
-        self._client.sync("/")  # events come before the answers to what is asked later
+        self._client.sync("/")  # pending events arrive before this response
         self._client.handler.dispatch_callback(Callback("watch", told.set, ()))
         assert told.wait(PATIENCE)
         return self._events
 
 
 def comparable(answer: Any) -> object:
-    """Without what differs from server to server: times, and the numbers of transactions and sessions."""
+    """Strip server-specific values (timestamps, zxids and session ids) from a response."""
     match answer:
         case ZnodeStat():
             counts = answer.version, answer.cversion, answer.aversion, answer.dataLength, answer.numChildren
@@ -99,7 +99,7 @@ def comparable(answer: Any) -> object:
 
 @pytest.fixture(scope="module")
 def both(zkfence_ensemble: LocalEnsemble) -> Iterator[tuple[KazooClient, KazooClient]]:
-    """Clients of a real server, and of one in memory."""
+    """Yield clients of a real server and of an in-memory server."""
     with MemoryZooKeeper() as memory, zkfence_ensemble.client() as real, memory.client() as double:
         yield real, double
 
@@ -114,14 +114,14 @@ WATCH_WHAT_IS_ROLLED_BACK = [
 @settings(max_examples=30)
 @example(requests=WATCH_WHAT_IS_ROLLED_BACK)
 @given(requests=requests)
-def test_it_answers_as_a_real_server_does(both: tuple[KazooClient, KazooClient], requests: list[Any]) -> None:
+def test_responses_match_real_server(both: tuple[KazooClient, KazooClient], requests: list[Any]) -> None:
     real, double = map(Replay, both)
     for request in requests:
         assert double.answer(request) == real.answer(request), request
     assert double.events() == real.events()
 
 
-# --- locks on it -----------------------------------------------------------------------------------------------------
+# --- locks -------------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -136,7 +136,7 @@ def other_zk(zkfence_memory: MemoryZooKeeper) -> Iterator[zkfence.Client]:
         yield zk
 
 
-def test_an_expired_session_loses_its_lock_and_the_next_token_is_higher(
+def test_expired_session_loses_lock_and_next_token_is_higher(
     zkfence_memory: MemoryZooKeeper, zk: zkfence.Client, other_zk: zkfence.Client
 ) -> None:
     with FencedLock(zk, "a") as grant:
@@ -150,10 +150,10 @@ def test_an_expired_session_loses_its_lock_and_the_next_token_is_higher(
         assert again.lost.wait(PATIENCE)
 
 
-def test_when_a_session_has_expired_its_grants_are_lost(
+def test_expire_returns_after_all_grants_are_lost(
     zkfence_memory: MemoryZooKeeper, zk: zkfence.Client, other_zk: zkfence.Client
 ) -> None:
-    many = [f"lock-{number}" for number in range(100)]  # to be told of all takes a while
+    many = [f"lock-{number}" for number in range(100)]  # enough locks that notifying them takes a while
     with FencedLocks(zk, many) as grants, FencedLock(other_zk, "a") as other_grant:
         zkfence_memory.expire(zk)
         assert all(grant.lost.is_set() for grant in grants.values())
@@ -162,7 +162,7 @@ def test_when_a_session_has_expired_its_grants_are_lost(
         assert other_grant.lost.is_set()
 
 
-def test_who_does_not_know_of_his_loss_is_refused_by_the_store(
+def test_write_after_unnoticed_expiry_is_rejected(
     zkfence_memory: MemoryZooKeeper, zk: zkfence.Client, other_zk: zkfence.Client
 ) -> None:
     store = MemoryReceiver()
@@ -177,14 +177,14 @@ def test_who_does_not_know_of_his_loss_is_refused_by_the_store(
         assert grant.lost.wait(PATIENCE)
 
 
-def test_who_has_no_session_cannot_lose_it(zkfence_memory: MemoryZooKeeper) -> None:
+def test_expire_rejects_client_without_session(zkfence_memory: MemoryZooKeeper) -> None:
     with zkfence_memory.client() as client:
         pass
     with pytest.raises(ValueError, match="no session"):
         zkfence_memory.expire(client)
 
 
-def test_an_outage_ends_only_the_sessions_of_those_who_do_not_come_back(
+def test_outage_expires_only_sessions_that_do_not_reconnect(
     zkfence_memory: MemoryZooKeeper, zk: zkfence.Client, nobody: str
 ) -> None:
     with FencedLock(zk, "a") as grant, zkfence_memory.client(session_timeout=0.5) as lost:
@@ -196,8 +196,8 @@ def test_an_outage_ends_only_the_sessions_of_those_who_do_not_come_back(
         grant.check()
 
 
-@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python's, about forks beside threads
-def test_a_forked_child_keeps_no_connection_open(zkfence_memory: MemoryZooKeeper, zk: zkfence.Client) -> None:
+@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python warns about fork() with threads
+def test_forked_child_keeps_no_connection_open(zkfence_memory: MemoryZooKeeper, zk: zkfence.Client) -> None:
     reading, writing = os.pipe()
     child = os.fork()
     if child == 0:
@@ -210,15 +210,15 @@ def test_a_forked_child_keeps_no_connection_open(zkfence_memory: MemoryZooKeeper
         zkfence_memory.start()
         eventually(lambda: zk.connected, "it is connected again")
     finally:
-        os.close(writing)  # the child ends
+        os.close(writing)  # makes the child exit
         os.waitpid(child, 0)
         os.close(reading)
 
 
-# --- what it does not do ---------------------------------------------------------------------------------------------
+# --- unsupported requests ----------------------------------------------------------------------------------------
 
 
-def test_a_request_that_it_does_not_know_is_refused_and_logged(
+def test_unsupported_request_is_rejected_and_logged(
     zkfence_memory: MemoryZooKeeper, caplog: pytest.LogCaptureFixture
 ) -> None:
     with zkfence_memory.client() as client:
@@ -228,9 +228,7 @@ def test_a_request_that_it_does_not_know_is_refused_and_logged(
         client.ensure_path("/goes/on")
 
 
-def test_who_does_not_speak_its_protocol_is_hung_up_on(
-    zkfence_memory: MemoryZooKeeper, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_malformed_request_closes_connection(zkfence_memory: MemoryZooKeeper, caplog: pytest.LogCaptureFixture) -> None:
     host, port = zkfence_memory.hosts.split(":")
     with socket.create_connection((host, int(port)), timeout=PATIENCE) as browser:
         browser.sendall(b"GET / HTTP/1.1\r\n\r\n")

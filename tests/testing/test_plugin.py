@@ -1,4 +1,4 @@
-"""The pytest plugin, as a stranger's test suite meets it."""
+"""Tests for the pytest plugin, run from a separate test suite as a user would."""
 
 from __future__ import annotations
 
@@ -51,12 +51,12 @@ def run_pytest(folder: Path, tests: str, **environment: str) -> subprocess.Compl
     )
 
 
-def test_the_fixtures_are_there_without_being_asked_for(tmp_path: Path) -> None:
+def test_fixtures_are_available_without_configuration(tmp_path: Path) -> None:
     result = run_pytest(tmp_path, USES_ALL)
     assert "4 passed" in result.stdout, result.stdout + result.stderr
 
 
-def test_a_missing_server_fails_with_what_to_install_and_skips_only_when_asked(tmp_path: Path) -> None:
+def test_missing_server_fails_or_skips_with_install_hint(tmp_path: Path) -> None:
     nothing = {
         "PATH": str(tmp_path),
         "JAVA_HOME": "",
@@ -73,7 +73,7 @@ def test_a_missing_server_fails_with_what_to_install_and_skips_only_when_asked(t
     assert all(advice in skipped for advice in ADVICE)
 
 
-def test_it_loads_nothing_heavy_before_a_fixture_is_used() -> None:
+def test_plugin_import_loads_no_heavy_modules() -> None:
     heavy = {"kazoo", "psycopg", "redis", "asyncio", "ssl"}
     program = f"import sys, zkfence.testing.plugin; print(*sorted({heavy} & set(sys.modules)))"
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True, text=True)

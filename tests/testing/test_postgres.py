@@ -1,4 +1,4 @@
-"""LocalPostgres and LocalPgBouncer: real servers that come up, fall, come back, and go."""
+"""Tests for `LocalPostgres` and `LocalPgBouncer`: startup, fault injection, restart and cleanup."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def server() -> Iterator[LocalPostgres]:
         yield server
 
 
-def test_it_is_durable_unless_told_otherwise_and_is_reached_from_here_alone(server: LocalPostgres) -> None:
+def test_defaults_are_durable_and_loopback_only(server: LocalPostgres) -> None:
     with server.connect() as conn:
         shown = {
             name: conn.execute(f"SHOW {name}").fetchone()
@@ -46,21 +46,22 @@ def test_it_is_durable_unless_told_otherwise_and_is_reached_from_here_alone(serv
     assert [value for row in shown.values() for value in row or ()] == ["on", "on", "on", "127.0.0.1", ""]
 
 
-def test_who_does_not_know_the_password_does_not_get_in(server: LocalPostgres) -> None:
+def test_wrong_password_is_rejected(server: LocalPostgres) -> None:
     with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
         psycopg.connect(server.dsn.replace(server.password, "wrong"))
 
 
-def test_configuration_is_as_in_postgresql_conf() -> None:
+def test_config_sets_server_parameters() -> None:
     config = {"fsync": "off", "max_connections": 17, "application_name": "it's"}
     with LocalPostgres(config=config) as server, server.connect() as conn:
         shown = [conn.execute(f"SHOW {name}").fetchone() for name in config]
     assert shown == [("off",), ("17",), ("it's",)]
 
 
-def test_nothing_of_it_runs_as_root_nor_can_be_read_by_others(server: LocalPostgres) -> None:
+def test_runs_unprivileged_with_private_data_directory(server: LocalPostgres) -> None:
     for pid in (server.pid, *children_of(server.pid)):
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # that of a connection that has just ended
+        # a backend may have exited since it was listed
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             status = Path(f"/proc/{pid}/status").read_text()
             uids = next(line for line in status.splitlines() if line.startswith("Uid:")).split()[1:]
             assert "0" not in uids
@@ -68,14 +69,14 @@ def test_nothing_of_it_runs_as_root_nor_can_be_read_by_others(server: LocalPostg
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may choose")
-def test_root_chooses_whose_process_it_is() -> None:
+def test_root_can_choose_server_user() -> None:
     with LocalPostgres(user="nobody") as server:
         assert Path(f"/proc/{server.pid}").stat().st_uid == pwd.getpwnam("nobody").pw_uid
     with pytest.raises(ServerFailed, match="no user 'no-such-user'"):
         LocalPostgres(user="no-such-user").start()
 
 
-def test_a_kill_in_the_middle_of_writing_loses_nothing_that_was_acknowledged(server: LocalPostgres) -> None:
+def test_acknowledged_writes_survive_kill(server: LocalPostgres) -> None:
     acknowledged = 0
     with server.connect(autocommit=True) as conn:
         conn.execute("CREATE TABLE counter AS SELECT 0 AS n")
@@ -105,7 +106,7 @@ def test_a_kill_in_the_middle_of_writing_loses_nothing_that_was_acknowledged(ser
     assert acknowledged <= kept <= acknowledged + 1
 
 
-def test_a_paused_server_answers_nobody_until_it_resumes(server: LocalPostgres) -> None:
+def test_paused_server_responds_only_after_resume(server: LocalPostgres) -> None:
     answered = threading.Event()
     with server.connect() as conn:
 
@@ -116,7 +117,7 @@ def test_a_paused_server_answers_nobody_until_it_resumes(server: LocalPostgres) 
         server.pause()
         thread = threading.Thread(target=ask)
         thread.start()
-        assert not answered.wait(0.2)  # each of its processes stands still, not the first alone
+        assert not answered.wait(0.2)  # the backends are paused too, not only the postmaster
         server.resume()
         thread.join()
     server.pause()
@@ -125,7 +126,7 @@ def test_a_paused_server_answers_nobody_until_it_resumes(server: LocalPostgres) 
         assert conn.execute("SELECT 1").fetchone() == (1,)
 
 
-def test_a_pooler_stands_before_it_and_comes_back_too(server: LocalPostgres) -> None:
+def test_pgbouncer_proxies_connections_and_restarts(server: LocalPostgres) -> None:
     with LocalPgBouncer(server) as pooler:
         for _ in range(2):
             with psycopg.connect(pooler.dsn) as conn:
@@ -139,7 +140,7 @@ ENDINGS = ("", "server.pause()", "import os; os.kill(os.getpid(), 9)", "server.p
 
 
 @pytest.mark.parametrize("ending", ENDINGS)
-def test_however_the_interpreter_ends_nothing_is_left(ending: str) -> None:
+def test_any_interpreter_exit_cleans_up(ending: str) -> None:
     with subprocess.Popen([sys.executable, "-c", PROGRAM + ending], stdout=subprocess.PIPE, text=True) as child:
         assert child.stdout is not None
         first, second, *pids = child.stdout.readline().split()
@@ -148,7 +149,7 @@ def test_however_the_interpreter_ends_nothing_is_left(ending: str) -> None:
     assert wait_until(lambda: all(has_ended(int(pid)) for pid in pids), timeout=60.0)
 
 
-def test_a_server_that_is_not_there_says_what_to_install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_server_error_has_install_hint(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(ServerNotFound, match="apt install postgresql"):
         LocalPostgres(folder_of_binaries=tmp_path).start()
     monkeypatch.setenv("ZKFENCE_POSTGRES_BIN", str(tmp_path))
@@ -158,10 +159,10 @@ def test_a_server_that_is_not_there_says_what_to_install(tmp_path: Path, monkeyp
         LocalPgBouncer(LocalPostgres(), executable=tmp_path / "pgbouncer").start()
 
 
-def test_a_wrong_setting_shows_the_end_of_the_log() -> None:
+def test_invalid_setting_error_includes_log_tail() -> None:
     with pytest.raises(ServerFailed, match="no_such_setting"):
         LocalPostgres(config={"no_such_setting": "1"}).start()
 
 
-def test_it_is_out_of_reach_of_the_terminal(server: LocalPostgres) -> None:
+def test_server_is_detached_from_terminal(server: LocalPostgres) -> None:
     assert os.getsid(server.pid) != os.getsid(0)

@@ -1,4 +1,4 @@
-"""LocalRedis: a real Redis server that comes up, falls, comes back, and goes."""
+"""Tests for `LocalRedis`: startup, fault injection, restart and cleanup."""
 
 from __future__ import annotations
 
@@ -31,20 +31,20 @@ def client(server: LocalRedis) -> Iterator[redis.Redis]:
         yield client
 
 
-def test_it_is_durable_unless_told_otherwise(client: redis.Redis) -> None:
+def test_defaults_are_durable(client: redis.Redis) -> None:
     settings = {
         name: client.config_get(name)[name] for name in ("appendonly", "appendfsync", "maxmemory-policy", "save")
     }
     assert settings == {"appendonly": "yes", "appendfsync": "always", "maxmemory-policy": "noeviction", "save": ""}
 
 
-def test_its_url_names_it(server: LocalRedis) -> None:
+def test_url_points_to_server(server: LocalRedis) -> None:
     assert server.url == f"redis://127.0.0.1:{server.port}/0"
     with redis.Redis.from_url(server.url) as client:
         assert client.info("server")["process_id"] == server.pid
 
 
-def test_configuration_is_as_in_redis_conf() -> None:
+def test_config_sets_server_options() -> None:
     config = {"appendfsync": "everysec", "save": "3600 1 300 100", "databases": 2, "requirepass": "secret"}
     with LocalRedis(config=config) as server, server.client(decode_responses=True) as client:
         assert client.config_get("appendfsync", "save", "databases") == {
@@ -56,7 +56,7 @@ def test_configuration_is_as_in_redis_conf() -> None:
             stranger.ping()
 
 
-def test_a_kill_in_the_middle_of_writing_loses_nothing_that_was_acknowledged(server: LocalRedis) -> None:
+def test_acknowledged_writes_survive_kill(server: LocalRedis) -> None:
     acknowledged = 0
 
     def write_until_it_is_gone() -> None:
@@ -82,9 +82,7 @@ def test_a_kill_in_the_middle_of_writing_loses_nothing_that_was_acknowledged(ser
 
 
 @pytest.mark.parametrize("end", ["kill", "stop"])
-def test_a_paused_server_can_be_ended_and_restarted_with_its_data(
-    server: LocalRedis, client: redis.Redis, end: str
-) -> None:
+def test_paused_server_can_be_terminated_and_restarted(server: LocalRedis, client: redis.Redis, end: str) -> None:
     client.set("kept", end)
     server.pause()
     assert server.running
@@ -96,8 +94,8 @@ def test_a_paused_server_can_be_ended_and_restarted_with_its_data(
     assert client.get("kept") == end
 
 
-def test_the_pid_of_a_server_that_has_ended_is_forgotten(server: LocalRedis) -> None:
-    # The guard kills what has registered itself, and by then the number may be another process's.
+def test_pid_file_is_removed_when_server_exits(server: LocalRedis) -> None:
+    # The cleanup process kills every registered pid, and a stale pid may have been reused.
     registered = server.folder / "pid"
     assert int(registered.read_text()) == server.pid
     for end in (server.kill, server.stop, lambda: os.kill(server.pid, signal.SIGTERM)):
@@ -107,7 +105,7 @@ def test_the_pid_of_a_server_that_has_ended_is_forgotten(server: LocalRedis) -> 
         server.restart()
 
 
-def test_a_paused_server_answers_nobody_until_it_resumes(server: LocalRedis) -> None:
+def test_paused_server_responds_only_after_resume(server: LocalRedis) -> None:
     with server.client() as client, ThreadPoolExecutor(1) as another:
         client.ping()
         server.pause()
@@ -118,7 +116,7 @@ def test_a_paused_server_answers_nobody_until_it_resumes(server: LocalRedis) -> 
         assert answer.result(60)
 
 
-def test_a_restart_stops_a_running_server_first(server: LocalRedis, client: redis.Redis) -> None:
+def test_restart_stops_running_server_first(server: LocalRedis, client: redis.Redis) -> None:
     client.set("kept", "restart")
     before = server.pid
     server.restart()
@@ -126,7 +124,7 @@ def test_a_restart_stops_a_running_server_first(server: LocalRedis, client: redi
     assert client.get("kept") == "restart"
 
 
-def test_close_leaves_no_process_and_no_folder() -> None:
+def test_close_removes_process_and_directory() -> None:
     server = LocalRedis()
     server.start()
     pid, workspace = server.pid, server.folder.parent
@@ -140,12 +138,12 @@ def test_close_leaves_no_process_and_no_folder() -> None:
         _ = server.port
 
 
-def test_a_second_start_is_refused(server: LocalRedis) -> None:
+def test_second_start_is_rejected(server: LocalRedis) -> None:
     with pytest.raises(ServerFailed, match="already started"):
         server.start()
 
 
-def test_a_port_that_was_taken_meanwhile_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_port_conflict_is_retried_with_new_port(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("127.0.0.1", 0)) as somebody:
         taken = somebody.getsockname()[1]
         answers = iter([[taken], _server.free_ports(1)])
@@ -154,29 +152,27 @@ def test_a_port_that_was_taken_meanwhile_is_replaced(monkeypatch: pytest.MonkeyP
             assert server.port != taken
 
 
-def test_another_server_on_the_port_does_not_pass_for_this_one(
-    server: LocalRedis, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_other_redis_on_same_port_is_detected(server: LocalRedis, monkeypatch: pytest.MonkeyPatch) -> None:
     answers = iter([[server.port], _server.free_ports(1)])
     monkeypatch.setattr("zkfence_receivers.testing._server.free_ports", lambda count: next(answers))
     with LocalRedis() as second:
         assert second.port != server.port
 
 
-def test_a_configuration_that_redis_refuses_is_told_with_its_words() -> None:
+def test_invalid_config_error_includes_server_message() -> None:
     with pytest.raises(ServerFailed, match="no-such-setting") as failure:
         LocalRedis(config={"no-such-setting": "1"}).start()
     assert "status 1" in str(failure.value)
 
 
-def test_a_missing_server_says_what_to_install(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_missing_server_error_has_install_hint(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.delenv("ZKFENCE_REDIS_SERVER", raising=False)
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(ServerNotFound, match="apt install redis-server"):
         LocalRedis().start()
 
 
-def test_the_binary_can_be_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_executable_is_configurable(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     with pytest.raises(ServerNotFound, match="'/nowhere/redis-server'"):
         LocalRedis(executable="/nowhere/redis-server").start()
     wrapper = tmp_path / "my-redis"
@@ -187,7 +183,7 @@ def test_the_binary_can_be_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path
         assert (server.folder / "log").read_text().startswith("my own\n")
 
 
-def test_missing_redis_py_names_the_extra(server: LocalRedis, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_redis_py_error_names_extra(server: LocalRedis, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "redis", None)
     with pytest.raises(ImportError, match=r"zkfence\[redis\]"):
         server.client()

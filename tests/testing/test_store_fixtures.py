@@ -1,4 +1,4 @@
-"""The store fixtures, on a separate database of each shared server. Every run of the test starts from nothing."""
+"""Tests that the store fixtures reset the store for each test, using a separate database on each shared server."""
 
 import contextlib
 import functools
@@ -38,11 +38,12 @@ def _database(server):
 
 @pytest.mark.parametrize("run", range(2))
 @pytest.mark.parametrize(("kind", "outbox"), [("postgres", "zkfence.outbox"), ("mariadb", "zkfence_outbox")])
-def test_the_store_is_empty_and_tables_stay_protected(request, kind, outbox, run):
+def test_store_is_reset_and_tables_stay_protected(request, kind, outbox, run):
     store = request.getfixturevalue(f"zkfence_{kind}_store")
     with request.getfixturevalue(f"zkfence_{kind}").connect(autocommit=True) as connection:
         cursor = connection.cursor()
-        with contextlib.suppress(psycopg.errors.DuplicateTable, pymysql.OperationalError):  # only in the first run
+        # succeeds only in the first run
+        with contextlib.suppress(psycopg.errors.DuplicateTable, pymysql.OperationalError):
             cursor.execute("CREATE TABLE orders (id integer)")
             store.protect("orders", resource="order-{id}")
         with pytest.raises((psycopg.Error, pymysql.Error), match="unfenced write"):

@@ -1,4 +1,4 @@
-"""Zombie: a real worker process, paused past its session, that wakes up too late."""
+"""Tests for `Zombie`, which pauses a worker process until its session has expired."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from zkfence_receivers.testing._wait import wait_until
 
 LOCK = "reports/7 – é"
 
-# Each tells one line when it has come to where the test wants it, and another when it learns that it was too late.
+# Worker programs. Each prints "ready" once it is set up, and "lost" when it detects the session expiry.
 KEEPS_A_NODE = """
 import sys, threading
 from kazoo.client import KazooClient
@@ -53,7 +53,7 @@ Start = Callable[[str], "subprocess.Popen[str]"]
 
 @pytest.fixture
 def start(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> Iterator[Start]:
-    """Starts a worker, and waits until it is ready; all of them are killed after the test."""
+    """Yield a factory that starts a worker and waits until it is ready. Workers are killed after the test."""
     with contextlib.ExitStack() as workers:
 
         def start(program: str) -> subprocess.Popen[str]:
@@ -68,7 +68,7 @@ def start(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> Iterator[S
 
 @pytest.fixture
 def sleeper() -> Iterator[subprocess.Popen[bytes]]:
-    """A process with several threads and no session."""
+    """Yield a multithreaded process that has no ZooKeeper session."""
     program = "import threading, time\nfor _ in range(4): threading.Thread(target=time.sleep, args=(60,)).start()"
     with subprocess.Popen([sys.executable, "-c", program]) as process:
         yield process
@@ -84,9 +84,7 @@ def stands(pid: int) -> bool:
     return _thread_states(pid) == {"T"}
 
 
-def test_the_session_is_over_and_the_worker_learns_it_only_when_it_wakes(
-    start: Start, zkfence_zk: KazooClient, zkfence_namespace: str
-) -> None:
+def test_worker_detects_expiry_only_after_resume(start: Start, zkfence_zk: KazooClient, zkfence_namespace: str) -> None:
     path = f"{zkfence_namespace}/worker"
     worker = start(KEEPS_A_NODE)
     with Zombie(worker) as zombie:
@@ -97,7 +95,7 @@ def test_the_session_is_over_and_the_worker_learns_it_only_when_it_wakes(
         assert told_by(worker) == "lost"
 
 
-def test_a_lock_holder_is_found_by_its_pid_and_the_next_holder_has_a_larger_token(
+def test_holder_is_found_by_pid_and_successor_has_higher_token(
     start: Start, zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     worker = start(TAKES_THE_LOCK)
@@ -110,7 +108,7 @@ def test_a_lock_holder_is_found_by_its_pid_and_the_next_holder_has_a_larger_toke
             assert told_by(worker) == "lost"
 
 
-def test_a_waiter_is_no_holder_and_can_be_made_a_zombie_too(
+def test_waiter_is_matched_by_waiting_but_not_holding(
     start: Start, zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     with zkfence.FencedLock(zkfence_zk, LOCK, namespace=zkfence_namespace):
@@ -123,9 +121,7 @@ def test_a_waiter_is_no_holder_and_can_be_made_a_zombie_too(
             assert len(zkfence_zk.get_children(path.rpartition("/")[0])) == 1
 
 
-def test_the_first_of_the_oldest_epoch_holds_and_other_children_do_not_count(
-    zkfence_zk: KazooClient, zkfence_namespace: str
-) -> None:
+def test_holder_is_first_contender_of_oldest_epoch(zkfence_zk: KazooClient, zkfence_namespace: str) -> None:
     lock = f"{zkfence_namespace}/locks/a%2Fb"
     pids = {"10/x-0000000001": 1, "9/x-0000000012": 2, "9/x-0000000003": 3, "9/note": 4, "9/x-2147483647": 5}
     for name, pid in pids.items():
@@ -145,9 +141,7 @@ def test_the_first_of_the_oldest_epoch_holds_and_other_children_do_not_count(
     assert waiting("no such lock", namespace=zkfence_namespace)(zkfence_zk, 1) is None
 
 
-def test_a_node_that_goes_before_the_worker_stands_still_does_not_count(
-    start: Start, zkfence_zk: KazooClient, zkfence_namespace: str
-) -> None:
+def test_node_deleted_before_pause_is_skipped(start: Start, zkfence_zk: KazooClient, zkfence_namespace: str) -> None:
     path = f"{zkfence_namespace}/worker"
     worker = start(KEEPS_A_NODE)
     found = iter([f"{zkfence_namespace}/released"] * 2)
@@ -160,7 +154,7 @@ def test_a_node_that_goes_before_the_worker_stands_still_does_not_count(
         assert zombie.pause_past_session(zkfence_zk, find, settle=0.0) == path
 
 
-def test_a_node_that_flickers_is_not_taken(
+def test_constantly_changing_node_times_out(
     sleeper: subprocess.Popen[bytes], zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     names = itertools.cycle([f"{zkfence_namespace}/{number}" for number in range(2)])
@@ -171,7 +165,7 @@ def test_a_node_that_flickers_is_not_taken(
     assert not stands(sleeper.pid)
 
 
-def test_a_node_that_no_session_owns_is_an_error(
+def test_persistent_node_is_rejected(
     sleeper: subprocess.Popen[bytes], zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     zkfence_zk.create(zkfence_namespace)
@@ -180,16 +174,16 @@ def test_a_node_that_no_session_owns_is_an_error(
     assert not stands(sleeper.pid)
 
 
-def test_a_session_that_does_not_end_in_time_is_an_error_and_the_worker_goes_on(
+def test_expiry_timeout_raises_and_resumes_worker(
     sleeper: subprocess.Popen[bytes], zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
-    zkfence_zk.create(zkfence_namespace, ephemeral=True)  # the session of this test, and not of the worker
+    zkfence_zk.create(zkfence_namespace, ephemeral=True)  # owned by the test's session, so it never expires
     with pytest.raises(ZombieError, match=r"after 0\.5 s"):
         Zombie(sleeper).pause_past_session(zkfence_zk, zkfence_namespace, timeout=0.5)
     assert not stands(sleeper.pid)
 
 
-def test_a_pause_stops_every_thread_and_the_end_of_the_block_resumes(sleeper: subprocess.Popen[bytes]) -> None:
+def test_pause_stops_all_threads_and_exit_resumes(sleeper: subprocess.Popen[bytes]) -> None:
     assert wait_until(lambda: len(list(Path(f"/proc/{sleeper.pid}/task").iterdir())) == 5, timeout=60.0)
     with Zombie(sleeper.pid) as zombie:
         for _ in range(20):
@@ -201,12 +195,10 @@ def test_a_pause_stops_every_thread_and_the_end_of_the_block_resumes(sleeper: su
     assert not stands(sleeper.pid)
 
 
-def test_a_process_that_has_ended_is_told_apart_from_a_paused_one(
-    sleeper: subprocess.Popen[bytes], zkfence_zk: KazooClient
-) -> None:
+def test_exited_process_raises_zombie_error(sleeper: subprocess.Popen[bytes], zkfence_zk: KazooClient) -> None:
     with Zombie(sleeper) as zombie:
         sleeper.kill()
-        assert wait_until(lambda: has_ended(sleeper.pid), timeout=60.0)  # and its status is not collected yet
+        assert wait_until(lambda: has_ended(sleeper.pid), timeout=60.0)  # exited, but not reaped yet
         for attempt in (zombie.pause, zombie.resume, lambda: zombie.pause_past_session(zkfence_zk, "/")):
             with pytest.raises(ZombieError, match="exited"):
                 attempt()
@@ -215,7 +207,7 @@ def test_a_process_that_has_ended_is_told_apart_from_a_paused_one(
             zombie.pause()
 
 
-def test_a_multiprocessing_process_will_do_and_has_to_be_started() -> None:
+def test_accepts_only_started_multiprocessing_process() -> None:
     process = multiprocessing.get_context("spawn").Process(target=time.sleep, args=(60,))
     with pytest.raises(ZombieError, match="start it first"):
         Zombie(process)

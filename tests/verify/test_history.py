@@ -1,4 +1,4 @@
-"""Files of histories: what is written, and what is read of them."""
+"""Tests for writing and reading history files."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def replace_start(path: Path, **fields: object) -> None:
     path.write_text("\n".join([json.dumps(json.loads(start) | fields), *events, ""]))
 
 
-def test_files_and_folders_are_read_together_and_each_once(tmp_path: Path) -> None:
+def test_file_given_twice_is_read_once(tmp_path: Path) -> None:
     one = record(tmp_path, name="one")
     record(tmp_path, name="two")
     history = read_history(tmp_path, one)
@@ -34,7 +34,7 @@ def test_files_and_folders_are_read_together_and_each_once(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("lost", [2, 5, 30])
-def test_half_a_line_at_the_end_is_told_and_left_out(tmp_path: Path, lost: int) -> None:
+def test_truncated_last_line_is_reported_and_skipped(tmp_path: Path, lost: int) -> None:
     path = record(tmp_path)
     path.write_bytes(path.read_bytes()[:-lost])
     history = read_history(path)
@@ -42,7 +42,7 @@ def test_half_a_line_at_the_end_is_told_and_left_out(tmp_path: Path, lost: int) 
     assert [operation.outcome for operation in history.operations] == ["ok", "ok", "info"]
 
 
-def test_what_says_nothing_of_its_end_is_unknown(tmp_path: Path) -> None:
+def test_incomplete_operation_has_unknown_outcome(tmp_path: Path) -> None:
     with Recorder(tmp_path) as recorder:
         recorder.invoke("work")
         recorder.invoke("work").info("TimeoutError")
@@ -66,14 +66,14 @@ def test_what_says_nothing_of_its_end_is_unknown(tmp_path: Path) -> None:
         lambda lines: [],
     ],
 )
-def test_damage_in_the_middle_is_an_error(tmp_path: Path, damage: object) -> None:
+def test_corrupt_history_raises(tmp_path: Path, damage: object) -> None:
     path = record(tmp_path)
     path.write_text("".join(f"{line}\n" for line in damage(path.read_text().splitlines())))  # type: ignore[operator]
     with pytest.raises(HistoryError, match=path.name):
         read_history(path)
 
 
-def test_a_history_that_another_program_has_saved_is_read_as_it_was(tmp_path: Path) -> None:
+def test_bom_crlf_and_float_ids_are_accepted(tmp_path: Path) -> None:
     path = record(tmp_path)
     as_it_was = [operation.to_dict() for operation in read_history(path).operations]
     lines = [json.loads(line) for line in path.read_text().splitlines()]
@@ -97,7 +97,7 @@ def test_a_history_that_another_program_has_saved_is_read_as_it_was(tmp_path: Pa
         ("half a li", "invalid JSON"),
     ],
 )
-def test_the_very_line_that_is_wrong_is_named(tmp_path: Path, wrong: str, why: str) -> None:
+def test_error_names_invalid_line(tmp_path: Path, wrong: str, why: str) -> None:
     path = record(tmp_path, operations=300)
     lines = path.read_text().splitlines()
     path.write_text("\n".join([*lines[:551], wrong, *lines[551:], ""]))
@@ -106,25 +106,25 @@ def test_the_very_line_that_is_wrong_is_named(tmp_path: Path, wrong: str, why: s
     assert str(caught.value) == f"{path}, line 552: {why}"
 
 
-def test_a_newer_format_is_refused(tmp_path: Path) -> None:
+def test_newer_format_is_rejected(tmp_path: Path) -> None:
     replace_start(record(tmp_path), v=2)
     with pytest.raises(HistoryError, match="has format 2"):
         read_history(tmp_path)
 
 
-def test_histories_of_different_machines_cannot_be_compared(tmp_path: Path) -> None:
+def test_histories_from_different_machines_are_rejected(tmp_path: Path) -> None:
     record(tmp_path, name="here")
     replace_start(record(tmp_path, name="there"), clock="another")
     with pytest.raises(HistoryError, match="different machines"):
         read_history(tmp_path)
 
 
-def test_a_folder_without_histories_is_an_error(tmp_path: Path) -> None:
+def test_directory_without_histories_raises(tmp_path: Path) -> None:
     with pytest.raises(HistoryError, match="jsonl"):
         read_history(tmp_path)
 
 
-def test_a_forked_child_has_a_file_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_forked_child_writes_separate_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Recorder(tmp_path) as recorder:
         recorder.invoke("work").ok()
         monkeypatch.setattr(os, "getpid", lambda: 7)
@@ -133,7 +133,7 @@ def test_a_forked_child_has_a_file_of_its_own(tmp_path: Path, monkeypatch: pytes
     assert "worker-7" in {operation.process for operation in read_history(tmp_path).operations}
 
 
-def test_a_full_disk_leaves_no_half_line_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_leaves_no_partial_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write = os.write
     with Recorder(tmp_path) as recorder:
         recorder.invoke("work").ok()

@@ -1,4 +1,4 @@
-"""What looks wrong at first, and can have happened: no alarm."""
+"""Tests that suspicious but valid histories are not reported as violations."""
 
 from __future__ import annotations
 
@@ -87,13 +87,13 @@ def a_reader_beside_a_newer_holder_who_has_only_claimed(story: Story) -> None:
     ],
     ids=lambda tell: tell.__name__,
 )
-def test_what_can_have_happened_is_no_violation(tell: Callable[[Story], None]) -> None:
+def test_valid_history_has_no_violations(tell: Callable[[Story], None]) -> None:
     story = Story()
     tell(story)
     assert check(story.history, story.nodes).violations == []
 
 
-def test_grants_that_return_late_are_counted_where_only_zookeeper_could_tell() -> None:
+def test_late_grants_are_counted_only_without_zookeeper_log() -> None:
     story = Story()
     a_grant_that_returns_late_because_its_node_was_gone(story)
     assert check(story.history).late == 1

@@ -1,4 +1,4 @@
-"""Real workers on a real ZooKeeper, recorded and checked: the fence keeps what its unfenced control loses."""
+"""End-to-end test that records real workers, and verifies a fenced store against an unfenced control."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def by_lock(report: Report, name: str) -> Iterable[Operation]:
     return next(grants for lock, grants in report.grants.items() if lock.endswith(f"/{name}")).values()
 
 
-def test_the_fence_keeps_what_its_control_loses(
+def test_only_unfenced_store_loses_updates(
     zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, tmp_path: Path
 ) -> None:
     history = tmp_path / "history"
@@ -65,7 +65,7 @@ def test_the_fence_keeps_what_its_control_loses(
         victim.tell("append")
         [record] = history.glob("victim-*")
         eventually(lambda: record.read_text().count('"write"') > 10, "the victim has written")
-        victim.process.kill()  # in the middle of something
+        victim.process.kill()  # killed in the middle of an operation
         zombie.tell("hold")
         zombie.expect("holding")
         with Zombie(zombie) as pause:

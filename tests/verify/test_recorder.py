@@ -1,4 +1,4 @@
-"""The stand-ins for locks and receivers do what the real ones do, and record it."""
+"""Tests that the recording wrappers for locks and receivers preserve behavior and record each operation."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def recorded(folder: Path) -> list[Operation]:
     return history.operations
 
 
-def test_a_lock_is_used_as_before(
+def test_sync_lock_operations_are_recorded(
     zk: zkfence.Client, zkfence_namespace: str, recorder: Recorder, tmp_path: Path
 ) -> None:
     lock = recorder.lock(zkfence.FencedLock(zk, "a", namespace=zkfence_namespace, reentrant=True))
@@ -76,7 +76,7 @@ def test_a_lock_is_used_as_before(
     assert operations[0].token == operations[1].token == grant.token
 
 
-def test_writes_of_a_delegate_between_the_holders_are_no_violation(zk, zkfence_namespace, recorder, tmp_path):
+def test_interleaved_delegate_writes_are_valid(zk, zkfence_namespace, recorder, tmp_path):
     store = recorder.receiver(MemoryReceiver())
     with recorder.lock(zkfence.FencedLock(zk, "a", namespace=zkfence_namespace)) as grant:
         handles = [store.claim("r", grant), store.claim("r", grant.delegate())]
@@ -86,7 +86,7 @@ def test_writes_of_a_delegate_between_the_holders_are_no_violation(zk, zkfence_n
     assert {each.outcome for each in recorded(tmp_path)} == {"ok"}
 
 
-def test_a_lock_for_asyncio_is_used_as_before(
+def test_asyncio_lock_operations_are_recorded(
     zk: zkfence.Client, zkfence_namespace: str, recorder: Recorder, tmp_path: Path
 ) -> None:
     async def work() -> None:
@@ -109,7 +109,7 @@ def test_a_lock_for_asyncio_is_used_as_before(
     ]  # fmt: skip
 
 
-def test_a_lock_on_etcd_is_used_as_before(zkfence_etcd: LocalEtcd, recorder: Recorder, tmp_path: Path) -> None:
+def test_etcd_lock_operations_are_recorded(zkfence_etcd: LocalEtcd, recorder: Recorder, tmp_path: Path) -> None:
     store = recorder.receiver(MemoryReceiver())
     with zkfence_etcd.client() as etcd:
         lock = recorder.lock(EtcdLock(etcd, "recorded"))
@@ -127,7 +127,7 @@ def test_a_lock_on_etcd_is_used_as_before(zkfence_etcd: LocalEtcd, recorder: Rec
     assert operations[3].completed < operations[3].fields["deadline"]
 
 
-def test_a_folder_may_be_named_from_the_users_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_history_path_expands_tilde(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     with Recorder("~/history") as recorder:
         recorder.invoke("work").ok()
@@ -155,7 +155,7 @@ class Failing(MemoryReceiver):
         (RuntimeError("a bug"), "info"),
     ],
 )
-def test_an_error_says_what_is_known_of_the_outcome(
+def test_error_type_determines_recorded_outcome(
     recorder: Recorder, tmp_path: Path, error: BaseException, outcome: str
 ) -> None:
     with pytest.raises(type(error)):
@@ -165,11 +165,11 @@ def test_an_error_says_what_is_known_of_the_outcome(
 
 
 @pytest.mark.parametrize("data", [b"new\n", b"old\nhalf a line"])
-def test_who_does_not_append_where_all_append_is_told(recorder: Recorder, data: bytes) -> None:
+def test_appending_mode_rejects_non_append_write(recorder: Recorder, data: bytes) -> None:
     store = recorder.receiver(MemoryReceiver(), appending=True)
     report = store.claim("r", STAMP)
     with pytest.raises(ValueError, match="append-only"):
-        report.write(b"old\n")  # nothing was read yet
+        report.write(b"old\n")  # an append requires a preceding read
     report.read()
     report.write(b"old\n")
     with pytest.raises(ValueError, match="append-only"):

@@ -1,4 +1,4 @@
-"""Histories of a simulated world: no false alarm in a right one, and an alarm in wrong ones."""
+"""Tests the checker on simulated histories: no false positives, and injected bugs are detected."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from zkfence.verify import Invariant, check
 
 @settings(max_examples=100)
 @given(st.integers(0, 2**32), st.integers(1, 6))
-def test_whatever_happens_in_a_right_world_is_no_violation(seed: int, workers: int) -> None:
+def test_correct_simulation_has_no_violations(seed: int, workers: int) -> None:
     disk = bad.Disk()
     world = World(seed, bad.Good(disk), restart_store=disk.restart)
     world.run(workers)
@@ -38,7 +38,7 @@ def test_whatever_happens_in_a_right_world_is_no_violation(seed: int, workers: i
         (bad.AppliesCopiesAgain, Invariant.WRITE_KEPT),
     ],
 )
-def test_a_store_with_a_bug_is_found_out(store: type[bad.Good], invariant: Invariant) -> None:
+def test_buggy_store_is_detected(store: type[bad.Good], invariant: Invariant) -> None:
     for seed in range(300):
         disk = bad.Disk()
         world = World(seed, store(disk), restart_store=disk.restart)
@@ -49,13 +49,13 @@ def test_a_store_with_a_bug_is_found_out(store: type[bad.Good], invariant: Invar
 
 
 class Impatient(World):
-    """Its lock grants at once."""
+    """A simulation whose lock is granted without waiting for predecessors."""
 
     def _is_blocked(self, number: int, reads: bool) -> bool:
         return False
 
 
-def test_a_lock_that_grants_too_early_is_found_out() -> None:
+def test_premature_grant_is_detected() -> None:
     world = Impatient(1)
     world.run()
     assert Invariant.ALONE in {violation.invariant for violation in check(world.history, world.nodes).violations}

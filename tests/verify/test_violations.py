@@ -1,4 +1,4 @@
-"""Each broken promise is found and named, in a history in which nothing else is wrong."""
+"""Tests that each invariant violation is detected, using histories with exactly one violation."""
 
 from __future__ import annotations
 
@@ -256,7 +256,7 @@ BROKEN: Final = {
 }
 
 
-def test_every_invariant_has_a_history_that_breaks_it() -> None:
+def test_every_invariant_has_violating_history() -> None:
     assert set(BROKEN) == set(Invariant)
 
 
@@ -264,7 +264,7 @@ def test_every_invariant_has_a_history_that_breaks_it() -> None:
     ("invariant", "tell"),
     [pytest.param(invariant, tell, id=tell.__name__) for invariant, stories in BROKEN.items() for tell in stories],
 )
-def test_a_broken_promise_is_found_and_named(invariant: Invariant, tell: Callable[[Story], None]) -> None:
+def test_violation_is_detected_and_classified(invariant: Invariant, tell: Callable[[Story], None]) -> None:
     story = Story()
     tell(story)
     found = check(story.history, story.nodes).violations

@@ -1,4 +1,4 @@
-"""The rule against its shared table, and properties that hold for every mark and every stamp."""
+"""Tests for `admit()`: the shared test vectors, and properties that hold for every mark and stamp."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def read_mark(fields: dict[str, Any] | None) -> Mark | None:
     return None if fields is None else Mark.from_json(json.dumps(fields), "the vector's resource")
 
 
-def test_admit_answers_as_the_table_says() -> None:
+def test_admit_matches_test_vectors() -> None:
     for vector in [*VECTORS, *TABLE["floor_vectors"]]:
         floor = Token.parse(vector["floor"]) if "floor" in vector else None
         mark, stamp = read_mark(vector["mark"]), Stamp.from_json(json.dumps(vector["stamp"]))
@@ -46,7 +46,7 @@ def test_admit_answers_as_the_table_says() -> None:
         assert (decision.verdict, decision.mark) == (vector["verdict"], read_mark(vector["after"])), vector["name"]
 
 
-def test_the_table_has_every_verdict_and_every_action_in_both_modes() -> None:
+def test_vectors_cover_all_verdicts_actions_and_modes() -> None:
     assert TABLE["v"] == 1
     assert {vector["verdict"] for vector in VECTORS} == set(Verdict)
     assert {(vector["action"], vector["stamp"]["mode"]) for vector in VECTORS} >= {
@@ -56,7 +56,7 @@ def test_the_table_has_every_verdict_and_every_action_in_both_modes() -> None:
 
 
 @pytest.mark.parametrize("text", TABLE["invalid_tokens"])
-def test_what_is_no_token_is_refused_before_the_rule(text: str) -> None:
+def test_invalid_token_vectors_are_rejected(text: str) -> None:
     with pytest.raises(InvalidToken):
         Token.parse(text)
     with pytest.raises(InvalidToken):
@@ -64,12 +64,12 @@ def test_what_is_no_token_is_refused_before_the_rule(text: str) -> None:
 
 
 @pytest.mark.parametrize("value", [0, -1, 2**63, True, False, 1.0, "7", None, b"7", float("nan")])
-def test_what_is_no_integer_of_the_range_makes_no_stamp(value: Any) -> None:
+def test_stamp_rejects_non_integer_or_out_of_range_token(value: Any) -> None:
     with pytest.raises(InvalidToken):
         Stamp(value)
 
 
-# Few different values, so that equal, neighbouring and crossing ones are common.
+# Small value ranges make equal, adjacent and out-of-order values likely.
 tokens = st.one_of(st.integers(1, 6), st.sampled_from([2**53, 2**53 + 1, MAX_TOKEN - 1, MAX_TOKEN])).map(Token)
 locks = st.sampled_from(["", "n/a", "n/b", "m/a"])
 holders = st.sampled_from(["", "guid-a", "guid-b"])
@@ -102,7 +102,7 @@ def judge(mark: Mark | None, request: tuple[Action, bytes, Stamp], *, data: bool
 
 
 @given(st.none() | marks(), requests, st.booleans())
-def test_a_request_that_is_not_admitted_changes_nothing(
+def test_unadmitted_request_leaves_mark_unchanged(
     mark: Mark | None, request: tuple[Action, bytes, Stamp], data: bool
 ) -> None:
     verdict, after = judge(mark, request, data=data)
@@ -113,7 +113,7 @@ def test_a_request_that_is_not_admitted_changes_nothing(
 
 
 @given(st.none() | marks(), st.lists(st.tuples(requests, st.booleans()), max_size=12))
-def test_marks_only_rise_and_keep_their_lock(
+def test_marks_are_monotonic_and_keep_their_lock(
     mark: Mark | None, sequence: list[tuple[tuple[Action, bytes, Stamp], bool]]
 ) -> None:
     for request, data in sequence:
@@ -130,7 +130,7 @@ def test_marks_only_rise_and_keep_their_lock(
 
 
 @given(st.none() | marks(), requests, st.booleans())
-def test_an_admitted_change_carries_the_highest_token_and_stays_in_the_mark(
+def test_admitted_change_is_recorded_in_mark(
     mark: Mark | None, request: tuple[Action, bytes, Stamp], data: bool
 ) -> None:
     action, payload, stamp = request
@@ -153,7 +153,7 @@ def test_an_admitted_change_carries_the_highest_token_and_stays_in_the_mark(
 
 
 @given(st.none() | marks(), requests, st.booleans(), st.lists(requests, max_size=6))
-def test_a_counted_change_is_admitted_once_whatever_comes_between(
+def test_numbered_change_is_admitted_at_most_once(
     mark: Mark | None, request: tuple[Action, bytes, Stamp], data: bool, between: list[tuple[Action, bytes, Stamp]]
 ) -> None:
     _, _, stamp = request
@@ -169,12 +169,12 @@ def test_a_counted_change_is_admitted_once_whatever_comes_between(
 
 
 @given(marks(), requests)
-def test_where_there_is_a_mark_data_makes_no_difference(mark: Mark, request: tuple[Action, bytes, Stamp]) -> None:
+def test_data_present_is_ignored_if_mark_exists(mark: Mark, request: tuple[Action, bytes, Stamp]) -> None:
     assert judge(mark, request, data=True) == judge(mark, request, data=False)
 
 
 @given(st.none() | marks(), requests, st.booleans())
-def test_readers_write_nothing_and_reads_leave_the_mark(
+def test_readers_cannot_write_and_reads_keep_mark(
     mark: Mark | None, request: tuple[Action, bytes, Stamp], data: bool
 ) -> None:
     action, payload, stamp = request
@@ -187,7 +187,7 @@ def test_readers_write_nothing_and_reads_leave_the_mark(
 
 
 @given(marks(), requests, st.integers(0, 300))
-def test_a_reply_is_kept_if_it_is_small_and_its_request_is_counted(
+def test_only_small_replies_of_numbered_requests_are_stored(
     mark: Mark, request: tuple[Action, bytes, Stamp], size: int
 ) -> None:
     stamp = request[2]

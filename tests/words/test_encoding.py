@@ -1,4 +1,4 @@
-"""Names: any text is a name of its own."""
+"""Tests for name validation and for the reversible encoding of names as path components."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ AWKWARD = [
 
 
 @given(texts)
-def test_a_component_goes_back_to_its_name(name: str) -> None:
+def test_component_round_trip(name: str) -> None:
     component = encode_component(name)
     assert decode_component(component) == name
     assert component.isascii()
@@ -41,22 +41,22 @@ def test_a_component_goes_back_to_its_name(name: str) -> None:
     assert not component.startswith(".")
 
 
-def test_awkward_names_stay_apart() -> None:
+def test_special_names_do_not_collide() -> None:
     assert len({encode_component(name) for name in AWKWARD}) == len(AWKWARD)
 
 
 @pytest.mark.parametrize("component", [".", "..", "a/b", "%2e", "%zz", "%41", "a b", "é", "%FF"])
-def test_what_no_name_encodes_to_is_refused(component: str) -> None:
+def test_non_canonical_component_is_rejected(component: str) -> None:
     with pytest.raises(InvalidName):
         decode_component(component)
 
 
 @pytest.mark.parametrize("name", ["", "x" * 256, "é" * 128, "\ud800", None, b"x", 7])
-def test_bad_names_are_refused(name: object) -> None:
+def test_invalid_names_are_rejected(name: object) -> None:
     with pytest.raises(InvalidName):
         check_name(name, "lock")  # type: ignore[arg-type]
 
 
-def test_255_bytes_are_a_name() -> None:
+def test_names_up_to_255_bytes_are_accepted() -> None:
     assert check_name("x" * 255, "lock") == "x" * 255
     assert check_name("é" * 127, "lock") == "é" * 127

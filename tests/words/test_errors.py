@@ -1,4 +1,4 @@
-"""Errors: one tree, with values, that survive a process pool and that nobody retries by accident."""
+"""Tests for the exception classes: hierarchy, attributes, messages and serialization."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MARK = Mark(Token.of(1, 42), Token.of(1, 42), "n/reports/7", "guid-b", 5)
 
 
 def all_kinds(root: type[ZkfenceError]) -> Iterator[type[ZkfenceError]]:
-    """All of ours, and not what other tests have made of them."""
+    """Yield zkfence's subclasses of ``root``, skipping those that other tests define."""
     for kind in root.__subclasses__():
         if kind.__module__.startswith("zkfence"):
             yield kind
@@ -60,7 +60,7 @@ def examples() -> list[ZkfenceError]:
 
 
 @pytest.mark.parametrize("error", examples(), ids=lambda error: type(error).__name__)
-def test_errors_are_the_same_after_pickling(error: ZkfenceError) -> None:
+def test_errors_survive_pickling(error: ZkfenceError) -> None:
     again = pickle.loads(pickle.dumps(error))
     assert type(again) is type(error)
     assert str(again) == str(error)
@@ -68,7 +68,7 @@ def test_errors_are_the_same_after_pickling(error: ZkfenceError) -> None:
 
 
 @pytest.mark.parametrize("error", examples(), ids=lambda error: type(error).__name__)
-def test_errors_keep_class_and_message_in_celerys_json_results(error: ZkfenceError) -> None:
+def test_errors_keep_class_and_message_in_celery_json_results(error: ZkfenceError) -> None:
     with Celery(broker="memory://", backend="cache+memory://", set_as_current=False) as app:
         app.backend.mark_as_failure("task", error)
         again = app.backend.get_task_meta("task")["result"]
@@ -76,29 +76,29 @@ def test_errors_keep_class_and_message_in_celerys_json_results(error: ZkfenceErr
     assert not any(getattr(again, name) for name in vars(error)), "attributes are empty, not missing or wrong"
 
 
-def test_a_single_name_is_not_mistaken_for_a_message() -> None:
+def test_single_name_argument_is_not_treated_as_message() -> None:
     assert zkfence.GrantReleased("token").lock_name == "token"
 
 
-def test_a_stale_token_shows_both_tokens_and_carries_the_values() -> None:
+def test_stale_token_has_both_tokens_and_attributes() -> None:
     error = receivers.StaleToken("report-7", STAMP, MARK)
     assert "1.41" in str(error)
     assert "1.42" in str(error)
     assert (error.resource, error.stamp, error.mark) == ("report-7", STAMP, MARK)
 
 
-def test_no_error_is_of_a_kind_that_retry_code_retries() -> None:
+def test_errors_do_not_subclass_commonly_retried_builtins() -> None:
     for kind in all_kinds(ZkfenceError):
         assert not issubclass(kind, OSError), kind
         assert not issubclass(kind, RuntimeError), kind
 
 
-def test_every_receiver_error_names_its_resource() -> None:
+def test_receiver_errors_name_their_resource() -> None:
     assert all("report-7" in str(error) for error in examples() if isinstance(error, ReceiverError))
 
 
-def test_advice_after_no_answer_never_does_harm() -> None:
-    """A claim's stamp sent again with a payload would be a write; an uncounted change would be applied twice."""
+def test_outcome_unknown_gives_safe_retry_advice() -> None:
+    """Resending a claim's stamp with a payload would be a write. An unnumbered change would be applied twice."""
     counted = receivers.OutcomeUnknown("r", STAMP, "timeout")
     claim = receivers.OutcomeUnknown("r", STAMP, "timeout", claiming=True)
     foreign = receivers.OutcomeUnknown("r", Stamp(Token(7)), "timeout")

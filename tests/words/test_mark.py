@@ -1,4 +1,4 @@
-"""Mark: stored and read again, and unreadable ones told."""
+"""Tests for `Mark` serialization and the detection of corrupt marks."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ texts = st.text(st.characters(exclude_categories=["Cs"]), max_size=60)
 
 
 @given(tokens, st.none() | tokens, texts, texts, st.integers(0, 2**53 - 1), texts, st.none() | st.binary(max_size=256))
-def test_json_goes_round(
+def test_json_round_trip(
     token: Token, written: Token | None, lock: str, holder: str, op: int, digest: str, reply: bytes | None
 ) -> None:
     if written is not None and written > token:
@@ -57,12 +57,12 @@ GOOD = json.loads(Mark(Token(7), Token(7), "n/l", "h", 3, "d").to_json())
     ]
     + [json.dumps({name: value for name, value in GOOD.items() if name != missing}) for missing in GOOD],
 )
-def test_an_unreadable_mark_is_told_and_names_the_resource(text: str | bytes) -> None:
+def test_corrupt_mark_error_names_resource(text: str | bytes) -> None:
     with pytest.raises(MarkCorrupt) as caught:
         Mark.from_json(text, "report-7")
     assert caught.value.resource == "report-7"
 
 
-def test_a_mark_with_longer_names_than_a_stamp_may_have_can_still_be_read() -> None:
+def test_mark_with_oversized_names_is_readable() -> None:
     mark = Mark(Token(7), lock="x" * 5000, holder="y" * 5000)
     assert admit(mark, mark.reading(), Action.READ).verdict is Verdict.ADMITTED

@@ -1,4 +1,4 @@
-"""Stamp: on the wire and back, and nothing else accepted."""
+"""Tests for `Stamp` serialization to JSON and HTTP headers, and for its validation."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ stamps = st.builds(
 
 
 @given(stamps)
-def test_json_goes_round(stamp: Stamp) -> None:
+def test_json_round_trip(stamp: Stamp) -> None:
     assert Stamp.from_json(stamp.to_json()) == stamp
     assert isinstance(json.loads(stamp.to_json())["token"], str), "a JSON number would lose digits in JavaScript"
 
 
 @given(stamps)
-def test_headers_go_round_in_any_case(stamp: Stamp) -> None:
+def test_header_round_trip_is_case_insensitive(stamp: Stamp) -> None:
     headers = stamp.to_headers()
     assert all(value.isascii() and value.isprintable() for value in headers.values())
     assert Stamp.from_headers(headers) == stamp
@@ -40,7 +40,7 @@ def changed(**fields: object) -> str:
 
 
 @pytest.mark.parametrize("token", [7, 7.0, True, None, "07", "0", " 7", "1_0", "٣", "9223372036854775808", "1.5"])
-def test_a_wrong_token_in_json_is_an_invalid_token(token: object) -> None:
+def test_bad_token_in_json_raises_invalid_token(token: object) -> None:
     with pytest.raises(InvalidToken):
         Stamp.from_json(changed(token=token))
 
@@ -70,7 +70,7 @@ def test_a_wrong_token_in_json_is_an_invalid_token(token: object) -> None:
         '{"v":1,"token":"5","token":"9"}',
     ],
 )
-def test_anything_else_is_an_invalid_stamp(text: str | bytes) -> None:
+def test_malformed_json_raises_invalid_stamp(text: str | bytes) -> None:
     with pytest.raises(InvalidStamp):
         Stamp.from_json(text)
 
@@ -90,12 +90,12 @@ def test_anything_else_is_an_invalid_stamp(text: str | bytes) -> None:
         {"Fencing-Token": "7", "Fencing-Lock": "a/b"},
     ],
 )
-def test_anything_else_in_headers_is_an_invalid_stamp(headers: dict[str, str]) -> None:
+def test_malformed_headers_raise_invalid_stamp(headers: dict[str, str]) -> None:
     with pytest.raises(InvalidStamp):
         Stamp.from_headers(headers)
 
 
-def test_a_missing_token_is_called_missing() -> None:
+def test_missing_token_is_reported_as_missing() -> None:
     with pytest.raises(InvalidToken, match="header Fencing-Token is missing"):
         Stamp.from_headers({"Content-Type": "text/plain"})
     with pytest.raises(InvalidToken, match="has no token"):
@@ -103,7 +103,7 @@ def test_a_missing_token_is_called_missing() -> None:
 
 
 @given(stamps)
-def test_headers_may_have_an_x_in_front(stamp: Stamp) -> None:
+def test_headers_accept_x_prefix(stamp: Stamp) -> None:
     headers = {f"X-{name}": value for name, value in stamp.to_headers().items()}
     assert Stamp.from_headers(headers) == stamp
     with pytest.raises(InvalidStamp, match="twice"):
@@ -111,28 +111,28 @@ def test_headers_may_have_an_x_in_front(stamp: Stamp) -> None:
 
 
 @pytest.mark.parametrize("field", ["lock", "holder"])
-def test_names_that_are_too_long_are_refused_before_a_mark_keeps_them(field: str) -> None:
+def test_oversized_names_are_rejected(field: str) -> None:
     Stamp(Token(7), **{field: "x" * 1024})
     with pytest.raises(InvalidStamp, match=f"{field} must be at most 1024 bytes in UTF-8, got 1026"):
         Stamp(Token(7), **{field: "é" * 513})
 
 
-def test_a_foreign_client_may_send_a_token_alone() -> None:
+def test_token_is_only_required_field() -> None:
     assert Stamp.from_json('{"v":1,"token":"33"}') == Stamp(Token(33))
     assert Stamp.from_headers({"Fencing-Token": "33"}) == Stamp(Token(33))
 
 
 @pytest.mark.parametrize("token", [0, True, 1.0, "7", 2**63])
-def test_a_stamp_is_not_made_from_a_wrong_token(token: object) -> None:
+def test_constructor_rejects_invalid_token(token: object) -> None:
     with pytest.raises(InvalidToken):
         Stamp(token)  # type: ignore[arg-type]
 
 
-def test_a_name_that_only_looks_like_a_header_is_none() -> None:
+def test_unicode_lookalike_header_is_ignored() -> None:
     assert Stamp.from_headers({"Fencing-Token": "7", "Fencing-To\u212aen": "8"}) == Stamp(Token(7))
 
 
-def test_what_is_not_understood_is_shown_escaped() -> None:
+def test_unknown_field_is_escaped_in_error() -> None:
     with pytest.raises(InvalidStamp) as caught:
         Stamp.from_json(changed(**{"a\nb": 1}))
     assert "\n" not in str(caught.value)

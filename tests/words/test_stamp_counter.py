@@ -1,4 +1,4 @@
-"""Stamps: a grant's requests on a resource are numbered once and for all."""
+"""Tests for `Stamps`, which assigns unique op numbers to a grant's requests on a resource."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from zkfence_receivers._receiver import Request
 from zkfence_receivers.words import MAX_OP, StampedClaimant, Stamps
 
 
-def test_numbers_are_taken_once_and_in_order() -> None:
+def test_op_numbers_are_unique_and_consecutive() -> None:
     stamps = Stamps(Stamp(Token(7), op=1))
     with ThreadPoolExecutor(8) as threads:
         taken = list(threads.map(lambda _: stamps.take().op, range(500)))
     assert sorted(op for op in taken if op is not None) == list(range(1, 501))
 
 
-def test_reads_take_no_number_and_foreign_requests_have_none() -> None:
+def test_reads_and_unnumbered_stamps_consume_no_op() -> None:
     stamps = Stamps(Stamp(Token(7), op=4))
     assert (stamps.reading().op, stamps.reading().mode) == (None, Mode.READ), "it cannot write, wherever it goes"
     assert stamps.take().op == 4
@@ -29,7 +29,7 @@ def test_reads_take_no_number_and_foreign_requests_have_none() -> None:
 
 
 class SlowStore(MemoryReceiver):
-    """Tells how many requests were under way at once."""
+    """A store that records the maximum number of concurrent requests."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -47,7 +47,7 @@ class SlowStore(MemoryReceiver):
             self._under_way -= 1
 
 
-def test_one_request_of_a_grant_at_a_time_over_all_its_handles() -> None:
+def test_requests_of_one_grant_are_serialized_across_handles() -> None:
     store = SlowStore()
 
     class Grant:
@@ -65,7 +65,7 @@ def test_one_request_of_a_grant_at_a_time_over_all_its_handles() -> None:
     assert mark.op == 404
 
 
-def test_a_failed_request_does_not_give_its_number_back() -> None:
+def test_op_of_failed_request_is_not_reused() -> None:
     store = SlowStore()
     handle = store.claim("r", Stamp(Token(7), op=1))
 
@@ -82,8 +82,8 @@ def test_a_failed_request_does_not_give_its_number_back() -> None:
     assert mark.op == 3
 
 
-def test_a_grant_that_is_over_does_not_wait_for_its_turn() -> None:
-    """In a forked child, the thread whose turn it was is not there."""
+def test_expired_grant_fails_without_waiting_for_turn_lock() -> None:
+    """In a forked child, the thread that holds the turn lock does not exist and would never release it."""
     stamps = Stamps(Stamp(Token(7), op=1), lambda: (_ for _ in ()).throw(RuntimeError("over")))
 
     class Grant:
@@ -94,14 +94,14 @@ def test_a_grant_that_is_over_does_not_wait_for_its_turn() -> None:
         MemoryReceiver().claim("r", Grant())
 
 
-def test_the_last_number_of_all_can_be_used() -> None:
+def test_max_op_is_last_usable_op() -> None:
     stamps = Stamps(Stamp(Token(7), op=MAX_OP))
     assert stamps.take().op == MAX_OP
     with pytest.raises(InvalidStamp):
         stamps.take()
 
 
-def test_a_grant_that_is_over_takes_no_number() -> None:
+def test_expired_grant_consumes_no_op() -> None:
     is_over = False
 
     def check() -> None:
@@ -114,11 +114,11 @@ def test_a_grant_that_is_over_takes_no_number() -> None:
     for take in (stamps.take, stamps.claiming, stamps._reserve, stamps.reading):
         with pytest.raises(RuntimeError, match="over"):
             take()
-    is_over = False  # only to read the counter
+    is_over = False  # revalidate the grant to read the counter
     assert stamps.take().op == 2
 
 
-def test_a_stamp_from_elsewhere_counts_on_and_claims_once() -> None:
+def test_bare_stamp_continues_numbering_and_claims_once() -> None:
     store = MemoryReceiver()
     stamp = Stamp(Token(7), "n/l", "h", Mode.WRITE, 5)
     report = store.claim("report", stamp)
@@ -132,7 +132,7 @@ def test_a_stamp_from_elsewhere_counts_on_and_claims_once() -> None:
 
 
 @pytest.mark.parametrize("nobody", [7, Token(7), None, "7"])
-def test_nothing_but_a_grant_or_a_stamp_claims(nobody: object) -> None:
+def test_claim_requires_grant_or_stamp(nobody: object) -> None:
     store = MemoryReceiver()
     with pytest.raises(TypeError, match="Grant or a Stamp"):
         store.claim("report", nobody)  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""`zkfence receiver …`, run in this process: a new one spends a second on its imports."""
+"""Runs `zkfence receiver` in-process, because a subprocess would spend a second on imports."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A worker process of test_processes: appends lines in Redis under an EtcdLock, until it is killed or told to end.
+"""Worker for test_processes that appends lines in Redis under an `EtcdLock` until it is terminated.
 
-Its write is on its way as soon as it has read: it does not ask again whether it still holds.
+It stamps each write right after the read, and sends it without rechecking that it still holds the lock.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ def main(endpoint: str, url: str, history: str) -> None:
         for number in itertools.count():
             if ending:
                 return
-            with lock as grant, contextlib.suppress(LockError, Refused):  # both are recorded
+            # the recorder has already captured these errors
+            with lock as grant, contextlib.suppress(LockError, Refused):
                 lines = store.claim(RESOURCE, grant).read() or b""
                 late = grant.stamp(RESOURCE)
                 time.sleep(random.uniform(0, 0.1))

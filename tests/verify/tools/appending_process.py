@@ -1,7 +1,7 @@
-"""A worker of test_recorded_run: appends lines to two resources, of which only one is fenced.
+"""Worker for test_recorded_run that appends lines to a fenced and an unfenced resource.
 
-Reads lines from stdin: ``append N`` appends N lines to each and prints ``done``. ``hold`` reads both, prints
-``holding``, and writes after the next line, whatever has happened meanwhile. ``append`` alone goes on for ever.
+Reads commands from stdin. ``append N`` appends N lines to each and prints ``done``; without N, it never stops.
+``hold`` reads both, prints ``holding``, and writes after the next input line, even if the locks were lost.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Worker:
         for store, data, grant, stamp in late:
             with contextlib.suppress(zkfence.LockLost):
                 grant.check()
-            with contextlib.suppress(Refused):  # the stamp was on its way already
+            with contextlib.suppress(Refused):  # simulates a request that was already in flight
                 store.apply_stamped("r", data, stamp)
 
     def _line(self) -> bytes:
@@ -57,7 +57,7 @@ class Worker:
 
 
 def main(hosts: str, namespace: str, folder: str, name: str) -> None:
-    is_doomed = name in ("zombie", "victim")  # the others are not to lose their locks on a busy machine
+    is_doomed = name in ("zombie", "victim")  # the other workers must not lose their locks on a busy machine
     with zkfence.connect(hosts, session_timeout=4.0 if is_doomed else 30.0) as client:
         worker = Worker(client, namespace, Path(folder), name)
         print("ready", flush=True)

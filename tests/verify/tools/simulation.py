@@ -1,7 +1,7 @@
-"""A small world in which everything is right: workers, a lock and a receiver, in any order that can happen.
+"""Simulates workers, a lock and a receiver under random interleavings.
 
-Sessions end behind their workers' backs, requests arrive late, replies get lost. Its histories are valid, unless the
-store that it is given is broken.
+Sessions expire unnoticed, requests are delayed and responses are lost. The resulting histories are valid unless the
+given store is buggy.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Steps: TypeAlias = Generator[None, None, Any]
 
 
 class World:
-    """At each ``yield`` of a worker, anything else may happen first, for any length of time."""
+    """A simulation with workers as generators. Any other step may run at each ``yield``, for any duration."""
 
     def __init__(
         self, seed: int, store: Receiver | None = None, *, restart_store: Callable[[], None] = lambda: None
@@ -35,7 +35,7 @@ class World:
         self._ids = itertools.count(1)
         self._zxid = itertools.count(1)
         self._numbers = itertools.count()
-        self._queue: dict[int, bool] = {}  # contenders that have a node, and whether they read
+        self._queue: dict[int, bool] = {}  # sequence number -> whether the contender is a reader
         self._running: list[Steps] = []
         self.history = History()
         self.nodes = Nodes()
@@ -53,9 +53,9 @@ class World:
             if self._random.random() < 0.01:
                 self._restart_store()
             if self._queue and self._random.random() < 0.03:
-                self._delete(self._random.choice(list(self._queue)))  # the session of its owner has ended
+                self._delete(self._random.choice(list(self._queue)))  # simulate a session expiry
 
-    # --- the lock -----------------------------------------------------------------------------------------------
+    # --- lock ----------------------------------------------------------------------------------------------------
 
     def _work(self, name: str, session: int, rounds: int) -> Steps:
         for _ in range(rounds):
@@ -72,7 +72,7 @@ class World:
             if number not in self._queue:
                 self._end(acquisition, "fail", error="SessionLost")
                 continue
-            yield  # between its last look and the return, it may lose the lock
+            yield  # the lock may be lost between the last check and the return
             token, holder = Token.of(1, number), f"guid-{number}"
             mode = {"mode": "read"} if reads else {}
             self._end(
@@ -92,7 +92,7 @@ class World:
         reads = self._queue.pop(number)
         self.nodes._delete(f"{COUNTER}/{'r' if reads else 'x'}-{number:010d}", next(self._zxid))
 
-    # --- the resource -------------------------------------------------------------------------------------------
+    # --- resource ------------------------------------------------------------------------------------------------
 
     def _use(self, name: str, stamps: Stamps, reads: bool) -> Steps:
         if not (yield from self._request(name, Request("r", Action.CLAIM, stamps.take()))):
@@ -128,7 +128,7 @@ class World:
             fields["added"] = request.payload[len(base) :].decode()
         operation = self._begin(name, request.action.value, **fields)
         yield
-        if self._random.random() < 0.1:  # it is under way for longer than anybody waits
+        if self._random.random() < 0.1:  # the request is delayed past the caller's timeout
             self._running.append(self._arrive(request))
             self._end(operation, "info", error="OutcomeUnknown")
             return None
@@ -163,7 +163,7 @@ class World:
         yield
         self._end(operation, "ok", mark=None if mark is None else str(mark.token))
 
-    # --- the record ---------------------------------------------------------------------------------------------
+    # --- history -------------------------------------------------------------------------------------------------
 
     def _begin(self, name: str, action: str, **fields: object) -> Operation:
         invocation = {"event": "invoke", "time": self._now, "id": next(self._ids), "action": action, **fields}

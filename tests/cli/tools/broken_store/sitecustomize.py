@@ -1,6 +1,6 @@
-"""Breaks `FileReceiver` in every process that finds this module on its path: a store that keeps no promise.
+"""Injects two bugs into `FileReceiver` in every process that has this directory on PYTHONPATH.
 
-It takes whatever is sent for report-2, and acknowledges B's write to report-3b without doing it.
+The store accepts stale requests for report-2, and acknowledges but drops worker B's write to report-3b.
 """
 
 from dataclasses import replace
