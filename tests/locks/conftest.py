@@ -1,4 +1,4 @@
-"""What the tests of the worker's side share: clients on a real server, and faults at chosen moments."""
+"""Shared fixtures for the lock tests: clients of a real ZooKeeper server, and fault injection."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from zkfence.testing import LocalEnsemble
 
 @pytest.fixture
 def connect(zkfence_ensemble: LocalEnsemble) -> Iterator[Callable[..., zkfence.Client]]:
-    """Clients on the real server, ended with the test."""
+    """Yield a factory for clients of the test server. The clients are closed at teardown."""
     with ExitStack() as stack:
         yield lambda path="", **options: stack.enter_context(
             zkfence.connect(zkfence_ensemble.hosts + path, **{"session_timeout": 30.0, **options})
@@ -44,7 +44,7 @@ def other_zk(connect: Callable[..., zkfence.Client]) -> zkfence.Client:
 
 
 class Nodes:
-    """Looks at a lock's nodes the way an administrator would."""
+    """Helper that lists a lock's ZooKeeper nodes directly."""
 
     def __init__(self, zk: KazooClient, namespace: str) -> None:
         self._zk = zk
@@ -61,8 +61,8 @@ class Nodes:
         path = f"{self._namespace}/locks/{component}"
         found: list[str] = []
         for epoch in self.epochs(component):
-            with suppress(NoNodeError):  # the lock is being deleted while we look
-                names = sorted(self._zk.get_children(f"{path}/{epoch}"), key=lambda name: name[-10:])  # by number
+            with suppress(NoNodeError):  # the lock may be deleted concurrently
+                names = sorted(self._zk.get_children(f"{path}/{epoch}"), key=lambda name: name[-10:])  # by sequence
                 found += [f"{path}/{epoch}/{name}" for name in names]
         return found
 
@@ -73,7 +73,7 @@ def nodes(connect: Callable[..., zkfence.Client], zkfence_namespace: str) -> Nod
 
 
 def break_connection(client: KazooClient) -> None:
-    """Break the client's connection, as a network does. It may come back at once."""
+    """Shut down the client's socket to simulate a network failure. The client may reconnect immediately."""
     with socket.socket(fileno=os.dup(client._connection._socket.fileno())) as connection:
         connection.shutdown(socket.SHUT_RDWR)
 
@@ -84,7 +84,7 @@ def end_session_fixture(zkfence_ensemble: LocalEnsemble) -> Callable[[KazooClien
 
 
 def watched_by(client: KazooClient) -> set[str]:
-    """The contenders whose nodes the client watches."""
+    """Return the paths of the contender nodes that the client watches."""
     return {path for path in list(client._data_watchers) if "/locks/" in path}
 
 
@@ -93,27 +93,27 @@ def facts_of(lock):
 
 
 def force_slow_path(lock: FencedLock) -> None:
-    """Make the next acquisition read the queue in further round trips."""
+    """Force the next acquisition to read the queue in additional round trips."""
     facts_of(lock).older_epochs_empty = False
 
 
 def contender_in(effect: Effect) -> Create | None:
-    """The creation of a contender, if that is what the effect is."""
+    """Return the effect's request to create a contender node, or None if it has none."""
     first = effect.operations[0] if isinstance(effect, Batch) else None
     return first if isinstance(first, Create) and first.contender else None
 
 
 class Faults:
-    """Chooses what the driver of the next acquisitions does wrong. The server and everything else are real."""
+    """Fault injection settings for the driver of subsequent acquisitions. Only the driver is patched."""
 
     def __init__(self) -> None:
-        self.lost_replies = 0  # creates that are applied, and whose reply is lost
-        self.lost_requests = 0  # creates that never arrive
-        self.raise_at: int | None = None  # the effect, counted from 0, at which `error` is raised …
+        self.lost_replies = 0  # number of creates to apply, dropping the response
+        self.lost_requests = 0  # number of creates to drop before they are sent
+        self.raise_at: int | None = None  # zero-based index of the effect that raises `error`
         self.error: BaseException = KeyboardInterrupt()
-        self.after_sending = True  # … when its requests are under way, or before they leave
+        self.after_sending = True  # raise `error` after sending the requests, rather than before
         self.effects: list[Effect] = []
-        self.before: Callable[[Effect], None] = lambda effect: None  # called before each effect is carried out
+        self.before: Callable[[Effect], None] = lambda effect: None  # hook called before each effect
 
     def driver(self, base: type[Driver]) -> type[Driver]:
         faults = self
@@ -164,7 +164,7 @@ def in_background() -> Iterator[Callable[[Callable[[], Any]], Background]]:
 
 
 class Background:
-    """A step of a test in a thread of its own; `result` waits for it."""
+    """Background thread that runs a function and captures its result or exception."""
 
     def __init__(self, work: Callable[[], Any]) -> None:
         self._work = work
@@ -198,12 +198,12 @@ def lock(zk: zkfence.Client, zkfence_namespace: str) -> FencedLock:
 
 @pytest.fixture
 def other(other_zk: zkfence.Client, zkfence_namespace: str) -> FencedLock:
-    """The same lock, in another session."""
+    """Return a second lock object with the same name as `lock`, in a separate session."""
     return FencedLock(other_zk, "a", namespace=zkfence_namespace)
 
 
 class Party:
-    """One that acquires a lock in a thread of its own."""
+    """State of one lock acquisition that runs in a background thread."""
 
     def __init__(self, lock: _Lock) -> None:
         self.lock = lock
@@ -225,7 +225,7 @@ class Party:
 
 
 class Line:
-    """Lets parties stand in line, one after another, and tells which of them wait."""
+    """Helper that queues acquisitions in a fixed order and tracks which of them are blocked."""
 
     def __init__(self, base: type[Driver]) -> None:
         self.parties: list[Party] = []
@@ -237,7 +237,7 @@ class Line:
 
             def changed(self, path: str, *past_holder: PastHolder | None) -> None:
                 if self._party is not None:
-                    self._party.waits = False  # already now: its thread may wake up late
+                    self._party.waits = False  # clear it here, as the thread may wake up late
                 super().changed(path, *past_holder)
 
             def _do(self, effect: Effect) -> Replies | set[str] | None:
@@ -255,7 +255,7 @@ class Line:
         self.driver = WatchedDriver
 
     def stand(self, lock: _Lock, *, timeout: float = PATIENCE) -> Party:
-        """Returns when the party was granted the lock, or stands in line and waits."""
+        """Start acquiring the lock in a thread, and return once it is granted or blocked."""
         party = Party(lock)
 
         def acquire() -> zkfence.Grant:
@@ -268,7 +268,7 @@ class Line:
         return party
 
     def settle(self, *parties: Party) -> None:
-        """Wait until each of them (all where none is named) was granted the lock, or waits, and knows the news."""
+        """Deliver pending watch events, then wait until each acquirer (default: all) is granted or blocked."""
         parties = parties or tuple(self.parties)
         for client in {party.lock._session.client for party in parties}:
             deliver_events(client)
@@ -277,9 +277,9 @@ class Line:
 
 
 def deliver_events(client: KazooClient) -> None:
-    """Wait until the client has called back for every watch that has fired by now."""
+    """Wait until the client has run the callbacks of all watches that have fired so far."""
     delivered = threading.Event()
-    client.exists("/")  # a session's events come before the answers to what is asked later
+    client.exists("/")  # ZooKeeper delivers pending events before later responses
     client.handler.dispatch_callback(Callback("watch", delivered.set, ()))
     assert delivered.wait(PATIENCE)
 

@@ -1,4 +1,4 @@
-"""Administration: an overview, a lock that is taken away, and names that are removed while workers come and go."""
+"""Tests for lock administration: the overview, breaking a lock, and removing idle locks."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ Connect = Callable[..., zkfence.Client]
 STOPPED = Path(__file__).with_name("tools") / "stopped_process.py"
 
 
-# --- the overview -----------------------------------------------------------------------------------------------
+# --- overview ---
 
 
-def test_what_most_others_wait_for_comes_first_and_then_what_is_held_for_longest(
+def test_overview_sorts_by_waiter_count_then_hold_time(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, line: Line
 ) -> None:
     def make(name: str) -> FencedLock:
@@ -58,7 +58,7 @@ def test_what_most_others_wait_for_comes_first_and_then_what_is_held_for_longest
         party.release()
 
 
-def test_a_semaphore_is_one_lock_and_its_slots_have_its_name(
+def test_overview_lists_semaphore_as_one_lock(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, line: Line
 ) -> None:
     parties = [line.stand(FencedSemaphore(zk, "s", permits=2, namespace=zkfence_namespace)) for _ in range(3)]
@@ -72,13 +72,15 @@ def test_a_semaphore_is_one_lock_and_its_slots_have_its_name(
         party.release()
 
 
-def test_a_namespace_that_is_not_there_has_no_locks(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_missing_namespace_has_no_locks(zk: zkfence.Client, zkfence_namespace: str) -> None:
     assert overview(zk, namespace=zkfence_namespace).names == 0
     assert find_idle(zk, 0, namespace=zkfence_namespace).names == 0
     assert not zk.exists(zkfence_namespace)
 
 
-def test_locks_of_others_are_counted_and_stay(connect: Connect, zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_locks_of_other_users_are_counted_but_not_removed(
+    connect: Connect, zk: zkfence.Client, zkfence_namespace: str
+) -> None:
     use(zk, zkfence_namespace, "ours")
     others = connect(auth=[("digest", "others:pw")])
     for name, acl in {"private": [], "readable": [make_acl("world", "anyone", read=True)]}.items():
@@ -90,14 +92,14 @@ def test_locks_of_others_are_counted_and_stay(connect: Connect, zk: zkfence.Clie
     assert (done.removed, list(done.refused)) == (1, ["readable"])
 
 
-# --- taking a lock away -----------------------------------------------------------------------------------------
+# --- breaking a lock ---
 
 
 @pytest.mark.parametrize("name", ["a", "s#0"])
-def test_a_stopped_holder_loses_its_lock_and_its_late_write_is_refused(
+def test_break_lock_fences_paused_holder(
     zkfence_ensemble: LocalEnsemble, zk: zkfence.Client, zkfence_namespace: str, line: Line, tmp_path: Path, name: str
 ) -> None:
-    """Of a semaphore both its place and its slot, whose name messages have: it gives neither back."""
+    """For a semaphore, `break_lock` accepts the slot name and must free both the queue position and the slot."""
     command = [sys.executable, str(STOPPED), zkfence_ensemble.hosts, zkfence_namespace, str(tmp_path), name]
     with ExitStack() as ends:
         worker = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
@@ -133,7 +135,7 @@ def test_a_stopped_holder_loses_its_lock_and_its_late_write_is_refused(
         next_one.release()
 
 
-def test_only_the_expected_holder_loses_it(
+def test_break_lock_requires_current_token(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, line: Line
 ) -> None:
     parties = [line.stand(FencedLock(client, "a", namespace=zkfence_namespace)) for client in (zk, other_zk, zk)]
@@ -151,7 +153,7 @@ def test_only_the_expected_holder_loses_it(
         party.release()
 
 
-def test_a_reader_loses_it_alone(
+def test_break_lock_affects_only_one_reader(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, line: Line
 ) -> None:
     first, second = (line.stand(FencedReadLock(zk, "a", namespace=zkfence_namespace)) for _ in range(2))
@@ -161,7 +163,7 @@ def test_a_reader_loses_it_alone(
     first.release()
 
 
-# --- names that nobody uses -------------------------------------------------------------------------------------
+# --- removing idle locks ---
 
 
 def use(zk: KazooClient, namespace: str, name: str) -> Token:
@@ -173,7 +175,7 @@ def names(zk: KazooClient, namespace: str) -> list[str]:
     return sorted(zk.get_children(f"{namespace}/locks"))
 
 
-def test_names_that_are_removed_come_back_with_higher_tokens(
+def test_removed_locks_are_recreated_with_higher_tokens(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     before = {name: use(zk, zkfence_namespace, name) for name in ("a", "b", "held", "kept")}
@@ -190,10 +192,10 @@ def test_names_that_are_removed_come_back_with_higher_tokens(
     assert after["kept"] == before["kept"] + 1
 
 
-def test_how_long_a_lock_is_idle_is_known_by_what_came_after_it(
+def test_idle_time_is_inferred_from_later_nodes(
     zk: zkfence.Client, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """ZooKeeper has no time of a last use. Of the newest lock nothing tells, until a first run has left a date."""
+    """ZooKeeper records no last-use time, so the newest lock stays undated until `tidy` has written a timestamp."""
 
     def find() -> IdleLocks:
         return find_idle(zk, 3600, namespace=zkfence_namespace)
@@ -212,20 +214,20 @@ def test_how_long_a_lock_is_idle_is_known_by_what_came_after_it(
     assert (found.lock_names, len(found.undated)) == (["c"], 1)
 
 
-def test_what_is_not_in_order_stays(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_tidy_skips_inconsistent_locks(zk: zkfence.Client, zkfence_namespace: str) -> None:
     for name in ("a", "b", "c", "d"):
         use(zk, zkfence_namespace, name)
     zk.create(f"{zkfence_namespace}/locks/a/1/note")
     zk.create(f"{zkfence_namespace}/locks/b/readme")
     zk.create(f"{zkfence_namespace}/locks/strange")
-    zk.set(f"{zkfence_namespace}/epoch", b"3")  # d, of epoch 4, would come back below its old tokens
+    zk.set(f"{zkfence_namespace}/epoch", b"3")  # lock d (epoch 4) would be recreated with lower tokens
     assert tidy(zk, find_idle(zk, 0, namespace=zkfence_namespace)).removed == 1
     assert names(zk, zkfence_namespace) == ["a", "b", "d", "strange"]
 
 
 @pytest.mark.parametrize("number", [40, pytest.param(1000, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
-def test_workers_who_come_and_go_never_notice(connect: Connect, zkfence_namespace: str, number: int) -> None:
-    """Nobody holds twice, tokens rise, and no worker gets an error, while all names are removed again and again."""
+def test_tidy_does_not_disturb_concurrent_workers(connect: Connect, zkfence_namespace: str, number: int) -> None:
+    """Repeatedly removing all idle locks causes no overlapping holders, decreasing tokens or worker errors."""
     holders = Holders()
     enough = threading.Event()
 

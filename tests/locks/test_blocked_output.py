@@ -40,7 +40,7 @@ def blocked_log(caplog, level=logging.DEBUG):
     assert not timed_out.is_set(), "progress depended on the log handler"
 
 
-def test_all_holders_are_notified_at_the_deadline(zkfence_ensemble, zkfence_namespace, caplog):
+def test_all_holders_are_notified_at_deadline(zkfence_ensemble, zkfence_namespace, caplog):
     with (
         Proxy(zkfence_ensemble.nodes[0].address) as network,
         zkfence.connect(network.address, session_timeout=4) as ours,
@@ -59,7 +59,7 @@ def test_all_holders_are_notified_at_the_deadline(zkfence_ensemble, zkfence_name
         eventually(lambda: caplog.text.count("is lost") >= 4, "the losses are logged afterwards")
 
 
-def test_the_event_loop_keeps_running_after_a_lost_term_and_a_failed_callback(zk, other_zk, zkfence_namespace, caplog):
+def test_event_loop_survives_lost_term_and_failed_callback(zk, other_zk, zkfence_namespace, caplog):
     async def lead():
         async for term in zkfence.aio.Leadership(zkfence.aio.FencedLock(zk, "a", namespace=zkfence_namespace)):
             async with term as grant:
@@ -73,7 +73,7 @@ def test_the_event_loop_keeps_running_after_a_lost_term_and_a_failed_callback(zk
         asyncio.run(asyncio.wait_for(lead(), PATIENCE))
 
 
-def test_a_deleted_node_is_noticed_while_a_watcher_blocks_a_plain_client(zkfence_ensemble, zk, zkfence_namespace):
+def test_deleted_node_is_detected_while_kazoo_watcher_blocks(zkfence_ensemble, zk, zkfence_namespace):
     unblocked = threading.Event()
     with zkfence_ensemble.client(timeout=6) as plain, FencedLock(plain, "a", namespace=zkfence_namespace) as grant:
         plain.exists(f"{zkfence_namespace}/config", watch=lambda _: unblocked.wait())
@@ -86,9 +86,9 @@ def test_a_deleted_node_is_noticed_while_a_watcher_blocks_a_plain_client(zkfence
             unblocked.set()
 
 
-def test_an_etcd_grant_reports_its_deadline(zkfence_etcd, zkfence_namespace, caplog, monkeypatch):
+def test_etcd_grant_reports_expired_deadline(zkfence_etcd, zkfence_namespace, caplog, monkeypatch):
     with zkfence_etcd.client() as etcd, EtcdLock(etcd, "a", ttl=600, namespace=zkfence_namespace) as grant:
-        monkeypatch.setattr(grant._lease, "ends_at", 0)  # as after a pause: the worker's own thread notices first
+        monkeypatch.setattr(grant._lease, "ends_at", 0)  # simulate a pause, so that check() detects the expiry first
         with blocked_log(caplog), pytest.raises(zkfence.LockLost):
             grant.check()
 
@@ -104,7 +104,7 @@ def run_worker(ensemble, namespace, body):
     return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
 
 
-def test_the_grace_period_is_enforced_while_the_logging_locks_are_held(zkfence_ensemble, zkfence_namespace, lock):
+def test_grace_period_is_enforced_while_logging_locks_are_held(zkfence_ensemble, zkfence_namespace, lock):
     body = """
 logging.root.handlers[0].acquire()
 logging._lock.acquire()  # as dictConfig() does while it waits for a blocked handler

@@ -1,4 +1,4 @@
-"""`cancel`: an acquisition is ended from outside of its thread."""
+"""Tests for `cancel()`, which aborts an acquisition from another thread or a signal handler."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .conftest import Background, Nodes
 Start = Callable[[Callable[[], Any]], Background]
 
 
-def test_all_who_wait_with_a_lock_object_are_cancelled_and_nobody_else(
+def test_cancel_affects_only_waiters_of_same_lock_object(
     lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: Start
 ) -> None:
     with lock as grant:
@@ -39,7 +39,7 @@ def test_all_who_wait_with_a_lock_object_are_cancelled_and_nobody_else(
     other.acquire(timeout=60).release()
 
 
-def test_who_waits_for_a_permit_can_be_cancelled(
+def test_cancel_aborts_wait_for_permit(
     zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes, in_background: Start
 ) -> None:
     semaphore = FencedSemaphore(zk, "s", permits=1, namespace=zkfence_namespace)
@@ -52,7 +52,7 @@ def test_who_waits_for_a_permit_can_be_cancelled(
         eventually(lambda: len(nodes.contenders("s")) == 1, "its node goes")
 
 
-def test_who_waits_for_zookeeper_can_be_cancelled(
+def test_cancel_aborts_wait_for_connection(
     zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, in_background: Start
 ) -> None:
     with Proxy(zkfence_ensemble.nodes[0].address) as proxy, zkfence.connect(proxy.address) as client:
@@ -62,7 +62,7 @@ def test_who_waits_for_zookeeper_can_be_cancelled(
         waiting = in_background(lock.acquire)
 
         def is_cancelled() -> bool:
-            lock.cancel()  # again and again: nobody sees when it has begun
+            lock.cancel()  # repeat, because acquire() may not have started yet
             return waiting.done
 
         eventually(is_cancelled, "it has ended")
@@ -70,9 +70,7 @@ def test_who_waits_for_zookeeper_can_be_cancelled(
             waiting.result()
 
 
-def test_a_signal_handler_can_cancel_what_it_has_interrupted(
-    lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: Start
-) -> None:
+def test_cancel_from_signal_handler(lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: Start) -> None:
     def send_when_it_waits() -> None:
         eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line")
         os.kill(os.getpid(), signal.SIGUSR1)

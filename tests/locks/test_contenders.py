@@ -1,4 +1,4 @@
-"""contenders() and holder(): whose turn it is, as the nodes tell."""
+"""Tests for `contenders()` and `holder()`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from .conftest import Faults, Line
 Connect = Callable[..., zkfence.Client]
 
 
-def test_a_lock_that_was_never_used_has_no_contenders(lock: FencedLock) -> None:
+def test_free_lock_has_no_contenders(lock: FencedLock) -> None:
     assert list(lock.contenders()) == []
     assert lock.holder() is None
     lock.acquire().release()
@@ -31,7 +31,7 @@ def test_a_lock_that_was_never_used_has_no_contenders(lock: FencedLock) -> None:
     assert lock.holder() is None
 
 
-def test_who_holds_and_who_waits_in_line(
+def test_contenders_lists_holder_and_waiters_in_order(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, line: Line
 ) -> None:
     before = time.time()
@@ -56,13 +56,13 @@ def test_who_holds_and_who_waits_in_line(
         party.release()
 
 
-def test_an_info_that_is_no_text_is_shown_as_one(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_non_string_info_is_converted_to_string(zk: zkfence.Client, zkfence_namespace: str) -> None:
     lock = FencedLock(zk, "a", namespace=zkfence_namespace, info=Path("/srv/job"))  # type: ignore[arg-type]
     with lock:
         assert [each.info for each in lock.contenders()] == ["/srv/job"]
 
 
-def test_a_holder_tells_since_when_it_holds_once_that_lasts(
+def test_held_since_is_published_for_long_held_lock(
     lock: FencedLock, other: FencedLock, line: Line, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_held_since, "_LONG", 0.0)
@@ -73,7 +73,7 @@ def test_a_holder_tells_since_when_it_holds_once_that_lasts(
     session = other._session
 
     def told() -> bool:
-        session._heartbeat.connection_changed()  # it would look by itself a little later
+        session._heartbeat.connection_changed()  # wake the heartbeat thread early
         holder = lock.holder()
         return holder is not None and holder.held_since is not None
 
@@ -89,7 +89,7 @@ def test_a_holder_tells_since_when_it_holds_once_that_lasts(
         party.release()
 
 
-def test_readers_hold_together(zk: zkfence.Client, zkfence_namespace: str, line: Line) -> None:
+def test_concurrent_readers_are_listed_as_holders(zk: zkfence.Client, zkfence_namespace: str, line: Line) -> None:
     kinds = [FencedReadLock, FencedReadLock, FencedWriteLock, FencedReadLock]
     parties = [line.stand(kind(zk, "a", namespace=zkfence_namespace)) for kind in kinds]
     listed = parties[0].lock.contenders()
@@ -103,7 +103,7 @@ def test_readers_hold_together(zk: zkfence.Client, zkfence_namespace: str, line:
         party.release()
 
 
-def test_a_semaphores_holders_are_told_with_the_tokens_of_their_slots(
+def test_semaphore_holders_are_listed_with_slot_tokens(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, line: Line
 ) -> None:
     def make(client: zkfence.Client) -> FencedSemaphore:
@@ -119,7 +119,7 @@ def test_a_semaphores_holders_are_told_with_the_tokens_of_their_slots(
         party.release()
 
 
-def test_those_in_older_epochs_come_first(
+def test_contenders_in_older_epochs_are_listed_first(
     zk: zkfence.Client, zkfence_namespace: str, line: Line, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(LockBase, "_ceiling", 1)
@@ -139,7 +139,7 @@ JUNK = [
 
 
 @pytest.mark.parametrize("data", JUNK, ids=range(len(JUNK)))
-def test_junk_in_a_contenders_node_is_no_obstacle(lock: FencedLock, zk: KazooClient, data: bytes) -> None:
+def test_malformed_contender_data_is_tolerated(lock: FencedLock, zk: KazooClient, data: bytes) -> None:
     with lock as grant:
         zk.set(grant.path, data)
         (only,) = lock.contenders()
@@ -148,7 +148,7 @@ def test_junk_in_a_contenders_node_is_no_obstacle(lock: FencedLock, zk: KazooCli
 
 
 @pytest.mark.timeout(30)
-def test_unrelated_nodes_are_not_told_of(lock: FencedLock, zk: KazooClient) -> None:
+def test_unrelated_nodes_are_not_listed(lock: FencedLock, zk: KazooClient) -> None:
     with lock as grant:
         counter = grant.path.rpartition("/")[0]
         path = counter.rpartition("/")[0]
@@ -169,7 +169,7 @@ def test_unrelated_nodes_are_not_told_of(lock: FencedLock, zk: KazooClient) -> N
     lock.acquire(timeout=60).release()
 
 
-def test_a_session_that_ends_meanwhile_is_no_answer(lock: FencedLock, faults: Faults) -> None:
+def test_holder_retries_after_session_loss(lock: FencedLock, faults: Faults) -> None:
     with lock.acquire(timeout=60) as grant:
         faults.effects.clear()
         faults.raise_at, faults.error = 0, SessionLost()
@@ -178,7 +178,7 @@ def test_a_session_that_ends_meanwhile_is_no_answer(lock: FencedLock, faults: Fa
     assert holder.token == grant.token
 
 
-def test_many_are_listed_in_few_flights(zk: zkfence.Client, zkfence_namespace: str, faults: Faults) -> None:
+def test_contenders_batches_requests(zk: zkfence.Client, zkfence_namespace: str, faults: Faults) -> None:
     lock = FencedSemaphore(zk, "s", permits=1000, namespace=zkfence_namespace)
     grants = [lock.acquire(timeout=60) for _ in range(20)]
     faults.effects.clear()
@@ -188,10 +188,10 @@ def test_many_are_listed_in_few_flights(zk: zkfence.Client, zkfence_namespace: s
         grant.release()
 
 
-def test_a_line_is_listed_for_as_long_as_zookeeper_answers(
+def test_contenders_timeout_applies_per_response(
     lock: FencedLock, other: FencedLock, line: Line, faults: Faults, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However long it is: the session timeout is for each answer."""
+    """The whole listing may take longer than the session timeout, as long as each response arrives within it."""
     parties = [line.stand(other) for _ in range(2)]
     session, now = lock._session, lock._session.now
     passed = 0.0
@@ -209,7 +209,7 @@ def test_a_line_is_listed_for_as_long_as_zookeeper_answers(
         party.release()
 
 
-def test_a_client_that_is_not_started_is_told_of(zkfence_namespace: str) -> None:
+def test_contenders_raises_if_client_is_not_started(zkfence_namespace: str) -> None:
     lock = FencedLock(zkfence.Client("127.0.0.1:1"), "a", namespace=zkfence_namespace)
     with pytest.raises(NotConnected, match="start"):
         lock.contenders()

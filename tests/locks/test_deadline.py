@@ -1,4 +1,4 @@
-"""The deadline: a grant says that it is lost before ZooKeeper can give the lock to anybody else, heard of or not."""
+"""Tests for the lease deadline: a grant is marked lost before ZooKeeper can reassign the lock, even in an outage."""
 
 from __future__ import annotations
 
@@ -36,20 +36,22 @@ from zkfence_receivers import MemoryReceiver
 from .conftest import Background, Faults, Nodes, break_connection
 
 Start = Callable[[Callable[[], Any]], Background]
-MOST = 3.0  # seconds: what `server` grants at most
+MOST = 3.0  # longest session timeout that `server` allows, in seconds
 
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[LocalEnsemble]:
-    """A server of the tests' own, to be stopped in its tracks. It grants no long sessions."""
+    """Start a dedicated server that tests may pause, with a short maximum session timeout."""
     with LocalEnsemble(durable=False, max_session_timeout=MOST) as ensemble:
         yield ensemble
 
 
 @pytest.fixture(scope="module")
 def ensemble3() -> Iterator[LocalEnsemble]:
-    """Three servers of the tests' own, to be killed and restarted. One without a quorum answers reads, for which it
-    needs sessions that are its own until they make an ephemeral node."""
+    """Start a dedicated three-node ensemble that tests may kill and restart.
+
+    Read-only mode and local sessions are enabled, so that a server without a quorum still serves reads.
+    """
     local = {"localSessionsEnabled": "true", "localSessionsUpgradingEnabled": "true"}
     with LocalEnsemble(3, durable=False, config=local, jvm_options=["-Dreadonlymode.enabled=true"]) as ensemble:
         yield ensemble
@@ -65,10 +67,10 @@ def paused(server: LocalEnsemble) -> Iterator[None]:
 
 
 class Beats:
-    """Watches the requests that a client sends."""
+    """Spy that records a client's requests and heartbeats."""
 
     def __init__(self, client: KazooClient, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.sent_at: list[float] = []  # heartbeats
+        self.sent_at: list[float] = []  # send times of the heartbeats
         self.requests = 0
         self.last_request = 0.0
         call = client._call
@@ -89,15 +91,15 @@ def beats(zk: KazooClient, monkeypatch: pytest.MonkeyPatch) -> Beats:
 
 
 def jump(session: Session, monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
-    """Let the process stand still for so long, as far as it can tell."""
+    """Advance the session's clock to simulate a process pause."""
     now = session.now
     monkeypatch.setattr(session, "now", lambda: now() + seconds)
 
 
-# --- the servers are away -------------------------------------------------------------------------------------------
+# --- unreachable servers ---
 
 
-def test_frozen_servers_are_a_lost_grant_by_the_deadline_and_all_goes_on_when_they_come_back(
+def test_paused_server_loses_grant_by_deadline_and_client_recovers(
     server: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with zkfence.connect(server.hosts, session_timeout=MOST) as client:
@@ -127,7 +129,7 @@ def test_frozen_servers_are_a_lost_grant_by_the_deadline_and_all_goes_on_when_th
             assert client.get_children(again.path.rpartition("/")[0]) == [again.path.rpartition("/")[2]]
 
 
-def test_a_long_session_is_given_up_a_moment_early_and_no_more(
+def test_safety_margin_is_capped_for_long_sessions(
     server: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_session_timeout, "negotiated_timeout_of", lambda client: 600.0)
@@ -136,16 +138,16 @@ def test_a_long_session_is_given_up_a_moment_early_and_no_more(
         grant = FencedLock(client, "a", namespace=zkfence_namespace).acquire()
         with paused(server):
             remaining = session.remaining()
-            assert remaining - session.until_warning() > 0.09  # a thread may wake up late
+            assert remaining - session.until_warning() > 0.09  # margin for a thread that wakes up late
             left: list[float] = []
             HeldLocks.of(session).all()[0].when_lost(lambda: left.append(session.remaining()))
             jump(session, monkeypatch, session.remaining() - 2.0)
-            session._heartbeat.connection_changed()  # it looks at the clock
+            session._heartbeat.connection_changed()  # make the heartbeat thread reread the clock
             assert grant.lost.wait(60)
         assert left[0] <= 0.1
 
 
-def test_what_remains_shrinks_in_silence_and_grows_with_a_heartbeat(
+def test_remaining_decreases_in_outage_and_recovers_with_heartbeat(
     server: LocalEnsemble, zkfence_namespace: str
 ) -> None:
     with zkfence.connect(server.hosts, session_timeout=MOST) as client:
@@ -161,10 +163,8 @@ def test_what_remains_shrinks_in_silence_and_grows_with_a_heartbeat(
         assert grant.remaining() == 0
 
 
-def test_a_release_while_zookeeper_stands_still_ends_within_a_session_timeout_and_the_node_goes_later(
-    server: LocalEnsemble, zkfence_namespace: str
-) -> None:
-    """However it ends: by the deletion, which goes on in the background, or with the session."""
+def test_release_returns_during_outage_and_node_is_deleted_later(server: LocalEnsemble, zkfence_namespace: str) -> None:
+    """The node is removed either by the background deletion or by session expiry."""
     with zkfence.connect(server.hosts, session_timeout=MOST) as client:
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
         grant = lock.acquire()
@@ -176,9 +176,7 @@ def test_a_release_while_zookeeper_stands_still_ends_within_a_session_timeout_an
         eventually(lambda: client.get_children(counter) == [], "the node is gone")
 
 
-def test_the_session_of_a_grant_whose_leader_is_killed_goes_on(
-    ensemble3: LocalEnsemble, zkfence_namespace: str
-) -> None:
+def test_grant_survives_leader_failover(ensemble3: LocalEnsemble, zkfence_namespace: str) -> None:
     with zkfence.connect(ensemble3.hosts, session_timeout=20.0) as client:
         with FencedLock(client, "a", namespace=zkfence_namespace).acquire() as grant:
             eventually(lambda: grant.remaining() > 15, "the heart beats")
@@ -193,8 +191,8 @@ def test_the_session_of_a_grant_whose_leader_is_killed_goes_on(
         leader.wait_until_serving()
 
 
-def test_a_read_only_connection_grants_nothing(ensemble3: LocalEnsemble, zkfence_namespace: str) -> None:
-    """A server without a quorum lets in new sessions that only read, and no older ones."""
+def test_read_only_connection_grants_no_locks(ensemble3: LocalEnsemble, zkfence_namespace: str) -> None:
+    """A server without a quorum accepts new read-only sessions but rejects existing sessions."""
     *killed, last = ensemble3.nodes
     with zkfence.connect(ensemble3.hosts, session_timeout=2.0, read_only=True) as holder:
         held = FencedLock(holder, "held", namespace=zkfence_namespace).acquire()
@@ -222,12 +220,10 @@ def test_a_read_only_connection_grants_nothing(ensemble3: LocalEnsemble, zkfence
             eventually(lambda: client.get_children(counter) == [], "its node goes, and its session at the latest")
 
 
-# --- the process stands still ---------------------------------------------------------------------------------------
+# --- process pauses ---
 
 
-def test_the_first_use_of_a_grant_after_a_pause_beyond_the_session_is_refused(
-    server: LocalEnsemble, zkfence_namespace: str
-) -> None:
+def test_grant_raises_on_first_use_after_long_pause(server: LocalEnsemble, zkfence_namespace: str) -> None:
     program = str(Path(__file__).with_name("tools") / "believing_process.py")
     arguments = [sys.executable, program, server.hosts, zkfence_namespace, str(MOST)]
     with (
@@ -244,10 +240,10 @@ def test_the_first_use_of_a_grant_after_a_pause_beyond_the_session_is_refused(
             worker.kill()
 
 
-def test_no_grant_comes_with_a_deadline_that_has_passed(
+def test_acquire_never_returns_expired_grant(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, faults: Faults, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The process stands still before any of its steps, for longer than the session lasts."""
+    """Simulate a pause longer than the session timeout before each step of the acquisition."""
     client = connect(session_timeout=4.0)
     session = Session.of(client)
     number = 0
@@ -269,7 +265,7 @@ def test_no_grant_comes_with_a_deadline_that_has_passed(
     assert number > 3
 
 
-def test_a_process_that_stands_still_behind_its_last_look_gets_a_lost_grant(
+def test_pause_after_final_check_yields_lost_grant(
     zk: zkfence.Client, lock: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     session, hold = lock._session, lock._held.add
@@ -288,11 +284,11 @@ def test_a_process_that_stands_still_behind_its_last_look_gets_a_lost_grant(
     eventually(lambda: nodes.contenders("a") == [], "it leaves nothing behind")
 
 
-def test_the_release_of_a_grant_past_its_deadline_deletes_its_own_node_and_no_other(
+def test_release_after_deadline_deletes_only_own_node(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, nodes: Nodes, monkeypatch: pytest.MonkeyPatch,
     in_background: Start,
 ) -> None:  # fmt: skip
-    """The session has lived all the time: only the answers were late."""
+    """The deadline passes locally while the session is still alive on the server."""
     grant = lock.acquire()
     waiting = in_background(lambda: other.acquire(timeout=60))
     eventually(lambda: len(nodes.contenders("a")) == 2, "the other one waits")
@@ -310,10 +306,10 @@ def test_the_release_of_a_grant_past_its_deadline_deletes_its_own_node_and_no_ot
 
 
 @pytest.mark.parametrize("reentrant", [False, True])
-def test_whoever_has_lost_a_grant_at_its_deadline_does_not_wait_for_itself(
+def test_reacquire_after_deadline_does_not_deadlock(
     zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch, reentrant: bool
 ) -> None:
-    """The session has lived all the time, and the old node with it: nobody has released the grant."""
+    """The session is still alive and the expired grant was never released, so its node still exists."""
     lock = FencedLock(zk, "a", namespace=zkfence_namespace, reentrant=reentrant)
     old = lock.acquire()
     jump(lock._session, monkeypatch, 60.0)
@@ -328,11 +324,11 @@ def test_whoever_has_lost_a_grant_at_its_deadline_does_not_wait_for_itself(
     assert not lock._held._by_owner
 
 
-def test_a_grant_past_its_deadline_deletes_no_node_that_has_taken_its_path(
+def test_expired_grant_does_not_delete_node_that_reuses_its_path(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, nodes: Nodes, monkeypatch: pytest.MonkeyPatch,
     zkfence_namespace: str,
 ) -> None:  # fmt: skip
-    """It is not told any more of what happens to its node, so it has to look."""
+    """An expired grant receives no more watch events, so `release()` must verify the node before deleting it."""
     old = lock.acquire()
     with monkeypatch.context() as patch:
         jump(lock._session, patch, 60.0)
@@ -345,7 +341,7 @@ def test_a_grant_past_its_deadline_deletes_no_node_that_has_taken_its_path(
         assert nodes.contenders("a") == [new.path]
 
 
-def test_the_wall_clock_does_not_matter(lock: FencedLock, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deadline_ignores_wall_clock(lock: FencedLock, monkeypatch: pytest.MonkeyPatch) -> None:
     with lock.acquire() as grant:
         before = grant.remaining()
         monkeypatch.setattr(time, "time", lambda: 4e9)
@@ -354,14 +350,14 @@ def test_the_wall_clock_does_not_matter(lock: FencedLock, monkeypatch: pytest.Mo
 
 
 @pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="this platform has no clock that counts suspend")
-def test_the_clock_counts_suspend() -> None:
+def test_clock_includes_suspend_time() -> None:
     assert abs(_lease.now() - time.clock_gettime(time.CLOCK_BOOTTIME)) < 1
 
 
-# --- the heartbeat --------------------------------------------------------------------------------------------------
+# --- heartbeats ---
 
 
-def test_a_session_has_one_heartbeat_however_much_it_holds(
+def test_locks_in_one_session_share_heartbeat(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
     client = connect(session_timeout=4.0)
@@ -380,11 +376,11 @@ def test_a_session_has_one_heartbeat_however_much_it_holds(
         grant.release()
 
 
-def test_the_heart_beats_while_somebody_waits(
+def test_heartbeat_runs_while_waiting(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, other: FencedLock,
     in_background: Start,
 ) -> None:  # fmt: skip
-    """So that the grant need not be proved by a write of its own."""
+    """Heartbeats keep the lease valid, so no extra write is needed when the lock is granted."""
     client = connect(session_timeout=1.2)
     beats = Beats(client, monkeypatch)
     grant = other.acquire()
@@ -394,7 +390,7 @@ def test_the_heart_beats_while_somebody_waits(
     waiting.result().release()
 
 
-def test_the_heart_beats_though_there_is_no_thread_to_look_after_a_holder(
+def test_heartbeat_survives_thread_start_failure(
     connect: Callable[..., zkfence.Client], other_zk: KazooClient, zkfence_namespace: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
@@ -402,7 +398,7 @@ def test_the_heart_beats_though_there_is_no_thread_to_look_after_a_holder(
     beats = Beats(client, monkeypatch)
     lock = FencedLock(client, "a", namespace=zkfence_namespace)
     for _ in range(3):
-        lock.acquire().release()  # so that the next grant's node is not watched at once
+        lock.acquire().release()  # warm up, so that the next grant defers watching its node
     spawn, was_refused, has_threads = client.handler.spawn, threading.Event(), threading.Event()
 
     def out_of_threads(work: Callable[..., object], *arguments: Any) -> object:
@@ -422,7 +418,7 @@ def test_the_heart_beats_though_there_is_no_thread_to_look_after_a_holder(
         assert grant.lost.wait(60)
 
 
-def test_nothing_is_sent_when_nobody_holds_or_waits_and_the_thread_ends_and_starts_again(
+def test_heartbeat_stops_when_idle_and_restarts(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
     client = connect(session_timeout=3.0)
@@ -441,7 +437,7 @@ def test_nothing_is_sent_when_nobody_holds_or_waits_and_the_thread_ends_and_star
         assert grant.token < again.token
 
 
-def test_a_resting_heartbeat_resumes_with_the_next_grant(connect, zkfence_namespace, monkeypatch):
+def test_idle_heartbeat_resumes_with_next_grant(connect, zkfence_namespace, monkeypatch):
     client = connect(session_timeout=6.0)
     lock = FencedLock(client, "a", namespace=zkfence_namespace)
     lock.acquire().release()
@@ -452,7 +448,7 @@ def test_a_resting_heartbeat_resumes_with_the_next_grant(connect, zkfence_namesp
         grant.check()
 
 
-def test_a_new_connection_is_proved_at_once(
+def test_reconnect_triggers_immediate_heartbeat(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
     client = connect(session_timeout=60.0)
@@ -464,13 +460,13 @@ def test_a_new_connection_is_proved_at_once(
         eventually(lambda: grant.remaining() > 55, "and the session is known to live")
 
 
-def test_a_session_is_sure_from_its_beginning(connect: Callable[..., zkfence.Client], zkfence_namespace: str) -> None:
+def test_new_session_starts_with_valid_lease(connect: Callable[..., zkfence.Client], zkfence_namespace: str) -> None:
     lock = FencedLock(connect(session_timeout=10.0), "a", namespace=zkfence_namespace)
     with lock.acquire() as grant:
         assert grant.remaining() > 7.0
 
 
-def test_a_proof_counts_from_its_sending_and_not_from_its_answer(
+def test_lease_is_measured_from_request_send_time(
     zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, in_background: Start
 ) -> None:
     reports: list[tuple[float, float]] = []
@@ -501,19 +497,17 @@ def test_a_proof_counts_from_its_sending_and_not_from_its_answer(
     assert answered_at >= answered_from
 
 
-def test_many_locks_in_turn_need_no_heartbeat(
+def test_frequent_acquisitions_need_no_heartbeat(
     zk: zkfence.Client, zkfence_namespace: str, beats: Beats, lock: FencedLock
 ) -> None:
-    """Their own writes prove the session."""
+    """The writes of the acquisitions already extend the lease."""
     until = _lease.now() + 2.5
     while _lease.now() < until:
         lock.acquire().release()
     assert len(beats.sent_at) <= 1
 
 
-def test_a_lost_reply_to_a_heartbeat_does_not_lose_the_lock(
-    zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
-) -> None:
+def test_lost_heartbeat_response_does_not_lose_lock(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     with (
         Proxy(zkfence_ensemble.nodes[0].address) as proxy,
         zkfence.connect(proxy.address, session_timeout=6.0) as client,
@@ -529,8 +523,8 @@ def test_a_lost_reply_to_a_heartbeat_does_not_lose_the_lock(
         assert not grant.lost.is_set()
 
 
-def test_a_heartbeat_that_is_not_answered_is_sent_once(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
-    """A half-open connection: kazoo finds out by itself."""
+def test_unanswered_heartbeat_is_not_resent(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
+    """Detecting a half-open connection is left to kazoo."""
     with (
         Proxy(zkfence_ensemble.nodes[0].address) as proxy,
         zkfence.connect(proxy.address, session_timeout=1.5) as client,
@@ -546,10 +540,10 @@ def test_a_heartbeat_that_is_not_answered_is_sent_once(zkfence_ensemble: LocalEn
         FencedLock(client, "a", namespace=zkfence_namespace).acquire(timeout=60).release()
 
 
-def test_a_heartbeat_that_zookeeper_refuses_proves_the_session_all_the_same(
+def test_denied_heartbeat_still_extends_lease(
     connect: Callable[..., zkfence.Client], zk: zkfence.Client, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
-    """The worker may not even look at the root."""
+    """The heartbeat works even if the client has no read permission on the root node."""
     zk.create(zkfence_namespace)
     admin = connect(zkfence_namespace)
     FencedLock(admin, "a").acquire().release()
@@ -562,9 +556,7 @@ def test_a_heartbeat_that_zookeeper_refuses_proves_the_session_all_the_same(
     zk.set_acls(zkfence_namespace, [make_acl("world", "anyone", all=True)])
 
 
-def test_a_client_that_is_closed_can_be_collected_and_its_heartbeat_ends(
-    zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
-) -> None:
+def test_closed_client_leaks_no_thread_or_session(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     threads = threading.active_count()
     client = zkfence.connect(zkfence_ensemble.hosts, session_timeout=60.0)
     lock = FencedLock(client, "a", namespace=zkfence_namespace)
@@ -578,8 +570,8 @@ def test_a_client_that_is_closed_can_be_collected_and_its_heartbeat_ends(
     assert session() is None
 
 
-def test_a_worker_that_holds_and_waits_can_end(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
-    """Without a stop: its locks go with the session."""
+def test_process_exits_while_holding_and_waiting(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
+    """No thread blocks interpreter exit, even if the client is never stopped."""
     program = f"""
 import threading, zkfence
 client = zkfence.connect({zkfence_ensemble.hosts!r}, session_timeout=10.0)
@@ -591,14 +583,14 @@ while len(lock.contenders()) < 2: pass
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 
 
-# --- which timeout counts -------------------------------------------------------------------------------------------
+# --- choice of session timeout ---
 
 
 @pytest.mark.parametrize("maker", ["kazoo", "connect"])
-def test_the_timeout_that_is_granted_counts(
+def test_deadline_uses_negotiated_timeout(
     server: LocalEnsemble, zkfence_namespace: str, maker: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Asked for ten minutes, the server grants three seconds."""
+    """The client requests a ten-minute session timeout, but the server allows only three seconds."""
     made = server.client if maker == "kazoo" else partial(zkfence.connect, server.hosts)
     with made(session_timeout=600.0) as client:
         beats = Beats(client, monkeypatch)
@@ -611,7 +603,7 @@ def test_the_timeout_that_is_granted_counts(
             assert _lease.now() < beats.last_request + MOST + watch.held_up
 
 
-def test_a_deadline_that_counts_with_a_wish_says_that_it_is_not_verified(
+def test_deadline_is_unverified_without_negotiated_timeout(
     server: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_session_timeout, "negotiated_timeout_of", lambda client: None)
@@ -624,7 +616,7 @@ def test_a_deadline_that_counts_with_a_wish_says_that_it_is_not_verified(
             assert grant.remaining() <= MOST
 
 
-def test_of_what_is_known_of_the_timeout_the_best_counts(
+def test_session_timeout_precedence(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = connect(session_timeout=8.0)
@@ -642,6 +634,6 @@ def test_of_what_is_known_of_the_timeout_the_best_counts(
 
 
 @pytest.mark.parametrize("seconds", [0, -1.0, float("nan")])
-def test_a_session_timeout_that_cannot_be_is_refused(zk: zkfence.Client, seconds: float) -> None:
+def test_invalid_session_timeout_is_rejected(zk: zkfence.Client, seconds: float) -> None:
     with pytest.raises(ValueError, match="session_timeout"):
         FencedLock(zk, "a", session_timeout=seconds)

@@ -1,4 +1,4 @@
-"""A grant that nobody refers to any more goes on holding, and a warning says so."""
+"""Tests for grants that are garbage-collected without a release: the lock stays held and a warning is issued."""
 
 from __future__ import annotations
 
@@ -16,9 +16,7 @@ from zkfence import FencedLock
 from zkfence.testing import LocalEnsemble
 
 
-def test_a_dropped_grant_is_told_with_the_place_where_it_was_acquired(
-    lock: FencedLock, other: FencedLock, zk: zkfence.Client
-) -> None:
+def test_dropped_grant_warns_with_allocation_traceback(lock: FencedLock, other: FencedLock, zk: zkfence.Client) -> None:
     tracemalloc.start(10)
     try:
         with pytest.warns(ResourceWarning, match=r"'a', token 1\.0, held> was dropped without a release") as warned:
@@ -32,7 +30,7 @@ def test_a_dropped_grant_is_told_with_the_place_where_it_was_acquired(
     assert other.try_acquire() is None, "it is still held"
 
 
-def test_a_grant_that_is_over_is_dropped_in_silence(
+def test_dropping_lost_grant_does_not_warn(
     lock: FencedLock, other_zk: KazooClient, connect: Callable[..., zkfence.Client], zkfence_namespace: str
 ) -> None:
     grant = lock.acquire()
@@ -47,21 +45,19 @@ def test_a_grant_that_is_over_is_dropped_in_silence(
         gc.collect()
 
 
-def test_a_grant_that_nobody_can_make_by_hand_is_no_dropped_one() -> None:
+def test_failed_grant_construction_does_not_warn() -> None:
     with pytest.raises(TypeError, match="holding"):
         zkfence.Grant()  # type: ignore[call-arg]
     gc.collect()
 
 
-def test_a_lock_that_is_held_until_the_process_ends_is_no_mistake(
-    zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
-) -> None:
+def test_lock_held_until_exit_does_not_warn(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     program = (
         "import kazoo.client, sys, zkfence\n"
-        "zk = kazoo.client.KazooClient(sys.argv[1])\n"  # which does not end by itself before that
+        "zk = kazoo.client.KazooClient(sys.argv[1])\n"  # not stopped automatically at exit
         "zk.start()\n"
         "grant = zkfence.FencedLock(zk, 'a', namespace=sys.argv[2]).acquire()\n"
-        "ours = zkfence.connect(sys.argv[1])\n"  # which does
+        "ours = zkfence.connect(sys.argv[1])\n"  # stopped automatically at exit
         "other = zkfence.FencedLock(ours, 'b', namespace=sys.argv[2]).acquire()\n"
     )
     ended = subprocess.run(

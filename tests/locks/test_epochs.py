@@ -1,4 +1,4 @@
-"""Epochs: whatever happens to a lock's nodes, its tokens only rise."""
+"""Tests for epochs, which keep tokens increasing when a lock's nodes are deleted or its counter is exhausted."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def once(lock: FencedLock) -> zkfence.Token:
         return grant.token
 
 
-def test_a_deleted_lock_comes_back_with_a_larger_epoch(
+def test_deleted_lock_is_recreated_with_higher_epoch(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     first = once(lock)
@@ -34,7 +34,7 @@ def test_a_deleted_lock_comes_back_with_a_larger_epoch(
     assert second.epoch == first.epoch + 1
 
 
-def test_a_deleted_counter_path_is_never_made_again_under_its_epoch(
+def test_deleted_counter_path_is_replaced_with_new_epoch(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, nodes: Nodes, zkfence_namespace: str
 ) -> None:
     first = once(lock)
@@ -44,7 +44,7 @@ def test_a_deleted_counter_path_is_never_made_again_under_its_epoch(
     assert nodes.epochs("a") == [first.epoch + 1]
 
 
-def test_many_clients_that_open_at_once_agree(
+def test_concurrent_lock_creation_yields_one_epoch(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, nodes: Nodes
 ) -> None:
     clients = [connect() for _ in range(4)]
@@ -65,7 +65,7 @@ def test_many_clients_that_open_at_once_agree(
     assert all(len(each) == 1 for each in epochs), "every lock was opened once"
 
 
-def test_the_sequence_ends_and_tokens_go_on_rising(
+def test_tokens_increase_across_sequence_rollover(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, nodes: Nodes
 ) -> None:
     monkeypatch.setattr(FencedLock, "_ceiling", 4)
@@ -89,7 +89,7 @@ def test_the_sequence_ends_and_tokens_go_on_rising(
     assert nodes.contenders("a") == []
 
 
-def test_a_holder_in_an_older_epoch_is_waited_for(
+def test_waiter_blocks_on_holder_in_older_epoch(
     lock: FencedLock, other: FencedLock, monkeypatch: pytest.MonkeyPatch, nodes: Nodes,
     in_background: Start,
 ) -> None:  # fmt: skip
@@ -103,16 +103,14 @@ def test_a_holder_in_an_older_epoch_is_waited_for(
     assert waiting.result() > grant.token
 
 
-def test_an_unrelated_child_neither_blocks_nor_counts(
-    lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str
-) -> None:
+def test_unrelated_child_nodes_are_ignored(lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str) -> None:
     first = once(lock)
     for name in ("note", "x-", "x-12", "lock-0000000000", "y-0000000000", "x-00000000001"):
         zk.create(f"{zkfence_namespace}/locks/a/{first.epoch}/{name}")
     assert once(lock) > first
 
 
-def test_a_foreign_node_in_the_next_contenders_place_is_named(
+def test_foreign_node_with_next_sequence_is_reported(
     lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     first = once(lock)
@@ -125,19 +123,17 @@ def test_a_foreign_node_in_the_next_contenders_place_is_named(
     assert once(lock) > first
 
 
-def test_a_foreign_node_is_named_even_if_it_is_ephemeral(
-    lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str
-) -> None:
+def test_ephemeral_foreign_node_is_reported(lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str) -> None:
     first = once(lock)
     zk.create(f"{zkfence_namespace}/locks/a/{first.epoch}/x-0000000002", ephemeral=True)
     with pytest.raises(ForeignNode, match="x-0000000002"):
         once(lock)
 
 
-def test_a_lasting_copy_of_a_contender_is_named(
+def test_persistent_copy_of_contender_is_reported(
     lock: FencedLock, zk: zkfence.Client, nodes: Nodes, zkfence_namespace: str
 ) -> None:
-    """What a tool that copies trees makes of one: it has all of its data, and no session that could end."""
+    """A tool that copies ZooKeeper trees can leave a node with valid contender data but no owning session."""
     with lock as grant:
         (contender,) = nodes.contenders("a")
         data, _ = zk.get(contender)
@@ -146,10 +142,10 @@ def test_a_lasting_copy_of_a_contender_is_named(
         once(lock)
 
 
-def test_what_was_remembered_of_a_lock_that_was_rolled_does_not_stand_in_the_way(
+def test_stale_cached_epoch_does_not_block_after_rollover(
     lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
-    """The old counter path stands still on a name that is taken, and the lock has gone on to the next epoch."""
+    """The cached counter path is stuck on an existing node name, but the lock has moved to the next epoch."""
     first = once(lock)
     path = f"{zkfence_namespace}/locks/a"
     zk.create(f"{path}/{first.epoch}/x-0000000002")
@@ -159,14 +155,14 @@ def test_what_was_remembered_of_a_lock_that_was_rolled_does_not_stand_in_the_way
     roll.create(f"{path}/{first.epoch + 1}")
     roll.commit()
     zk.create(f"{path}/{first.epoch}/x-0000000003")
-    with pytest.raises(ForeignNode):  # in the newer epoch now, behind what stands in the older one
+    with pytest.raises(ForeignNode):  # queued in the new epoch, behind the old epoch's foreign nodes
         lock.acquire(timeout=60)
     zk.delete(f"{path}/{first.epoch}/x-0000000002")
     zk.delete(f"{path}/{first.epoch}/x-0000000003")
     assert once(lock).epoch == first.epoch + 1
 
 
-def test_without_the_node_of_all_locks_nobody_waits_in_vain_and_it_may_be_made_anew(
+def test_missing_locks_node_raises_until_recreated(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     before = once(lock)
@@ -184,7 +180,7 @@ def test_without_the_node_of_all_locks_nobody_waits_in_vain_and_it_may_be_made_a
         ("epoch", None),
         ("epoch", b""),
         ("epoch", b"seven"),
-        ("epoch", b"0"),  # lower than what the lock has
+        ("epoch", b"0"),  # lower than the lock's epoch
         ("locks/a", b""),
         ("locks/a", b"{}"),
         ("locks/a", json.dumps({"v": 2, "epoch": 1}).encode()),
@@ -193,7 +189,7 @@ def test_without_the_node_of_all_locks_nobody_waits_in_vain_and_it_may_be_made_a
         ("", b"junk"),
     ],
 )
-def test_damage_is_told_and_nothing_is_changed(
+def test_damaged_namespace_is_reported_and_left_unchanged(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, nodes: Nodes, zkfence_namespace: str, damage: str,
     data: bytes | None,
 ) -> None:  # fmt: skip
@@ -214,7 +210,7 @@ def test_damage_is_told_and_nothing_is_changed(
     eventually(lambda: nodes.contenders("a") == [], "nothing stays behind")
 
 
-def test_the_last_epoch_is_told(
+def test_epoch_exhaustion_raises(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     once(lock)
@@ -226,18 +222,18 @@ def test_the_last_epoch_is_told(
         once(other)
 
 
-def test_a_bare_node_of_an_administrator_becomes_the_namespace(
+def test_existing_empty_node_is_initialized_as_namespace(
     lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     zk.create(zkfence_namespace)
     assert once(lock).dotted == "1.0"
 
 
-def test_a_deep_namespace_is_made_with_its_ancestors(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_nested_namespace_creates_parent_nodes(zk: zkfence.Client, zkfence_namespace: str) -> None:
     assert once(FencedLock(zk, "a", namespace=f"{zkfence_namespace}/team/app")).dotted == "1.0"
 
 
-def test_a_chroot_holds_a_namespace_of_its_own(
+def test_namespace_is_created_inside_chroot(
     connect: Callable[..., zkfence.Client], zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     zk.create(zkfence_namespace)
@@ -246,14 +242,14 @@ def test_a_chroot_holds_a_namespace_of_its_own(
         assert zk.exists(f"{zkfence_namespace}{grant.path}")
 
 
-def test_a_chroot_that_is_not_there_is_told_of(connect: Callable[..., zkfence.Client], zkfence_namespace: str) -> None:
+def test_missing_chroot_raises(connect: Callable[..., zkfence.Client], zkfence_namespace: str) -> None:
     with pytest.warns(UserWarning, match="chroot"):
         client = connect(zkfence_namespace)
     with pytest.raises(zkfence.MissingChroot, match="create it first"):
         FencedLock(client, "a").acquire(timeout=60)
 
 
-def test_a_namespace_that_was_deleted_and_made_anew_has_another_id(
+def test_recreated_namespace_has_new_id(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     def stamped(lock: FencedLock) -> str:

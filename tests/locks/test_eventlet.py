@@ -1,5 +1,4 @@
-"""eventlet: with kazoo's handler for it, or with the standard library patched, the locks for threads are locks for
-greenlets."""
+"""Tests for the blocking locks under eventlet, with either kazoo's eventlet handler or monkey patching."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What listeners hear of locks."""
+"""Tests for the lock events delivered to listeners."""
 
 from __future__ import annotations
 
@@ -23,13 +23,11 @@ def heard() -> Iterator[list[events.Event]]:
 
 
 def about(lock: str, heard: list[events.Event]) -> list[events.LockEvent]:
-    """Without what is still told of other tests' locks."""
+    """Return the events of one lock, ignoring late events from other tests."""
     return [event for event in heard if isinstance(event, events.LockEvent) and event.lock == lock]
 
 
-def test_an_acquisition_is_told_from_its_beginning_to_its_release(
-    zk: zkfence.Client, heard: list[events.Event]
-) -> None:
+def test_acquisition_emits_waiting_granted_and_released(zk: zkfence.Client, heard: list[events.Event]) -> None:
     with zkfence.FencedLock(zk, "told") as grant:
         pass
 
@@ -43,7 +41,7 @@ def test_an_acquisition_is_told_from_its_beginning_to_its_release(
     assert waiting.at <= granted.at <= released.at
 
 
-def test_a_loss_and_who_gives_up_are_told(zk: zkfence.Client, heard: list[events.Event]) -> None:
+def test_failed_acquisition_and_loss_emit_events(zk: zkfence.Client, heard: list[events.Event]) -> None:
     grant = zkfence.FencedLock(zk, "busy").acquire()
     other = threading.Thread(target=_give_up, args=[zkfence.FencedLock(zk, "busy")])
     other.start()
@@ -53,7 +51,7 @@ def test_a_loss_and_who_gives_up_are_told(zk: zkfence.Client, heard: list[events
     eventually(lambda: len(about("busy", heard)) == 7, "all was told")
     *before, lost = about("busy", heard)
     errors = [each.error for each in before if isinstance(each, events.GaveUp)]
-    assert errors in ([None, zkfence.LockTimeout], [None, zkfence.NoAnswer])  # the latter on a busy machine
+    assert errors in ([None, zkfence.LockTimeout], [None, zkfence.NoAnswer])  # NoAnswer on a busy machine
     assert isinstance(lost, events.Lost)
     assert lost.reason == "its node was deleted"
     grant.release()
@@ -65,7 +63,7 @@ def _give_up(lock: zkfence.FencedLock) -> None:
         lock.acquire(timeout=0.01)
 
 
-def test_a_task_that_is_cancelled_is_told(zk: zkfence.Client, heard: list[events.Event]) -> None:
+def test_cancelled_task_emits_gave_up(zk: zkfence.Client, heard: list[events.Event]) -> None:
     async def cancel() -> None:
         async with zkfence.aio.FencedLock(zk, "tasks"):
             with pytest.raises(TimeoutError):
@@ -85,7 +83,7 @@ async def _acquire(lock: zkfence.aio.FencedLock) -> zkfence.aio.Grant:
     return await lock.acquire()
 
 
-def test_a_listener_that_blocks_or_fails_keeps_neither_locks_nor_others_waiting(
+def test_blocking_or_failing_listener_is_isolated(
     zk: zkfence.Client, heard: list[events.Event], caplog: pytest.LogCaptureFixture
 ) -> None:
     go_on = threading.Event()
@@ -104,12 +102,12 @@ def test_a_listener_that_blocks_or_fails_keeps_neither_locks_nor_others_waiting(
     assert "a bad listener" in caplog.text
 
 
-def test_where_nobody_listens_there_is_nothing_to_tell(zk: zkfence.Client) -> None:
+def test_events_are_not_tracked_without_listeners(zk: zkfence.Client) -> None:
     with zkfence.FencedLock(zk, "silent") as grant:
         assert grant._holding._story is None
 
 
-def test_a_long_wait_is_logged(
+def test_long_wait_is_logged(
     zk: zkfence.Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "zkfence")

@@ -1,5 +1,7 @@
-"""What an acquisition asks of ZooKeeper: one flight where nobody is there, little where many are, and never a guess
-that grants. Exact counts are in tests/core/test_costs.py."""
+"""Tests for the optimizations that save round trips, which must never grant a lock on a wrong prediction.
+
+Exact request counts are tested in tests/core/test_costs.py.
+"""
 
 from __future__ import annotations
 
@@ -41,13 +43,13 @@ def asked(effects: list[Effect]) -> list[Operation]:
 
 
 def drop_connection(client: KazooClient) -> None:
-    """Cut the client's connection; it comes back with the same session."""
+    """Drop the client's connection. The client reconnects with the same session."""
     client._call(_CONNECTION_DROP, client.handler.async_result())
 
 
 @pytest.fixture
 def sent(monkeypatch: pytest.MonkeyPatch) -> list[Operation]:
-    """What the releases send."""
+    """Record the operations sent by unpatched drivers, such as those that release locks."""
     sent: list[Operation] = []
     do = _driver.Driver._do
 
@@ -60,13 +62,11 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[Operation]:
     return sent
 
 
-# --- nobody is there --------------------------------------------------------------------------------------------
+# --- uncontended locks ---
 
 
 @pytest.mark.parametrize("is_new_object", [False, True])
-def test_a_lock_that_is_reused_without_contention_takes_one_round_trip(
-    zk, lock, zkfence_namespace, faults, is_new_object
-):
+def test_uncontended_reacquire_takes_one_round_trip(zk, lock, zkfence_namespace, faults, is_new_object):
     def round_trips():
         faults.effects.clear()
         (FencedLock(zk, "a", namespace=zkfence_namespace) if is_new_object else lock).acquire().release()
@@ -75,9 +75,9 @@ def test_a_lock_that_is_reused_without_contention_takes_one_round_trip(
     eventually(lambda: round_trips() == 1, "the fast path is taken")
 
 
-def test_the_next_client_is_granted_the_lock_without_a_read(faults, line, lock, other, monkeypatch):
+def test_handoff_to_next_client_needs_no_read(faults, line, lock, other, monkeypatch):
     lock.acquire().release()
-    monkeypatch.setattr(_held_since, "_LONG", 3600.0)  # its write would wake the waiter
+    monkeypatch.setattr(_held_since, "_LONG", 3600.0)  # writing held_since would wake the waiter
     holder, waiter = line.stand(lock), line.stand(other)
     faults.effects.clear()
     holder.release()
@@ -85,7 +85,7 @@ def test_the_next_client_is_granted_the_lock_without_a_read(faults, line, lock, 
     assert all(isinstance(each, Multi) for each in asked(faults.effects)), "at most a proof of the session"
 
 
-def test_the_next_client_does_not_take_a_downgrade_for_a_release(line, lock, other):
+def test_waiter_does_not_mistake_downgrade_for_release(line, lock, other):
     lock.acquire().release()
     holder, waiter = line.stand(lock), line.stand(other)
     with holder.grant.downgrade():
@@ -95,13 +95,13 @@ def test_the_next_client_does_not_take_a_downgrade_for_a_release(line, lock, oth
 
 
 def be_alone(lock: FencedLock) -> None:
-    """So often that the lock's next acquisition expects nobody."""
+    """Acquire and release the lock until it predicts no contention."""
     for _ in range(4):
         lock.acquire().release()
     assert facts_of(lock).prediction.is_alone
 
 
-def test_one_that_expects_nobody_waits_for_whoever_is_there(lock: FencedLock, other: FencedLock) -> None:
+def test_fast_path_waits_for_unexpected_holder(lock: FencedLock, other: FencedLock) -> None:
     be_alone(lock)
     with other:
         assert lock.try_acquire() is None
@@ -111,7 +111,7 @@ def test_one_that_expects_nobody_waits_for_whoever_is_there(lock: FencedLock, ot
     lock.acquire(timeout=60).release()
 
 
-def test_one_that_expects_nobody_is_not_granted_the_same_number_of_another_namespace(
+def test_fast_path_detects_recreated_namespace(
     lock: FencedLock, other: FencedLock, other_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     be_alone(lock)
@@ -119,22 +119,20 @@ def test_one_that_expects_nobody_is_not_granted_the_same_number_of_another_names
     other_zk.delete(zkfence_namespace, recursive=True)
     while (grant := other.acquire(timeout=60)).token.sequence < released:
         grant.release()
-    with pytest.raises(LockTimeout):  # the next number, and nobody of its own session in front
+    with pytest.raises(LockTimeout):  # the sequence matches the prediction, but the lock is held
         lock.acquire(timeout=0.3)
     grant.check()
     grant.release()
 
 
-def test_a_holder_is_told_that_its_node_is_gone_however_short_its_way_was(
-    lock: FencedLock, other_zk: KazooClient
-) -> None:
+def test_fast_path_holder_detects_deleted_node(lock: FencedLock, other_zk: KazooClient) -> None:
     be_alone(lock)
     with lock as grant:
         other_zk.delete(grant.path)
         assert grant.lost.wait(60)
 
 
-def test_nobody_waits_for_one_of_its_own_lock_that_is_not_there_any_more(lock: FencedLock, other: FencedLock) -> None:
+def test_fast_path_does_not_wait_for_own_deleted_node(lock: FencedLock, other: FencedLock) -> None:
     be_alone(lock)
     with other:
         assert lock.try_acquire() is None
@@ -145,11 +143,11 @@ def test_nobody_waits_for_one_of_its_own_lock_that_is_not_there_any_more(lock: F
     lock.acquire(timeout=60).release()
 
 
-def test_one_behind_another_thread_that_gives_up_is_not_granted_the_lock(
+def test_waiter_stays_blocked_when_preceding_thread_cancels(
     lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str, faults: Faults, in_background: Start,
 ) -> None:  # fmt: skip
     be_alone(lock)
-    impatient = FencedLock(zk, "a", namespace=zkfence_namespace)  # so that it can be cancelled alone
+    impatient = FencedLock(zk, "a", namespace=zkfence_namespace)  # separate object, so cancel() affects only it
     with lock:
         second = in_background(lambda: impatient.acquire(timeout=60))
         eventually(lambda: any(isinstance(effect, WaitChanged) for effect in faults.effects), "the second waits")
@@ -165,7 +163,7 @@ def test_one_behind_another_thread_that_gives_up_is_not_granted_the_lock(
     third.result().release()
 
 
-def test_one_that_waits_for_longer_than_a_moment_hears_that_its_node_is_gone(
+def test_waiter_requeues_when_its_node_is_deleted(
     lock: FencedLock, other_zk: KazooClient, zk: zkfence.Client, nodes: Nodes, in_background: Start
 ) -> None:
     be_alone(lock)
@@ -180,10 +178,10 @@ def test_one_that_waits_for_longer_than_a_moment_hears_that_its_node_is_gone(
     waiting.result().release()
 
 
-def test_a_release_deletes_no_node_of_another_namespace(
+def test_release_does_not_delete_node_in_recreated_namespace(
     lock: FencedLock, other: FencedLock, other_zk: KazooClient, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lock._held, "watch", lambda: True)  # it is not told of its own node
+    monkeypatch.setattr(lock._held, "watch", lambda: True)  # disable the watch on the holder's node
     be_alone(lock)
     with lock as grant:
         other_zk.delete(zkfence_namespace, recursive=True)
@@ -193,8 +191,8 @@ def test_a_release_deletes_no_node_of_another_namespace(
     rival.release()
 
 
-def test_one_that_does_not_wait_gives_up_on_a_listing_and_not_on_a_guess(lock: FencedLock, zk: zkfence.Client) -> None:
-    """A node that is no contender makes it look as if somebody were in front."""
+def test_try_acquire_lists_queue_before_giving_up(lock: FencedLock, zk: zkfence.Client) -> None:
+    """An unrelated child node inflates the child count, which makes the free lock appear busy."""
     with lock as grant:
         zk.create(f"{grant.path.rpartition('/')[0]}/notes")
     free = lock.try_acquire()
@@ -202,13 +200,13 @@ def test_one_that_does_not_wait_gives_up_on_a_listing_and_not_on_a_guess(lock: F
     free.release()
 
 
-def test_what_another_session_has_learned_is_not_believed(
+def test_cache_is_discarded_with_new_session(
     lock: FencedLock,
     zk: zkfence.Client,
     faults: Faults,
     end_session: Callable[[KazooClient], None],
 ) -> None:
-    """A wiped ensemble may count its transactions from the beginning again."""
+    """The cache may be invalid, because a wiped ensemble restarts its transaction IDs."""
     with lock as grant:
         end_session(zk)
         assert grant.lost.wait(60)
@@ -219,7 +217,7 @@ def test_what_another_session_has_learned_is_not_believed(
     assert isinstance(faults.effects[0], Batch), "it asks for the epoch"
 
 
-def test_a_thread_waits_for_another_one_of_the_same_lock(lock: FencedLock, line: Line) -> None:
+def test_threads_sharing_lock_object_are_served_in_order(lock: FencedLock, line: Line) -> None:
     lock.acquire().release()
     parties = [line.stand(lock) for _ in range(3)]
     for number, party in enumerate(parties):
@@ -229,11 +227,11 @@ def test_a_thread_waits_for_another_one_of_the_same_lock(lock: FencedLock, line:
 
 CROWD = 24
 
-# --- one that is not alone, or not there any more ---------------------------------------------------------------
+# --- concurrent changes during an acquisition ---
 
 
 def after_the_create(faults: Faults, act: Callable[[], None], *, flight: int = 1) -> None:
-    """Have something happen once, before the so-many-th flight behind the contender's creation."""
+    """Run `act` once, just before the given round trip after the contender node is created."""
     seen: list[Effect] = []
 
     def before(effect: Effect) -> None:
@@ -247,10 +245,10 @@ def after_the_create(faults: Faults, act: Callable[[], None], *, flight: int = 1
 
 
 @pytest.mark.parametrize("successor", [False, True])
-def test_an_only_child_that_is_somebody_else_is_no_grant(
+def test_single_child_of_another_client_does_not_grant_lock(
     lock: FencedLock, other: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults, successor: bool
 ) -> None:
-    """The own node is deleted between its creation and the look, and the one child that is left is the next one."""
+    """The contender's node is deleted before the queue is read, so the only remaining child is its successor's."""
     lock.acquire().release()
     force_slow_path(lock)
     grants: list[zkfence.Grant] = []
@@ -272,10 +270,10 @@ def test_an_only_child_that_is_somebody_else_is_no_grant(
             assert nodes.contenders("a") == [grant.path]
 
 
-def test_a_node_that_is_deleted_while_a_look_is_under_way_is_not_granted(
+def test_node_deleted_within_batch_is_not_granted(
     lock: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The own node is replaced between the create and the read behind it, which shows one child."""
+    """The contender's node is replaced between the create and the pipelined read, which still counts one child."""
     lock.acquire().release()
     kazoo = lock._session.kazoo
     send = kazoo.send
@@ -305,15 +303,15 @@ def test_a_node_that_is_deleted_while_a_look_is_under_way_is_not_granted(
 
 
 @pytest.mark.parametrize(("what", "number"), [("node", 2), ("node", 3), ("node", CROWD), ("namespace", 2)])
-def test_a_waiter_that_loses_its_node_between_wake_and_look_queues_anew(
+def test_waiter_requeues_if_node_is_deleted_after_wakeup(
     faults: Faults, line: Line, zk: zkfence.Client, other: FencedLock, other_zk: KazooClient, zkfence_namespace: str,
     nodes: Nodes, what: str, number: int, monkeypatch,
 ) -> None:  # fmt: skip
-    """Also where the namespace was deleted and made anew, and somebody else has a node of the same name."""
-    monkeypatch.setattr(_lock_base, "_HANDOFF", b"")  # as behind an earlier release
+    """This includes a recreated namespace in which another client owns a node with the same path."""
+    monkeypatch.setattr(_lock_base, "_HANDOFF", b"")  # simulate a holder running an older zkfence version
     lock = FencedLock(zk, "a", namespace=zkfence_namespace)
     lock.acquire().release()
-    # Neighbours are of different sessions: within one, there is no look.
+    # Alternate between sessions, because a handoff within one session skips the read.
     parties = [line.stand((other, lock)[place % 2]) for place in range(number)]
     rivals: list[zkfence.Grant] = []
 
@@ -331,7 +329,7 @@ def test_a_waiter_that_loses_its_node_between_wake_and_look_queues_anew(
                 rivals.append(other.acquire(timeout=60))
 
     first = parties.pop(0)
-    if number == CROWD:  # the second one writes a watermark
+    if number == CROWD:  # the second holder writes a watermark
         first.release()
         first = parties.pop(0)
         first.grant.check()
@@ -347,7 +345,7 @@ def test_a_waiter_that_loses_its_node_between_wake_and_look_queues_anew(
     assert nodes.contenders("a") == []
 
 
-def test_a_lock_is_handed_on_within_a_session_and_then_to_another(line, lock, other):
+def test_handoff_within_and_across_sessions(line, lock, other):
     lock.acquire().release()
     parties = [line.stand(lock) for _ in range(3)]
     stranger = line.stand(other)
@@ -360,10 +358,10 @@ def test_a_lock_is_handed_on_within_a_session_and_then_to_another(line, lock, ot
     stranger.release()
 
 
-def test_a_predecessor_that_changes_is_still_watched(
+def test_modified_predecessor_is_watched_again(
     line: Line, lock: FencedLock, other: FencedLock, zk: zkfence.Client
 ) -> None:
-    """A watch fires once, and a change is no deletion."""
+    """Watches fire only once, and a data change must not be mistaken for a deletion."""
     holder, waiting = line.stand(lock), line.stand(other)
     for change in (1, 2, 3):
         zk.set(holder.grant.path, b"%d" % change)
@@ -373,7 +371,7 @@ def test_a_predecessor_that_changes_is_still_watched(
     waiting.release()
 
 
-def test_a_connection_that_is_lost_between_the_flights_leaves_the_node_watched(
+def test_node_is_watched_after_reconnect_between_round_trips(
     lock: FencedLock, zk: zkfence.Client, other_zk: KazooClient, nodes: Nodes, faults: Faults
 ) -> None:
     lock.acquire().release()
@@ -395,7 +393,7 @@ def test_a_connection_that_is_lost_between_the_flights_leaves_the_node_watched(
 @pytest.mark.parametrize("rival", [False, True], ids=["alone", "a rival comes"])
 @pytest.mark.parametrize("known", [False, True], ids=["new", "known"])
 @pytest.mark.parametrize("what", ["/locks/a/{epoch}", "/locks/a", ""], ids=["counter path", "lock", "namespace"])
-def test_what_is_deleted_and_made_anew_at_any_step_makes_no_two_holders(
+def test_deletion_at_any_step_preserves_mutual_exclusion(
     zk: zkfence.Client, other: FencedLock, other_zk: KazooClient, zkfence_namespace: str, nodes: Nodes, faults: Faults,
     what: str, known: bool, rival: bool,
 ) -> None:  # fmt: skip
@@ -435,7 +433,7 @@ def test_what_is_deleted_and_made_anew_at_any_step_makes_no_two_holders(
             rivals[0].release()
         else:
             assert grant is not None
-            if nodes.contenders("a") != [grant.path]:  # it was deleted behind the last look
+            if nodes.contenders("a") != [grant.path]:  # the node was deleted after the final read
                 assert grant.lost.wait(60)
             elif what:
                 grant.check()
@@ -447,12 +445,12 @@ def test_what_is_deleted_and_made_anew_at_any_step_makes_no_two_holders(
     assert point >= (2 if known else 3)
 
 
-# --- many are there ---------------------------------------------------------------------------------------------
+# --- long queues ---
 
 
 @pytest.fixture
 def crowd(lock: FencedLock, zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, line: Line) -> Line:
-    """A holder and many that wait, in two sessions, all of whom know the lock."""
+    """Queue one holder and many waiters across two sessions with warm caches."""
     locks = [FencedLock(client, "a", namespace=zkfence_namespace) for client in (zk, other_zk)]
     for each in locks:
         each.acquire().release()
@@ -461,7 +459,7 @@ def crowd(lock: FencedLock, zk: zkfence.Client, other_zk: zkfence.Client, zkfenc
     return line
 
 
-def test_the_watermark_is_the_last_holders_number_and_grows(crowd: Line, zk: zkfence.Client, nodes: Nodes) -> None:
+def test_watermark_follows_released_sequence_numbers(crowd: Line, zk: zkfence.Client, nodes: Nodes) -> None:
     counter = nodes.contenders("a")[0].rpartition("/")[0]
     marks = []
     for party in crowd.parties:
@@ -474,9 +472,7 @@ def test_the_watermark_is_the_last_holders_number_and_grows(crowd: Line, zk: zkf
     assert max(marks) <= crowd.parties[-1].grant.token.sequence
 
 
-def test_one_that_leaves_the_crowd_without_having_held_writes_no_watermark_and_lets_nobody_in(
-    crowd, zk, other_zk, zkfence_namespace, nodes
-):
+def test_cancelled_waiter_does_not_advance_watermark(crowd, zk, other_zk, zkfence_namespace, nodes):
     counter = nodes.contenders("a")[0].rpartition("/")[0]
     impatient, behind = (crowd.stand(FencedLock(other_zk, "a", namespace=zkfence_namespace)) for _ in range(2))
     before, _ = zk.get(counter)
@@ -495,7 +491,7 @@ def test_one_that_leaves_the_crowd_without_having_held_writes_no_watermark_and_l
 
 
 @pytest.mark.parametrize("kind", ["reader", "semaphore"])
-def test_who_may_hold_beside_others_writes_no_watermark(
+def test_shared_holders_write_no_watermark(
     zk: zkfence.Client, zkfence_namespace: str, kind: str, sent: list[Operation], line: Line
 ) -> None:
     if kind == "reader":
@@ -518,7 +514,7 @@ JUNK = [
 ]  # fmt: skip
 
 
-def test_a_watermark_that_is_junk_or_old_never_grants(
+def test_malformed_or_old_watermark_never_grants_lock(
     crowd: Line, zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes,
 ) -> None:  # fmt: skip
     counter = nodes.contenders("a")[0].rpartition("/")[0]
@@ -531,7 +527,7 @@ def test_a_watermark_that_is_junk_or_old_never_grants(
             lock.acquire(timeout=0.02)
         eventually(lambda: len(nodes.contenders("a")) == CROWD - len(tokens), "they have left")
         waiting = nodes.contenders("a")
-        zk.delete(waiting[5])  # it has to queue anew, and the one behind it has lost its predecessor
+        zk.delete(waiting[5])  # this waiter requeues, and its successor loses its predecessor
         eventually(lambda waiting=waiting: len(nodes.contenders("a")) == len(waiting), "it stands in line anew")
         crowd.settle()
         assert sum(party.granted for party in crowd.parties) == len(tokens) + 1, data
@@ -547,7 +543,7 @@ def test_a_watermark_that_is_junk_or_old_never_grants(
 
 
 def serve_all(line: Line) -> list[zkfence.Token]:
-    """Release whoever holds until everybody has held."""
+    """Release each holder in turn until the queue is empty, and return the tokens."""
     tokens = []
     left = [party for party in line.parties if not party.granted or party.grant.remaining()]
     deadline = time.monotonic() + 60
@@ -565,10 +561,8 @@ def serve_all(line: Line) -> list[zkfence.Token]:
     return tokens
 
 
-def test_one_that_looks_again_in_a_crowd_is_not_granted_before_its_turn(
-    crowd: Line, zk: zkfence.Client, nodes: Nodes
-) -> None:
-    """Not even the next one, which may take the watermark for its predecessor's."""
+def test_spurious_wakeup_does_not_grant_lock_early(crowd: Line, zk: zkfence.Client, nodes: Nodes) -> None:
+    """This includes the first waiter, which could mistake the watermark for its predecessor's release."""
     parties = crowd.parties
     for number in range(3):
         parties[number].release()
@@ -581,10 +575,10 @@ def test_one_that_looks_again_in_a_crowd_is_not_granted_before_its_turn(
     serve_all(crowd)
 
 
-def test_a_reader_in_the_crowd_is_waited_for_by_those_behind_it(
+def test_waiters_block_on_reader_in_long_queue(
     crowd: Line, zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
 ) -> None:
-    """Its name is not the one that is guessed."""
+    """A reader's node name differs from the name that a waiter predicts for its predecessor."""
     for kind in (FencedReadLock, FencedReadLock, FencedLock, FencedReadLock, FencedLock):
         crowd.stand(kind(zk, "a", namespace=zkfence_namespace))
     tokens = []
@@ -595,7 +589,7 @@ def test_a_reader_in_the_crowd_is_waited_for_by_those_behind_it(
     assert nodes.contenders("a") == []
 
 
-def test_another_kind_in_the_crowd_is_told_of(
+def test_mixed_kinds_are_detected_in_long_queue(
     crowd: Line, zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
 ) -> None:
     counter = nodes.contenders("a")[0].rpartition("/")[0]
@@ -609,11 +603,11 @@ def test_another_kind_in_the_crowd_is_told_of(
     serve_all(crowd)
 
 
-# --- everything at once -----------------------------------------------------------------------------------------
+# --- chaos test ---
 
 
 class Witness:
-    """Sees who holds, and which nodes have been deleted behind the holders' backs."""
+    """Checker for overlapping holders and out-of-order tokens, aware of nodes that the test deletes."""
 
     def __init__(self) -> None:
         self.tokens: list[zkfence.Token] = []
@@ -627,7 +621,7 @@ class Witness:
             self._deleted.add(path)
 
     def enter(self, grant: zkfence.Grant) -> None:
-        """A grant whose node was deleted before is a zombie's, and takes no part. So are those that it finds."""
+        """Record a new holder and any violation. Grants that expired or whose nodes were deleted are ignored."""
         with self._lock:
             if grant.path in self._deleted or not grant.remaining():
                 return
@@ -645,7 +639,7 @@ class Witness:
 
 
 class Chaos:
-    """Deletes contenders and idle counter paths, and cuts connections."""
+    """Fault injector that deletes nodes, corrupts watermarks and drops connections at random."""
 
     def __init__(self, zk: KazooClient, clients: list[zkfence.Client], path: str, witness: Witness, seed: int) -> None:
         self._zk, self._clients, self._path, self._witness = zk, clients, path, witness
@@ -667,14 +661,14 @@ class Chaos:
                 elif what == "junk":
                     self._zk.set(counter, self._chance.choice(JUNK[:-1]))
                 else:
-                    self._zk.delete(counter)  # which only works when nobody is there
+                    self._zk.delete(counter)  # succeeds only if there are no contenders
         except (NoNodeError, NotEmptyError, IndexError):
             return
         self.done[what] += 1
 
 
 @pytest.mark.parametrize("acts", [100, pytest.param(2000, marks=pytest.mark.long)], ids=["short", "long"])
-def test_chaos_never_makes_two_holders_and_everybody_is_served(
+def test_chaos_preserves_mutual_exclusion_and_progress(
     connect: Connect, zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes, acts: int,
 ) -> None:  # fmt: skip
     clients = [connect() for _ in range(3)]
@@ -696,7 +690,7 @@ def test_chaos_never_makes_two_holders_and_everybody_is_served(
                     grant = lock.acquire(timeout=chance.choice([0.01, 0.1, 30.0, 30.0, 30.0]))
                 except LockTimeout as error:
                     if error.timeout > 1:
-                        raise  # everybody is served
+                        raise  # a long timeout means that the worker starved
                     continue
                 witness.enter(grant)
                 if chance.random() < 0.3:
@@ -705,7 +699,7 @@ def test_chaos_never_makes_two_holders_and_everybody_is_served(
                 grant.release()
                 served[number] += 1
                 if chance.random() < 0.3:
-                    time.sleep(chance.random() * 0.05)  # now and then nobody is there
+                    time.sleep(chance.random() * 0.05)  # let the queue drain occasionally
         except BaseException as error:
             failures.append(error)
 

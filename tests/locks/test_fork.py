@@ -1,4 +1,4 @@
-"""Forks: the child holds nothing, hangs nowhere, and does its parent no harm."""
+"""Tests for `fork()`: the child holds no locks, never hangs, and does not affect its parent."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 from zkfence.testing import LocalEnsemble
 
 
-def test_a_forked_child_is_told_and_ends_and_its_parent_goes_on(
+def test_forked_child_fails_fast_without_affecting_parent(
     zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
 ) -> None:
     program = Path(__file__).with_name("tools") / "forking_process.py"

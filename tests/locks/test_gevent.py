@@ -1,4 +1,4 @@
-"""gevent: with kazoo's handler for it, the locks for threads are locks for greenlets."""
+"""Tests for the blocking locks with kazoo's gevent handler."""
 
 from __future__ import annotations
 
@@ -18,8 +18,7 @@ PROGRAM = Path(__file__).with_name("tools") / "greenlets.py"
 
 @pytest.fixture(scope="module", params=["0", "1"], ids=["plain", "patched"])
 def found(request: pytest.FixtureRequest, zkfence_ensemble: LocalEnsemble) -> dict[str, str]:
-    """What the steps have found in a process of their own: all of them in one, with the standard library patched or
-    not."""
+    """Run all gevent checks in one subprocess, with or without monkey patching, and return their results."""
     arguments = [sys.executable, PROGRAM, zkfence_ensemble.hosts, f"/gevent-{request.param}", request.param]
     done = subprocess.run(arguments, capture_output=True, text=True, timeout=280, check=False)
     assert done.returncode == 0, done.stderr
@@ -32,7 +31,7 @@ def test_with_gevent(found: dict[str, str], step: str) -> None:
     assert not found[step]
 
 
-def test_gevent_is_not_needed() -> None:
+def test_gevent_is_not_imported() -> None:
     program = """
 import sys, zkfence
 lock = zkfence.FencedLock(zkfence.Client("127.0.0.1:9"), "a")

@@ -1,4 +1,4 @@
-"""Giving up at a deadline: the error says who has the lock, or that ZooKeeper does not answer."""
+"""Tests for timeout errors, which identify the holder or report that ZooKeeper did not respond."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ KINDS: list[Callable[..., Any]] = [
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_who_gives_up_is_told_who_has_the_lock(
+def test_timeout_error_identifies_holder(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, kind: Callable[..., Any]
 ) -> None:
     def give_up() -> LockTimeout:
@@ -51,18 +51,18 @@ def refuse(*_: object) -> None:
 @pytest.mark.parametrize(
     ("owner", "name", "value"),
     [
-        (_inquiry.Inquiry, "pause", lambda _, remaining: remaining),  # as if it never stood in line, in a crowd
+        (_inquiry.Inquiry, "pause", lambda _, remaining: remaining),  # time out before the holder lookup starts
         (_inquiry, "find_holder", refuse),
     ],
     ids=["late", "without rights"],
 )
-def test_who_cannot_ask_is_not_told_of_an_outage(
+def test_failed_holder_lookup_is_not_reported_as_outage(
     lock: FencedLock, other: FencedLock, monkeypatch: pytest.MonkeyPatch, owner: object, name: str, value: object
 ) -> None:
     monkeypatch.setattr(owner, name, value)
     monkeypatch.setattr(_inquiry, "_SILENCE", 0.0)
 
-    def is_told_of_none() -> bool:  # on a busy machine a tenth of a second is too short for an answer
+    def is_told_of_none() -> bool:  # retried, as a response can take over 0.1 s under load
         with pytest.raises(LockTimeout) as caught:
             other.acquire(timeout=0.1)
         return not isinstance(caught.value, NoAnswer)
@@ -71,7 +71,7 @@ def test_who_cannot_ask_is_not_told_of_an_outage(
         eventually(is_told_of_none, "ZooKeeper has answered within the timeout")
 
 
-def test_a_lock_that_becomes_free_after_the_question_is_still_got(
+def test_lock_is_acquired_if_released_after_holder_lookup(
     lock: FencedLock, other: FencedLock, in_background: Callable[[Callable[[], Any]], Background],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip

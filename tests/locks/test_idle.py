@@ -1,4 +1,4 @@
-"""What the lease starts from when the client has not written recently: responses, light reads and handshakes."""
+"""Tests for the lease of a client without recent writes, which relies on responses, light reads and handshakes."""
 
 import math
 import struct
@@ -27,15 +27,13 @@ def waited_for_proof(faults):
     return any(isinstance(effect, Backoff) for effect in faults.effects)
 
 
-def test_a_free_lock_is_granted_immediately_after_a_time_without_writes(
-    connect, zkfence_ensemble, zkfence_namespace, faults
-):
+def test_idle_client_acquires_free_lock_immediately(connect, zkfence_ensemble, zkfence_namespace, faults):
     with (
         zkfence_ensemble.client(session_timeout=TIMEOUT) as stock,
         zkfence_ensemble.client(session_timeout=TIMEOUT) as restarted,
         Stopwatch() as watch,
     ):
-        reading = connect(session_timeout=TIMEOUT)  # too busy to ping
+        reading = connect(session_timeout=TIMEOUT)  # sends reads, so kazoo never pings
         clients = {"idle": connect(session_timeout=TIMEOUT), "reading": reading, "stock": stock, "again": restarted}
         locks = [FencedLock(client, name, namespace=zkfence_namespace) for name, client in clients.items()]
         restarted.stop()
@@ -49,7 +47,7 @@ def test_a_free_lock_is_granted_immediately_after_a_time_without_writes(
 
 
 @own_loop_only
-def test_a_response_is_dated_by_its_own_request(zkfence_ensemble, zkfence_namespace):
+def test_response_reports_send_time_of_its_request(zkfence_ensemble, zkfence_namespace):
     with Proxy(zkfence_ensemble.hosts) as proxy, zkfence.connect(proxy.address, session_timeout=30.0) as client:
         client.exists(zkfence_namespace, watch=lambda event: None)
         client.add_auth("digest", "worker:secret")
@@ -67,7 +65,7 @@ def test_a_response_is_dated_by_its_own_request(zkfence_ensemble, zkfence_namesp
 
 
 @own_loop_only
-def test_a_watch_event_is_not_a_response():
+def test_watch_event_does_not_count_as_response():
     client, reported = zkfence.Client("127.0.0.1:1"), []
     client._observe(reported.append, lambda: False)
     client._connection._send_times.append(1.0)
@@ -76,7 +74,7 @@ def test_a_watch_event_is_not_a_response():
 
 
 @pytest.mark.parametrize("kind", ["connect", "stock"])
-def test_a_reconnect_counts_from_the_successful_attempt(zkfence_ensemble, zkfence_namespace, kind):
+def test_lease_after_reconnect_starts_at_successful_attempt(zkfence_ensemble, zkfence_namespace, kind):
     with Proxy(zkfence_ensemble.hosts) as proxy:
         client = (zkfence.Client if kind == "connect" else KazooClient)(proxy.address, timeout=30.0)
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
@@ -84,7 +82,7 @@ def test_a_reconnect_counts_from_the_successful_attempt(zkfence_ensemble, zkfenc
         try:
             proxy.refuse()
             eventually(lambda: not client.connected, "the connection is lost")
-            time.sleep(0.6)  # the outage
+            time.sleep(0.6)  # duration of the outage
             healed_at = now()
             with Stopwatch() as watch:
                 proxy.heal()
@@ -96,7 +94,7 @@ def test_a_reconnect_counts_from_the_successful_attempt(zkfence_ensemble, zkfenc
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
-def test_a_stock_client_that_has_just_started_needs_no_wait(zkfence_ensemble, zkfence_namespace, faults):
+def test_newly_started_kazoo_client_acquires_without_waiting(zkfence_ensemble, zkfence_namespace, faults):
     before = now()
     with zkfence_ensemble.client(session_timeout=30.0) as client:
         connected = now()
@@ -106,9 +104,7 @@ def test_a_stock_client_that_has_just_started_needs_no_wait(zkfence_ensemble, zk
     assert started_at(object()) == started_at(threading.main_thread()) < before
 
 
-def test_a_stock_client_of_unknown_age_waits_for_a_proof_without_timing_out(
-    zkfence_ensemble, zkfence_namespace, monkeypatch
-):
+def test_kazoo_client_of_unknown_age_waits_for_valid_lease(zkfence_ensemble, zkfence_namespace, monkeypatch):
     monkeypatch.setattr(_session, "thread_started_at", lambda client: -math.inf)
     monkeypatch.setattr(_session, "_PROOF_TIME", PATIENCE)
     with zkfence_ensemble.client(session_timeout=TIMEOUT) as client:
@@ -117,7 +113,7 @@ def test_a_stock_client_of_unknown_age_waits_for_a_proof_without_timing_out(
         assert now() - began > TIMEOUT / 4, "nothing is trusted"
 
 
-def test_a_stall_is_still_reported_if_the_heartbeat_notices_it_first(lock, monkeypatch):
+def test_stall_is_reported_if_heartbeat_detects_it_first(lock, monkeypatch):
     with lock as grant:
         assert not lock._session.stalled()
         monkeypatch.setattr(lock._session, "now", lambda: now() + 60)
@@ -127,12 +123,12 @@ def test_a_stall_is_still_reported_if_the_heartbeat_notices_it_first(lock, monke
             grant.check()
 
 
-def test_a_stall_is_still_reported_if_the_deletion_of_the_node_is_noticed_first(lock, other_zk, monkeypatch):
+def test_stall_is_reported_if_node_deletion_is_detected_first(lock, other_zk, monkeypatch):
     with lock as grant:
         lost = grant.lost
         monkeypatch.setattr(lock._session._heartbeat, "_lose", lambda: None)
         monkeypatch.setattr(lock._session, "now", lambda: now() + 60)
-        other_zk.delete(grant.path)  # as the expiry of the session does
+        other_zk.delete(grant.path)  # simulate session expiry
         assert lost.wait(PATIENCE)
         with pytest.raises(zkfence.LockLost, match="process stalled"):
             grant.check()

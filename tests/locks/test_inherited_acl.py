@@ -1,4 +1,4 @@
-"""Without an explicit ACL, new nodes get that of their namespace."""
+"""Tests for ACL inheritance: without an explicit ACL, new nodes get the ACL of their namespace."""
 
 import asyncio
 
@@ -26,7 +26,7 @@ def acls_below(zk, path):
     return {tuple(zk.get_acls(each)[0]) for each in everything_below(zk, path)}
 
 
-def test_every_creating_path_inherits(login, zkfence_namespace, monkeypatch):
+def test_all_created_nodes_inherit_acl(login, zkfence_namespace, monkeypatch):
     zk, options = login("admin"), {"namespace": zkfence_namespace}
     zk.create(zkfence_namespace, acl=[ADMIN, RED])
     monkeypatch.setattr(FencedLock, "_ceiling", 2)
@@ -42,7 +42,7 @@ def test_every_creating_path_inherits(login, zkfence_namespace, monkeypatch):
         assert asyncio.run(inspect()) == {(ADMIN, RED)}
 
 
-def test_a_repair_inherits(login, zkfence_namespace, in_background):
+def test_repair_inherits_acl(login, zkfence_namespace, in_background):
     zk = login("admin")
     zk.create(zkfence_namespace, acl=[ADMIN, RED])
     repair(zk, Token.of(5, 0), namespace=zkfence_namespace, namespace_id="a" * 32)
@@ -54,7 +54,7 @@ def test_a_repair_inherits(login, zkfence_namespace, in_background):
     repairing.result()
 
 
-def test_a_running_client_follows_a_changed_acl_despite_a_lost_response(zkfence_ensemble, zkfence_namespace):
+def test_changed_acl_is_inherited_despite_lost_response(zkfence_ensemble, zkfence_namespace):
     with (
         Proxy(zkfence_ensemble.nodes[0].address) as network,
         zkfence.connect(network.address, auth=[("digest", "admin:pw")], session_timeout=30) as zk,
@@ -65,7 +65,7 @@ def test_a_running_client_follows_a_changed_acl_despite_a_lost_response(zkfence_
         lock = FencedLock(zk, "b", namespace=zkfence_namespace)
         with lock:
             assert acls_below(zk, f"{zkfence_namespace}/locks/b") == {(ADMIN,)}
-        lock.acquire().release()  # the reconnect emptied the cache
+        lock.acquire().release()  # refill the cache, which the reconnect cleared
         zk.set_acls(zkfence_namespace, [ADMIN, RED])
         with lock as grant:
             assert zk.get_acls(grant.path)[0] == [ADMIN], "a warm acquire does not read the ACL"
@@ -80,7 +80,7 @@ def test_explicit_acls_take_precedence(login, zkfence_namespace):
 
 
 @pytest.mark.parametrize("hardened", [False, True])
-def test_a_worker_without_admin_permission_creates_a_private_lock(login, zkfence_namespace, caplog, hardened):
+def test_worker_without_admin_permission_creates_private_lock(login, zkfence_namespace, caplog, hardened):
     admin = login("admin")
     FencedLock(admin, "a", namespace=zkfence_namespace, acl=[ADMIN, RED]).acquire().release()
     if hardened:
@@ -104,7 +104,7 @@ def test_other_workers_are_never_locked_out(login, zkfence_namespace):
     assert red.get_children(f"{zkfence_namespace}/locks") == ["a"]
 
 
-def test_a_name_that_was_cached_through_an_explicit_acl_still_inherits(connect, zkfence_namespace):
+def test_acl_is_inherited_after_earlier_use_with_explicit_acl(connect, zkfence_namespace):
     zk = connect(auth=[("digest", "admin:pw")])
     FencedLock(zk, "a", namespace=zkfence_namespace, acl=[ADMIN]).acquire().release()
     with FencedLock(zk, "a", namespace=zkfence_namespace) as grant:

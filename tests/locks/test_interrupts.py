@@ -1,4 +1,4 @@
-"""Interrupts at the places where they hurt most: Ctrl-C comes between any two steps."""
+"""Tests for `KeyboardInterrupt` at critical points of acquiring and releasing a lock."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .conftest import Line, Nodes
 
 
 def once(function: Callable[..., Any], error: BaseException) -> Callable[..., Any]:
-    """Raises ``error`` instead of the first call."""
+    """Wrap ``function`` so that its first call raises ``error``."""
     raised: list[bool] = []
 
     def call(*arguments: Any, **options: Any) -> Any:
@@ -35,7 +35,7 @@ def once(function: Callable[..., Any], error: BaseException) -> Callable[..., An
 
 
 @pytest.mark.parametrize("step", ["getpid", "drop", "run_errand"])
-def test_an_interrupted_release_releases_all_the_same(
+def test_interrupted_release_still_deletes_node(
     lock: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     grant = lock.acquire()
@@ -51,7 +51,7 @@ def test_an_interrupted_release_releases_all_the_same(
 
 
 @pytest.mark.parametrize("step", ["zkfence._lock.current_owner", "zkfence.Grant._loss", "zkfence.Grant.release"])
-def test_a_block_that_is_interrupted_before_its_release_releases_all_the_same(
+def test_interrupt_at_end_of_with_block_still_releases(
     lock: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     with pytest.raises(KeyboardInterrupt), lock:
@@ -59,7 +59,7 @@ def test_a_block_that_is_interrupted_before_its_release_releases_all_the_same(
     eventually(lambda: nodes.contenders("a") == [], "the node is gone")
 
 
-def test_a_background_thread_that_could_not_be_started_is_started_with_the_next_errand(
+def test_background_thread_start_is_retried_with_next_task(
     lock: FencedLock, zk: zkfence.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     done = threading.Event()
@@ -70,13 +70,13 @@ def test_a_background_thread_that_could_not_be_started_is_started_with_the_next_
     assert done.wait(60)
 
 
-def test_a_request_whose_wake_up_was_interrupted_does_not_hold_up_the_later_ones(
+def test_interrupted_wakeup_does_not_block_later_requests(
     lock: FencedLock, zk: zkfence.Client, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lock.acquire().release()
 
     class Deaf:
-        """The connection's wake-up socket, with a Ctrl-C instead of the first byte."""
+        """Wrapper for the wakeup socket whose first `send` raises `KeyboardInterrupt`."""
 
         def __init__(self, socket: Any) -> None:
             self._socket = socket
@@ -86,19 +86,19 @@ def test_a_request_whose_wake_up_was_interrupted_does_not_hold_up_the_later_ones
             return getattr(self._socket, name)
 
     monkeypatch.setattr(zk._connection, "_write_sock", Deaf(zk._connection._write_sock))
-    with contextlib.suppress(KeyboardInterrupt):  # kazoo 2.11 takes it for a closed connection
+    with contextlib.suppress(KeyboardInterrupt):  # kazoo 2.11 treats the interrupt as a closed connection
         lock.acquire(timeout=60).release()
     lock.acquire(timeout=60).release()
     eventually(lambda: nodes.contenders("a") == [], "nothing stays behind")
 
 
-def test_an_interrupt_after_the_request_was_queued_does_not_hold_up_the_later_ones(
+def test_interrupt_after_enqueue_does_not_block_later_requests(
     lock: FencedLock, zk: zkfence.Client, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lock.acquire().release()
 
     def queue_without_waking(calls: Sequence[tuple[object, object]]) -> bool:
-        if threading.current_thread() is not threading.main_thread():  # others hear of no signal
+        if threading.current_thread() is not threading.main_thread():  # only the main thread gets signals
             return zkfence.Client.call_all(zk, calls)
         zk._queue.extend(calls)
         raise KeyboardInterrupt
@@ -111,17 +111,17 @@ def test_an_interrupt_after_the_request_was_queued_does_not_hold_up_the_later_on
     lock.acquire(timeout=60).release()
 
 
-def test_a_deadline_in_the_background_is_no_deadline_of_the_caller(lock: FencedLock, other: FencedLock) -> None:
+def test_repeated_short_timeouts_raise_lock_timeout(lock: FencedLock, other: FencedLock) -> None:
     with lock:
         for _ in range(3):
             with pytest.raises(LockTimeout):
                 other.acquire(timeout=0.01)
 
 
-def test_a_request_that_kazoo_has_lost_is_not_waited_for_for_ever(
+def test_request_dropped_by_kazoo_does_not_hang(
     lock: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It was queued in the very moment in which the session ended, say."""
+    """kazoo can drop a request that is queued just as the session expires."""
     lock.acquire().release()
     session, send = lock._session, lock._session.kazoo.send
     lost: list[Answers] = []
@@ -140,14 +140,14 @@ def test_a_request_that_kazoo_has_lost_is_not_waited_for_for_ever(
 
 
 @pytest.mark.parametrize("reentrant", [False, True])
-def test_a_grant_that_was_interrupted_on_its_way_to_the_caller_is_none(
+def test_interrupt_before_acquire_returns_discards_grant(
     zk: zkfence.Client,
     zkfence_namespace: str,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
     reentrant: bool,
 ) -> None:
-    """The thread that goes on is neither told that it holds the lock, nor given a grant whose node is about to go."""
+    """The next `acquire()` neither reports a self-deadlock nor reenters the grant that is being released."""
     lock = FencedLock(zk, "a", namespace=zkfence_namespace, reentrant=reentrant)
     monkeypatch.setattr("zkfence._lock.Grant", once(zkfence.Grant, KeyboardInterrupt()))
     with pytest.raises(KeyboardInterrupt):
@@ -158,10 +158,10 @@ def test_a_grant_that_was_interrupted_on_its_way_to_the_caller_is_none(
 
 
 @pytest.mark.parametrize("step", ["keep_alive", "unsubscribe"])
-def test_whoever_was_interrupted_does_not_wait_for_ever(
+def test_interrupted_waiter_is_unregistered(
     lock: FencedLock, other: FencedLock, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
-    """Its session would never rest again."""
+    """A leaked waiter would keep the session's heartbeat running indefinitely."""
     session = lock._session
     with other.acquire():
         monkeypatch.setattr(session, step, once(getattr(session, step), KeyboardInterrupt()))
@@ -170,10 +170,10 @@ def test_whoever_was_interrupted_does_not_wait_for_ever(
     eventually(lambda: not session.in_use, "nobody holds or waits")
 
 
-def test_whoever_waits_is_told_of_a_release_that_ends_without_an_answer(
+def test_interrupted_release_wakes_waiter_in_same_session(
     line: Line, lock: FencedLock, zk: zkfence.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is not told by the watch, so the release has to, whatever becomes of it."""
+    """A waiter in the same session is woken by the release instead of a watch, even if the release fails."""
     holder, waiting = line.stand(lock), line.stand(lock)
     kazoo = lock._session.kazoo
     monkeypatch.setattr(kazoo, "send", once(kazoo.send, KeyboardInterrupt()))

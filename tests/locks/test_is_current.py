@@ -1,4 +1,4 @@
-"""zkfence.is_current: whether the sender of a stamp still has its lock."""
+"""Tests for `zkfence.is_current`, which checks whether a stamp's sender still holds its lock."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from zkfence_receivers.words import Mode
 
 
 @pytest.mark.parametrize("kind", [FencedLock, FencedReadLock, lambda *a, **o: FencedSemaphore(*a, permits=2, **o)])
-def test_a_stamp_is_current_until_the_release(
+def test_stamp_is_current_until_release(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, kind: Callable[..., FencedLock]
 ) -> None:
     grant = kind(zk, "a/b", namespace=zkfence_namespace).acquire()
@@ -29,7 +29,7 @@ def test_a_stamp_is_current_until_the_release(
     again.release()
 
 
-def test_a_stamp_ends_with_the_session(
+def test_stamp_is_not_current_after_session_expiry(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, end_session: Callable[[KazooClient], None]
 ) -> None:
     grant = FencedLock(zk, "r", namespace=zkfence_namespace).acquire()
@@ -39,7 +39,7 @@ def test_a_stamp_ends_with_the_session(
     grant.release()
 
 
-def test_a_writers_stamp_ends_when_it_becomes_a_reader(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_write_stamp_is_not_current_after_downgrade(zk: zkfence.Client, zkfence_namespace: str) -> None:
     with FencedLock(zk, "r", namespace=zkfence_namespace) as writer:
         writing, reading = writer.stamp("r"), writer.stamp("r", mode=Mode.READ)
         with writer.downgrade():
@@ -47,14 +47,14 @@ def test_a_writers_stamp_ends_when_it_becomes_a_reader(zk: zkfence.Client, zkfen
             assert zkfence.is_current(zk, reading, namespace=zkfence_namespace)
 
 
-def test_who_forges_a_token_is_not_current(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_forged_stamp_is_not_current(zk: zkfence.Client, zkfence_namespace: str) -> None:
     with FencedLock(zk, "r", namespace=zkfence_namespace) as grant:
         stamp = grant.stamp("r")
         for forged in (Stamp(grant.token, stamp.lock, "another"), Stamp(Token(2**62), stamp.lock, stamp.holder)):
             assert not zkfence.is_current(zk, forged, namespace=zkfence_namespace)
 
 
-def test_a_lock_of_another_namespace_is_told_apart_from_a_lost_one(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_stamp_from_other_namespace_raises(zk: zkfence.Client, zkfence_namespace: str) -> None:
     with (
         FencedLock(zk, "r", namespace=zkfence_namespace) as grant,
         pytest.raises(InvalidStamp, match="another ZooKeeper or namespace"),
@@ -70,14 +70,14 @@ def test_a_lock_of_another_namespace_is_told_apart_from_a_lost_one(zk: zkfence.C
         ("a/r", "", "no Fencing-Holder,"),
     ],
 )
-def test_a_stamp_that_lacks_what_zookeeper_is_asked_for_is_told_so(
+def test_stamp_without_lock_or_holder_raises(
     zk: zkfence.Client, zkfence_namespace: str, lock: str, holder: str, told: str
 ) -> None:
     with pytest.raises(InvalidStamp, match=told):
         zkfence.is_current(zk, Stamp(Token(7), lock, holder), namespace=zkfence_namespace)
 
 
-def test_what_is_no_stamp_is_refused(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_wrong_argument_types_are_rejected(zk: zkfence.Client, zkfence_namespace: str) -> None:
     with FencedLock(zk, "r", namespace=zkfence_namespace) as grant:
         given: Any
         message = r"zkfence\.connect\(\).* str|Stamp\.from_headers\(.*\), got (Grant|dict)"

@@ -1,4 +1,4 @@
-"""Leadership: one at a time does the work, and another one takes over, however the term ends."""
+"""Tests for `Leadership`: one leader at a time, and failover when its term ends."""
 
 from __future__ import annotations
 
@@ -34,9 +34,7 @@ with zkfence.exit_on_signals(), zkfence.connect(hosts, session_timeout=float(ses
 Start = Callable[[Callable[[], Any]], Background]
 
 
-def test_a_stop_ends_the_term_and_who_stands_by_takes_over(
-    lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: Start
-) -> None:
+def test_standby_takes_over_after_stop(lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: Start) -> None:
     first, second = Leadership(lock), Leadership(other)
     tokens: list[Token] = []
 
@@ -59,7 +57,7 @@ def test_a_stop_ends_the_term_and_who_stands_by_takes_over(
     eventually(lambda: nodes.contenders("a") == [], "both have left")
 
 
-def test_who_stands_by_hears_of_a_stop(lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: Start) -> None:
+def test_stop_ends_standby_wait(lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: Start) -> None:
     leadership = Leadership(other)
     with lock as grant:
         standing_by = in_background(lambda: list(leadership))
@@ -70,7 +68,7 @@ def test_who_stands_by_hears_of_a_stop(lock: FencedLock, other: FencedLock, node
     assert list(leadership) == []
 
 
-def test_a_lost_session_ends_the_term_and_the_next_one_comes(
+def test_new_term_starts_after_session_loss(
     lock: FencedLock, zk: KazooClient, end_session: Callable[[KazooClient], None]
 ) -> None:
     store = MemoryReceiver()
@@ -83,12 +81,12 @@ def test_a_lost_session_ends_the_term_and_the_next_one_comes(
                 break
             end_session(zk)
             assert not term.lasts(PATIENCE)
-            report.write(b"late")  # raises LockLost, which ends no more than the term
+            report.write(b"late")  # raises LockLost, which ends only the current term
     assert all(before < after for before, after in pairwise(tokens))
     assert lock.holder() is None
 
 
-def test_errors_of_the_work_leave_the_loop_and_the_lock(lock: FencedLock, other: FencedLock) -> None:
+def test_application_error_propagates_and_releases_lock(lock: FencedLock, other: FencedLock) -> None:
     def lead(error: Exception) -> None:
         for term in Leadership(lock):
             with term:
@@ -98,13 +96,13 @@ def test_errors_of_the_work_leave_the_loop_and_the_lock(lock: FencedLock, other:
         with pytest.raises(type(error)):
             lead(error)
         assert other.holder() is None
-    for _ in Leadership(lock):  # without a block of its own
+    for _ in Leadership(lock):  # without entering `with term`
         break
     assert other.holder() is None
 
 
 @pytest.mark.parametrize("expected", [StaleToken, LockLost])
-def test_errors_of_another_lock_with_the_same_name_and_token_propagate(zk, lock, zkfence_namespace, expected):
+def test_errors_of_other_lock_with_same_name_and_token_propagate(zk, lock, zkfence_namespace, expected):
     namesake, store = FencedLock(zk, "a", namespace=f"{zkfence_namespace}-other"), MemoryReceiver()
 
     def lead():
@@ -127,7 +125,7 @@ def test_errors_of_another_lock_with_the_same_name_and_token_propagate(zk, lock,
         lead()
 
 
-def test_an_error_that_will_not_go_away_ends_the_loop(lock: FencedLock, zk: zkfence.Client) -> None:
+def test_permanent_error_ends_iteration(lock: FencedLock, zk: zkfence.Client) -> None:
     terms = iter(Leadership(lock))
     with next(terms):
         zk.stop()
@@ -135,14 +133,12 @@ def test_an_error_that_will_not_go_away_ends_the_loop(lock: FencedLock, zk: zkfe
         next(terms)
 
 
-def test_a_term_ends_when_the_deadline_comes_near_and_stays_over(
-    lock: FencedLock, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_term_ends_permanently_near_deadline(lock: FencedLock, monkeypatch: pytest.MonkeyPatch) -> None:
     left = 10.0
     monkeypatch.setattr(zkfence.Grant, "remaining", lambda grant: left)
     for term in Leadership(lock):
         lasted = []
-        for left in (10.0, 3.5, 3.1, 10.0):  # noqa: B007  # `remaining` returns it
+        for left in (10.0, 3.5, 3.1, 10.0):  # noqa: B007  # read by the patched `remaining`
             lasted.append(term.lasts())
         assert lasted == [True, True, False, False]
         break
@@ -151,7 +147,7 @@ def test_a_term_ends_when_the_deadline_comes_near_and_stays_over(
 @pytest.mark.parametrize(
     ("signum", "session_timeout", "status"), [(signal.SIGKILL, 4, -signal.SIGKILL), (signal.SIGTERM, 60, 143)]
 )
-def test_another_one_takes_over_from_a_process_that_ends(
+def test_standby_takes_over_from_terminated_process(
     other: FencedLock, zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, signum: int, session_timeout: int,
     status: int,
 ) -> None:  # fmt: skip
@@ -168,6 +164,6 @@ def test_another_one_takes_over_from_a_process_that_ends(
         break
 
 
-def test_a_lock_of_the_other_face_is_refused_at_once(zk: zkfence.Client) -> None:
+def test_async_lock_is_rejected(zk: zkfence.Client) -> None:
     with pytest.raises(TypeError, match=r"FencedLock or FencedSemaphore of zkfence,"):
         Leadership(zkfence.aio.FencedLock(zk, "a"))  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""FencedLock on a real server: holding, waiting, giving up, and what is left behind."""
+"""Tests for `FencedLock` on a real server: acquisition, waiting, timeouts and cleanup."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .conftest import Background, Faults, Nodes, watched_by
 Start = Callable[[Callable[[], Any]], Background]
 
 
-def test_a_lock_is_held_in_two_lines(lock: FencedLock, other: FencedLock) -> None:
+def test_acquire_and_release(lock: FencedLock, other: FencedLock) -> None:
     with lock as grant:
         assert grant.token.dotted == "1.0"
         assert other.try_acquire() is None
@@ -30,12 +30,14 @@ def test_a_lock_is_held_in_two_lines(lock: FencedLock, other: FencedLock) -> Non
         assert grant.token.dotted == "1.2"
 
 
-def test_making_a_lock_does_no_io() -> None:
+def test_constructor_performs_no_io() -> None:
     client = zkfence.Client("127.0.0.1:1")
     assert FencedLock(client, "a").name == "a"
 
 
-def test_tokens_rise_and_no_two_hold_at_once(connect: Callable[..., zkfence.Client], zkfence_namespace: str) -> None:
+def test_mutual_exclusion_with_increasing_tokens(
+    connect: Callable[..., zkfence.Client], zkfence_namespace: str
+) -> None:
     holders = Holders()
 
     def contend(client: zkfence.Client) -> None:
@@ -53,7 +55,9 @@ def test_tokens_rise_and_no_two_hold_at_once(connect: Callable[..., zkfence.Clie
     assert len(holders.tokens) == 8 * 15
 
 
-def test_contenders_are_served_in_line(lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: Start) -> None:
+def test_waiters_are_served_in_fifo_order(
+    lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: Start
+) -> None:
     served: list[int] = []
     grant = lock.acquire()
     waiting = []
@@ -71,7 +75,7 @@ def test_contenders_are_served_in_line(lock: FencedLock, other: FencedLock, node
     assert served == [0, 1, 2, 3, 4, 5]
 
 
-def test_a_timeout_is_met_and_leaves_no_node(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
+def test_timeout_raises_and_leaves_no_node(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
     with lock as grant:
         started = time.monotonic()
         with pytest.raises(LockTimeout) as caught:
@@ -81,7 +85,7 @@ def test_a_timeout_is_met_and_leaves_no_node(lock: FencedLock, other: FencedLock
         eventually(lambda: nodes.contenders("a") == [grant.path], "only the holder is there")
 
 
-def test_a_hundred_timeouts_let_nothing_grow(
+def test_repeated_timeouts_leak_nothing(
     lock: FencedLock, other: FencedLock, other_zk: zkfence.Client, nodes: Nodes
 ) -> None:
     def watches() -> int:
@@ -101,7 +105,7 @@ def test_a_hundred_timeouts_let_nothing_grow(
         assert not other._held.any
 
 
-def test_a_lost_predecessor_that_never_held_does_not_let_the_next_one_in(
+def test_predecessor_timeout_does_not_grant_lock(
     lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: Start
 ) -> None:
     with lock:
@@ -116,19 +120,19 @@ def test_a_lost_predecessor_that_never_held_does_not_let_the_next_one_in(
     third.result().release()
 
 
-def test_only_the_own_node_and_the_two_ahead_are_watched(lock, other, other_zk, nodes, line):
-    """So that a release wakes two waiters, however many there are."""
+def test_waiter_watches_own_node_and_two_predecessors(lock, other, other_zk, nodes, line):
+    """A release wakes only two waiters, regardless of the queue length."""
     parties = [line.stand(each) for each in (lock, lock, lock, other)]
     eventually(lambda: watched_by(other_zk) == set(nodes.contenders("a")[1:]), "it does not watch the first")
     for party in parties:
         party.release()
 
 
-def test_a_grant_after_a_long_wait_is_proved_by_a_write(
+def test_session_is_confirmed_by_write_after_long_wait(
     lock: FencedLock, other: FencedLock, nodes: Nodes, faults: Faults, in_background: Start,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
-    """Reads prove nothing: a server that is cut off goes on answering them after the session is over."""
+    """A read is not enough, because a partitioned server still serves reads after the session has expired."""
     grant = lock.acquire()
     waiting = in_background(lambda: other.acquire(timeout=100))
     eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line")
@@ -142,7 +146,7 @@ def test_a_grant_after_a_long_wait_is_proved_by_a_write(
     assert isinstance(last.operations[0].operations[0], Check)
 
 
-def test_a_second_release_and_a_late_one_do_nothing(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
+def test_release_is_idempotent(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
     grant = lock.acquire()
     grant.release()
     with other:
@@ -150,7 +154,7 @@ def test_a_second_release_and_a_late_one_do_nothing(lock: FencedLock, other: Fen
         assert len(nodes.contenders("a")) == 1
 
 
-def test_leaving_the_with_block_of_a_lost_grant_releases_nobody_else(
+def test_exit_of_lost_grant_does_not_release_new_holder(
     lock: FencedLock, other_zk: zkfence.Client, in_background: Start
 ) -> None:
     with lock as lost:
@@ -164,7 +168,7 @@ def test_leaving_the_with_block_of_a_lost_grant_releases_nobody_else(
 AWKWARD = ["a/b", "a//b", "..", ".", "é", "e\u0301", "🔒", "\0", "a\nb", "zookeeper", "x" * 255, "A", "a", " "]
 
 
-def test_names_that_differ_as_text_are_different_locks(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_distinct_names_are_distinct_locks(zk: zkfence.Client, zkfence_namespace: str) -> None:
     grants = [FencedLock(zk, name, namespace=zkfence_namespace).try_acquire() for name in AWKWARD]
     assert all(grant is not None for grant in grants)
     assert len({grant.path for grant in grants if grant}) == len(AWKWARD)
@@ -176,25 +180,25 @@ def test_names_that_differ_as_text_are_different_locks(zk: zkfence.Client, zkfen
 @pytest.mark.parametrize(
     "namespace", ["", "zkfence", "/", "/a/", "//a", "/a/../b", "/.", "/a\0", "/a\n", "/\ud800", "/📦", 7]
 )
-def test_a_namespace_is_an_absolute_path(zk: zkfence.Client, namespace: str) -> None:
+def test_invalid_namespace_is_rejected(zk: zkfence.Client, namespace: str) -> None:
     with pytest.raises(InvalidName):
         FencedLock(zk, "a", namespace=namespace)
 
 
 @pytest.mark.parametrize("name", ["", "x" * 256, None])
-def test_bad_lock_names_are_refused_at_once(zk: zkfence.Client, name: Any) -> None:
+def test_invalid_lock_name_is_rejected(zk: zkfence.Client, name: Any) -> None:
     with pytest.raises(InvalidName):
         FencedLock(zk, name)
 
 
 @pytest.mark.parametrize("client", ["127.0.0.1:2181", None])
-def test_a_lock_without_a_client_is_refused_at_once(client: Any) -> None:
+def test_invalid_client_is_rejected(client: Any) -> None:
     with pytest.raises(TypeError, match="connect"):
         FencedLock(client, "a")
 
 
 @pytest.mark.parametrize("kind", [FencedLock, FencedReadLock, FencedSemaphore, aio.FencedLock])
-def test_an_argument_that_is_typed_wrong_is_named_with_the_right_one(zk: zkfence.Client, kind: Any) -> None:
+def test_unknown_argument_error_suggests_correction(zk: zkfence.Client, kind: Any) -> None:
     with pytest.raises(TypeError, match=rf"^{kind.__name__}\(\) has no argument namspace=: did you mean namespace=\?$"):
         kind(zk, "a", namspace="/b")
     with pytest.raises(TypeError, match=r"has no argument sleep=: valid arguments are acl, .*, name, namespace, "):
@@ -203,7 +207,7 @@ def test_an_argument_that_is_typed_wrong_is_named_with_the_right_one(zk: zkfence
         kind(zk, "a", timeout=5)
 
 
-def test_bad_options_are_refused_at_once(zk: zkfence.Client, lock: FencedLock) -> None:
+def test_invalid_options_are_rejected(zk: zkfence.Client, lock: FencedLock) -> None:
     with pytest.raises(TypeError, match=r"^FencedSemaphore\(\) missing .* 'permits'"):
         FencedSemaphore(zk, "a")  # type: ignore[call-arg]
     with pytest.raises(ValueError, match="timeout"):
@@ -216,8 +220,8 @@ def test_bad_options_are_refused_at_once(zk: zkfence.Client, lock: FencedLock) -
         lock.acquire(timeout=float("nan"))
 
 
-def test_what_is_no_list_of_acls_is_refused_at_once(zk: zkfence.Client) -> None:
-    """In a request it would end the connection of kazoo's own client; an empty one would pass for an open one."""
+def test_invalid_acl_is_rejected(zk: zkfence.Client) -> None:
+    """A malformed ACL would break a plain kazoo client's connection, and an empty one would be treated as open."""
     one = make_acl("world", "anyone", all=True)
     for bad in (one, "world:anyone:cdrwa", [("world", "anyone")], [one, None], 31):
         with pytest.raises(TypeError, match="acl must be a list"):
@@ -228,16 +232,16 @@ def test_what_is_no_list_of_acls_is_refused_at_once(zk: zkfence.Client) -> None:
 
 
 @pytest.mark.parametrize("timeout", [0, 1e10, float("inf")])
-def test_any_timeout_gets_a_free_lock(lock: FencedLock, timeout: float) -> None:
+def test_free_lock_is_acquired_with_any_timeout(lock: FencedLock, timeout: float) -> None:
     lock.acquire(timeout=timeout).release()
 
 
-def test_a_timeout_of_zero_tries_once(lock: FencedLock, other: FencedLock) -> None:
+def test_zero_timeout_does_not_wait(lock: FencedLock, other: FencedLock) -> None:
     with lock, pytest.raises(LockTimeout):
         other.acquire(timeout=0)
 
 
-def test_a_client_that_was_never_started_is_told_of(zkfence_namespace: str) -> None:
+def test_acquire_fails_fast_if_client_is_not_started(zkfence_namespace: str) -> None:
     lock = FencedLock(zkfence.Client("127.0.0.1:1"), "a", namespace=zkfence_namespace)
     started = time.monotonic()
     with pytest.raises(NotConnected, match="start"):
@@ -245,7 +249,7 @@ def test_a_client_that_was_never_started_is_told_of(zkfence_namespace: str) -> N
     assert time.monotonic() - started < 2
 
 
-def test_a_closed_client_is_told_of_and_a_new_start_works(
+def test_acquire_fails_after_stop_and_works_after_restart(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str
 ) -> None:
     client = connect()
@@ -261,7 +265,7 @@ def test_a_closed_client_is_told_of_and_a_new_start_works(
         assert again.token > grant.token
 
 
-def test_a_client_that_is_closed_while_it_waits_ends_the_wait(
+def test_stopping_client_aborts_wait(
     lock: FencedLock, connect: Callable[..., zkfence.Client], zkfence_namespace: str, nodes: Nodes,
     in_background: Start,
 ) -> None:  # fmt: skip
@@ -281,7 +285,7 @@ class Interrupt(BaseException):
 
 @pytest.mark.parametrize("after_sending", [False, True], ids=["before sending", "after sending"])
 @pytest.mark.parametrize("held", [False, True], ids=["free", "held"])
-def test_an_interrupt_at_any_point_leaves_no_node(
+def test_interrupt_at_any_point_leaves_no_node(
     lock: FencedLock, other: FencedLock, nodes: Nodes, faults: Faults, held: bool, after_sending: bool,
     in_background: Start,
 ) -> None:  # fmt: skip
@@ -295,7 +299,7 @@ def test_an_interrupt_at_any_point_leaves_no_node(
         faults.raise_at = point
         waiting = in_background(lambda: lock.acquire(timeout=60))
         if held:
-            # The wait for the holder is one of the points.
+            # Waiting for the holder is one of the interruption points.
             eventually(
                 lambda waiting=waiting: waiting.done or len(nodes.contenders("a")) == 2, "it is in line, or interrupted"
             )
@@ -315,14 +319,14 @@ def test_an_interrupt_at_any_point_leaves_no_node(
     assert interrupted >= (4 if held else 2)
 
 
-def test_an_acl_that_forbids_is_told_of_and_nothing_is_made(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_read_only_acl_raises_and_creates_nothing(zk: zkfence.Client, zkfence_namespace: str) -> None:
     zk.create(zkfence_namespace, b"", acl=[make_acl("world", "anyone", read=True)])
     with pytest.raises(zkfence.AccessDenied, match="ACL"):
         FencedLock(zk, "a", namespace=zkfence_namespace).acquire(timeout=60)
     assert zk.get_children(zkfence_namespace) == []
 
 
-def test_a_client_that_may_create_and_not_read_leaves_nothing(
+def test_client_without_read_permission_leaves_no_node(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, nodes: Nodes
 ) -> None:
     with lock as grant:
@@ -334,7 +338,7 @@ def test_a_client_that_may_create_and_not_read_leaves_nothing(
     eventually(lambda: nodes.contenders("a") == [], "nothing stays behind")
 
 
-def test_everything_that_is_made_carries_the_acl(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_acl_is_applied_to_all_created_nodes(zk: zkfence.Client, zkfence_namespace: str) -> None:
     zk.add_auth("digest", "user:secret")
     acl = [make_digest_acl("user", "secret", all=True)]
     lock = FencedLock(zk, "a", namespace=zkfence_namespace, acl=acl)

@@ -1,4 +1,4 @@
-"""Several locks at once: all or none, and nobody waits for somebody who waits for him."""
+"""Tests for `FencedLocks`, which acquires all of its locks or none, without deadlocks."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Start = Callable[[Callable[[], Any]], Background]
 
 @pytest.fixture
 def locks(zk: zkfence.Client, zkfence_namespace: str) -> FencedLocks:
-    """Named against their order."""
+    """Return a lock set whose names are deliberately unsorted."""
     return FencedLocks(zk, ["b", "a"], namespace=zkfence_namespace, info="both")
 
 
@@ -34,9 +34,7 @@ def other_b(other_zk: zkfence.Client, zkfence_namespace: str) -> FencedLock:
     return FencedLock(other_zk, "b", namespace=zkfence_namespace)
 
 
-def test_there_is_a_grant_for_each_name_in_the_order_given(
-    zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
-) -> None:
+def test_grants_follow_order_of_given_names(zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes) -> None:
     with FencedLocks(zk, ["b", "a", "b", "c"], namespace=zkfence_namespace) as grants:
         assert [(name, grant.lock_name) for name, grant in grants.items()] == [("b", "b"), ("a", "a"), ("c", "c")]
         assert [nodes.contenders(name) for name in grants] == [[grant.path] for grant in grants.values()]
@@ -47,7 +45,7 @@ def test_there_is_a_grant_for_each_name_in_the_order_given(
 
 
 @pytest.mark.parametrize("seconds", [0, pytest.param(60, marks=[pytest.mark.long, pytest.mark.timeout(200)])])
-def test_whoever_names_them_in_whatever_order_there_is_no_deadlock_and_one_holder(
+def test_overlapping_lock_sets_do_not_deadlock(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, in_background: Start, seconds: int
 ) -> None:
     holders = Holders()
@@ -64,12 +62,12 @@ def test_whoever_names_them_in_whatever_order_there_is_no_deadlock_and_one_holde
         return turns
 
     working = [in_background(lambda worker=worker: work(worker)) for worker in range(8)]
-    time.sleep(seconds)  # the patience below is for their last turns
+    time.sleep(seconds)  # result() then waits only for the final iterations
     print("turns:", [each.result() for each in working])
     holders.check()
 
 
-def test_one_that_is_missing_at_the_deadline_is_named_with_its_holder_and_the_others_are_free(
+def test_timeout_names_busy_lock_and_releases_others(
     locks: FencedLocks, other: FencedLock, other_b: FencedLock
 ) -> None:
     with other_b:
@@ -81,11 +79,11 @@ def test_one_that_is_missing_at_the_deadline_is_named_with_its_holder_and_the_ot
         free.release()
 
 
-def test_trying_gives_back_what_it_took_before_it_returns(
+def test_try_acquire_rolls_back_before_returning(
     locks: FencedLocks, other_b: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with other_b, monkeypatch.context() as patch:
-        patch.setattr(type(locks._session), "run_errand", lambda *_, **__: None)  # nothing happens in the background
+        patch.setattr(type(locks._session), "run_errand", lambda *_, **__: None)  # disable background cleanup
         assert locks.try_acquire() is None
         assert nodes.contenders("a") == []
     grants = locks.try_acquire()
@@ -93,7 +91,7 @@ def test_trying_gives_back_what_it_took_before_it_returns(
     grants.release()
 
 
-def test_the_deadline_counts_for_all_together(
+def test_timeout_covers_whole_lock_set(
     locks: FencedLocks, other: FencedLock, other_b: FencedLock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     acquire = FencedLock._acquire_within
@@ -113,7 +111,7 @@ def test_the_deadline_counts_for_all_together(
 
 
 @pytest.mark.parametrize("after_sending", [True, False])
-def test_an_interrupt_at_any_step_gives_back_what_was_taken(
+def test_interrupt_at_any_step_releases_acquired_locks(
     locks: FencedLocks, nodes: Nodes, faults: Faults, after_sending: bool
 ) -> None:
     locks.acquire().release()
@@ -128,7 +126,7 @@ def test_an_interrupt_at_any_step_gives_back_what_was_taken(
     assert step >= 2, "there is a step for each lock"
 
 
-def test_who_holds_one_of_them_is_told_before_anything_is_taken(
+def test_self_deadlock_is_detected_before_acquiring(
     locks: FencedLocks, zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
 ) -> None:
     with FencedLock(zk, "b", namespace=zkfence_namespace):
@@ -138,9 +136,7 @@ def test_who_holds_one_of_them_is_told_before_anything_is_taken(
         assert locks.try_acquire() is None
 
 
-def test_reentrant_ones_give_what_is_held_already_again(
-    zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
-) -> None:
+def test_reentrant_lock_set_reuses_held_locks(zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes) -> None:
     with FencedLocks(zk, ["a", "b"], namespace=zkfence_namespace, reentrant=True) as outer:
         with FencedLocks(zk, ["c", "b"], namespace=zkfence_namespace, reentrant=True) as inner:
             assert inner["b"].token == outer["b"].token
@@ -148,7 +144,7 @@ def test_reentrant_ones_give_what_is_held_already_again(
         assert nodes.contenders("c") == []
 
 
-def test_a_lost_one_leaves_the_others_and_is_told_by_check_and_at_the_end_if_wanted(
+def test_lost_lock_is_reported_without_affecting_others(
     zk: zkfence.Client, other_zk: KazooClient, zkfence_namespace: str, nodes: Nodes
 ) -> None:
     def work() -> None:
@@ -164,7 +160,7 @@ def test_a_lost_one_leaves_the_others_and_is_told_by_check_and_at_the_end_if_wan
     assert nodes.contenders("b") == []
 
 
-def test_one_that_is_lost_while_another_one_is_waited_for_is_taken_again(
+def test_lock_lost_during_acquisition_is_reacquired(
     locks: FencedLocks, other_b: FencedLock, other_zk: KazooClient, nodes: Nodes, in_background: Start
 ) -> None:
     with other_b:
@@ -177,7 +173,7 @@ def test_one_that_is_lost_while_another_one_is_waited_for_is_taken_again(
         assert nodes.contenders("a") == [grants["a"].path] != [lost]
 
 
-def test_a_release_that_fails_keeps_no_other_lock(
+def test_interrupted_release_still_frees_all_locks(
     locks: FencedLocks, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     grants = locks.acquire()
@@ -191,7 +187,7 @@ def test_a_release_that_fails_keeps_no_other_lock(
     eventually(lambda: not nodes.contenders("a") + nodes.contenders("b"), "both are free")
 
 
-def test_in_an_outage_a_release_waits_once_and_not_for_each(
+def test_release_during_outage_waits_only_once(
     zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     waits: list[object] = []
@@ -222,8 +218,6 @@ def test_in_an_outage_a_release_waits_once_and_not_for_each(
         ([7], zkfence.InvalidName, "got int"),
     ],
 )
-def test_what_are_no_names_is_refused_at_once(
-    zk: zkfence.Client, names: Any, error: type[Exception], message: str
-) -> None:
+def test_invalid_names_are_rejected(zk: zkfence.Client, names: Any, error: type[Exception], message: str) -> None:
     with pytest.raises(error, match=message):
         FencedLocks(zk, names)

@@ -1,4 +1,4 @@
-"""Losing: a grant that is over says so, once and for good; and nothing else breaks."""
+"""Tests for lock loss: how a grant detects and reports it, and recovery afterwards."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from .conftest import Background, Nodes
 Start = Callable[[Callable[[], Any]], Background]
 
 
-def test_a_deleted_node_is_a_lost_grant(lock: FencedLock, other: FencedLock, nodes: Nodes, zk: KazooClient) -> None:
+def test_node_deletion_marks_grant_lost(lock: FencedLock, other: FencedLock, nodes: Nodes, zk: KazooClient) -> None:
     with lock as grant:
         zk.delete(grant.path)
         assert grant.lost.wait(60)
@@ -38,7 +38,7 @@ def test_a_deleted_node_is_a_lost_grant(lock: FencedLock, other: FencedLock, nod
             assert nodes.contenders("a") == [next_grant.path], "release deletes nothing else"
 
 
-def test_a_node_that_is_changed_and_then_deleted_is_still_watched(lock: FencedLock, other_zk: KazooClient) -> None:
+def test_deletion_is_detected_after_node_data_changes(lock: FencedLock, other_zk: KazooClient) -> None:
     with lock as grant:
         for value in (b"1", b"2", b"3"):
             other_zk.set(grant.path, value)
@@ -47,7 +47,7 @@ def test_a_node_that_is_changed_and_then_deleted_is_still_watched(lock: FencedLo
         assert grant.lost.wait(60)
 
 
-def test_the_end_of_the_session_is_a_lost_grant_and_a_new_acquire_works(
+def test_session_expiry_marks_grant_lost_and_allows_reacquire(
     lock: FencedLock, zk: KazooClient, end_session: Callable[[KazooClient], None]
 ) -> None:
     grant = lock.acquire()
@@ -61,10 +61,10 @@ def test_the_end_of_the_session_is_a_lost_grant_and_a_new_acquire_works(
         again.check()
 
 
-def test_what_a_session_held_is_forgotten_before_anybody_hears_of_its_end(
+def test_held_locks_are_cleared_before_expiry_wakes_waiters(
     lock: FencedLock, zk: KazooClient, end_session: Callable[[KazooClient], None]
 ) -> None:
-    """Else a thread that is woken by it and acquires again is told that it would wait for itself."""
+    """A thread that wakes up and reacquires its lock must not get a spurious `WouldDeadlock`."""
     grant = lock.acquire()
     session, held = lock._session, lock._held
     found: list[object] = []
@@ -83,11 +83,11 @@ def test_what_a_session_held_is_forgotten_before_anybody_hears_of_its_end(
     assert found == [(False, {}, True)]
 
 
-def test_a_request_that_kazoo_loses_with_the_session_is_given_up(
+def test_request_dropped_at_session_expiry_is_retried(
     lock: FencedLock, zk: KazooClient, in_background: Start, end_session: Callable[[KazooClient], None],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
-    """Otherwise whoever waits without a timeout would wait for ever."""
+    """Without the retry, an `acquire()` with no timeout would hang."""
     lost = lose_a_create(lock._session.kazoo, monkeypatch)
     acquiring = in_background(lambda: lock.acquire(timeout=20))
     assert lost.wait(60)
@@ -95,10 +95,10 @@ def test_a_request_that_kazoo_loses_with_the_session_is_given_up(
     acquiring.result().release()
 
 
-def test_a_release_that_is_never_answered_keeps_nothing_from_those_who_wait_later(
+def test_unanswered_release_does_not_suppress_later_watch_events(
     lock: FencedLock, zk: KazooClient, end_session: Callable[[KazooClient], None]
 ) -> None:
-    """kazoo can lose a request for good. In a namespace that is made anew, others may wait at the same path."""
+    """kazoo can drop a request permanently, and a recreated namespace can reuse the released node's path."""
     lock.acquire().release()
     session = lock._session
     session.leaves(PastHolder("/path", 1, "id"))
@@ -117,8 +117,8 @@ def test_a_release_that_is_never_answered_keeps_nothing_from_those_who_wait_late
     assert told == ["/path"]
 
 
-def test_who_waits_for_a_holder_is_told_by_its_answer_and_not_by_the_watch(lock: FencedLock) -> None:
-    """The watch comes first, and would let it look in vain."""
+def test_local_waiter_is_woken_by_release_response(lock: FencedLock) -> None:
+    """The watch event arrives before the response, and waking on it would cost an unnecessary read."""
     session, holder = lock._session, PastHolder("/path", 1, "id")
     told: list[tuple[str, PastHolder | None]] = []
 
@@ -136,7 +136,7 @@ def test_who_waits_for_a_holder_is_told_by_its_answer_and_not_by_the_watch(lock:
     assert told == [("/path", holder)]
 
 
-def test_a_connection_that_changes_before_anybody_waits_is_told_to_who_waits_then(lock: FencedLock) -> None:
+def test_reconnect_before_wait_wakes_driver(lock: FencedLock) -> None:
     session = lock._session
     with Driver(session, session.now() + 60) as driver:
         session.connection += 1
@@ -144,13 +144,13 @@ def test_a_connection_that_changes_before_anybody_waits_is_told_to_who_waits_the
         assert driver._do(WaitChanged()) == {""}
 
 
-def test_a_proof_that_comes_while_the_holders_are_counted_keeps_them(lock: FencedLock) -> None:
+def test_lease_renewal_racing_with_expiry_keeps_grants(lock: FencedLock) -> None:
     with lock as grant:
         lock._held.lease_over(lambda: False)
         grant.check()
 
 
-def test_a_waiter_whose_session_ends_queues_anew(
+def test_waiter_requeues_after_session_expiry(
     lock: FencedLock, other: FencedLock, other_zk: KazooClient, nodes: Nodes, in_background: Start,
     end_session: Callable[[KazooClient], None],
 ) -> None:  # fmt: skip
@@ -167,7 +167,7 @@ def test_a_waiter_whose_session_ends_queues_anew(
     granted.release()
 
 
-def test_a_waiter_whose_node_is_deleted_queues_anew(
+def test_waiter_requeues_after_node_deletion(
     lock: FencedLock, other: FencedLock, zk: KazooClient, nodes: Nodes, in_background: Start
 ) -> None:
     with lock:
@@ -179,7 +179,7 @@ def test_a_waiter_whose_node_is_deleted_queues_anew(
     waiting.result().release()
 
 
-def test_a_waiter_whose_node_is_changed_and_then_deleted_queues_anew(
+def test_waiter_requeues_after_node_change_and_deletion(
     lock: FencedLock, other: FencedLock, zk: KazooClient, nodes: Nodes, in_background: Start
 ) -> None:
     with lock:
@@ -207,7 +207,7 @@ def test_on_lost_may_release_acquire_and_call_zookeeper(
         done.set()
 
     grant = lock.acquire()
-    grant.on_lost(lambda grant: 1 / 0)  # one that fails does not stop the others
+    grant.on_lost(lambda grant: 1 / 0)  # a failing callback must not stop the others
     grant.on_lost(lost)
     other_zk.delete(grant.path)
     assert done.wait(60)
@@ -218,7 +218,7 @@ def test_on_lost_may_release_acquire_and_call_zookeeper(
     assert not late.wait(0.1), "a release is no loss"
 
 
-def test_a_lost_grant_stays_lost_behind_its_release(lock: FencedLock, other_zk: KazooClient) -> None:
+def test_lost_grant_stays_lost_after_release(lock: FencedLock, other_zk: KazooClient) -> None:
     grant = lock.acquire()
     other_zk.delete(grant.path)
     assert grant.lost.wait(60)
@@ -233,7 +233,7 @@ def test_a_lost_grant_stays_lost_behind_its_release(lock: FencedLock, other_zk: 
     assert not released.lost.is_set()
 
 
-def test_the_end_of_a_block_tells_of_the_loss_where_that_is_wanted(
+def test_raise_if_lost_raises_on_context_exit(
     zk: zkfence.Client, other_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     lock = FencedLock(zk, "a", namespace=zkfence_namespace, raise_if_lost=True)
@@ -253,11 +253,11 @@ def test_the_end_of_a_block_tells_of_the_loss_where_that_is_wanted(
     with lock as grant:
         grant.release()
     again = FencedLock(zk, "b", namespace=zkfence_namespace, raise_if_lost=True, reentrant=True)
-    with pytest.raises(LockLost), again, pytest.raises(LockLost), again as grant:  # both blocks tell
+    with pytest.raises(LockLost), again, pytest.raises(LockLost), again as grant:  # both levels raise
         lose(grant)
 
 
-def test_on_lost_of_a_lost_grant_is_called_at_once(lock: FencedLock, other_zk: KazooClient) -> None:
+def test_on_lost_fires_immediately_if_already_lost(lock: FencedLock, other_zk: KazooClient) -> None:
     grant = lock.acquire()
     other_zk.delete(grant.path)
     assert grant.lost.wait(60)
@@ -266,7 +266,7 @@ def test_on_lost_of_a_lost_grant_is_called_at_once(lock: FencedLock, other_zk: K
     assert called.wait(60)
 
 
-def test_a_handle_of_a_grant_that_is_over_sends_nothing(lock: FencedLock, other_zk: KazooClient) -> None:
+def test_handle_of_lost_or_released_grant_sends_nothing(lock: FencedLock, other_zk: KazooClient) -> None:
     store = MemoryReceiver()
     grant = lock.acquire()
     report = store.claim("report-7", grant)
@@ -285,7 +285,7 @@ def test_a_handle_of_a_grant_that_is_over_sends_nothing(lock: FencedLock, other_
     assert store.mark("report-7") == mark
 
 
-def test_a_stamp_taken_before_the_loss_is_refused_by_the_receiver(lock: FencedLock, other: FencedLock) -> None:
+def test_receiver_rejects_stamp_of_previous_holder(lock: FencedLock, other: FencedLock) -> None:
     store = MemoryReceiver()
     with lock as old:
         store.claim("report-7", old).write(b"old")
@@ -298,7 +298,7 @@ def test_a_stamp_taken_before_the_loss_is_refused_by_the_receiver(lock: FencedLo
     assert (caught.value.stamp.token, caught.value.mark and caught.value.mark.token) == (old.token, new.token)
 
 
-def test_requests_of_two_handles_of_one_grant_share_their_numbers(lock: FencedLock) -> None:
+def test_handles_of_one_grant_share_op_counter(lock: FencedLock) -> None:
     store = MemoryReceiver()
     with lock as grant:
         one, two = store.claim("r", grant), store.claim("r", grant)
@@ -307,13 +307,13 @@ def test_requests_of_two_handles_of_one_grant_share_their_numbers(lock: FencedLo
             assert two.read() == data
 
 
-def test_a_grant_refuses_to_be_pickled(lock: FencedLock) -> None:
+def test_grant_cannot_be_pickled(lock: FencedLock) -> None:
     with lock as grant, pytest.raises(TypeError, match="delegate"):
         pickle.dumps(grant)
 
 
-@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # fork beside threads is the very thing that is tested
-def test_a_forked_child_holds_nothing(lock: FencedLock, nodes: Nodes) -> None:
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # forking with threads is intentional
+def test_grant_is_unusable_in_forked_child(lock: FencedLock, nodes: Nodes) -> None:
     with lock as grant:
         child = os.fork()
         if child == 0:
@@ -332,7 +332,7 @@ def test_a_forked_child_holds_nothing(lock: FencedLock, nodes: Nodes) -> None:
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
-def test_a_forked_child_cannot_acquire_on_its_parents_client(lock: FencedLock) -> None:
+def test_forked_child_cannot_acquire_with_parent_client(lock: FencedLock) -> None:
     child = os.fork()
     if child == 0:
         status = 1
@@ -346,7 +346,7 @@ def test_a_forked_child_cannot_acquire_on_its_parents_client(lock: FencedLock) -
     assert os.waitstatus_to_exitcode(status) == 0
 
 
-def test_a_session_that_ended_before_the_grant_could_be_told_is_a_lost_grant(
+def test_session_expiry_before_registration_yields_lost_grant(
     lock: FencedLock, monkeypatch: pytest.MonkeyPatch, nodes: Nodes
 ) -> None:
     session = lock._session
@@ -364,11 +364,11 @@ def test_a_session_that_ended_before_the_grant_could_be_told_is_a_lost_grant(
         grant.check()
 
 
-def test_a_callback_that_gets_no_thread_keeps_no_other_grant_from_being_told(
+def test_callback_thread_failure_does_not_block_other_notifications(
     zk: zkfence.Client, zkfence_namespace: str, end_session: Callable[[KazooClient], None],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
-    """A process that holds many locks may not be able to start as many threads at once."""
+    """A process that loses many locks may be unable to start a thread for every callback."""
     grants = [FencedLock(zk, f"{number}", namespace=zkfence_namespace).acquire() for number in range(4)]
     spawn = zk.handler.spawn
 
@@ -383,7 +383,7 @@ def test_a_callback_that_gets_no_thread_keeps_no_other_grant_from_being_told(
     monkeypatch.setattr(zk.handler, "spawn", out_of_threads)
     end_session(zk)
     assert all(event.wait(60) for event in told)
-    FencedLock(zk, "a", namespace=zkfence_namespace).acquire(timeout=60).release()  # the next session is proved
+    FencedLock(zk, "a", namespace=zkfence_namespace).acquire(timeout=60).release()  # the new session works
     for grant in grants:
         with pytest.raises(LockLost):
             grant.check()

@@ -1,4 +1,4 @@
-"""Lost replies: connections that break, servers that lag or die, processes that are paused, at chosen requests."""
+"""Tests for lost requests and responses, lagging or crashed servers, and paused processes."""
 
 from __future__ import annotations
 
@@ -49,23 +49,23 @@ def lock(behind_proxy: zkfence.Client, zkfence_namespace: str) -> FencedLock:
 
 @pytest.fixture(scope="module")
 def ensemble3() -> Iterator[LocalEnsemble]:
-    """Three servers of the tests' own, to be killed and restarted."""
+    """Start a dedicated three-node ensemble that tests may kill and restart."""
     with LocalEnsemble(nodes=3, durable=False) as ensemble:
         yield ensemble
 
 
 def the(number: int) -> Chosen:
-    """The request with this number, from 0, of those that are not pings."""
+    """Return a predicate that matches the request with this zero-based index, not counting pings."""
     counted = count()
     return lambda request: request.opcode != PING and next(counted) == number
 
 
-# --- no orphans ---------------------------------------------------------------------------------------------------
+# --- orphaned nodes ---
 
 
 @pytest.mark.parametrize("known", [True, False], ids=["known lock", "new lock"])
 @pytest.mark.parametrize("what", ["reply", "request"])
-def test_whatever_is_lost_of_an_acquisition_there_is_one_own_node_and_then_none(
+def test_lost_message_during_acquire_leaves_no_orphan(
     proxy: Proxy, behind_proxy: zkfence.Client, nodes: Nodes, zkfence_namespace: str,
     what: str, known: bool,
 ) -> None:  # fmt: skip
@@ -88,9 +88,7 @@ def test_whatever_is_lost_of_an_acquisition_there_is_one_own_node_and_then_none(
 
 
 @pytest.mark.parametrize("what", ["reply", "request"])
-def test_whatever_is_lost_of_a_downgrade_the_writer_becomes_a_reader(
-    proxy: Proxy, lock: FencedLock, nodes: Nodes, what: str
-) -> None:
+def test_downgrade_survives_any_lost_message(proxy: Proxy, lock: FencedLock, nodes: Nodes, what: str) -> None:
     lose = proxy.lose_reply if what == "reply" else proxy.lose_request
     for number in count():
         with lock as grant:
@@ -104,15 +102,14 @@ def test_whatever_is_lost_of_a_downgrade_the_writer_becomes_a_reader(
 
 
 @pytest.mark.parametrize("own", [True, False], ids=["zkfence.connect", "KazooClient"])
-def test_no_two_requests_of_a_session_have_one_number(
+def test_xids_are_not_reused_after_reconnect(
     proxy: Proxy, zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, own: bool
 ) -> None:
-    """Or else the commit of one that was under way when the connection broke may be taken for the answer to a later
-    one: a create is told the path of another node then."""
+    """With a reused xid, a late commit could be taken for the response to a newer create and return the wrong path."""
     numbers: list[int] = []
 
     def note(request: Request) -> bool:
-        if request.xid > 0:  # no ping
+        if request.xid > 0:  # skip pings
             numbers.append(request.xid)
         return False
 
@@ -130,7 +127,7 @@ def test_no_two_requests_of_a_session_have_one_number(
     assert numbers == sorted(set(numbers))
 
 
-def test_a_create_whose_reply_is_lost_is_found_again_on_a_server_that_lags(
+def test_lost_create_response_is_resolved_on_lagging_follower(
     ensemble3: LocalEnsemble, zkfence_namespace: str, in_background: Start
 ) -> None:
     with (
@@ -169,7 +166,7 @@ def test_a_create_whose_reply_is_lost_is_found_again_on_a_server_that_lags(
 
 
 @pytest.mark.parametrize("tries", [300, pytest.param(1000, marks=pytest.mark.long)])
-def test_try_acquire_leaves_nothing_while_the_connection_flaps(
+def test_try_acquire_leaves_no_node_on_flapping_connection(
     proxy: Proxy, lock: FencedLock, other: FencedLock, nodes: Nodes, tries: int
 ) -> None:
     flaps = random.Random(3)
@@ -191,7 +188,7 @@ def test_try_acquire_leaves_nothing_while_the_connection_flaps(
     with other as held, ThreadPoolExecutor(9) as threads:
         flapping = threads.submit(flap)
         try:
-            while cuts < 3:  # a fast machine is done with its tries before
+            while cuts < 3:  # a fast machine may finish a round before three disconnects
                 assert not any(threads.map(attempt, range(tries)))
         finally:
             over.set()
@@ -203,7 +200,7 @@ def test_try_acquire_leaves_nothing_while_the_connection_flaps(
 
 
 @pytest.mark.parametrize("what", ["reply", "request"])
-def test_a_cut_in_the_middle_of_a_release_keeps_nobody_waiting(
+def test_disconnect_during_release_still_frees_lock(
     proxy: Proxy, lock: FencedLock, other: FencedLock, nodes: Nodes, what: str
 ) -> None:
     grant = lock.acquire()
@@ -219,27 +216,25 @@ def test_a_cut_in_the_middle_of_a_release_keeps_nobody_waiting(
         assert another.token > again.token
 
 
-def test_an_acquisition_that_hears_nothing_meets_its_deadline_and_leaves_nothing(
-    proxy: Proxy, lock: FencedLock, nodes: Nodes
-) -> None:
-    """One way: its requests arrive, and no reply comes back."""
+def test_acquire_without_responses_times_out_and_cleans_up(proxy: Proxy, lock: FencedLock, nodes: Nodes) -> None:
+    """Simulate a one-way partition in which requests reach the server but responses are held back."""
     lock.acquire().release()
     proxy.to_client.hold()
     with pytest.raises(LockTimeout):
-        lock.acquire(timeout=1.5)  # a busy machine needs some of it for the request
+        lock.acquire(timeout=1.5)  # long enough to send the request on a busy machine
     eventually(lambda: len(nodes.contenders("a")) == 1, "the node was made")
     proxy.heal()
     eventually(lambda: nodes.contenders("a") == [], "and it goes once the replies are there")
     lock.acquire(timeout=60).release()
 
 
-# --- holding and losing -------------------------------------------------------------------------------------------
+# --- failures while holding or waiting ---
 
 
-def test_a_heartbeat_whose_reply_is_lost_costs_no_grant(
+def test_grant_survives_lost_heartbeat_response(
     zkfence_ensemble: LocalEnsemble, nodes: Nodes, zkfence_namespace: str, in_background: Start
 ) -> None:
-    """Whenever between two beats the lock was granted."""
+    """Acquire at several offsets within the heartbeat interval, since the outcome could depend on the timing."""
     timeout, phases = 6.0, 6
 
     def hold(phase: int) -> None:
@@ -249,7 +244,7 @@ def test_a_heartbeat_whose_reply_is_lost_costs_no_grant(
             zkfence.connect(proxy.address, session_timeout=timeout) as client,
         ):
             lock = FencedLock(client, name, namespace=zkfence_namespace)
-            lock.acquire().release()  # from now on the heart beats
+            lock.acquire().release()  # start the heartbeat
             time.sleep(timeout / 6 * phase / phases)
             with lock.acquire() as grant:
                 strike = proxy.lose_reply(of(MULTI))
@@ -267,10 +262,10 @@ def test_a_heartbeat_whose_reply_is_lost_costs_no_grant(
         each.result()
 
 
-def test_a_lock_is_not_granted_on_a_dying_node_of_the_session_before(
+def test_node_of_previous_session_does_not_grant_lock(
     proxy: Proxy, behind_proxy: zkfence.Client, lock: FencedLock, nodes: Nodes
 ) -> None:
-    """The server has not heard that the session is over, and lists its node until it times out."""
+    """The server misses the close request, so it lists the old session's node until that session expires."""
     with zkfence.connect(proxy.address, session_timeout=2.0) as client:
         lock = FencedLock(client, "a", namespace=lock._layout.namespace)
         old = lock.acquire()
@@ -291,7 +286,7 @@ def test_a_lock_is_not_granted_on_a_dying_node_of_the_session_before(
             assert nodes.contenders("a") == [new.path]
 
 
-def test_a_waiter_that_was_paused_past_its_session_is_not_granted_on_it(
+def test_waiter_paused_beyond_session_timeout_requeues(
     lock: FencedLock, other: FencedLock, other_zk: zkfence.Client, nodes: Nodes, zkfence_ensemble: LocalEnsemble,
     zkfence_namespace: str,
 ) -> None:  # fmt: skip
@@ -304,7 +299,7 @@ def test_a_waiter_that_was_paused_past_its_session_is_not_granted_on_it(
         assert process.stdin is not None
         assert process.stdout is not None
         dead = zombie.pause_past_session(other_zk, waiting("a", namespace=zkfence_namespace))
-        first.release()  # its turn has come, and gone
+        first.release()  # the paused waiter misses its turn
         second = other.acquire(timeout=60)
         zombie.resume()
         eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line anew")
@@ -320,7 +315,7 @@ def test_a_waiter_that_was_paused_past_its_session_is_not_granted_on_it(
         assert process.wait(60) == 0
 
 
-def test_the_death_of_the_leader_costs_no_grant(ensemble3: LocalEnsemble, zkfence_namespace: str) -> None:
+def test_grants_survive_leader_crash(ensemble3: LocalEnsemble, zkfence_namespace: str) -> None:
     leader = ensemble3.leader()
     addresses = [leader.address, *(node.address for node in ensemble3.nodes if node is not leader)]
     with (

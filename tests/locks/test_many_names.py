@@ -1,4 +1,4 @@
-"""Administration of namespaces with many names, and with locks that come and go meanwhile."""
+"""Tests for administering namespaces with many locks, including concurrent creation and removal."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def run(zkfence_ensemble, zkfence_namespace):
 
 @pytest.fixture
 def before_batch(monkeypatch):
-    """Callbacks that receive the operations of each batch before it is sent."""
+    """Return a list of callbacks that are called with each batch's operations before it is sent."""
     callbacks = []
     send = Driver._send
 
@@ -71,7 +71,7 @@ def test_check_warns_about_many_names_without_listing_them(connect, zkfence_name
 
 
 @pytest.mark.parametrize("option", ["--yes", "--dry-run"])
-def test_tidy_fails_if_a_matching_lock_is_unreadable(zk, connect, zkfence_namespace, run, option):
+def test_tidy_fails_if_matching_lock_is_unreadable(zk, connect, zkfence_namespace, run, option):
     use(zk, zkfence_namespace, "open")
     use(connect(auth=[("digest", "worker:secret")]), zkfence_namespace, "private", acl=ACL)
     status, report = run(f"locks tidy --idle 0s {option}")
@@ -79,7 +79,7 @@ def test_tidy_fails_if_a_matching_lock_is_unreadable(zk, connect, zkfence_namesp
     assert run(f"locks tidy o* --idle 0s {option}")[0] == 0
 
 
-def test_tidy_reports_a_lock_above_the_last_epoch(zk, zkfence_namespace):
+def test_tidy_reports_lock_above_last_epoch(zk, zkfence_namespace):
     for name in "ab":
         use(zk, zkfence_namespace, name)
     zk.set(f"{zkfence_namespace}/epoch", b"1")
@@ -87,13 +87,13 @@ def test_tidy_reports_a_lock_above_the_last_epoch(zk, zkfence_namespace):
     assert (done.removed, list(done.refused)) == (1, ["b"])
 
 
-def test_repair_shares_round_trips_between_locks(zk, zkfence_namespace, before_batch):
+def test_repair_batches_requests_across_locks(zk, zkfence_namespace, before_batch):
     use(zk, zkfence_namespace, "first")
     data, _ = zk.get(f"{zkfence_namespace}/locks/first")
     transaction = zk.transaction()
     for number in range(250):
         transaction.create(f"{zkfence_namespace}/locks/order-{number}", data)
-        if number < 200:  # the last batch has only temporary locks that the server has half removed
+        if number < 200:  # the rest simulate partly removed temporary locks
             transaction.create(f"{zkfence_namespace}/locks/order-{number}/1")
     transaction.commit()
     batches = []
@@ -104,9 +104,7 @@ def test_repair_shares_round_trips_between_locks(zk, zkfence_namespace, before_b
 
 
 @pytest.mark.parametrize("openings", [1, 150])
-def test_repair_finishes_although_locks_are_opened_in_every_round_trip(
-    zk, other_zk, zkfence_namespace, before_batch, openings
-):
+def test_repair_is_not_starved_by_concurrent_lock_creation(zk, other_zk, zkfence_namespace, before_batch, openings):
     use(zk, zkfence_namespace, "first")
     epoch = f"{zkfence_namespace}/epoch"
     issued = [1]
@@ -127,7 +125,7 @@ def test_repair_finishes_although_locks_are_opened_in_every_round_trip(
     assert use(zk, zkfence_namespace, "first").epoch == issued[-1] + 1
 
 
-def test_repair_raises_a_lock_that_is_released_after_its_turn(zk, other_zk, zkfence_namespace):
+def test_repair_retires_lock_released_after_first_pass(zk, other_zk, zkfence_namespace):
     grant = FencedLock(zk, "a", namespace=zkfence_namespace).acquire(timeout=60)
     done = repair(other_zk, ABOVE, namespace=zkfence_namespace, wait=0, on_waiting=lambda _: grant.release())
     assert (done.retired, done.remaining) == (1, ())

@@ -1,4 +1,4 @@
-"""Outages: while ZooKeeper is away deadlines are kept, and afterwards everything goes on."""
+"""Tests for ZooKeeper outages: timeouts are honored, and clients recover afterwards."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Start = Callable[[Callable[[], Any]], Background]
 
 @pytest.fixture
 def ensemble() -> Iterator[LocalEnsemble]:
-    """Servers of the test's own, to be killed."""
+    """Start a dedicated server that the test may kill."""
     with LocalEnsemble(nodes=1) as ensemble:
         yield ensemble
 
@@ -34,10 +34,8 @@ def contenders(client: zkfence.Client, namespace: str) -> list[str]:
     return client.get_children(f"{namespace}/locks/a/1")
 
 
-def test_deadlines_are_kept_while_zookeeper_is_down_and_nothing_stays_behind(
-    ensemble: LocalEnsemble, zkfence_namespace: str
-) -> None:
-    """More attempts than kazoo's queue takes before it stalls."""
+def test_acquire_times_out_during_outage_and_leaves_no_node(ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
+    """The number of attempts exceeds what kazoo can queue without blocking."""
     with zkfence.connect(ensemble.hosts, session_timeout=30.0) as client:
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
         inquiry = Inquiry(lock._session, lock._layout, "a")
@@ -66,7 +64,7 @@ def test_deadlines_are_kept_while_zookeeper_is_down_and_nothing_stays_behind(
         lock.acquire(timeout=60).release()
 
 
-def test_waiters_are_served_after_a_restart(
+def test_waiters_are_served_after_server_restart(
     ensemble: LocalEnsemble, zkfence_namespace: str, in_background: Start
 ) -> None:
     with zkfence.connect(ensemble.hosts, session_timeout=30.0) as client:
@@ -91,15 +89,13 @@ def test_waiters_are_served_after_a_restart(
         assert contenders(client, zkfence_namespace) == []
 
 
-def test_a_release_while_zookeeper_is_down_ends_and_the_node_goes_later(
-    ensemble: LocalEnsemble, zkfence_namespace: str
-) -> None:
+def test_release_returns_during_outage_and_cleans_up_later(ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     with zkfence.connect(ensemble.hosts, session_timeout=3.0) as client:
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
         grant = lock.acquire()
         ensemble.nodes[0].kill()
         eventually(lambda: not client.connected, "the client has noticed")
-        grant.release()  # ends after a session timeout at the latest
+        grant.release()  # blocks for at most one session timeout
         ensemble.nodes[0].restart()
         ensemble.wait_for_quorum()
         with zkfence.connect(ensemble.hosts) as another:
@@ -108,7 +104,7 @@ def test_a_release_while_zookeeper_is_down_ends_and_the_node_goes_later(
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-def test_an_answer_that_the_server_leaves_out_ends_a_client_of_kazoos_own(
+def test_skipped_response_is_fatal_for_plain_kazoo_client(
     zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = KazooClient(zkfence_ensemble.hosts)

@@ -1,4 +1,4 @@
-"""Ownership: after a lost reply there is exactly one own node, and nobody else's is taken for it."""
+"""Tests for node ownership: an acquisition recovers its own node after a lost response and never adopts another."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ Start = Callable[[Callable[[], Any]], Background]
 
 
 @pytest.mark.parametrize("lost", [1, 2])
-def test_a_create_whose_reply_is_lost_is_found_again(lock: FencedLock, nodes: Nodes, faults: Faults, lost: int) -> None:
+def test_node_is_recovered_after_lost_create_response(
+    lock: FencedLock, nodes: Nodes, faults: Faults, lost: int
+) -> None:
     lock.acquire().release()
     faults.lost_replies = lost
     with lock.acquire(timeout=60) as grant:
@@ -30,8 +32,8 @@ def test_a_create_whose_reply_is_lost_is_found_again(lock: FencedLock, nodes: No
     eventually(lambda: nodes.contenders("a") == [], "nothing stays behind")
 
 
-def test_the_look_up_comes_behind_a_sync(lock: FencedLock, faults: Faults) -> None:
-    """A server that lags would hide the node; a second one would then wait for the first one for ever."""
+def test_node_lookup_is_preceded_by_sync(lock: FencedLock, faults: Faults) -> None:
+    """A lagging server could hide the first node, and a second node would then wait behind it indefinitely."""
     lock.acquire().release()
     faults.effects.clear()
     faults.lost_replies = 1
@@ -42,13 +44,13 @@ def test_the_look_up_comes_behind_a_sync(lock: FencedLock, faults: Faults) -> No
     assert isinstance(look_up.operations[0], Sync)
 
 
-def test_a_create_that_never_arrived_is_sent_again(lock: FencedLock, nodes: Nodes, faults: Faults) -> None:
+def test_lost_create_request_is_retried(lock: FencedLock, nodes: Nodes, faults: Faults) -> None:
     faults.lost_requests = 2
     with lock.acquire(timeout=60) as grant:
         assert nodes.contenders("a") == [grant.path]
 
 
-def test_a_create_that_is_applied_late_is_swept_up_with_the_release(
+def test_release_removes_duplicate_from_late_create(
     lock: FencedLock, zk: zkfence.Client, nodes: Nodes, faults: Faults
 ) -> None:
     lock.acquire().release()
@@ -62,7 +64,7 @@ def test_a_create_that_is_applied_late_is_swept_up_with_the_release(
 
 
 def watched_in(effect: Effect) -> str | None:
-    """The node that a flight without a create watches: the own one, where nobody else is there."""
+    """Return the path watched by a batch that creates no contender. Without contention, this is the own node."""
     if not isinstance(effect, Batch) or contender_in(effect):
         return None
     return next((each.path for each in effect.operations if isinstance(each, Get) and each.watch), None)
@@ -70,7 +72,7 @@ def watched_in(effect: Effect) -> str | None:
 
 @pytest.fixture
 def guid(monkeypatch: pytest.MonkeyPatch) -> str:
-    """The GUID of the test's acquisitions, known beforehand."""
+    """Make all acquisitions in the test use a fixed GUID, and return it."""
     guid = uuid.uuid4().hex
     monkeypatch.setattr(_lock_base, "fresh_id", lambda: guid)
     return guid
@@ -78,13 +80,13 @@ def guid(monkeypatch: pytest.MonkeyPatch) -> str:
 
 @pytest.fixture
 def dying(lock: FencedLock, other_zk: KazooClient, guid: str) -> str:
-    """A node with the very GUID that will be looked for, of a session that a server still shows."""
+    """Create a node with the test's GUID in another session, like one left by a session that has not yet expired."""
     with lock as grant:
         counter = grant.path.rpartition("/")[0]
     return other_zk.create(f"{counter}/x-", lock._contender(guid), ephemeral=True, sequence=True)
 
 
-def test_a_node_with_the_same_guid_of_another_session_is_not_adopted(
+def test_node_of_other_session_with_same_guid_is_not_adopted(
     lock: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults, dying: str, in_background: Start,
 ) -> None:  # fmt: skip
     faults.lost_requests = 1
@@ -97,15 +99,15 @@ def test_a_node_with_the_same_guid_of_another_session_is_not_adopted(
     grant.release()
 
 
-def test_leaving_touches_no_node_of_another_session(lock: FencedLock, nodes: Nodes, faults: Faults, dying: str) -> None:
-    faults.raise_at, faults.after_sending = len(faults.effects) + 1, False  # the create, behind Ready
+def test_cleanup_keeps_node_of_other_session(lock: FencedLock, nodes: Nodes, faults: Faults, dying: str) -> None:
+    faults.raise_at, faults.after_sending = len(faults.effects) + 1, False  # the create, after Ready
     with pytest.raises(KeyboardInterrupt):
         lock.acquire(timeout=60)
     eventually(lambda: not lock._session._errands_running, "the background has cleared up")
     assert nodes.contenders("a") == [dying]
 
 
-def test_a_node_of_another_acquisition_of_the_same_session_is_not_adopted(
+def test_node_of_other_acquisition_in_same_session_is_not_adopted(
     lock: FencedLock, nodes: Nodes, faults: Faults
 ) -> None:
     with lock as grant:
@@ -115,7 +117,7 @@ def test_a_node_of_another_acquisition_of_the_same_session_is_not_adopted(
         assert nodes.contenders("a") == [grant.path]
 
 
-def test_a_node_that_is_gone_before_the_decision_is_no_grant(
+def test_node_deleted_before_final_read_is_not_granted(
     lock: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults
 ) -> None:
     lock.acquire().release()
@@ -134,7 +136,7 @@ def test_a_node_that_is_gone_before_the_decision_is_no_grant(
         assert nodes.contenders("a") == [grant.path] != deleted
 
 
-def test_a_node_of_a_session_that_is_over_is_no_grant_even_while_a_server_shows_it(
+def test_visible_node_of_expired_session_is_not_granted(
     lock: FencedLock, zk: KazooClient, nodes: Nodes, faults: Faults, in_background: Start
 ) -> None:
     lock.acquire().release()
@@ -161,7 +163,7 @@ def test_a_node_of_a_session_that_is_over_is_no_grant_even_while_a_server_shows_
     grant.release()
 
 
-def test_an_acquisition_with_lost_replies_that_gives_up_leaves_nothing(
+def test_try_acquire_with_lost_responses_leaves_no_node(
     lock: FencedLock, other: FencedLock, nodes: Nodes, faults: Faults
 ) -> None:
     with other as grant:
@@ -172,12 +174,12 @@ def test_an_acquisition_with_lost_replies_that_gives_up_leaves_nothing(
 
 
 def remake(lock: FencedLock, zk: KazooClient, namespace: str) -> zkfence.Grant:
-    """Delete the whole namespace and let ``lock`` make it anew: its first node has the path that the old one had."""
+    """Delete the namespace and acquire ``lock`` to recreate it. The new node reuses the path of the old one."""
     zk.delete(namespace, recursive=True)
     return lock.acquire(timeout=60)
 
 
-def test_a_late_release_deletes_nothing_of_a_namespace_that_was_made_anew(
+def test_late_release_keeps_node_in_recreated_namespace(
     lock: FencedLock, other: FencedLock, zk: KazooClient, nodes: Nodes, zkfence_namespace: str
 ) -> None:
     old = lock.acquire()
@@ -189,19 +191,19 @@ def test_a_late_release_deletes_nothing_of_a_namespace_that_was_made_anew(
     new.release()
 
 
-def test_a_waiter_does_not_take_a_node_at_its_old_path_for_its_own(
+def test_waiter_does_not_adopt_other_node_at_its_old_path(
     lock: FencedLock, other: FencedLock, zk: KazooClient, nodes: Nodes, faults: Faults, zkfence_namespace: str,
     in_background: Start, monkeypatch,
 ) -> None:  # fmt: skip
-    """All of it happens while the waiter does not look: it is between its create and its first look at the node."""
+    """The namespace is recreated after the waiter creates its node but before it first reads it."""
     made: list[zkfence.Grant] = []
 
     def remake_behind_its_back(effect: Effect) -> None:
         if watched_in(effect) and not made:
-            made.append(None)  # type: ignore[arg-type]  # only once: the other one comes here too
+            made.append(None)  # type: ignore[arg-type]  # prevent recursion through `other`
             made[0] = remake(other, zk, zkfence_namespace)
 
-    monkeypatch.setattr(Prediction, "expects_first", False)  # the own node is read in a second round trip
+    monkeypatch.setattr(Prediction, "expects_first", False)  # force a second round trip to read the node
     faults.before = remake_behind_its_back
     waiting = in_background(lambda: lock.acquire(timeout=60))
     eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line anew")
@@ -210,11 +212,11 @@ def test_a_waiter_does_not_take_a_node_at_its_old_path_for_its_own(
     waiting.result().release()
 
 
-def test_a_release_after_a_cut_looks_before_it_deletes(
+def test_release_after_reconnect_verifies_node_before_deleting(
     lock: FencedLock, other: FencedLock, zk: KazooClient, nodes: Nodes, zkfence_namespace: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
-    """The namespace was made anew while the holder was cut off and could not be told."""
+    """The namespace is recreated while the holder is disconnected, so the holder misses the watch event."""
     old = lock.acquire()
     monkeypatch.setattr(Holding, "node_deleted", lambda holding, path: None)
     new = remake(other, zk, zkfence_namespace)
@@ -225,7 +227,7 @@ def test_a_release_after_a_cut_looks_before_it_deletes(
     new.release()
 
 
-def test_a_grant_at_the_path_of_an_older_one_is_still_told_of_its_loss(
+def test_grant_at_reused_path_detects_its_loss(
     lock: FencedLock, zk: KazooClient, other_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     old = lock.acquire()
@@ -236,12 +238,12 @@ def test_a_grant_at_the_path_of_an_older_one_is_still_told_of_its_loss(
     assert new.lost.wait(60)
 
 
-def test_a_node_that_goes_while_older_epochs_are_looked_at_is_no_grant(
+def test_node_deleted_while_reading_older_epochs_is_not_granted(
     lock: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults
 ) -> None:
     with lock as grant:
         counter = grant.path.rpartition("/")[0]
-    other_zk.delete(counter)  # after a roll, older epochs are unknown
+    other_zk.delete(counter)  # force a rollover, after which older epochs must be read
     deleted: list[str] = []
 
     def delete_own_node(effect: Effect) -> None:

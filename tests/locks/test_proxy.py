@@ -1,4 +1,4 @@
-"""The network of the other tests fails in the way that it says."""
+"""Tests for the fault-injecting TCP proxy that other tests use."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def behind(proxy: Proxy) -> Iterator[zkfence.Client]:
         proxy.heal()
 
 
-def test_a_lost_reply_is_of_a_request_that_was_applied(
+def test_request_is_applied_when_reply_is_lost(
     proxy: Proxy, behind: KazooClient, zk: KazooClient, zkfence_namespace: str
 ) -> None:
     then: list[object] = []
@@ -37,14 +37,14 @@ def test_a_lost_reply_is_of_a_request_that_was_applied(
     assert strike.done.is_set()
     assert then == [1]
     assert zk.exists(zkfence_namespace)
-    behind.retry(behind.create, f"{zkfence_namespace}/once")  # a fault strikes once
+    behind.retry(behind.create, f"{zkfence_namespace}/once")  # each fault triggers only once
 
 
-def test_a_lost_request_was_not_applied(
+def test_lost_request_is_not_applied(
     proxy: Proxy, behind: KazooClient, zk: KazooClient, zkfence_namespace: str
 ) -> None:
     strike = proxy.lose_request(of(CREATE, naming=zkfence_namespace))
-    behind.get("/")  # another one
+    behind.get("/")  # does not match the fault
     assert not strike.done.is_set()
     with pytest.raises(ConnectionLoss):
         behind.create(zkfence_namespace)
@@ -52,7 +52,7 @@ def test_a_lost_request_was_not_applied(
     assert zk.exists(zkfence_namespace) is None
 
 
-def test_a_held_reply_comes_late_and_so_does_what_is_behind_it(
+def test_held_reply_delays_subsequent_replies(
     proxy: Proxy, behind: KazooClient, zk: KazooClient, zkfence_namespace: str
 ) -> None:
     strike = proxy.hold_reply(of(CREATE))
@@ -66,7 +66,7 @@ def test_a_held_reply_comes_late_and_so_does_what_is_behind_it(
     read.get(timeout=60)
 
 
-def test_what_goes_in_while_it_is_deaf_comes_out_later(
+def test_held_requests_are_delivered_after_heal(
     proxy: Proxy, behind: KazooClient, zk: KazooClient, zkfence_namespace: str
 ) -> None:
     proxy.go_deaf()
@@ -78,7 +78,7 @@ def test_what_goes_in_while_it_is_deaf_comes_out_later(
     assert created.get(timeout=60) == zkfence_namespace
 
 
-def test_a_refused_client_comes_back_when_it_may(proxy: Proxy, behind: KazooClient) -> None:
+def test_refused_client_reconnects_after_heal(proxy: Proxy, behind: KazooClient) -> None:
     session = behind.client_id
     proxy.refuse()
     eventually(lambda: not behind.connected, "it has noticed")

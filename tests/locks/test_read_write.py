@@ -1,4 +1,4 @@
-"""Readers and writers: who holds beside whom, who waits for whom, and what their tokens do at a receiver."""
+"""Tests for read and write locks: sharing, ordering, downgrades and fencing at a receiver."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ Connect = Callable[..., zkfence.Client]
 
 
 class Locks:
-    """Makes locks of one name, in either session."""
+    """Factory for read and write locks with the same name, in either of two sessions."""
 
     def __init__(self, clients: tuple[zkfence.Client, ...], namespace: str) -> None:
         self.clients = clients
@@ -59,7 +59,7 @@ def locks(zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str) 
     return Locks((zk, other_zk), zkfence_namespace)
 
 
-def test_readers_hold_side_by_side_and_keep_a_writer_out(locks: Locks, line: Line) -> None:
+def test_readers_share_lock_and_block_writer(locks: Locks, line: Line) -> None:
     readers = [line.stand(locks.reader(number % 2)) for number in range(3)]
     assert [party.grant.token.sequence for party in readers] == [0, 1, 2]
     assert all(party.grant.mode is Mode.READ for party in readers)
@@ -72,8 +72,8 @@ def test_readers_hold_side_by_side_and_keep_a_writer_out(locks: Locks, line: Lin
     writer.release()
 
 
-def test_readers_behind_a_waiting_writer_wait_for_it(locks: Locks, line: Line) -> None:
-    """Or a stream of readers would starve it."""
+def test_readers_queue_behind_waiting_writer(locks: Locks, line: Line) -> None:
+    """New readers must not overtake a waiting writer, or they could starve it."""
     first = line.stand(locks.reader())
     writer = line.stand(locks.writer(1))
     behind = [line.stand(locks.reader(number % 2)) for number in range(3)]
@@ -91,10 +91,8 @@ def test_readers_behind_a_waiting_writer_wait_for_it(locks: Locks, line: Line) -
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_whoever_comes_and_goes_exactly_those_hold_whose_turn_it_is(
-    locks: Locks, line: Line, nodes: Nodes, seed: int
-) -> None:
-    """Against the rule in three lines: FencedLock and FencedWriteLock of one name are the same kind."""
+def test_random_arrivals_match_reference_model(locks: Locks, line: Line, nodes: Nodes, seed: int) -> None:
+    """The model treats `FencedLock` and `FencedWriteLock` as the same exclusive kind."""
     chance = random.Random(seed)
     present: list[Party] = []
 
@@ -124,7 +122,7 @@ def test_whoever_comes_and_goes_exactly_those_hold_whose_turn_it_is(
 
 
 @pytest.mark.parametrize("streaming", ["readers", "writers"])
-def test_a_stream_of_one_kind_does_not_starve_the_other(
+def test_readers_and_writers_do_not_starve_each_other(
     locks: Locks, streaming: str, in_background: Callable[..., object], nodes: Nodes
 ) -> None:
     holders = Holders()
@@ -153,12 +151,10 @@ def test_a_stream_of_one_kind_does_not_starve_the_other(
     assert nodes.contenders("a") == []
 
 
-# --- who is woken -----------------------------------------------------------------------------------------------
+# --- watches ---
 
 
-def test_a_waiting_reader_watches_the_last_writer_before_it_and_nobody_else(
-    locks: Locks, line: Line, nodes: Nodes
-) -> None:
+def test_waiting_reader_watches_only_nearest_writer(locks: Locks, line: Line, nodes: Nodes) -> None:
     parties = [line.stand(locks.reader()), line.stand(locks.writer()), line.stand(locks.writer())]
     parties += [line.stand(locks.reader()), line.stand(locks.reader(1))]
     *_, last_writer, _, own = nodes.contenders("a")
@@ -167,7 +163,7 @@ def test_a_waiting_reader_watches_the_last_writer_before_it_and_nobody_else(
         party.release()
 
 
-# --- at a receiver ----------------------------------------------------------------------------------------------
+# --- fencing at a receiver ---
 
 
 @pytest.fixture(params=["memory", "file"])
@@ -179,7 +175,7 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MemoryRece
             yield store
 
 
-def test_a_reader_reads_and_is_refused_when_it_writes(locks: Locks, store: MemoryReceiver) -> None:
+def test_reader_can_read_but_not_write(locks: Locks, store: MemoryReceiver) -> None:
     with locks.writer() as grant:
         store.claim("report", grant).write(b"1")
     with locks.reader() as grant:
@@ -193,7 +189,7 @@ def test_a_reader_reads_and_is_refused_when_it_writes(locks: Locks, store: Memor
         assert report.read() == b"1"
 
 
-def test_a_readers_claim_keeps_out_an_older_writer(locks: Locks, store: MemoryReceiver, other_zk: KazooClient) -> None:
+def test_reader_claim_fences_older_writer(locks: Locks, store: MemoryReceiver, other_zk: KazooClient) -> None:
     with locks.writer() as old:
         store.claim("report", old).write(b"old")
         late = old.stamp("report")
@@ -205,7 +201,7 @@ def test_a_readers_claim_keeps_out_an_older_writer(locks: Locks, store: MemoryRe
             assert report.read() == b"old"
 
 
-def test_live_readers_do_not_shut_each_other_out(locks: Locks, store: MemoryReceiver) -> None:
+def test_concurrent_readers_do_not_fence_each_other(locks: Locks, store: MemoryReceiver) -> None:
     with locks.writer() as grant:
         store.claim("report", grant).write(b"1")
     with locks.reader() as older, locks.reader(1) as newer:
@@ -216,9 +212,7 @@ def test_live_readers_do_not_shut_each_other_out(locks: Locks, store: MemoryRece
         assert before.read() == beside.read() == b"1"
 
 
-def test_a_reader_that_lost_its_lock_does_not_read_what_a_newer_writer_wrote(
-    locks: Locks, store: MemoryReceiver, other_zk: KazooClient
-) -> None:
+def test_stale_reader_cannot_read_newer_write(locks: Locks, store: MemoryReceiver, other_zk: KazooClient) -> None:
     with locks.reader() as old:
         store.claim("report", old)
         late = old.stamp("report")
@@ -233,10 +227,10 @@ def test_a_reader_that_lost_its_lock_does_not_read_what_a_newer_writer_wrote(
                 store.claim("report", late)
 
 
-# --- a writer becomes a reader ----------------------------------------------------------------------------------
+# --- downgrades ---
 
 
-def test_a_writer_becomes_a_reader_and_no_other_writer_gets_in_between(locks: Locks, line: Line, nodes: Nodes) -> None:
+def test_downgrade_admits_readers_but_not_writers(locks: Locks, line: Line, nodes: Nodes) -> None:
     writer = line.stand(locks.writer())
     readers = [line.stand(locks.reader(number)) for number in range(2)]
     next_writer, last_reader = line.stand(locks.writer(1)), line.stand(locks.reader())
@@ -245,7 +239,7 @@ def test_a_writer_becomes_a_reader_and_no_other_writer_gets_in_between(locks: Lo
     assert nodes.contenders("a")[0] == first.path
     for party in readers:
         party.grant.check()
-    writer.release()  # the end of its `with` block, usually
+    writer.release()  # no-op, as at the end of its `with` block
     for grant in (*(party.grant for party in readers), first):
         line.settle()
         assert not next_writer.granted
@@ -256,7 +250,7 @@ def test_a_writer_becomes_a_reader_and_no_other_writer_gets_in_between(locks: Lo
     last_reader.release()
 
 
-def test_whoever_became_a_reader_reads_what_it_wrote_and_writes_no_more(locks: Locks, store: MemoryReceiver) -> None:
+def test_downgraded_grant_can_read_but_not_write(locks: Locks, store: MemoryReceiver) -> None:
     with locks.writer() as writer:
         written = store.claim("report", writer)
         written.write(b"1")
@@ -271,7 +265,7 @@ def test_whoever_became_a_reader_reads_what_it_wrote_and_writes_no_more(locks: L
                 report.write(b"2")
 
 
-def test_only_a_writer_that_holds_once_can_become_a_reader(
+def test_downgrade_requires_single_write_grant(
     locks: Locks, zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
 ) -> None:
     with locks.reader() as reader, pytest.raises(RuntimeError, match="a reader's"):
@@ -290,18 +284,18 @@ def test_only_a_writer_that_holds_once_can_become_a_reader(
     assert nodes.contenders("a") == []
 
 
-def test_a_reader_that_was_a_writer_is_told_of_its_loss(locks: Locks, other_zk: KazooClient) -> None:
+def test_loss_is_detected_before_and_after_downgrade(locks: Locks, other_zk: KazooClient) -> None:
     with locks.writer() as writer, writer.downgrade() as reader:
         other_zk.delete(reader.path)
         assert reader.lost.wait(60)
     with locks.writer() as writer:
-        writer._holding._held.watch_no_more(writer._holding)  # it does not hear of it before
+        writer._holding._held.watch_no_more(writer._holding)  # disable the watch, so downgrade() detects the loss
         other_zk.delete(writer.path)
         with pytest.raises(LockLost):
             writer.downgrade()
 
 
-def test_a_writer_that_becomes_a_reader_while_its_node_is_looked_for_has_lost_nothing(
+def test_downgrade_during_node_check_keeps_grant(
     locks: Locks, monkeypatch: pytest.MonkeyPatch, in_background: Callable[[Callable[[], object]], Background]
 ) -> None:
     has_begun, may_look = threading.Event(), threading.Event()
@@ -324,7 +318,7 @@ def test_a_writer_that_becomes_a_reader_while_its_node_is_looked_for_has_lost_no
 
 
 @pytest.mark.parametrize("after_sending", [False, True])
-def test_an_interrupted_downgrade_gives_the_lock_back(
+def test_interrupted_downgrade_releases_lock(
     locks: Locks, nodes: Nodes, monkeypatch: pytest.MonkeyPatch, after_sending: bool
 ) -> None:
     lock = locks.writer()
@@ -337,10 +331,10 @@ def test_an_interrupted_downgrade_gives_the_lock_back(
         eventually(lambda: nodes.contenders("a") == [], "the node is gone")
 
 
-# --- across a roll ----------------------------------------------------------------------------------------------
+# --- epoch rollover ---
 
 
-def test_readers_of_an_older_epoch_hold_beside_newer_ones_and_keep_writers_out(
+def test_readers_share_lock_across_epochs(
     locks: Locks, line: Line, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(LockBase, "_ceiling", 2)
@@ -362,14 +356,14 @@ def test_readers_of_an_older_epoch_hold_beside_newer_ones_and_keep_writers_out(
     behind.release()
 
 
-def test_threads_that_share_a_lock_all_come_through_a_roll(
+def test_threads_sharing_lock_object_survive_rollover(
     locks: Locks, line: Line, faults: Faults, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What one of them learns of the older epochs holds for the others too: nobody waits for who is gone."""
+    """The threads share cached state about older epochs, so none waits for a contender that has already left."""
     monkeypatch.setattr(LockBase, "_ceiling", 1)
     holder = line.stand(locks.reader(1))
     lock = locks.writer()
-    assert lock.try_acquire() is None  # it remembers the new epoch from now on, and that the old one is not empty
+    assert lock.try_acquire() is None  # caches the new epoch, and that the old one is not empty
     monkeypatch.setattr(LockBase, "_ceiling", 100)
     sharing = [line.stand(lock) for _ in range(3)]
     assert not sharing[0].granted
@@ -380,10 +374,10 @@ def test_threads_that_share_a_lock_all_come_through_a_roll(
     assert len(faults.effects) - effects < 40, "nobody asks again and again"
 
 
-# --- leaving and losing -----------------------------------------------------------------------------------------
+# --- timeouts and lock loss ---
 
 
-def test_a_timeout_leaves_nothing_and_lets_those_behind_through(locks: Locks, line: Line, nodes: Nodes) -> None:
+def test_writer_timeout_unblocks_later_readers(locks: Locks, line: Line, nodes: Nodes) -> None:
     holder = line.stand(locks.reader())
     writer = line.stand(locks.writer(1), timeout=4.0)
     behind = line.stand(locks.reader(1))
@@ -400,9 +394,7 @@ def test_a_timeout_leaves_nothing_and_lets_those_behind_through(locks: Locks, li
     behind.release()
 
 
-def test_a_reader_whose_node_is_deleted_loses_and_the_other_one_does_not(
-    locks: Locks, line: Line, other_zk: KazooClient
-) -> None:
+def test_node_deletion_affects_only_that_reader(locks: Locks, line: Line, other_zk: KazooClient) -> None:
     one, two = line.stand(locks.reader()), line.stand(locks.reader(1))
     writer = line.stand(locks.writer(1))
     other_zk.delete(one.grant.path)
@@ -414,7 +406,7 @@ def test_a_reader_whose_node_is_deleted_loses_and_the_other_one_does_not(
     writer.release()
 
 
-def test_the_end_of_a_session_takes_its_readers_along(
+def test_session_expiry_removes_only_its_readers(
     connect: Connect, locks: Locks, line: Line, zkfence_namespace: str, end_session: Callable[[KazooClient], None]
 ) -> None:
     third = connect()
@@ -431,7 +423,7 @@ def test_the_end_of_a_session_takes_its_readers_along(
         assert again.token > writer.grant.token
 
 
-def test_a_waiting_reader_whose_node_is_deleted_queues_anew(
+def test_waiting_reader_requeues_after_node_deletion(
     locks: Locks, line: Line, nodes: Nodes, other_zk: KazooClient
 ) -> None:
     writer = line.stand(locks.writer())

@@ -1,4 +1,4 @@
-"""One thread and one lock twice: told where it would wait for itself, or given the same token again."""
+"""Tests for acquiring a lock twice in one thread: self-deadlock detection and reentrant locks."""
 
 from __future__ import annotations
 
@@ -36,10 +36,10 @@ def reentrant(zk: zkfence.Client, zkfence_namespace: str) -> FencedLock:
     return FencedLock(zk, "a", namespace=zkfence_namespace, reentrant=True)
 
 
-# --- not reentrant ----------------------------------------------------------------------------------------------
+# --- non-reentrant locks ---
 
 
-def test_a_thread_that_would_wait_for_itself_is_told(lock: FencedLock, nodes: Nodes) -> None:
+def test_second_acquire_in_same_thread_raises_would_deadlock(lock: FencedLock, nodes: Nodes) -> None:
     with lock as grant:
         for acquire in (lock.acquire, lambda: lock.acquire(timeout=60), lock.__enter__):
             with pytest.raises(WouldDeadlock, match=grant.token.dotted):
@@ -49,7 +49,7 @@ def test_a_thread_that_would_wait_for_itself_is_told(lock: FencedLock, nodes: No
     lock.acquire(timeout=60).release()
 
 
-def test_it_is_told_of_what_it_holds_through_another_object_of_the_same_client(
+def test_self_deadlock_is_detected_across_lock_objects(
     lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     twin = FencedLock(zk, "a", namespace=zkfence_namespace)
@@ -64,10 +64,10 @@ def test_it_is_told_of_what_it_holds_through_another_object_of_the_same_client(
 @pytest.mark.parametrize("first", [FencedReadLock, FencedWriteLock])
 @pytest.mark.parametrize("second", [FencedReadLock, FencedWriteLock])
 @pytest.mark.parametrize("option", [False, True], ids=["plain", "reentrant"])
-def test_reading_and_writing_at_once_is_told_too(
+def test_nested_read_and_write_locks_detect_self_deadlock(
     zk: zkfence.Client, zkfence_namespace: str, first: type[Any], second: type[Any], option: bool
 ) -> None:
-    """Two reads as well: a writer that comes between would stop the second one for ever."""
+    """Nested read locks can deadlock too, because a writer queued between them would block the second one."""
     one: _Lock = first(zk, "a", namespace=zkfence_namespace, reentrant=option)
     two: _Lock = second(zk, "a", namespace=zkfence_namespace, reentrant=option)
     with one as grant:
@@ -77,18 +77,18 @@ def test_reading_and_writing_at_once_is_told_too(
         else:
             with pytest.raises(WouldDeadlock) as caught:
                 two.acquire(timeout=60)
-            helps = first is second  # of two kinds, no option makes one lock
+            helps = first is second  # reentrant=True helps only for the same kind
             assert ("reentrant=True" in str(caught.value)) == helps
 
 
-def test_trying_is_not_waiting(lock: FencedLock) -> None:
+def test_nonblocking_acquire_does_not_raise_would_deadlock(lock: FencedLock) -> None:
     with lock:
         assert lock.try_acquire() is None
         with pytest.raises(LockTimeout):
             lock.acquire(timeout=0)
 
 
-def test_another_thread_waits_its_turn(lock: FencedLock, in_background: Start, nodes: Nodes) -> None:
+def test_other_thread_waits_for_release(lock: FencedLock, in_background: Start, nodes: Nodes) -> None:
     grant = lock.acquire()
     waiting = in_background(lambda: lock.acquire(timeout=60))
     eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line")
@@ -96,13 +96,13 @@ def test_another_thread_waits_its_turn(lock: FencedLock, in_background: Start, n
     waiting.result().release()
 
 
-def test_a_grant_that_another_thread_released_is_held_no_more(lock: FencedLock, in_background: Start) -> None:
+def test_reacquire_after_release_by_other_thread(lock: FencedLock, in_background: Start) -> None:
     grant = lock.acquire()
     in_background(grant.release).result()
     lock.acquire(timeout=60).release()
 
 
-def test_after_a_loss_the_same_thread_acquires_anew(lock: FencedLock, other_zk: KazooClient) -> None:
+def test_same_thread_can_reacquire_after_loss(lock: FencedLock, other_zk: KazooClient) -> None:
     with lock as lost:
         other_zk.delete(lost.path)
         assert lost.lost.wait(60)
@@ -110,7 +110,7 @@ def test_after_a_loss_the_same_thread_acquires_anew(lock: FencedLock, other_zk: 
             assert grant.token > lost.token
 
 
-def test_a_thread_is_not_taken_for_an_ended_one_whose_number_it_has(lock: FencedLock) -> None:
+def test_reused_thread_id_is_not_treated_as_owner(lock: FencedLock) -> None:
     held: list[tuple[int, zkfence.Grant]] = []
     outcomes: list[type] = []
 
@@ -141,12 +141,10 @@ def run(work: Callable[[], None]) -> None:
     thread.join()
 
 
-# --- reentrant --------------------------------------------------------------------------------------------------
+# --- reentrant locks ---
 
 
-def test_a_reentrant_lock_gives_the_same_token_again_until_the_last_release(
-    reentrant: FencedLock, other: FencedLock, nodes: Nodes
-) -> None:
+def test_reentrant_lock_keeps_token_until_last_release(reentrant: FencedLock, other: FencedLock, nodes: Nodes) -> None:
     with reentrant as outer:
         with reentrant as inner, reentrant.acquire(timeout=60) as innermost:
             assert outer.token == inner.token == innermost.token
@@ -164,9 +162,7 @@ def test_a_reentrant_lock_gives_the_same_token_again_until_the_last_release(
         assert grant.token > outer.token
 
 
-def test_it_is_released_in_any_order_and_a_second_release_counts_for_nothing(
-    reentrant: FencedLock, nodes: Nodes
-) -> None:
+def test_reentrant_releases_are_idempotent_in_any_order(reentrant: FencedLock, nodes: Nodes) -> None:
     grants = [reentrant.acquire(timeout=60) for _ in range(4)]
     for number in (0, 2, 1):
         for _ in range(3):
@@ -177,9 +173,7 @@ def test_it_is_released_in_any_order_and_a_second_release_counts_for_nothing(
     assert nodes.contenders("a") == []
 
 
-def test_another_thread_may_release_and_does_not_re_enter(
-    reentrant: FencedLock, nodes: Nodes, in_background: Start
-) -> None:
+def test_other_thread_can_release_but_not_reenter(reentrant: FencedLock, nodes: Nodes, in_background: Start) -> None:
     first, second = reentrant.acquire(timeout=60), reentrant.acquire(timeout=60)
     assert in_background(reentrant.try_acquire).result() is None
     in_background(second.release).result()
@@ -188,17 +182,13 @@ def test_another_thread_may_release_and_does_not_re_enter(
     assert nodes.contenders("a") == []
 
 
-def test_it_re_enters_through_another_object_of_the_same_client(
-    reentrant: FencedLock, zk: zkfence.Client, zkfence_namespace: str
-) -> None:
+def test_reentry_works_across_lock_objects(reentrant: FencedLock, zk: zkfence.Client, zkfence_namespace: str) -> None:
     twin = FencedWriteLock(zk, "a", namespace=zkfence_namespace, reentrant=True)
     with reentrant as one, twin as two:
         assert one.token == two.token
 
 
-def test_a_loss_is_told_by_every_handle_and_the_next_one_is_a_new_token(
-    reentrant: FencedLock, other_zk: KazooClient, nodes: Nodes
-) -> None:
+def test_loss_affects_all_nested_grants(reentrant: FencedLock, other_zk: KazooClient, nodes: Nodes) -> None:
     first, second = reentrant.acquire(timeout=60), reentrant.acquire(timeout=60)
     told: list[zkfence.Grant] = []
     second.on_lost(told.append)
@@ -217,7 +207,7 @@ def test_a_loss_is_told_by_every_handle_and_the_next_one_is_a_new_token(
     assert told in ([], [second])
 
 
-def test_an_interrupted_release_of_one_handle_keeps_the_others(
+def test_interrupted_release_keeps_other_nested_grants(
     reentrant: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = reentrant.acquire(timeout=60), reentrant.acquire(timeout=60)
@@ -244,7 +234,7 @@ def test_an_interrupted_release_of_one_handle_keeps_the_others(
 
 
 @pytest.mark.parametrize("over", ["released", "lost"])
-def test_one_that_ends_while_it_is_being_re_entered_is_not_given(
+def test_reentry_racing_with_release_or_loss_gets_new_token(
     reentrant: FencedLock, other_zk: KazooClient, nodes: Nodes, monkeypatch: pytest.MonkeyPatch, over: str
 ) -> None:
     first = reentrant.acquire(timeout=60)
@@ -268,7 +258,7 @@ def test_one_that_ends_while_it_is_being_re_entered_is_not_given(
     assert nodes.contenders("a") == []
 
 
-def test_all_handles_count_their_requests_together(reentrant: FencedLock) -> None:
+def test_nested_grants_share_op_counter(reentrant: FencedLock) -> None:
     store = MemoryReceiver()
     with reentrant as outer:
         report = store.claim("report", outer)
@@ -281,9 +271,7 @@ def test_all_handles_count_their_requests_together(reentrant: FencedLock) -> Non
         assert report.read() == b"3"
 
 
-def test_threads_that_enter_one_lock_object_for_the_first_time_at_once_leave_what_they_entered(
-    zk: zkfence.Client, zkfence_namespace: str
-) -> None:
+def test_concurrent_first_entry_is_thread_safe(zk: zkfence.Client, zkfence_namespace: str) -> None:
     failures: list[BaseException] = []
     barrier = threading.Barrier(8)
 
@@ -307,7 +295,7 @@ def test_threads_that_enter_one_lock_object_for_the_first_time_at_once_leave_wha
     assert not lock._held._by_owner
 
 
-def test_on_lost_of_a_handle_that_was_released_is_not_called(reentrant: FencedLock, other_zk: KazooClient) -> None:
+def test_on_lost_is_not_called_for_released_nested_grant(reentrant: FencedLock, other_zk: KazooClient) -> None:
     first, second = reentrant.acquire(timeout=60), reentrant.acquire(timeout=60)
     called: list[object] = []
     second.on_lost(called.append)
@@ -318,13 +306,11 @@ def test_on_lost_of_a_handle_that_was_released_is_not_called(reentrant: FencedLo
     assert called == [first]
 
 
-# --- left in another thread than it was entered in ---------------------------------------------------------------
+# --- entering and exiting in different threads ---
 
 
-def test_a_lock_may_be_left_in_another_thread_than_it_was_entered_in(
-    lock: FencedLock, nodes: Nodes, in_background: Start
-) -> None:
-    """As web servers do, that run the two halves of a generator in a pool of threads."""
+def test_context_can_exit_in_different_thread(lock: FencedLock, nodes: Nodes, in_background: Start) -> None:
+    """Web frameworks may run the setup and teardown of a generator in different threads of a pool."""
     stack = ExitStack()
     grant = stack.enter_context(lock)
     in_background(stack.close).result()
@@ -338,7 +324,7 @@ def test_a_lock_may_be_left_in_another_thread_than_it_was_entered_in(
         pass
 
 
-def test_a_thread_never_gives_back_what_several_others_have_entered(
+def test_ambiguous_exit_from_other_thread_raises(
     zk: zkfence.Client, zkfence_namespace: str, in_background: Start
 ) -> None:
     semaphore = FencedSemaphore(zk, "a", permits=3, namespace=zkfence_namespace)
@@ -359,9 +345,7 @@ def test_a_thread_never_gives_back_what_several_others_have_entered(
         worker.result()
 
 
-def test_an_interrupt_while_a_lock_is_being_entered_gives_it_back(
-    lock: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_interrupt_during_enter_releases_lock(lock: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupted(*_: object) -> None:
         raise KeyboardInterrupt
 

@@ -1,4 +1,4 @@
-"""Refusals for the moment: a server that is too busy, a quota that is used up, a permission that is missing."""
+"""Tests for requests that ZooKeeper rejects because of throttling, quotas or missing permissions."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from .conftest import Background, Nodes, break_connection, force_slow_path
 Start = Callable[[Callable[[], Any]], Background]
 
 
-def test_a_server_that_is_too_busy_is_asked_again(
+def test_throttled_requests_are_retried(
     zkfence_ensemble: LocalEnsemble, other: FencedLock, zkfence_namespace: str, nodes: Nodes, in_background: Start
 ) -> None:
     with (
@@ -51,10 +51,10 @@ class NoTransactions(BusyLink):
         return opcode == MULTI
 
 
-def test_a_server_that_is_too_busy_for_heartbeats_is_not_flooded_with_them(
+def test_throttled_heartbeats_do_not_flood_server(
     zkfence_ensemble: LocalEnsemble, other: FencedLock, zkfence_namespace: str
 ) -> None:
-    other.acquire().release()  # the lock is there, and takes no transaction any more
+    other.acquire().release()  # create the lock now, as that needs a transaction
     with (
         Proxy(zkfence_ensemble.nodes[0].address, NoTransactions) as proxy,
         zkfence.connect(proxy.address, session_timeout=1.0) as client,
@@ -64,7 +64,7 @@ def test_a_server_that_is_too_busy_for_heartbeats_is_not_flooded_with_them(
         assert proxy.requests[MULTI] <= 30
 
 
-def test_a_holder_gives_the_lock_back_where_there_is_no_room_for_its_watermark(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_release_succeeds_if_watermark_exceeds_quota(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_queue, "_CROWD", 0)
     with LocalEnsemble(config={"enforceQuota": "true"}) as ensemble, zkfence.connect(ensemble.hosts) as client:
         lock = FencedLock(client, "a")
@@ -83,7 +83,7 @@ def test_a_holder_gives_the_lock_back_where_there_is_no_room_for_its_watermark(m
             lock.acquire()
 
 
-def test_a_lock_that_may_not_be_given_back_is_free_as_soon_as_it_may(
+def test_denied_release_is_retried_until_permitted(
     lock: FencedLock, other: FencedLock, other_zk: KazooClient, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_driver, "_REFUSAL_PAUSE", 0.05)
@@ -97,7 +97,7 @@ def test_a_lock_that_may_not_be_given_back_is_free_as_soon_as_it_may(
     other.acquire(timeout=60).release()
 
 
-def test_a_node_that_may_not_be_read_keeps_no_other_holder_from_being_told(
+def test_unreadable_node_does_not_hide_loss_of_other_lock(
     zk: zkfence.Client, other_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     hidden, deleted = (FencedLock(zk, name, namespace=zkfence_namespace).acquire() for name in "ab")
@@ -110,10 +110,10 @@ def test_a_node_that_may_not_be_read_keeps_no_other_holder_from_being_told(
     hidden.release()
 
 
-def test_who_may_not_read_his_own_node_leaves_all_the_same(
+def test_unreadable_own_node_is_still_deleted(
     lock: FencedLock, zk: zkfence.Client, nodes: Nodes, zkfence_namespace: str
 ) -> None:
-    """A password that is mistyped in one worker's ``acl`` must not keep the lock from all the others."""
+    """A mistyped password in one worker's ``acl`` must not block the lock for all other workers."""
     lock.acquire().release()
     mistyped = FencedLock(zk, "a", namespace=zkfence_namespace, acl=[make_digest_acl("worker", "typo", all=True)])
     with pytest.raises(AccessDenied, match="READ"):
@@ -121,7 +121,7 @@ def test_who_may_not_read_his_own_node_leaves_all_the_same(
     eventually(lambda: nodes.contenders("a") == [], "its node goes")
 
 
-def test_who_may_not_make_the_nodes_above_a_namespace_is_told(zk: zkfence.Client, zkfence_namespace: str) -> None:
+def test_denied_parent_creation_raises_access_denied(zk: zkfence.Client, zkfence_namespace: str) -> None:
     zk.create(zkfence_namespace, acl=[make_acl("world", "anyone", read=True)])
     with pytest.raises(AccessDenied, match="CREATE"):
         FencedLock(zk, "a", namespace=f"{zkfence_namespace}/teams/reports").acquire(timeout=10)

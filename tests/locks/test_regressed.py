@@ -1,4 +1,4 @@
-"""TokenRegressed: a claim is refused as stale although nobody can have had a later token. It is never said in error."""
+"""Tests for `TokenRegressed`, raised only when a claim is stale although its grant provably still holds the lock."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ def store() -> MemoryReceiver:
 
 @pytest.fixture
 def deaf(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Grants do not hear that their node was deleted, as if the worker were paused just then."""
+    """Disable watch events, so that grants miss the deletion of their node as a paused worker would."""
     monkeypatch.setattr(Session, "_watch", lambda session, event: None)
 
 
 def forge(store: MemoryReceiver, grant: Grant) -> Token:
-    """Make the store know a later token of the grant's lock, as after a restore of ZooKeeper."""
+    """Write a higher token of the grant's lock to the store, as if ZooKeeper had been restored from a backup."""
     stamp = grant.stamp("forged")
     later = Token(grant.token + AHEAD)
     store.apply_stamped("report", b"later", Stamp(later, stamp.lock, "somebody", op=1))
@@ -49,7 +49,7 @@ def refused(store: MemoryReceiver, grant: Grant | Stamp) -> Refused:
     return caught.value
 
 
-def test_a_holder_whose_claim_is_stale_is_told_that_tokens_went_back(
+def test_stale_claim_of_current_holder_raises_token_regressed(
     lock: FencedLock, store: MemoryReceiver, zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
 ) -> None:
     with lock as grant:
@@ -68,7 +68,7 @@ def test_a_holder_whose_claim_is_stale_is_told_that_tokens_went_back(
             store.adopt("report", grant)
 
 
-def test_a_chroot_is_part_of_the_command(
+def test_suggested_command_includes_chroot(
     zk: zkfence.Client, connect: Callable[..., zkfence.Client], store: MemoryReceiver, zkfence_namespace: str
 ) -> None:
     zk.create(zkfence_namespace)
@@ -79,11 +79,11 @@ def test_a_chroot_is_part_of_the_command(
     assert f"{zkfence_namespace} --namespace /zkfence" in error.command
 
 
-def test_code_that_lets_stale_results_go_does_not_let_this_go() -> None:
+def test_token_regressed_is_not_subclass_of_stale_token() -> None:
     assert not issubclass(TokenRegressed, StaleToken)
 
 
-def test_a_zombie_that_does_not_know_it_yet_is_stale(
+def test_undetected_loss_raises_stale_token(
     deaf: None, lock: FencedLock, other: FencedLock, other_zk: zkfence.Client, store: MemoryReceiver
 ) -> None:
     zombie = lock.acquire()
@@ -95,7 +95,7 @@ def test_a_zombie_that_does_not_know_it_yet_is_stale(
     zombie.release()
 
 
-def test_a_node_that_was_made_anew_at_the_same_path_is_not_the_grants(
+def test_recreated_node_does_not_confirm_regression(
     deaf: None, lock: FencedLock, other_zk: zkfence.Client, store: MemoryReceiver
 ) -> None:
     zombie = lock.acquire()
@@ -108,8 +108,8 @@ def test_a_node_that_was_made_anew_at_the_same_path_is_not_the_grants(
     zombie.release()
 
 
-def test_a_node_of_another_session_is_not_the_grants(lock: FencedLock, store: MemoryReceiver) -> None:
-    """A wiped ensemble issues transaction ids again, and so may make the same node once more, for somebody else."""
+def test_node_of_other_session_does_not_confirm_regression(lock: FencedLock, store: MemoryReceiver) -> None:
+    """A wiped ensemble reuses transaction IDs, so it can create an identical node for another client."""
     with lock as grant:
         forge(store, grant)
         attempt = grant._holding.granted.attempt
@@ -118,11 +118,11 @@ def test_a_node_of_another_session_is_not_the_grants(lock: FencedLock, store: Me
         attempt.session_id = own
 
 
-def test_what_a_cut_off_server_still_shows_is_no_confirmation(
+def test_lagging_follower_does_not_confirm_regression(
     zkfence_ensemble3: LocalEnsemble, store: MemoryReceiver, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It goes on answering reads, of a state that is over elsewhere."""
-    monkeypatch.setattr(_grant_base, "_PATIENCE", 1.0)  # seconds for an answer that will not come
+    """A follower that is cut off from the leader keeps serving stale reads."""
+    monkeypatch.setattr(_grant_base, "_PATIENCE", 1.0)  # seconds; the request will time out
     with (
         lagging_follower(zkfence_ensemble3) as (follower, lag),
         zkfence.connect(follower.address, session_timeout=30.0) as zk,
@@ -134,12 +134,12 @@ def test_what_a_cut_off_server_still_shows_is_no_confirmation(
         up_to_date.delete(grant.path)
         assert zk.exists(grant.path), "it still shows the node"
         assert type(refused(store, grant)) is StaleToken
-        grant.check()  # it has heard of nothing, so it was the servers that were asked
+        grant.check()  # the grant still appears held, so the diagnosis did query ZooKeeper
         lag.end()
         grant.release()
 
 
-def test_a_grant_that_is_over_or_not_concerned_is_not_looked_into(
+def test_diagnosis_is_skipped_for_inactive_or_unrelated_grant(
     lock: FencedLock, store: MemoryReceiver, zk: zkfence.Client, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     released = lock.acquire()
@@ -167,8 +167,8 @@ def test_a_grant_that_is_over_or_not_concerned_is_not_looked_into(
             assert forked.diagnose(error) is error
 
 
-def test_a_reader_is_never_told_so(lock: FencedLock, store: MemoryReceiver) -> None:
-    """A newer reader may have raised the mark, and a newer writer may have written behind both."""
+def test_read_stamp_never_raises_token_regressed(lock: FencedLock, store: MemoryReceiver) -> None:
+    """A stale read stamp does not prove a regression, because a newer reader or writer may have raised the mark."""
     with lock as grant:
         forge(store, grant)
         stamp = replace(grant.stamp("report"), mode=Mode.READ, op=None)
@@ -177,7 +177,7 @@ def test_a_reader_is_never_told_so(lock: FencedLock, store: MemoryReceiver) -> N
         assert grant.diagnose(error) is error
 
 
-def test_the_grant_of_a_read_lock_is_never_told_so(
+def test_read_lock_never_raises_token_regressed(
     zk: zkfence.Client, store: MemoryReceiver, zkfence_namespace: str
 ) -> None:
     with FencedReadLock(zk, "a", namespace=zkfence_namespace) as grant:
@@ -185,7 +185,9 @@ def test_the_grant_of_a_read_lock_is_never_told_so(
         assert type(refused(store, grant)) is StaleToken
 
 
-def test_whoever_writes_alone_is_told_so(zk: zkfence.Client, store: MemoryReceiver, zkfence_namespace: str) -> None:
+def test_write_lock_and_semaphore_raise_token_regressed(
+    zk: zkfence.Client, store: MemoryReceiver, zkfence_namespace: str
+) -> None:
     with FencedWriteLock(zk, "a", namespace=zkfence_namespace) as grant:
         forge(store, grant)
         assert type(refused(store, grant)) is TokenRegressed
@@ -195,14 +197,14 @@ def test_whoever_writes_alone_is_told_so(zk: zkfence.Client, store: MemoryReceiv
         assert type(refused(of_slot, permit)) is TokenRegressed
 
 
-def test_a_stamp_from_elsewhere_is_never_told_so(lock: FencedLock, store: MemoryReceiver) -> None:
+def test_bare_stamp_never_raises_token_regressed(lock: FencedLock, store: MemoryReceiver) -> None:
     with lock as grant:
         forge(store, grant)
         assert type(refused(store, grant.stamp("report"))) is StaleToken
 
 
 @pytest.mark.parametrize("number", [0, 1, 2])
-def test_a_diagnosis_that_fails_leaves_what_is_sure(
+def test_failed_diagnosis_falls_back_to_stale_token(
     lock: FencedLock, store: MemoryReceiver, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     failure: Exception = [zkfence.NotConnected("closed"), RuntimeError("a bug"), TimeoutError()][number]
@@ -219,7 +221,7 @@ def test_a_diagnosis_that_fails_leaves_what_is_sure(
         assert type(refused(store, grant)) is TokenRegressed
 
 
-def test_a_ctrl_c_in_a_diagnosis_gets_through_and_breaks_nothing(
+def test_interrupt_during_diagnosis_propagates(
     lock: FencedLock, store: MemoryReceiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class InterruptedDriver(Driver):
@@ -237,7 +239,7 @@ def test_a_ctrl_c_in_a_diagnosis_gets_through_and_breaks_nothing(
         store.claim("another report", grant).write(b"goes on")
 
 
-def test_a_claimant_without_a_diagnosis_is_still_a_claimant(lock: FencedLock, store: MemoryReceiver) -> None:
+def test_claimant_without_diagnose_gets_stale_token(lock: FencedLock, store: MemoryReceiver) -> None:
     with lock as grant:
         forge(store, grant)
 

@@ -1,4 +1,4 @@
-"""Leaving: what cannot be removed now is removed later, in the background, and holds up nobody."""
+"""Tests for node cleanup: a deletion that cannot finish now is retried in the background without blocking."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ def proxy(zkfence_ensemble: LocalEnsemble) -> Iterator[Proxy]:
 
 @pytest.fixture
 def lock(proxy: Proxy, zkfence_namespace: str) -> Iterator[FencedLock]:
-    """Behind the proxy."""
+    """Yield a lock whose client connects through the proxy."""
     with zkfence.connect(proxy.address, session_timeout=TIMEOUT) as client:
         yield FencedLock(client, "a", namespace=zkfence_namespace)
         proxy.heal()
 
 
 @pytest.mark.parametrize("is_applied", [True, False])
-def test_a_connection_that_breaks_at_the_release_leaves_nothing_and_the_next_acquire_is_quick(
+def test_disconnect_during_release_leaves_no_node(
     lock: FencedLock, proxy: Proxy, nodes: Nodes, is_applied: bool
 ) -> None:
     session_id = lock._session.client.client_id[0]
@@ -52,7 +52,7 @@ def test_a_connection_that_breaks_at_the_release_leaves_nothing_and_the_next_acq
         assert again.token > grant.token
 
 
-def test_a_release_in_an_outage_ends_with_the_session_timeout_and_goes_on_behind_it(
+def test_release_during_outage_times_out_and_continues_in_background(
     lock: FencedLock, proxy: Proxy, nodes: Nodes
 ) -> None:
     grant = lock.acquire()
@@ -66,7 +66,7 @@ def test_a_release_in_an_outage_ends_with_the_session_timeout_and_goes_on_behind
         assert again.token > grant.token
 
 
-def test_a_waiter_that_gives_up_in_an_outage_is_not_held_up_and_leaves_later(
+def test_timeout_during_outage_defers_node_cleanup(
     lock: FencedLock, other: FencedLock, proxy: Proxy, nodes: Nodes, in_background: Start
 ) -> None:
     with other as grant:
@@ -83,18 +83,18 @@ def test_a_waiter_that_gives_up_in_an_outage_is_not_held_up_and_leaves_later(
         eventually(lambda: nodes.contenders("a") == [grant.path], "its node goes")
 
 
-def test_a_create_in_flight_when_the_time_is_up_leaves_later(lock: FencedLock, proxy: Proxy, nodes: Nodes) -> None:
+def test_create_in_flight_at_timeout_is_cleaned_up(lock: FencedLock, proxy: Proxy, nodes: Nodes) -> None:
     lock.acquire().release()
     held = proxy.hold_reply(of(CREATE2))
     with pytest.raises(LockTimeout):
-        lock.acquire(timeout=1.5)  # a busy machine needs some of it for the request
+        lock.acquire(timeout=1.5)  # long enough to send the request on a busy machine
     assert held.done.wait(60)
     assert len(nodes.contenders("a")) == 1, "nobody here knows of it yet"
     proxy.heal()
     eventually(lambda: nodes.contenders("a") == [], "it goes all the same")
 
 
-def test_what_has_to_go_in_the_background_ends_with_the_session(
+def test_background_cleanup_stops_at_session_expiry(
     lock: FencedLock, proxy: Proxy, nodes: Nodes,
     end_session: Callable[[zkfence.Client], None],
 ) -> None:  # fmt: skip
@@ -102,7 +102,7 @@ def test_what_has_to_go_in_the_background_ends_with_the_session(
     session = lock._session
     held = proxy.hold_reply(of(CREATE2))
     with pytest.raises(LockTimeout):
-        lock.acquire(timeout=1.5)  # a busy machine needs some of it for the request
+        lock.acquire(timeout=1.5)  # long enough to send the request on a busy machine
     assert held.done.wait(60)
     proxy.refuse()
     eventually(lambda: nodes.contenders("a") == [], "the session is over")
@@ -112,10 +112,10 @@ def test_what_has_to_go_in_the_background_ends_with_the_session(
         assert nodes.contenders("a") == [grant.path]
 
 
-def test_many_leavings_hold_up_neither_a_loss_nor_an_acquisition(
+def test_cleanup_backlog_does_not_block_loss_detection_or_acquire(
     zk: zkfence.Client, other_zk: zkfence.Client, nodes: Nodes, zkfence_namespace: str
 ) -> None:
-    """150 nodes have to go when the connection is back, and one that is held has gone meanwhile."""
+    """After a reconnect, 150 deletions are pending while the node of a held lock is deleted externally."""
     lock = FencedLock(zk, "a", namespace=zkfence_namespace)
     readers = FencedReadLock(zk, "r", namespace=zkfence_namespace)
     grants = [readers.try_acquire() for _ in range(150)]
@@ -136,7 +136,7 @@ def test_many_leavings_hold_up_neither_a_loss_nor_an_acquisition(
     eventually(lambda: nodes.contenders("r") == [], "all have gone")
 
 
-def test_a_look_after_a_holder_comes_before_everything_that_waits_in_the_background(
+def test_holder_check_has_priority_over_background_cleanup(
     zk: zkfence.Client, lock: FencedLock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     session = lock._session
@@ -160,7 +160,7 @@ def test_a_look_after_a_holder_comes_before_everything_that_waits_in_the_backgro
     grant.release()
 
 
-def test_an_errand_that_fails_does_not_stop_the_others(lock: FencedLock, caplog: pytest.LogCaptureFixture) -> None:
+def test_failing_background_task_does_not_stop_others(lock: FencedLock, caplog: pytest.LogCaptureFixture) -> None:
     done = threading.Event()
     lock._session.run_errand(lambda: 1 / 0)  # type: ignore[arg-type, return-value]
     lock._session.run_errand(done.set)
@@ -169,13 +169,13 @@ def test_an_errand_that_fails_does_not_stop_the_others(lock: FencedLock, caplog:
 
 
 @pytest.mark.parametrize("use", ["acquire", "try_acquire", "contenders", "holder"])
-def test_a_client_that_is_not_started_is_told_of_at_once(zkfence_namespace: str, use: str) -> None:
+def test_unstarted_client_raises_not_connected(zkfence_namespace: str, use: str) -> None:
     lock = FencedLock(zkfence.Client("127.0.0.1:9"), "a", namespace=zkfence_namespace)
     with pytest.raises(NotConnected, match="start"):
         getattr(lock, use)()
 
 
-def test_a_release_on_a_closed_client_ends_at_once(
+def test_release_on_closed_client_returns_immediately(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, nodes: Nodes
 ) -> None:
     client = connect()

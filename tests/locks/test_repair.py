@@ -1,4 +1,4 @@
-"""Repair: tokens go on above what ZooKeeper has forgotten, while workers work, and whatever interrupts."""
+"""Tests for `repair`, which raises tokens after ZooKeeper data loss, even with active workers or interruptions."""
 
 from __future__ import annotations
 
@@ -54,10 +54,12 @@ def names(report: Repair) -> list[str]:
     return [each.lock_name for each in report.remaining]
 
 
-# --- raising ----------------------------------------------------------------------------------------------------
+# --- raising the epoch ---
 
 
-def test_every_lock_goes_on_above(lock: FencedLock, other: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
+def test_repair_raises_tokens_of_all_locks(
+    lock: FencedLock, other: FencedLock, zk: KazooClient, zkfence_namespace: str
+) -> None:
     others = [FencedLock(zk, name, namespace=zkfence_namespace) for name in ("b/c", "é", "new")]
     for each in (lock, other, *others[:2]):
         once(each)
@@ -69,7 +71,7 @@ def test_every_lock_goes_on_above(lock: FencedLock, other: FencedLock, zk: Kazoo
         assert once(each).epoch > 7
 
 
-def test_what_was_raised_is_not_raised_again(lock: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
+def test_repair_is_idempotent(lock: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
     once(lock)
     repair(zk, HIGH, namespace=zkfence_namespace)
     token = once(lock)
@@ -79,10 +81,10 @@ def test_what_was_raised_is_not_raised_again(lock: FencedLock, zk: KazooClient, 
     assert once(lock) == token + 1
 
 
-def test_locks_above_the_token_are_raised_too_where_zookeeper_has_forgotten(
+def test_repair_also_raises_locks_above_given_token(
     lock: FencedLock, other: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
-    """It was restored as a whole: the lock that was noticed is not the only one that has lost count."""
+    """A restore rolls back the whole ensemble, so every lock may have regressed, not only the reported one."""
     FencedLock(zk, "b", namespace=zkfence_namespace)
     tokens = [once(FencedLock(zk, name, namespace=zkfence_namespace)) for name in "bcd"]
     done = repair(zk, tokens[0], namespace=zkfence_namespace)
@@ -90,7 +92,7 @@ def test_locks_above_the_token_are_raised_too_where_zookeeper_has_forgotten(
     assert all(once(FencedLock(zk, name, namespace=zkfence_namespace)).epoch > 3 for name in "bcd")
 
 
-def test_a_plan_changes_nothing_and_tells_everything(
+def test_plan_reports_changes_without_applying_them(
     lock: FencedLock, other: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
     once(FencedLock(zk, "b", namespace=zkfence_namespace))
@@ -104,7 +106,7 @@ def test_a_plan_changes_nothing_and_tells_everything(
         assert "pid" in held.why
 
 
-def test_a_holder_keeps_its_lock_and_its_lock_is_left_for_the_next_run(
+def test_held_lock_is_left_for_next_run(
     lock: FencedLock, other: FencedLock, zk: KazooClient, nodes: Nodes, zkfence_namespace: str
 ) -> None:
     with lock as grant:
@@ -119,7 +121,7 @@ def test_a_holder_keeps_its_lock_and_its_lock_is_left_for_the_next_run(
     assert once(lock) > HIGH
 
 
-def test_a_held_lock_is_waited_for_in_line_and_those_behind_queue_anew(
+def test_repair_queues_for_held_lock_and_later_waiters_requeue(
     lock: FencedLock, other: FencedLock, connect: Callable[..., zkfence.Client], zkfence_namespace: str, nodes: Nodes,
     in_background: Start,
 ) -> None:  # fmt: skip
@@ -140,10 +142,10 @@ def test_a_held_lock_is_waited_for_in_line_and_those_behind_queue_anew(
     assert nodes.contenders("a") == []
 
 
-def test_contenders_at_work_never_notice(
+def test_repair_does_not_disturb_concurrent_workers(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, nodes: Nodes
 ) -> None:
-    """Nobody holds twice, tokens rise, and everybody who remembers the old counter path leaves it."""
+    """Holders never overlap, tokens keep increasing, and clients stop using the cached old counter path."""
     holders = Holders()
     tokens = holders.tokens
     enough = threading.Event()
@@ -177,11 +179,11 @@ def test_contenders_at_work_never_notice(
 
 
 @pytest.mark.parametrize("after_sending", [False, True])
-def test_a_repair_that_dies_anywhere_can_be_run_again(
+def test_repair_can_be_rerun_after_interrupt_at_any_step(
     lock: FencedLock, zk: KazooClient, other_zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes,
     monkeypatch: pytest.MonkeyPatch, after_sending: bool,
 ) -> None:  # fmt: skip
-    """One idle lock, one with a holder and one who waits for it."""
+    """The namespace has one idle lock, and one held lock that the repair must wait for."""
     idle = FencedLock(zk, "b", namespace=zkfence_namespace)
     effects = 0
     dies_at = 0
@@ -223,7 +225,7 @@ def test_a_repair_that_dies_anywhere_can_be_run_again(
     assert dies_at > 8, "it was interrupted at every step"
 
 
-def test_the_end_of_the_sequence_is_no_obstacle(
+def test_repair_handles_sequence_rollover(
     lock: FencedLock, other: FencedLock, zk: KazooClient, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(FencedLock, "_ceiling", 2)
@@ -234,7 +236,7 @@ def test_the_end_of_the_sequence_is_no_obstacle(
     assert once(other) > HIGH
 
 
-def test_trouble_with_one_lock_is_told_and_the_others_are_raised(
+def test_damaged_locks_are_reported_and_others_repaired(
     lock: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
     for name in "abc":
@@ -252,25 +254,25 @@ def test_trouble_with_one_lock_is_told_and_the_others_are_raised(
     assert c.path.endswith("/c/readme")
 
 
-def test_a_strangers_node_among_the_locks_is_told_and_no_lock_is_made_in_its_stead(
+def test_foreign_node_among_locks_is_reported_and_left_unchanged(
     lock: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
     once(lock)
-    strange = f"{zkfence_namespace}/locks/a%zz"  # no lock has such a name
+    strange = f"{zkfence_namespace}/locks/a%zz"  # not a valid encoding of a lock name
     zk.create(strange)
     done = repair(zk, HIGH, namespace=zkfence_namespace, wait=1.0)
     assert [each.path for each in done.remaining] == [strange]
     assert zk.get_children(f"{zkfence_namespace}/locks") == ["a%zz"]
 
 
-def test_permits_are_kept_and_their_slots_raised_when_they_are_free(
+def test_repair_keeps_held_permits_and_raises_free_slots(
     zk: KazooClient, other_zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
-    """A semaphore's own queue is no matter: its grants carry the tokens of its slots' locks."""
+    """A semaphore's queue needs no repair, because its grants carry the tokens of its slot locks."""
     semaphore = FencedSemaphore(zk, "s", permits=2, namespace=zkfence_namespace)
     for _ in range(2):
         with semaphore.acquire(timeout=60), semaphore.acquire(timeout=60):
-            pass  # both slots are known
+            pass  # create both slots
     with semaphore.acquire(timeout=60) as permit:
         done = repair(other_zk, HIGH, namespace=zkfence_namespace, wait=0.3)
         assert (names(done), done.retired) == ([permit.lock_name], 1)
@@ -282,7 +284,7 @@ def test_permits_are_kept_and_their_slots_raised_when_they_are_free(
         assert min(first.token, second.token) > HIGH
 
 
-def test_readers_are_waited_for_and_those_behind_queue_anew(
+def test_repair_waits_for_readers_and_later_readers_requeue(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, nodes: Nodes, in_background: Start,
 ) -> None:  # fmt: skip
     admin = connect()
@@ -297,10 +299,10 @@ def test_readers_are_waited_for_and_those_behind_queue_anew(
     assert behind.result() > HIGH
 
 
-def test_a_repair_needs_no_admin_permission_and_tells_strangers_nothing(
+def test_repair_needs_no_admin_permission_and_leaks_no_details(
     connect: Callable[..., zkfence.Client], zk: KazooClient, zkfence_namespace: str, in_background: Start
 ) -> None:
-    """ZooKeeper shows the digests of an ACL to administrators only. Two teams share the lock here."""
+    """Two teams share the lock, and neither can copy its ACL because ZooKeeper shows digests only to admins."""
     acl = [make_digest_acl(team, "pw", read=True, write=True, create=True, delete=True) for team in ("red", "blue")]
     red, blue = (connect(auth=[("digest", f"{team}:pw")]) for team in ("red", "blue"))
     lock = FencedLock(blue, "a", namespace=zkfence_namespace, acl=acl)
@@ -318,10 +320,10 @@ def test_a_repair_needs_no_admin_permission_and_tells_strangers_nothing(
     assert behind.result() > HIGH
 
 
-def test_a_repair_makes_no_lock_anew_that_went_while_it_was_about_to_wait(
+def test_repair_does_not_recreate_lock_deleted_before_wait(
     lock: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
-    """It could not make it as open, or as closed, as it was."""
+    """The repair could not restore the deleted lock's original ACL."""
     with lock:
         path = f"{zkfence_namespace}/locks/a"
         done = repair(zk, HIGH, namespace=zkfence_namespace, on_waiting=lambda _: zk.delete(path, recursive=True))
@@ -330,7 +332,7 @@ def test_a_repair_makes_no_lock_anew_that_went_while_it_was_about_to_wait(
     assert once(lock) > HIGH
 
 
-def test_a_lock_that_stays_held_does_not_use_up_the_time_of_the_others(
+def test_held_lock_does_not_consume_wait_time_of_others(
     zk: KazooClient, other_zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     stays, goes = (FencedLock(zk, name, namespace=zkfence_namespace) for name in "ab")
@@ -347,7 +349,7 @@ def test_a_lock_that_stays_held_does_not_use_up_the_time_of_the_others(
     assert (done.retired, names(done)) == (1, ["a"])
 
 
-def test_a_raise_needs_a_namespace(zk: KazooClient, zkfence_namespace: str) -> None:
+def test_repair_requires_existing_namespace(zk: KazooClient, zkfence_namespace: str) -> None:
     for what in (plan, repair):
         with pytest.raises(RepairRefused, match="there is no namespace"):
             what(zk, HIGH, namespace=zkfence_namespace)
@@ -355,7 +357,7 @@ def test_a_raise_needs_a_namespace(zk: KazooClient, zkfence_namespace: str) -> N
 
 
 @pytest.mark.parametrize("missing", ["epoch", "locks"])
-def test_a_damaged_namespace_is_not_touched(
+def test_damaged_namespace_is_left_unchanged(
     lock: FencedLock, zk: KazooClient, zkfence_namespace: str, missing: str
 ) -> None:
     once(lock)
@@ -367,7 +369,7 @@ def test_a_damaged_namespace_is_not_touched(
     assert everything(zk, zkfence_namespace) == before
 
 
-def test_above_the_last_epoch_there_is_nothing(lock: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
+def test_token_in_last_epoch_is_rejected(lock: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
     once(lock)
     before = everything(zk, zkfence_namespace)
     for what in (plan, repair):
@@ -376,7 +378,7 @@ def test_above_the_last_epoch_there_is_nothing(lock: FencedLock, zk: KazooClient
     assert everything(zk, zkfence_namespace) == before
 
 
-def test_using_up_half_of_all_epochs_takes_force(lock: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
+def test_skipping_half_of_all_epochs_requires_force(lock: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
     once(lock)
     before = everything(zk, zkfence_namespace)
     huge = Token.of(2**32 - 2, 9)
@@ -388,12 +390,10 @@ def test_using_up_half_of_all_epochs_takes_force(lock: FencedLock, zk: KazooClie
     assert once(lock).dotted == f"{2**32 - 1}.0"
 
 
-# --- adopting ---------------------------------------------------------------------------------------------------
+# --- adopting a namespace id ---
 
 
-def test_a_namespace_that_is_not_there_is_made_with_the_id(
-    lock: FencedLock, zk: KazooClient, zkfence_namespace: str
-) -> None:
+def test_missing_namespace_is_created_with_given_id(lock: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
     planned = plan(zk, HIGH, namespace=zkfence_namespace, namespace_id="cafe")
     assert (planned.former_id, planned.former_epoch) == (None, None)
     assert not zk.exists(zkfence_namespace)
@@ -403,10 +403,10 @@ def test_a_namespace_that_is_not_there_is_made_with_the_id(
     assert once(lock) > HIGH
 
 
-def test_workers_that_remember_the_former_id_stamp_the_new_one(
+def test_clients_with_cached_id_switch_to_adopted_id(
     lock: FencedLock, other: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
-    """Also where the token asks for nothing: every lock that was opened under the former id is opened anew."""
+    """Every lock opened under the former id is reopened, even if the given token requires no higher epoch."""
     for _ in range(2):
         former = id_of(lock)
         assert id_of(other) == former
@@ -417,7 +417,7 @@ def test_workers_that_remember_the_former_id_stamp_the_new_one(
     assert id_of(lock) == "cafe"
 
 
-def test_workers_notice_a_new_id_also_where_the_token_was_passed_long_ago(
+def test_new_id_is_adopted_after_earlier_repair(
     lock: FencedLock, other: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
     once(lock)
@@ -428,7 +428,7 @@ def test_workers_notice_a_new_id_also_where_the_token_was_passed_long_ago(
     assert id_of(lock) == id_of(other) == "cafe"
 
 
-def test_a_holder_under_the_former_id_is_left_for_the_next_run(
+def test_holder_under_former_id_is_left_for_next_run(
     lock: FencedLock, other: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
     once(other)
@@ -445,7 +445,7 @@ def test_a_holder_under_the_former_id_is_left_for_the_next_run(
     assert once(fresh) == token + 1, "what was opened since needs no repair"
 
 
-def test_adopting_the_present_id_is_only_a_raise(lock: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
+def test_adopting_current_id_only_raises_epoch(lock: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
     present = id_of(lock)
     done = repair(zk, HIGH, namespace=zkfence_namespace, namespace_id=present)
     assert (done.former_id, done.namespace_id, done.epoch, done.objections) == (present, present, 7, ())
@@ -453,10 +453,8 @@ def test_adopting_the_present_id_is_only_a_raise(lock: FencedLock, zk: KazooClie
     assert once(lock) > HIGH
 
 
-def test_an_id_that_was_given_up_is_not_taken_back_by_accident(
-    lock: FencedLock, zk: KazooClient, zkfence_namespace: str
-) -> None:
-    """After an adoption, a resource of the time between is refused, and its refusal names the id of that time."""
+def test_readopting_former_id_requires_force(lock: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
+    """Errors for resources written before an adoption show the former id, so an operator might adopt it by mistake."""
     between = id_of(lock)
     repair(zk, HIGH, namespace=zkfence_namespace, namespace_id="cafe")
     before = everything(zk, zkfence_namespace)
@@ -468,13 +466,13 @@ def test_an_id_that_was_given_up_is_not_taken_back_by_accident(
 
 
 @pytest.mark.parametrize("wrong", ["", "cafe/reports", "ca fe", "cafe\n"])
-def test_what_is_no_id_is_told(zk: KazooClient, zkfence_namespace: str, wrong: str) -> None:
+def test_invalid_namespace_id_is_rejected(zk: KazooClient, zkfence_namespace: str, wrong: str) -> None:
     with pytest.raises(RepairRefused, match="namespace id"):
         repair(zk, HIGH, namespace=zkfence_namespace, namespace_id=wrong)
     assert not zk.exists(zkfence_namespace)
 
 
-def test_a_repair_leaves_a_line_for_the_audit(
+def test_repair_writes_audit_log_record(
     lock: FencedLock, zk: KazooClient, zkfence_namespace: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     once(lock)

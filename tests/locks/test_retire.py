@@ -1,4 +1,7 @@
-"""Retiring marks: stale holders stay rejected, and no valid grant is. The simulator covers the races."""
+"""Tests for `retire_marks`: stale holders stay rejected and valid grants are accepted.
+
+The simulator covers the race conditions.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +60,7 @@ def shop(zk, zkfence_namespace):
     return Shop(zk, zkfence_namespace)
 
 
-def test_a_stale_holder_is_rejected_after_its_mark_is_gone(shop):
+def test_stale_holder_is_rejected_after_mark_is_retired(shop):
     stale = shop.finish("order-1")
     handle = shop.store.claim("order-1", stale)
     shop.store.claim("with data", stale).write(b"kept")
@@ -80,7 +83,7 @@ def test_a_stale_holder_is_rejected_after_its_mark_is_gone(shop):
         handle.write(b"late")
 
 
-def test_the_floor_stays_below_every_lock_that_exists(shop):
+def test_floor_stays_below_all_existing_locks(shop):
     shop.finish("order-0")
     with FencedSemaphore(shop.zk, "order-é/1", permits=2, namespace=shop.namespace) as grant:
         shop.lock("order-2").acquire().release()
@@ -91,7 +94,7 @@ def test_the_floor_stays_below_every_lock_that_exists(shop):
     assert not shop.retire("").oldest_lock_in_use
 
 
-def test_a_cached_shared_epoch_is_not_used_below_the_floor(shop, other_zk):
+def test_cached_shared_epoch_is_not_used_below_floor(shop, other_zk):
     late = Shop(other_zk, shop.namespace)
     late.lock("user-0").acquire().release()
     session, layout = Session.of(other_zk), Layout(shop.namespace)
@@ -103,7 +106,7 @@ def test_a_cached_shared_epoch_is_not_used_below_the_floor(shop, other_zk):
         shop.store.claim("order-1", grant)
 
 
-def test_a_placeholder_does_not_hold_the_floor_back(shop):
+def test_placeholder_does_not_limit_floor(shop):
     shop.finish("order-1")
     for name in ("order-abandoned", "order-stalled"):
         path = shop.zk.create(f"{shop.namespace}/locks/{name}", PLACEHOLDER)
@@ -115,7 +118,7 @@ def test_a_placeholder_does_not_hold_the_floor_back(shop):
     shop.finish("order-stalled")
 
 
-def test_an_unreadable_lock_stops_the_retirement(shop):
+def test_unreadable_lock_aborts_retirement(shop):
     shop.finish("order-1")
     shop.zk.create(f"{shop.namespace}/locks/order-secret", acl=[make_acl("world", "anyone", delete=True)])
     with pytest.raises(zkfence.AccessDenied, match="order-secret"):
@@ -123,7 +126,7 @@ def test_an_unreadable_lock_stops_the_retirement(shop):
     assert shop.store._floors() == {}
 
 
-def test_a_floor_above_zookeeper_is_diagnosed_and_repaired(shop):
+def test_floor_above_zookeeper_epoch_is_diagnosed_and_repaired(shop):
     namespace_id = shop.finish("order-1").lock.partition("/")[0]
     floor = shop.store._raise_floor(f"{namespace_id}/order-", Token.of(50, 0), all_upgraded=False)
     assert shop.retire().floor == floor
@@ -145,7 +148,7 @@ def test_bad_arguments_change_nothing(shop, tmp_path):
     assert not shop.zk.exists(shop.namespace)
 
 
-def test_a_gateway_reports_the_floor(shop):
+def test_gateway_reports_floor(shop):
     stale = shop.finish("order-1")
     floor = shop.retire().floor
     with serving(gateway(shop.store)) as url, HttpReceiver(url) as remote, pytest.raises(StaleToken) as caught:
@@ -153,7 +156,7 @@ def test_a_gateway_reports_the_floor(shop):
     assert (caught.value.mark, caught.value.floor) == (None, floor)
 
 
-def test_a_recorded_history_with_retired_marks_is_valid(shop, tmp_path):
+def test_recorded_history_with_retired_marks_is_valid(shop, tmp_path):
     with Recorder(tmp_path) as recorder:
         store = recorder.receiver(shop.store)
         stale = shop.finish("order-1", store)
@@ -167,7 +170,7 @@ def test_a_recorded_history_with_retired_marks_is_valid(shop, tmp_path):
     assert check(read_history(tmp_path)).violations == []
 
 
-def test_the_command_retires_marks(shop, zkfence_ensemble, tmp_path):
+def test_retire_command_retires_marks(shop, zkfence_ensemble, tmp_path):
     where = ("--zk", zkfence_ensemble.hosts, "--namespace", shop.namespace)
     path = str(tmp_path / "shop.db")
     with SqliteReceiver(path) as store:

@@ -1,4 +1,4 @@
-"""Many locks: room for them in a session, what one takes in the client, how they are opened; and many acquisitions."""
+"""Tests for large numbers of locks: the session's node quota, memory use, concurrent creation and leaks."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from .conftest import Faults, Nodes
 
 Connect = Callable[..., zkfence.Client]
 
-# --- room in a session ------------------------------------------------------------------------------------------
+# --- node quota per session ---
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def taken(client: zkfence.Client, namespace: str) -> int:
     return lock_number(client, namespace, 0)._session.quota._taken
 
 
-def test_a_session_that_is_full_says_so_and_sends_nothing(
+def test_full_quota_raises_without_creating_node(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes, room_for_three: int
 ) -> None:
     grants = [lock_number(zk, zkfence_namespace, number).acquire(timeout=60) for number in range(3)]
@@ -64,7 +64,7 @@ def test_a_session_that_is_full_says_so_and_sends_nothing(
     assert taken(zk, zkfence_namespace) == 0
 
 
-def test_there_is_room_again_after_a_loss(
+def test_quota_is_freed_after_loss(
     zk: zkfence.Client, other_zk: KazooClient, zkfence_namespace: str, room_for_three: int,
     end_session: Callable[[KazooClient], None],
 ) -> None:  # fmt: skip
@@ -85,7 +85,7 @@ def test_there_is_room_again_after_a_loss(
     eventually(lambda: taken(zk, zkfence_namespace) == 0, "every node's room is given back, once")
 
 
-def test_what_ends_without_a_grant_takes_no_room(
+def test_failed_acquisition_frees_quota(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, faults: Faults, room_for_three: int,
 ) -> None:  # fmt: skip
     lock = lock_number(zk, zkfence_namespace, 0)
@@ -104,19 +104,19 @@ def test_what_ends_without_a_grant_takes_no_room(
         eventually(lambda: taken(zk, zkfence_namespace) == 0, "all the room is given back")
 
 
-def test_a_semaphore_takes_room_for_permit_and_slot(
+def test_semaphore_uses_quota_for_permit_and_slot(
     zk: zkfence.Client, zkfence_namespace: str, room_for_three: int, nodes: Nodes
 ) -> None:
     lock = FencedSemaphore(zk, "l", permits=2, namespace=zkfence_namespace)
     with lock.acquire(timeout=60):
         held = nodes.contenders("l")
-        with pytest.raises(TooManyLocks):  # there is room for the permit, and none for the slot
+        with pytest.raises(TooManyLocks):  # the permit's node fits in the quota, but the slot's does not
             lock.acquire(timeout=60)
         eventually(lambda: nodes.contenders("l") == held, "the permit is left")
     eventually(lambda: taken(zk, zkfence_namespace) == 0, "all the room is given back")
 
 
-def test_room_is_counted_in_bytes_and_not_in_characters(
+def test_quota_counts_bytes_not_characters(
     connect: Callable[..., zkfence.Client], zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     chroot = f"{zkfence_namespace}-锁"
@@ -136,8 +136,8 @@ def ensemble() -> Iterator[LocalEnsemble]:
 
 @pytest.mark.long
 @pytest.mark.timeout(1200)
-def test_a_full_session_ends_and_the_ensemble_lives(ensemble: LocalEnsemble) -> None:
-    """Long names, so that it is full soon. What counts is the length of all paths together."""
+def test_ensemble_survives_closing_session_at_full_quota(ensemble: LocalEnsemble) -> None:
+    """The quota limits the total length of all paths, so long lock names fill it quickly."""
     client = zkfence.connect(ensemble.hosts, session_timeout=30.0)
     held = []
     try:
@@ -157,19 +157,19 @@ def test_a_full_session_ends_and_the_ensemble_lives(ensemble: LocalEnsemble) -> 
             assert grant.token > held[0].token
 
 
-# --- what a held lock takes in the client -----------------------------------------------------------------------
+# --- client memory per held lock ---
 
 
 def hold_many(client: zkfence.Client, namespace: str, numbers: range) -> list[Grant]:
     return [FencedLock(client, f"reports/{number:06d}", namespace=namespace).acquire(timeout=60) for number in numbers]
 
 
-def test_a_held_lock_takes_little_memory(zk: zkfence.Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The lock, its grant, and kazoo's watch, which alone is a quarter of it; without the text of its name.
+def test_held_lock_uses_little_memory(zk: zkfence.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Measure the lock, its grant and kazoo's watch (about a quarter of the total), excluding the name string.
 
-    The least of several batches counts: a dictionary that all locks are in grows during one of them, for many at once.
+    The minimum of several batches is used, because a shared dictionary is resized during one of them.
     """
-    monkeypatch.setattr(_held_since, "_LONG", 3600.0)  # so that nothing else is sent meanwhile
+    monkeypatch.setattr(_held_since, "_LONG", 3600.0)  # avoid background writes during the measurement
     batch, name = 50, 64
     grants = hold_many(zk, "/m", range(batch))
     taken = []
@@ -192,7 +192,7 @@ def test_a_held_lock_takes_little_memory(zk: zkfence.Client, monkeypatch: pytest
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-def test_a_hundred_thousand_locks_are_held_over_several_sessions(ensemble: LocalEnsemble) -> None:
+def test_hundred_thousand_locks_across_several_sessions(ensemble: LocalEnsemble) -> None:
     number, sessions = 100_000, 8
     clients = [zkfence.connect(ensemble.hosts, session_timeout=40.0) for _ in range(sessions)]
     gc.collect()
@@ -206,7 +206,7 @@ def test_a_hundred_thousand_locks_are_held_over_several_sessions(ensemble: Local
         grants = [grant for part in parts for grant in part.result()]
     gc.collect()
     assert len({grant.path for grant in grants}) == number
-    assert (resident_bytes() - before) / number < 2500  # what the allocator has kept of each acquisition is in it
+    assert (resident_bytes() - before) / number < 2500  # includes memory that the allocator retains
     for grant in grants:
         grant.check()
     for client in clients:
@@ -224,11 +224,11 @@ def resident_bytes() -> int:
     return int(Path("/proc/self/statm").read_text().split()[1]) * 4096
 
 
-# --- opening many -----------------------------------------------------------------------------------------------
+# --- concurrent lock creation ---
 
 
 def open_at_once(connect: Connect, namespace: str, clients: int, names: int) -> list[zkfence.Token]:
-    """Each client opens its share of the names, all of them at the same time."""
+    """Create the locks concurrently, split evenly among the clients, and return their tokens."""
     barrier = threading.Barrier(clients)
 
     def open_share(number: int) -> list[zkfence.Token]:
@@ -249,7 +249,7 @@ def open_at_once(connect: Connect, namespace: str, clients: int, names: int) -> 
 @pytest.mark.parametrize(
     ("clients", "names"), [(8, 160), pytest.param(32, 10_000, marks=[pytest.mark.long, pytest.mark.timeout(1800)])]
 )
-def test_many_names_that_are_opened_at_once_get_epochs_that_were_issued(
+def test_concurrently_created_locks_use_issued_epochs(
     connect: Connect, zk: KazooClient, zkfence_namespace: str, clients: int, names: int
 ) -> None:
     tokens = open_at_once(connect, zkfence_namespace, clients, names)
@@ -257,11 +257,11 @@ def test_many_names_that_are_opened_at_once_get_epochs_that_were_issued(
     assert max(token.epoch for token in tokens) <= int(zk.get(f"{zkfence_namespace}/epoch")[0]) <= names
 
 
-# --- many acquisitions ------------------------------------------------------------------------------------------
+# --- resource leaks ---
 
 
 @pytest.mark.parametrize("cycles", [1000, pytest.param(10_000, marks=pytest.mark.long)])
-def test_acquisitions_leave_nothing_behind_in_the_process(
+def test_repeated_acquisitions_leak_no_resources(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, cycles: int
 ) -> None:
     locks: list[Any] = [
@@ -291,6 +291,6 @@ def test_acquisitions_leave_nothing_behind_in_the_process(
     before = counts()
     for number in range(cycles):
         locks[number % 25 % len(locks) if number % 25 < 8 else 0].acquire(timeout=60).release()
-    before["descriptors"] += 4  # kazoo makes one for each of its waits
+    before["descriptors"] += 4  # kazoo opens a temporary descriptor for each wait
     for what, number in before.items():
         eventually(lambda what=what, number=number: counts()[what] <= number, f"no more than {number} {what}")

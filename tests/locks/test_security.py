@@ -1,4 +1,4 @@
-"""Who may do what: ACLs of everything that is made, what is said where something is refused or open, secrets."""
+"""Tests for ACLs, permission errors, warnings about open namespaces, credential leaks and SASL."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def worker_acl(**permissions: bool) -> ACL:
 
 @pytest.fixture
 def client(zkfence_ensemble: LocalEnsemble) -> Iterator[Start]:
-    """Stock clients with credentials of their own."""
+    """Yield a factory for plain kazoo clients with the given credentials."""
     with ExitStack() as stack:
         yield lambda *credentials, **options: stack.enter_context(
             zkfence_ensemble.client(auth_data=list(credentials), **options)
@@ -51,12 +51,10 @@ def everything_below(zk: KazooClient, path: str) -> list[str]:
     return found
 
 
-# --- what is made carries the ACL -----------------------------------------------------------------------------------
+# --- ACLs of created nodes ---
 
 
-def test_what_is_made_later_carries_the_acl_of_its_lock_and_what_was_there_keeps_its_own(
-    client: Start, zkfence_namespace: str
-) -> None:
+def test_acl_applies_to_new_nodes_but_not_existing_ones(client: Start, zkfence_namespace: str) -> None:
     admin, worker = client(ADMIN, WORKER), client(WORKER)
     made_by_others = [make_digest_acl("admin", "other", all=True), worker_acl(read=True, write=True, create=True)]
     admin.create(zkfence_namespace, b"", acl=made_by_others)
@@ -70,7 +68,7 @@ def test_what_is_made_later_carries_the_acl_of_its_lock_and_what_was_there_keeps
 
 
 @pytest.mark.parametrize("made", ["by zkfence", "and hardened"])
-def test_the_permissions_that_the_documentation_lists_are_enough(
+def test_documented_permissions_are_sufficient(
     client: Start, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, made: str
 ) -> None:
     acl = [worker_acl(create=True, delete=True, read=True, write=True), make_digest_acl("admin", "other", all=True)]
@@ -101,9 +99,7 @@ def test_the_permissions_that_the_documentation_lists_are_enough(
     assert tokens[2].epoch > first.token.epoch, "it was rolled"
 
 
-def test_what_only_its_creator_may_touch_needs_a_client_that_has_authenticated_itself(
-    client: Start, zkfence_namespace: str
-) -> None:
+def test_creator_all_acl_requires_authentication(client: Start, zkfence_namespace: str) -> None:
     with pytest.raises(AccessDenied, match=r"create /t-.*acl= .* not valid .*CREATOR_ALL_ACL"):
         FencedLock(client(), "a", namespace=zkfence_namespace, acl=CREATOR_ALL_ACL).acquire(timeout=60)
     with FencedLock(client(WORKER), "a", namespace=zkfence_namespace, acl=CREATOR_ALL_ACL) as grant:
@@ -113,13 +109,13 @@ def test_what_only_its_creator_may_touch_needs_a_client_that_has_authenticated_i
 
 
 def answered(zk: KazooClient) -> None:
-    """Wait until kazoo has called back for everything that was asked before."""
+    """Wait until kazoo has run the callbacks of all earlier requests."""
     last = zk.handler.event_object()
     zk.get_acls_async("/").rawlink(lambda _: last.set())
     assert last.wait(60)
 
 
-# --- what is said where something is refused ------------------------------------------------------------------------
+# --- permission errors ---
 
 
 def refused(lock: FencedLock) -> AccessDenied:
@@ -129,7 +125,7 @@ def refused(lock: FencedLock) -> AccessDenied:
 
 
 @pytest.mark.parametrize("credentials", [(), (("digest", "worker:wrong"),)])
-def test_a_stranger_is_told_what_he_lacks_and_where(
+def test_unauthorized_client_error_has_permission_and_path(
     client: Start, zkfence_namespace: str, credentials: tuple[tuple[str, str], ...]
 ) -> None:
     acl = [worker_acl(all=True)]
@@ -148,7 +144,7 @@ def test_a_stranger_is_told_what_he_lacks_and_where(
         ("/locks", {"read": True, "write": True, "delete": True}, "CREATE"),
     ],
 )
-def test_a_permission_that_is_missing_is_named(
+def test_error_names_missing_permission(
     client: Start, zkfence_namespace: str, node: str, granted: dict[str, bool], permission: str
 ) -> None:
     acl = [worker_acl(all=True)]
@@ -160,9 +156,7 @@ def test_a_permission_that_is_missing_is_named(
     assert f"no {permission} permission on {zkfence_namespace}{node}. " in str(error)
 
 
-def test_what_is_refused_is_named_as_the_servers_know_it(
-    client: Start, zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
-) -> None:
+def test_error_message_includes_chroot(client: Start, zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     client().create(zkfence_namespace, b"", acl=[make_acl("world", "anyone", read=True)])
     below = client(hosts=zkfence_ensemble.hosts + zkfence_namespace)
     error = refused(FencedLock(below, "a", namespace="/team"))
@@ -172,12 +166,12 @@ def test_what_is_refused_is_named_as_the_servers_know_it(
     assert error.path == "/team"
 
 
-# --- what is open to everybody --------------------------------------------------------------------------------------
+# --- warnings about open namespaces ---
 
 
 @pytest.fixture
 def told(caplog: pytest.LogCaptureFixture, zkfence_namespace: str) -> Callable[[], list[logging.LogRecord]]:
-    """Of the test's own namespace: those of other tests may still be looked at."""
+    """Return a function that lists this namespace's exposure log records, ignoring those from other tests."""
     caplog.set_level(logging.INFO, logger="zkfence.exposure")
     return lambda: [
         record
@@ -191,11 +185,11 @@ Told = Callable[[], list[logging.LogRecord]]
 
 @pytest.fixture
 def remote(zkfence_ensemble: LocalEnsemble) -> str:
-    """The ensemble by a name from which nobody can tell that it is on this machine."""
+    """Return the ensemble's hosts in a form that zkfence does not recognize as loopback."""
     return zkfence_ensemble.hosts.replace("127.0.0.1", "127.1")
 
 
-def test_an_open_namespace_is_told_of_once_per_client_and_namespace(
+def test_open_namespace_warns_once_per_client_and_namespace(
     client: Start, zkfence_namespace: str, told: Told, remote: str
 ) -> None:
     zk = client(hosts=remote)
@@ -211,7 +205,7 @@ def test_an_open_namespace_is_told_of_once_per_client_and_namespace(
     assert f"namespace {zkfence_namespace}/other" in second.getMessage()
 
 
-def test_on_this_machine_it_is_no_warning(client: Start, zkfence_namespace: str, told: Told) -> None:
+def test_open_namespace_on_loopback_is_logged_at_info_level(client: Start, zkfence_namespace: str, told: Told) -> None:
     FencedLock(client(), "a", namespace=zkfence_namespace).acquire().release()
     eventually(lambda: len(told()) == 1, "it was told")
     assert told()[0].levelno == logging.INFO
@@ -231,13 +225,15 @@ def test_on_this_machine_it_is_no_warning(client: Start, zkfence_namespace: str,
         ("2001:db8::1", False),
     ],
 )
-def test_which_hosts_are_this_machine(host: str, local: bool) -> None:
+def test_loopback_host_detection(host: str, local: bool) -> None:
     assert _acl._is_loopback(host) is local
 
 
 @pytest.mark.parametrize("node", ["", "/locks", "/epoch"])
 @pytest.mark.parametrize("permission", ["create", "write", "delete", "admin"])
-def test_one_open_node_is_enough(client: Start, zkfence_namespace: str, told: Told, node: str, permission: str) -> None:
+def test_single_open_node_is_reported(
+    client: Start, zkfence_namespace: str, told: Told, node: str, permission: str
+) -> None:
     acl = [worker_acl(all=True)]
     worker = client(WORKER)
     FencedLock(worker, "a", namespace=zkfence_namespace, acl=acl).acquire().release()
@@ -255,7 +251,7 @@ def test_one_open_node_is_enough(client: Start, zkfence_namespace: str, told: To
         (OPEN_ACL_UNSAFE, "it is open on purpose"),
     ],
 )
-def test_nothing_is_told_where_there_is_nothing_to_tell(
+def test_restricted_or_explicitly_open_acl_is_not_reported(
     client: Start, zkfence_namespace: str, told: Told, acl: list[ACL], why: str
 ) -> None:
     worker = client(WORKER)
@@ -264,7 +260,7 @@ def test_nothing_is_told_where_there_is_nothing_to_tell(
     assert told() == [], why
 
 
-def test_a_node_whose_acl_may_not_be_read_hides_no_other_and_holds_nobody_up(
+def test_unreadable_acl_does_not_block_acquire_or_hide_warning(
     client: Start, zkfence_namespace: str, told: Told
 ) -> None:
     acl = [worker_acl(all=True)]
@@ -278,10 +274,10 @@ def test_a_node_whose_acl_may_not_be_read_hides_no_other_and_holds_nobody_up(
     assert f"world:anyone may write at {zkfence_namespace}." in told()[0].getMessage()
 
 
-# --- secrets --------------------------------------------------------------------------------------------------------
+# --- credentials ---
 
 
-def test_credentials_are_in_no_log_record_and_no_message(
+def test_credentials_never_appear_in_logs_or_errors(
     client: Start, zkfence_namespace: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
@@ -305,7 +301,7 @@ def test_credentials_are_in_no_log_record_and_no_message(
         assert digest.partition(":")[2] not in text
 
 
-# --- SASL -----------------------------------------------------------------------------------------------------------
+# --- SASL ---
 
 _JAAS = f"""
 Server {{
@@ -331,7 +327,7 @@ def sasl_options(username: str, password: str) -> dict[str, Any]:
     return {"mechanism": "DIGEST-MD5", "username": username, "password": password}
 
 
-def test_sasl_lets_in_whom_the_acl_names_and_nobody_else(
+def test_sasl_acl_admits_only_listed_user(
     sasl_ensemble: LocalEnsemble, zkfence_namespace: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG, logger="zkfence")

@@ -1,4 +1,4 @@
-"""FencedSemaphore: as many holders as permits, each in a slot of its own, whose tokens rise."""
+"""Tests for `FencedSemaphore`: each holder gets a separate slot, and each slot's tokens increase."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ Make = Callable[..., FencedSemaphore]
 
 @pytest.fixture
 def semaphore(zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str) -> Make:
-    """Semaphores of one name, in either session."""
+    """Return a factory for semaphores with the same name, in either of two sessions."""
 
     def make(permits: int = 2, session: int = 0) -> FencedSemaphore:
         return FencedSemaphore((zk, other_zk)[session], "s", permits=permits, namespace=zkfence_namespace)
@@ -56,7 +56,7 @@ def semaphore(zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: s
 
 
 class Left:
-    """Looks for what a semaphore has left behind."""
+    """Helper that lists the semaphore's existing permit and slot nodes."""
 
     def __init__(self, nodes: Nodes) -> None:
         self.nodes = nodes
@@ -81,10 +81,10 @@ def release_all(grants: Sequence[Grant]) -> None:
         grant.release()
 
 
-# --- holding ----------------------------------------------------------------------------------------------------
+# --- acquiring permits ---
 
 
-def test_as_many_hold_as_there_are_permits_each_in_a_slot_of_its_own(semaphore: Make, left: Left) -> None:
+def test_each_permit_holder_gets_distinct_slot(semaphore: Make, left: Left) -> None:
     grants = [semaphore(3, number % 2).acquire(timeout=60) for number in range(3)]
     assert sorted(grant.slot or 0 for grant in grants) == [0, 1, 2]
     assert {grant.lock_name for grant in grants} == {"s#0", "s#1", "s#2"}
@@ -99,7 +99,7 @@ def test_as_many_hold_as_there_are_permits_each_in_a_slot_of_its_own(semaphore: 
     assert left.all(3) == []
 
 
-def test_one_permit_is_a_lock(semaphore: Make, left: Left) -> None:
+def test_single_permit_behaves_like_lock(semaphore: Make, left: Left) -> None:
     tokens = []
     for number in range(4):
         with semaphore(1, number % 2).acquire(timeout=60) as grant:
@@ -110,7 +110,7 @@ def test_one_permit_is_a_lock(semaphore: Make, left: Left) -> None:
     assert left.all(1) == []
 
 
-def test_contenders_are_admitted_in_line_whoever_leaves(semaphore: Make, line: Line) -> None:
+def test_waiters_are_admitted_in_fifo_order(semaphore: Make, line: Line) -> None:
     chance = random.Random(1)
     holders = [line.stand(semaphore(3, number % 2)) for number in range(3)]
     waiting = [line.stand(semaphore(3, number % 2)) for number in range(6)]
@@ -127,9 +127,7 @@ def test_contenders_are_admitted_in_line_whoever_leaves(semaphore: Make, line: L
         party.release()
 
 
-def test_many_threads_in_two_sessions_are_never_more_than_the_permits(
-    connect: Connect, zkfence_namespace: str, left: Left
-) -> None:
+def test_concurrent_holders_never_exceed_permits(connect: Connect, zkfence_namespace: str, left: Left) -> None:
     permits, rounds, threads_of_each = 3, 6, 10
     holders = Holders()
     failures: list[BaseException] = []
@@ -157,7 +155,7 @@ def test_many_threads_in_two_sessions_are_never_more_than_the_permits(
     assert left.all(permits) == []
 
 
-def test_a_thousand_permits_cost_no_thousand_steps(
+def test_acquire_cost_does_not_grow_with_permits(
     semaphore: Make, zk: zkfence.Client, faults: Faults, left: Left
 ) -> None:
     lock = semaphore(1000)
@@ -172,23 +170,21 @@ def test_a_thousand_permits_cost_no_thousand_steps(
 
 
 @pytest.mark.parametrize("permits", [0, -1, 1001, True, 2.0, "2", None])
-def test_bad_permits_are_refused_at_once(zk: zkfence.Client, permits: Any) -> None:
+def test_invalid_permits_are_rejected(zk: zkfence.Client, permits: Any) -> None:
     with pytest.raises(ValueError, match="permits"):
         FencedSemaphore(zk, "s", permits=permits)
 
 
-def test_the_name_has_room_for_the_slot(zk: zkfence.Client) -> None:
+def test_name_length_limit_includes_slot_suffix(zk: zkfence.Client) -> None:
     FencedSemaphore(zk, "x" * 251, permits=1000)
     with pytest.raises(InvalidName):
         FencedSemaphore(zk, "x" * 252, permits=1000)
 
 
-# --- at a receiver ----------------------------------------------------------------------------------------------
+# --- fencing at a receiver ---
 
 
-def test_holders_do_not_fence_each_other_out_and_a_late_one_is_fenced_out_of_its_slot(
-    semaphore: Make, other_zk: KazooClient
-) -> None:
+def test_fencing_applies_per_slot(semaphore: Make, other_zk: KazooClient) -> None:
     store = MemoryReceiver()
     one, two = semaphore().acquire(timeout=60), semaphore(session=1).acquire(timeout=60)
     slots = {grant.slot: store.claim(f"resource-{grant.slot}", grant) for grant in (one, two)}
@@ -212,11 +208,11 @@ def test_holders_do_not_fence_each_other_out_and_a_late_one_is_fenced_out_of_its
     two.release()
 
 
-# --- mixing -----------------------------------------------------------------------------------------------------
+# --- mixed lock kinds ---
 
 
 @pytest.mark.parametrize("other", ["more permits", "lock", "reader"])
-def test_another_kind_under_the_same_name_is_told_and_leaves_nothing(
+def test_mixed_kinds_raise_and_leave_no_node(
     semaphore: Make, other_zk: zkfence.Client, zkfence_namespace: str, left: Left, other: str
 ) -> None:
     mixed = {
@@ -238,11 +234,11 @@ def test_another_kind_under_the_same_name_is_told_and_leaves_nothing(
     assert left.all(3) == []
 
 
-# --- leaving and losing -----------------------------------------------------------------------------------------
+# --- release and loss ---
 
 
-def test_the_slot_is_left_before_the_permit(semaphore: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever is admitted next finds it free."""
+def test_slot_is_released_before_permit(semaphore: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This order ensures that the next permit holder finds a free slot."""
     lock = semaphore()
     grant = lock.acquire(timeout=60)
     sent: list[Operation] = []
@@ -258,7 +254,7 @@ def test_the_slot_is_left_before_the_permit(semaphore: Make, monkeypatch: pytest
     assert [each.path.rpartition("/")[2][0] for each in sent if isinstance(each, Delete)] == ["x", "s"]
 
 
-def test_the_end_of_a_session_gives_its_permits_to_the_next_in_line(
+def test_session_expiry_passes_permits_to_waiters(
     connect: Connect, semaphore: Make, line: Line, left: Left, zkfence_namespace: str,
     end_session: Callable[[KazooClient], None],
 ) -> None:  # fmt: skip
@@ -285,10 +281,8 @@ def slots_equal(one: Any, two: Any) -> bool:
 
 
 @pytest.mark.parametrize("deleted", ["slot", "permit"])
-def test_a_holder_whose_slot_or_permit_is_deleted_has_lost_both(
-    semaphore: Make, other_zk: KazooClient, left: Left, deleted: str
-) -> None:
-    """Also where it does not release: half a grant would keep out others for nothing."""
+def test_losing_slot_or_permit_frees_both(semaphore: Make, other_zk: KazooClient, left: Left, deleted: str) -> None:
+    """The remaining node is deleted even without `release()`, because it would needlessly block other clients."""
     grant, other = semaphore().acquire(timeout=60), semaphore(session=1).acquire(timeout=60)
     mine = [path for path in left.all() if other_zk.get(path)[1].ephemeralOwner == semaphore()._session.session_id]
     permit, slot = mine
@@ -305,7 +299,7 @@ def test_a_holder_whose_slot_or_permit_is_deleted_has_lost_both(
     assert left.all() == []
 
 
-def test_a_permit_that_is_deleted_while_a_slot_is_looked_for_is_queued_for_anew(
+def test_permit_deleted_during_slot_search_requeues(
     semaphore: Make, other_zk: KazooClient, left: Left, faults: Faults
 ) -> None:
     lock = semaphore()
@@ -326,7 +320,7 @@ def test_a_permit_that_is_deleted_while_a_slot_is_looked_for_is_queued_for_anew(
 
 
 @pytest.mark.parametrize("moment", ["looking", "taking"])
-def test_a_session_that_ends_while_a_slot_is_looked_for_is_replaced_by_the_next_one(
+def test_session_expiry_during_slot_search_is_retried(
     semaphore: Make, zk: zkfence.Client, left: Left, faults: Faults, moment: str,
     end_session: Callable[[KazooClient], None],
 ) -> None:  # fmt: skip
@@ -352,7 +346,7 @@ def test_a_session_that_ends_while_a_slot_is_looked_for_is_replaced_by_the_next_
     assert left.all() == []
 
 
-def test_a_timeout_leaves_neither_permit_nor_slot(semaphore: Make, left: Left) -> None:
+def test_timeout_leaves_no_permit_or_slot(semaphore: Make, left: Left) -> None:
     grants = [semaphore().acquire(timeout=60), semaphore(session=1).acquire(timeout=60)]
     held = left.all()
     for _ in range(10):
@@ -369,7 +363,7 @@ class Interrupt(BaseException):
 
 @pytest.mark.parametrize("after_sending", [False, True], ids=["before sending", "after sending"])
 @pytest.mark.parametrize("held", [False, True], ids=["free", "held"])
-def test_an_interrupt_at_any_point_leaves_neither_permit_nor_slot(
+def test_interrupt_at_any_point_leaves_no_permit_or_slot(
     semaphore: Make, left: Left, faults: Faults, held: bool, after_sending: bool, in_background: Start,
 ) -> None:  # fmt: skip
     other = semaphore(1, 1)
@@ -378,7 +372,7 @@ def test_an_interrupt_at_any_point_leaves_neither_permit_nor_slot(
     interrupted = 0
     for point in itertools.count():
         lock = semaphore(1)
-        lock._session.cache = Cache(lock._session)  # the longest way
+        lock._session.cache = Cache(lock._session)  # an empty cache forces the slowest path
         faults.raise_at = None
         grant = other.acquire(timeout=60) if held else None
         faults.effects.clear()
@@ -402,12 +396,10 @@ def test_an_interrupt_at_any_point_leaves_neither_permit_nor_slot(
     assert interrupted >= (10 if held else 8)
 
 
-# --- trying -----------------------------------------------------------------------------------------------------
+# --- try_acquire ---
 
 
-def test_trying_gets_a_permit_that_is_free_however_many_try_other_slots_at_once(
-    connect: Connect, zkfence_namespace: str
-) -> None:
+def test_concurrent_try_acquire_gets_all_free_permits(connect: Connect, zkfence_namespace: str) -> None:
     permits = 4
     clients = [connect() for _ in range(2)]
     locks = [
@@ -435,7 +427,7 @@ def test_trying_gets_a_permit_that_is_free_however_many_try_other_slots_at_once(
     assert not missed
 
 
-def test_trying_looks_again_where_another_one_was_in_the_slot_only_to_look(
+def test_try_acquire_retries_briefly_occupied_slot(
     semaphore: Make, other_zk: KazooClient, zkfence_namespace: str, faults: Faults
 ) -> None:
     lock = semaphore(1)
@@ -458,10 +450,10 @@ def test_trying_looks_again_where_another_one_was_in_the_slot_only_to_look(
     grant.release()
 
 
-# --- one thread -------------------------------------------------------------------------------------------------
+# --- several permits in one thread ---
 
 
-def test_a_thread_may_hold_several_permits_but_not_wait_for_itself(semaphore: Make, in_background: Start) -> None:
+def test_thread_holding_all_permits_raises_would_deadlock(semaphore: Make, in_background: Start) -> None:
     lock = semaphore(2)
     first = lock.acquire(timeout=60)
     second = semaphore(2).acquire(timeout=60)
@@ -476,9 +468,7 @@ def test_a_thread_may_hold_several_permits_but_not_wait_for_itself(semaphore: Ma
     second.release()
 
 
-def test_a_thread_that_holds_some_of_the_permits_may_wait_for_those_of_others(
-    semaphore: Make, line: Line, in_background: Start
-) -> None:
+def test_thread_holding_some_permits_can_wait_for_more(semaphore: Make, line: Line, in_background: Start) -> None:
     lock = semaphore(2)
     theirs = line.stand(semaphore(2, 1))
     mine = lock.acquire(timeout=60)
@@ -489,10 +479,10 @@ def test_a_thread_that_holds_some_of_the_permits_may_wait_for_those_of_others(
     mine.release()
 
 
-# --- who is woken, and what is asked ----------------------------------------------------------------------------
+# --- request counts ---
 
 
-def test_slots_that_are_taken_are_not_tried(semaphore: Make, line: Line, faults: Faults) -> None:
+def test_occupied_slots_are_skipped(semaphore: Make, line: Line, faults: Faults) -> None:
     lock = semaphore(4)
     for party in [line.stand(lock) for _ in range(4)]:
         party.release()
@@ -506,10 +496,10 @@ def test_slots_that_are_taken_are_not_tried(semaphore: Make, line: Line, faults:
         party.release()
 
 
-# --- across a roll ----------------------------------------------------------------------------------------------
+# --- epoch rollover ---
 
 
-def test_permits_and_slots_come_through_rolls(
+def test_permits_and_slots_survive_rollovers(
     connect: Connect, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, left: Left
 ) -> None:
     monkeypatch.setattr(LockBase, "_ceiling", 5)
@@ -539,7 +529,7 @@ def test_permits_and_slots_come_through_rolls(
     assert left.all() == []
 
 
-def test_holders_in_an_older_epoch_count(
+def test_holders_in_older_epochs_count_toward_permits(
     semaphore: Make, line: Line, left: Left, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(LockBase, "_ceiling", 1)
@@ -555,7 +545,9 @@ def test_holders_in_an_older_epoch_count(
     third.release()
 
 
-def test_a_semaphore_that_was_deleted_comes_back(semaphore: Make, zk: KazooClient, zkfence_namespace: str) -> None:
+def test_deleted_semaphore_is_recreated_with_higher_token(
+    semaphore: Make, zk: KazooClient, zkfence_namespace: str
+) -> None:
     lock = semaphore(1)
     with lock.acquire(timeout=60) as before:
         pass

@@ -1,4 +1,4 @@
-"""The end of ZooKeeper's counter, on a real server whose counters are there, and deletions while a lock is rolled."""
+"""Tests for exhaustion of ZooKeeper's sequence counter on a real server, and for deletions during a rollover."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ from .tools.journal import Journal
 
 Start = Callable[[Callable[[], Any]], Background]
 
-LAST: Final = 2**31 - 1  # where the counter stands still: every later child gets this number too
-# What the counter gives next: a lock of the name has its counter there.
+LAST: Final = 2**31 - 1  # the counter sticks at this value, so later children repeat it
+# Initial counter value for each test namespace.
 COUNTERS: Final = {
     "ceiling": CEILING - 25,
     "shortly-before-the-end": LAST - 7,
@@ -43,7 +43,7 @@ NAMESPACE: Final = "/ends"
 
 @pytest.fixture(scope="module")
 def ensemble() -> Iterator[LocalEnsemble]:
-    """A server of its own, on which counters have come to their ends."""
+    """Start a dedicated server whose sequence counters are preset near or beyond their limit."""
     with LocalEnsemble(durable=False) as ensemble:
         with zkfence.connect(ensemble.hosts) as client:
             counters = {open_lock(client, f"/{name}", "a"): number for name, number in COUNTERS.items()}
@@ -56,7 +56,7 @@ def ensemble() -> Iterator[LocalEnsemble]:
 
 
 def open_lock(client: zkfence.Client, namespace: str, name: str) -> str:
-    """The lock's counter path."""
+    """Create a lock and return its counter path."""
     with FencedLock(client, name, namespace=namespace) as grant:
         return str(PurePosixPath(grant.path).parent)
 
@@ -68,7 +68,7 @@ def clients(ensemble: LocalEnsemble) -> Iterator[list[zkfence.Client]]:
 
 
 def at_once(*work: Callable[[], object]) -> None:
-    """Do all of it in threads that start together; raise what any of them raises."""
+    """Run the functions in threads that start together, and propagate any exception."""
     barrier = threading.Barrier(len(work))
 
     def wait_and(each: Callable[[], object]) -> Callable[[], object]:
@@ -83,10 +83,10 @@ def at_once(*work: Callable[[], object]) -> None:
 
 
 @pytest.mark.parametrize("name", COUNTERS)
-def test_twenty_contenders_of_several_sessions_cross_the_end(name: str, clients: list[zkfence.Client]) -> None:
+def test_concurrent_sessions_survive_counter_overflow(name: str, clients: list[zkfence.Client]) -> None:
     namespace = f"/{name}"
     journal = Journal(clients[0], f"/journal/{name}")
-    served: list[zkfence.Token] = []  # appended to by holders only
+    served: list[zkfence.Token] = []  # only appended to while holding the lock
 
     def contend(client: zkfence.Client) -> None:
         lock = FencedLock(client, "a", namespace=namespace)
@@ -108,7 +108,7 @@ def test_twenty_contenders_of_several_sessions_cross_the_end(name: str, clients:
 
 
 @pytest.mark.parametrize("name", ["ceiling", "shortly-before-the-end"])
-def test_contenders_of_several_processes_cross_the_end(name: str, ensemble: LocalEnsemble) -> None:
+def test_concurrent_processes_survive_counter_overflow(name: str, ensemble: LocalEnsemble) -> None:
     namespace = f"/{name}-x"
     with workers(ensemble.hosts, namespace) as started, ensemble.client() as zk:
         held = run(started, 2)
@@ -119,7 +119,7 @@ def test_contenders_of_several_processes_cross_the_end(name: str, ensemble: Loca
 
 
 @pytest.mark.parametrize("name", RIVALS)
-def test_of_two_that_roll_at_once_one_does_and_the_other_follows(name: str, clients: list[zkfence.Client]) -> None:
+def test_concurrent_rollovers_create_one_epoch(name: str, clients: list[zkfence.Client]) -> None:
     nodes = Nodes(clients[2], NAMESPACE)
     (before,) = nodes.epochs(name)
     issued = int(clients[2].get(f"{NAMESPACE}/epoch")[0])
@@ -137,9 +137,7 @@ def test_of_two_that_roll_at_once_one_does_and_the_other_follows(name: str, clie
 
 
 @pytest.mark.parametrize("name", DELETED)
-def test_a_deletion_while_two_roll_leaves_one_holder_and_rising_tokens(
-    name: str, clients: list[zkfence.Client]
-) -> None:
+def test_deletion_during_rollover_preserves_token_order(name: str, clients: list[zkfence.Client]) -> None:
     path = f"{NAMESPACE}/locks/{name}"
     journal = Journal(clients[2], f"/journal/{name}")
     (before,) = Nodes(clients[2], NAMESPACE).epochs(name)
@@ -149,7 +147,7 @@ def test_a_deletion_while_two_roll_leaves_one_holder_and_rising_tokens(
         for _ in range(5):
             with FencedLock(client, name, namespace=NAMESPACE).acquire(timeout=60) as grant:
                 if journal.enter(client, grant):
-                    journal.enter(client, grant)  # an overlap shows only between two entries of one grant
+                    journal.enter(client, grant)  # two entries per grant are needed to detect an overlap
 
     at_once(
         *(lambda client=client: acquire(client) for client in clients[:2]),  # type: ignore[misc]
@@ -162,8 +160,8 @@ def test_a_deletion_while_two_roll_leaves_one_holder_and_rising_tokens(
     assert Nodes(clients[2], NAMESPACE).contenders(name) == []
 
 
-def test_kazoos_own_lock_has_every_contender_hold_at_once_there(clients: list[zkfence.Client]) -> None:
-    """The control: the server's counter really stands still."""
+def test_kazoo_lock_loses_mutual_exclusion_at_counter_limit(clients: list[zkfence.Client]) -> None:
+    """This control test confirms that the server's counter is really stuck at its limit."""
     locks = [KazooLock(client, "/kazoo") for client in clients]
     assert all(lock.acquire(timeout=60) for lock in locks)
     for lock in locks:
@@ -171,13 +169,13 @@ def test_kazoos_own_lock_has_every_contender_hold_at_once_there(clients: list[zk
 
 
 def delete(zk: KazooClient, path: str) -> None:
-    """As an administrator does, with whatever is under it; others go on creating there meanwhile."""
+    """Delete a subtree, ignoring races with clients that create or delete nodes in it."""
     with suppress(NoNodeError, NotEmptyError):
         zk.delete(path, recursive=True)
 
 
 class Vandal:
-    """Deletes, in an order that the seed chooses, what a lock consists of."""
+    """Fault injector that deletes a lock, its counter paths or its contenders in a seeded random order."""
 
     def __init__(self, zk: KazooClient, namespace: str, seed: int) -> None:
         self._zk = zk
@@ -205,17 +203,17 @@ class Vandal:
                 self._zk.delete(f"{path}/{self._random.choice(names)}")
 
 
-@pytest.mark.parametrize("readers", [0, 2], ids=["exclusive", "readers too"])  # of every session's four threads
+@pytest.mark.parametrize("readers", [0, 2], ids=["exclusive", "readers too"])  # readers among four threads
 @pytest.mark.parametrize(
     ("seed", "strikes"),
     [(1, 30), *(pytest.param(seed, 500, marks=pytest.mark.long) for seed in (2, 3))],
 )
-def test_deletions_while_others_roll_wait_and_hold(
+def test_random_deletions_during_rollovers_keep_tokens_unique(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, nodes: Nodes,
     in_background: Start, seed: int, strikes: int, readers: int,
 ) -> None:  # fmt: skip
     for kind in (FencedLock, FencedReadLock):
-        monkeypatch.setattr(kind, "_ceiling", 6)  # it is rolled all the time
+        monkeypatch.setattr(kind, "_ceiling", 6)  # force frequent rollovers
     sessions = [connect() for _ in range(3)]
     zk = connect()
     journal = Journal(zk, f"/journal{zkfence_namespace}")

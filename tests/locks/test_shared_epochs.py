@@ -1,4 +1,4 @@
-"""Clients that open new locks concurrently share an epoch. The tokens of each lock still rise."""
+"""Tests for the epoch shared by concurrently created locks. Each lock's tokens must still increase."""
 
 import pytest
 from kazoo.security import make_acl
@@ -21,7 +21,7 @@ def token(zkfence_namespace):
     return token
 
 
-def test_new_names_stop_writing_the_last_epoch(zk, other_zk, zkfence_namespace, token):
+def test_shared_epoch_avoids_writing_epoch_node(zk, other_zk, zkfence_namespace, token):
     lose_race_for_epoch(zk, zkfence_namespace)
     before = zk.get(f"{zkfence_namespace}/epoch")
     for name in "abc":
@@ -29,7 +29,7 @@ def test_new_names_stop_writing_the_last_epoch(zk, other_zk, zkfence_namespace, 
     assert zk.get(f"{zkfence_namespace}/epoch") == before
 
 
-def test_the_slots_of_a_semaphore_have_distinct_tokens(zk, zkfence_namespace):
+def test_semaphore_slots_have_distinct_tokens(zk, zkfence_namespace):
     lose_race_for_epoch(zk, zkfence_namespace)
     semaphore = FencedSemaphore(zk, "a", permits=2, namespace=zkfence_namespace)
     with semaphore as first, semaphore as second:
@@ -37,10 +37,8 @@ def test_the_slots_of_a_semaphore_have_distinct_tokens(zk, zkfence_namespace):
 
 
 @pytest.mark.parametrize("then", ["nothing", "delete", "delete and reopen"])
-def test_tokens_rise_when_another_client_uses_the_name_at_any_step(
-    zk, other_zk, zkfence_namespace, token, faults, then
-):
-    for step in range(1, 5):  # after the fourth, the lock is held
+def test_tokens_increase_despite_concurrent_use_at_any_step(zk, other_zk, zkfence_namespace, token, faults, then):
+    for step in range(1, 5):  # the lock is held after step 4
         lose_race_for_epoch(zk, zkfence_namespace)
         name, earlier = f"lock-{step}", []
 
@@ -59,7 +57,7 @@ def test_tokens_rise_when_another_client_uses_the_name_at_any_step(
 
 
 @pytest.mark.parametrize("after_sending", [False, True])
-def test_an_interrupted_opening_leaves_a_usable_lock(zk, other_zk, zkfence_namespace, token, faults, after_sending):
+def test_interrupted_creation_leaves_usable_lock(zk, other_zk, zkfence_namespace, token, faults, after_sending):
     lose_race_for_epoch(zk, zkfence_namespace)
     for step in range(4):
         name = f"lock-{step}"
@@ -72,14 +70,14 @@ def test_an_interrupted_opening_leaves_a_usable_lock(zk, other_zk, zkfence_names
         eventually(lambda path=path, counter=counter: zk.get_children(path) == [counter], "the marker is removed")
 
 
-def test_an_acl_without_write_permission_can_still_open_and_downgrade(zk, zkfence_namespace):
+def test_create_and_downgrade_need_no_write_permission(zk, zkfence_namespace):
     lose_race_for_epoch(zk, zkfence_namespace)
     acl = [make_acl("world", "anyone", read=True, create=True, delete=True)]
     FencedLock(zk, "a", namespace=zkfence_namespace, acl=acl).acquire(timeout=60).downgrade().release()
 
 
-def test_a_shared_epoch_is_not_used_after_a_restore(zk, other_zk, zkfence_namespace, token, faults):
-    """To a client, a restore is a reconnect after which ``/epoch`` is lower."""
+def test_shared_epoch_is_discarded_after_restore(zk, other_zk, zkfence_namespace, token, faults):
+    """A client sees a restore as a reconnect after which ``/epoch`` is lower."""
     epoch, session = lose_race_for_epoch(zk, zkfence_namespace), Session.of(zk)
 
     def restore(effect):

@@ -1,4 +1,4 @@
-"""A worker that is told to end gives its locks back: real processes, real signals, a real server."""
+"""Tests for `exit_on_signals`, using real subprocesses, signals and a real server."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from .conftest import Background, Nodes
 
 WORKER = Path(__file__).with_name("tools") / "signalled_process.py"
 TERMINATED = 128 + signal.SIGTERM
-SOON = 20.0  # seconds; the sessions of the workers live for 60 without a word
+SOON = 20.0  # seconds; well below the workers' session timeout of 60
 
 Start = Callable[[Callable[[], object]], Background]
 
 
 class Worker:
-    """A worker process."""
+    """Handle for a worker subprocess."""
 
     def __init__(self, command: list[str]) -> None:
         self._process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
@@ -48,7 +48,7 @@ class Worker:
         self._process.send_signal(signum)
 
     def ends(self, status: int) -> str:
-        """Its stderr, without the warning of `make test-fallback`."""
+        """Assert the exit status and return stderr, without the kazoo version warning of `make test-fallback`."""
         _, errors = self._process.communicate(timeout=SOON)
         assert self._process.returncode == status, errors
         return re.sub(r"untested kazoo version.*\n", "", errors)
@@ -73,12 +73,12 @@ def start(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> Iterator[C
 
 
 def next_holder(worker: Worker, other: FencedLock) -> None:
-    """Somebody else gets the lock long before the session times out."""
+    """Assert that another client can acquire the lock well before the worker's session would expire."""
     other.acquire(timeout=SOON).release()
     print(f"free {time.monotonic() - worker.signalled_at:.3f} s after the signal")
 
 
-def test_without_help_a_terminated_worker_keeps_its_lock_until_its_session_times_out(
+def test_unhandled_sigterm_keeps_lock_until_session_expiry(
     start: Callable[..., Worker], other: FencedLock, nodes: Nodes, zkfence_ensemble: LocalEnsemble
 ) -> None:
     worker = start("bare", session_timeout=3.0)
@@ -93,7 +93,7 @@ def test_without_help_a_terminated_worker_keeps_its_lock_until_its_session_times
 @pytest.mark.parametrize(
     "way", ["holds", "never_closes", "acquires_and_releases", "pool", "task", "patient_task", "swallowed"]
 )
-def test_a_terminated_worker_gives_its_locks_back_at_once(
+def test_sigterm_releases_locks_immediately(
     start: Callable[..., Worker], other: FencedLock, nodes: Nodes, way: str
 ) -> None:
     worker = start(way)
@@ -109,7 +109,7 @@ def test_a_terminated_worker_gives_its_locks_back_at_once(
 
 
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGHUP])
-def test_other_signals_do_so_on_request(
+def test_additional_signals_can_be_handled(
     start: Callable[..., Worker], other: FencedLock, signum: signal.Signals
 ) -> None:
     worker = start("holds_and_heeds_others")
@@ -119,7 +119,7 @@ def test_other_signals_do_so_on_request(
     worker.ends(128 + signum)
 
 
-def test_an_ignored_signal_stays_ignored(start: Callable[..., Worker], other: FencedLock) -> None:
+def test_ignored_signal_stays_ignored(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("ignores_hangup")
     worker.says("holding")
     worker.signal(signal.SIGHUP)
@@ -127,7 +127,7 @@ def test_an_ignored_signal_stays_ignored(start: Callable[..., Worker], other: Fe
     worker.ends(TERMINATED)
 
 
-def test_a_terminated_waiter_leaves_no_node(start: Callable[..., Worker], other: FencedLock, nodes: Nodes) -> None:
+def test_terminated_waiter_leaves_no_node(start: Callable[..., Worker], other: FencedLock, nodes: Nodes) -> None:
     with other:
         worker = start("waits")
         worker.says("waiting")
@@ -138,7 +138,7 @@ def test_a_terminated_waiter_leaves_no_node(start: Callable[..., Worker], other:
 
 
 @pytest.mark.parametrize("delay", [0.0, 0.004])
-def test_a_worker_that_is_terminated_in_the_middle_of_an_acquisition_leaves_no_node(
+def test_sigterm_during_acquire_leaves_no_node(
     start: Callable[..., Worker], other: FencedLock, nodes: Nodes, delay: float
 ) -> None:
     worker = start("acquires_and_releases")
@@ -149,15 +149,15 @@ def test_a_worker_that_is_terminated_in_the_middle_of_an_acquisition_leaves_no_n
     assert nodes.contenders("a") == []
 
 
-def test_a_worker_that_is_terminated_in_a_finalizer_ends_behind_it(start: Callable[..., Worker]) -> None:
-    """Python ignores what is raised there."""
+def test_sigterm_during_finalizer_still_exits(start: Callable[..., Worker]) -> None:
+    """Python ignores exceptions raised in `__del__`, so the exit must be raised outside of it."""
     worker = start("is_busy_in_a_finalizer")
     worker.says("holding")
     worker.signal()
     assert worker.ends(TERMINATED) == ""
 
 
-def test_without_interruption_the_step_is_finished_first(start: Callable[..., Worker], other: FencedLock) -> None:
+def test_current_step_completes_if_interrupt_is_disabled(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("finishes_its_step")
     worker.says("holding")
     worker.signal()
@@ -167,9 +167,7 @@ def test_without_interruption_the_step_is_finished_first(start: Callable[..., Wo
     worker.ends(TERMINATED)
 
 
-def test_a_step_that_takes_longer_than_the_grace_loses_the_lock_and_is_interrupted(
-    start: Callable[..., Worker], other: FencedLock
-) -> None:
+def test_grace_expiry_releases_lock_and_interrupts_step(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("overruns")
     worker.says("holding")
     worker.signal()
@@ -178,9 +176,7 @@ def test_a_step_that_takes_longer_than_the_grace_loses_the_lock_and_is_interrupt
     assert "grace period of 0.3 s" in worker.ends(TERMINATED)
 
 
-def test_a_task_that_takes_longer_than_the_grace_loses_the_lock_and_is_cancelled(
-    start: Callable[..., Worker], other: FencedLock
-) -> None:
+def test_grace_expiry_releases_lock_and_cancels_task(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("task_that_overruns")
     worker.says("holding")
     worker.signal()
@@ -189,9 +185,7 @@ def test_a_task_that_takes_longer_than_the_grace_loses_the_lock_and_is_cancelled
     worker.ends(TERMINATED)
 
 
-def test_a_thread_that_heeds_nothing_loses_the_lock_and_does_not_keep_the_process(
-    start: Callable[..., Worker], other: FencedLock
-) -> None:
+def test_stuck_thread_loses_lock_and_does_not_block_exit(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("stubborn_thread")
     worker.says("holding")
     worker.signal()
@@ -200,7 +194,7 @@ def test_a_thread_that_heeds_nothing_loses_the_lock_and_does_not_keep_the_proces
     worker.ends(TERMINATED)
 
 
-def test_a_second_signal_ends_the_grace(start: Callable[..., Worker], other: FencedLock) -> None:
+def test_second_signal_ends_grace_period(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("stubborn_thread_with_much_grace")
     worker.says("holding")
     worker.signal()
@@ -210,7 +204,7 @@ def test_a_second_signal_ends_the_grace(start: Callable[..., Worker], other: Fen
     assert "second signal" in worker.ends(TERMINATED)
 
 
-def test_a_host_that_handles_the_signal_decides_when_it_ends(start: Callable[..., Worker], other: FencedLock) -> None:
+def test_existing_signal_handler_controls_exit(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("hosted")
     worker.says("holding")
     worker.signal()
@@ -219,7 +213,7 @@ def test_a_host_that_handles_the_signal_decides_when_it_ends(start: Callable[...
     worker.ends(0)
 
 
-def test_a_host_that_lingers_does_not_keep_the_lock(start: Callable[..., Worker], other: FencedLock) -> None:
+def test_lock_is_released_if_existing_handler_does_not_exit(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("host_that_lingers")
     worker.says("holding")
     worker.signal()
@@ -229,9 +223,7 @@ def test_a_host_that_lingers_does_not_keep_the_lock(start: Callable[..., Worker]
     worker.ends(0)
 
 
-def test_a_forked_child_ends_as_it_would_have_and_its_parent_holds_on(
-    start: Callable[..., Worker], other: FencedLock
-) -> None:
+def test_sigterm_to_forked_child_does_not_affect_parent(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("forks")
     worker.says(f"child ended by {signal.SIGTERM.value}")
     worker.says("holding")
@@ -241,7 +233,7 @@ def test_a_forked_child_ends_as_it_would_have_and_its_parent_holds_on(
     worker.ends(TERMINATED)
 
 
-def test_a_block_that_is_left_without_a_signal_leaves_nothing_behind() -> None:
+def test_normal_exit_restores_handlers_and_stops_threads() -> None:
     handlers = [signal.getsignal(signum) for signum in (signal.SIGTERM, signal.SIGHUP)]
     threads = set(threading.enumerate())
     with zkfence.exit_on_signals(signal.SIGTERM, signal.SIGHUP) as stopping:
@@ -251,7 +243,7 @@ def test_a_block_that_is_left_without_a_signal_leaves_nothing_behind() -> None:
     eventually(lambda: set(threading.enumerate()) <= threads, "its threads have ended")
 
 
-def test_it_has_to_be_entered_in_the_main_thread(in_background: Start) -> None:
+def test_exit_on_signals_requires_main_thread(in_background: Start) -> None:
     def enter() -> None:
         with zkfence.exit_on_signals():
             pass
@@ -261,12 +253,12 @@ def test_it_has_to_be_entered_in_the_main_thread(in_background: Start) -> None:
 
 
 @pytest.mark.parametrize("grace", [-1.0, float("nan")])
-def test_a_grace_that_is_none_is_refused(grace: float) -> None:
+def test_invalid_grace_is_rejected(grace: float) -> None:
     with pytest.raises(ValueError, match="grace"):
         zkfence.exit_on_signals(grace=grace)
 
 
-def test_a_signal_that_cannot_be_handled_leaves_the_others_as_they_were() -> None:
+def test_uncatchable_signal_leaves_other_handlers_unchanged() -> None:
     before, threads = signal.getsignal(signal.SIGTERM), set(threading.enumerate())
     with pytest.raises(OSError, match="Invalid argument"), zkfence.exit_on_signals(signal.SIGTERM, signal.SIGKILL):
         pytest.fail("entered")
@@ -274,7 +266,7 @@ def test_a_signal_that_cannot_be_handled_leaves_the_others_as_they_were() -> Non
     assert set(threading.enumerate()) <= threads
 
 
-def test_a_server_that_says_nothing_keeps_no_lock_on_another_ensemble(
+def test_unresponsive_ensemble_does_not_block_closing_other_sessions(
     zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, nodes: Nodes
 ) -> None:
     program = str(Path(__file__).with_name("tools") / "closing_process.py")
@@ -296,10 +288,11 @@ def test_a_server_that_says_nothing_keeps_no_lock_on_another_ensemble(
                 silent.nodes[0].resume()
 
 
-# Python runs no handler for a signal that comes just before its main thread falls asleep, until it wakes up.
+# If a signal arrives just before the main thread blocks, Python runs its handler only when the thread wakes up.
+# The following tests check that such waits are bounded.
 
 
-def test_the_main_thread_waits_for_a_lock_in_steps(
+def test_main_thread_waits_in_bounded_intervals(
     lock: FencedLock, other: FencedLock, monkeypatch: pytest.MonkeyPatch, in_background: Start
 ) -> None:
     waits: list[float | None] = []
@@ -319,7 +312,7 @@ def test_the_main_thread_waits_for_a_lock_in_steps(
 
 
 async def sleeps_of_a_loop() -> tuple[float, bool]:
-    """How long an event loop that has nothing to do sleeps in the block, and whether that ends with it."""
+    """Return an idle event loop's wakeup interval inside `exit_on_signals`, and whether exit cancels the timer."""
     loop = asyncio.get_running_loop()
     async with zkfence.exit_on_signals(signal.SIGTERM):
         await asyncio.sleep(0)
@@ -328,7 +321,7 @@ async def sleeps_of_a_loop() -> tuple[float, bool]:
     return longest, tick.cancelled()
 
 
-def test_the_event_loop_does_not_sleep_for_long() -> None:
+def test_idle_event_loop_wakes_up_periodically() -> None:
     longest, has_ended = asyncio.run(sleeps_of_a_loop())
     assert longest <= 0.25
     assert has_ended

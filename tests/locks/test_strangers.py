@@ -1,4 +1,4 @@
-"""Strangers: nodes that somebody else makes where a lock has its own. They neither block nor count, or are named."""
+"""Tests for foreign nodes among a lock's nodes, which are either ignored or reported as `ForeignNode`."""
 
 from __future__ import annotations
 
@@ -43,11 +43,10 @@ def counter_of(nodes: Nodes, component: str = "a") -> str:
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("how", MAKE)
-def test_odd_names_under_the_counter_path_neither_block_nor_count(
+def test_foreign_names_under_counter_path_are_ignored(
     zk: zkfence.Client, other_zk: zkfence.Client, nodes: Nodes, zkfence_namespace: str, how: str, kind: str
 ) -> None:
-    """Before the own node, and behind it while it is held; for a client that knows the path, and for one that does
-    not."""
+    """Foreign nodes are created both before and during a hold, and clients use both warm and cold caches."""
     lock, other = (KINDS[kind](client, zkfence_namespace) for client in (zk, other_zk))
     lock.acquire(timeout=60).release()
     counter = counter_of(nodes)
@@ -69,7 +68,7 @@ def test_odd_names_under_the_counter_path_neither_block_nor_count(
     assert len(other_zk.get_children(counter)) == len(ODD_NAMES), "they are all still there"
 
 
-def test_waiters_are_served_in_line_with_strangers_between_them(
+def test_waiters_stay_in_order_despite_interleaved_foreign_nodes(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, nodes: Nodes, in_background: Start
 ) -> None:
     holder = lock.acquire()
@@ -82,7 +81,7 @@ def test_waiters_are_served_in_line_with_strangers_between_them(
 
     waiting = []
     before = len(zk.get_children(counter))
-    for number in range(20):  # more than are listed at each step
+    for number in range(20):  # long enough that waiters stop listing the queue
         zk.create(f"{counter}/stranger-", sequence=True)
         waiting.append(in_background(lambda number=number: take_a_turn(number, (lock, other)[number % 2])))  # type: ignore[misc]
         eventually(
@@ -95,7 +94,7 @@ def test_waiters_are_served_in_line_with_strangers_between_them(
 
 
 @pytest.mark.parametrize("name", ["note", "0", "00", "007", "-1", "1.5", "٣", "²", "1e3", "4294967296", "9" * 30, "é"])
-def test_odd_names_beside_the_counter_path_do_not_block(
+def test_foreign_siblings_of_counter_path_are_ignored(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, nodes: Nodes, zkfence_namespace: str, name: str
 ) -> None:
     with lock.acquire(timeout=60) as grant:
@@ -117,7 +116,7 @@ def counter_of_token(namespace: str, token: zkfence.Token) -> str:
     return f"{namespace}/locks/a/{token.epoch}"
 
 
-def test_a_number_beyond_every_epoch_beside_the_counter_path_does_not_block(
+def test_huge_numeric_sibling_of_counter_path_is_ignored(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     lock.acquire(timeout=60).release()
@@ -125,10 +124,10 @@ def test_a_number_beyond_every_epoch_beside_the_counter_path_does_not_block(
     other.acquire(timeout=60).release()
 
 
-def test_a_node_in_the_place_of_the_next_counter_path_does_not_block(
+def test_existing_node_at_next_counter_path_does_not_block(
     lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
-    """As an older copy of the namespace may have it, laid over a newer one."""
+    """Copying an older namespace over a newer one can leave such a node."""
     with lock.acquire(timeout=60) as grant:
         first = grant.token
     zk.create(f"{zkfence_namespace}/locks/a/{first.epoch + 1}")
@@ -138,10 +137,10 @@ def test_a_node_in_the_place_of_the_next_counter_path_does_not_block(
 
 
 @pytest.mark.parametrize("name", ["x-0000000000", "r-0000000000"])
-def test_a_lasting_node_with_a_contenders_name_is_named(
+def test_persistent_node_with_contender_name_is_reported(
     lock: FencedLock, zk: zkfence.Client, nodes: Nodes, name: str
 ) -> None:
-    """It cannot be a contender: those are ephemeral."""
+    """Real contenders are always ephemeral, so a persistent node must be foreign."""
     lock.acquire(timeout=60).release()
     foreign = f"{counter_of(nodes)}/{name}"
     zk.create(foreign)

@@ -1,4 +1,4 @@
-"""What OpenTelemetry, and Prometheus behind it, is told of locks and receivers."""
+"""Tests for the OpenTelemetry metrics and spans of locks and receivers, with the Prometheus exporter."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ALERTS = Path(__file__).parents[2] / "docs" / "alerts.yml"
 
 
 class Telemetry:
-    """What is collected of a test."""
+    """In-memory collector for the metrics and spans of one test."""
 
     def __init__(self) -> None:
         self._registry = CollectorRegistry()
@@ -33,7 +33,7 @@ class Telemetry:
         self.tracers.add_span_processor(SimpleSpanProcessor(self._spans))
 
     def value(self, series: str) -> float:
-        """Of the one series that begins so; -1 where there is none."""
+        """Return the value of the first series with this prefix, or -1 if there is none."""
         found = re.findall(rf"^{re.escape(series)}.* (\S+)$", self.text, re.MULTILINE)
         return float(found[0]) if found else -1
 
@@ -57,7 +57,7 @@ def seen() -> Iterator[Telemetry]:
     seen.meters.shutdown()
 
 
-def test_metrics_and_spans_show_a_hold_a_loss_and_a_late_write(zk: zkfence.Client, seen: Telemetry) -> None:
+def test_metrics_and_spans_record_hold_loss_and_stale_write(zk: zkfence.Client, seen: Telemetry) -> None:
     store = MemoryReceiver()
     grant = zkfence.FencedLock(zk, "report-7").acquire()
     stamp = grant.stamp("report")
@@ -90,7 +90,7 @@ def test_gauges_stay_correct_when_events_are_dropped(
 
     with zkfence.FencedLock(zk, "early-1"):
         eventually(lambda: longest("hold", "early") > 0, "it is held")
-        monkeypatch.setattr(_listeners, "_MOST", 0)  # the queue is full from here on
+        monkeypatch.setattr(_listeners, "_MOST", 0)  # simulate a full event queue
     with zkfence.FencedLock(zk, "late-1"):
         assert longest("hold", "early") == longest("wait", "late") == -1
         assert longest("hold", "late") > 0

@@ -1,4 +1,4 @@
-"""ZooKeeper removes idle temporary locks, and their tokens still rise."""
+"""Tests for temporary locks: ZooKeeper removes them when idle, and their tokens still increase."""
 
 import asyncio
 from contextlib import suppress
@@ -42,7 +42,7 @@ def wait_for_removal(other_zk, zkfence_namespace):
 
 @pytest.fixture(params=["own epoch", "shared epoch", "renewed epoch"])
 def prepare(request, zk, other_zk, zkfence_namespace, token):
-    """Selects how ``zk`` opens its next lock."""
+    """Return a function that sets up which kind of epoch ``zk`` uses for its next new lock."""
     token(zk, "first")
 
     def prepare():
@@ -59,7 +59,7 @@ def delete_a_lock(client, namespace):
     client.delete(f"{namespace}/locks/deleted", recursive=True)
 
 
-def test_every_kind_of_lock_is_removed_and_reopens_with_a_higher_token(zk, options, wait_for_removal):
+def test_all_lock_kinds_are_removed_and_reopen_with_higher_token(zk, options, wait_for_removal):
     async def acquire_in_a_task():
         async with aio.FencedLock(zk, "task", **options) as grant:
             return grant.token
@@ -81,7 +81,7 @@ def test_every_kind_of_lock_is_removed_and_reopens_with_a_higher_token(zk, optio
     wait_for_removal()
 
 
-def test_held_and_permanent_locks_stay(zk, other_zk, options, token, wait_for_removal):
+def test_held_and_permanent_locks_are_not_removed(zk, other_zk, options, token, wait_for_removal):
     permanent = token(zk, "permanent", temporary=False)
     assert token(other_zk, "permanent") == permanent + 1
     with FencedLock(zk, "held", **options) as grant:
@@ -93,9 +93,7 @@ def test_held_and_permanent_locks_stay(zk, other_zk, options, token, wait_for_re
 
 
 @pytest.mark.parametrize("temporary", [True, False])
-def test_a_lock_that_has_lost_only_its_counter_path_reopens(
-    zk, other_zk, zkfence_namespace, token, wait_for_removal, temporary
-):
+def test_lock_without_counter_path_reopens(zk, other_zk, zkfence_namespace, token, wait_for_removal, temporary):
     lock = f"{zkfence_namespace}/locks/a"
     with FencedLock(zk, "a", namespace=zkfence_namespace, temporary=True) as grant:
         other_zk.create(f"{lock}/pin")  # keeps the server from removing the lock's node
@@ -106,7 +104,7 @@ def test_a_lock_that_has_lost_only_its_counter_path_reopens(
     wait_for_removal(kept=[] if temporary else ["a"])
 
 
-def test_a_lock_is_removed_after_its_counter_overflows(zk, token, wait_for_removal, monkeypatch):
+def test_lock_is_removed_after_counter_overflow(zk, token, wait_for_removal, monkeypatch):
     monkeypatch.setattr(FencedLock, "_ceiling", 2)
     tokens = [token(zk, "a") for _ in range(5)]
     assert tokens == sorted(set(tokens))
@@ -114,7 +112,7 @@ def test_a_lock_is_removed_after_its_counter_overflows(zk, token, wait_for_remov
 
 
 @pytest.mark.parametrize("after_sending", [False, True])
-def test_an_interrupted_opening_leaves_nothing(zk, token, prepare, faults, wait_for_removal, after_sending):
+def test_interrupted_creation_leaves_no_nodes(zk, token, prepare, faults, wait_for_removal, after_sending):
     for step in range(5):
         prepare()
         faults.effects.clear()
@@ -126,7 +124,7 @@ def test_an_interrupted_opening_leaves_nothing(zk, token, prepare, faults, wait_
 
 
 @pytest.mark.parametrize("is_applied", [False, True])
-def test_an_opening_survives_a_lost_transaction(zk, token, prepare, wait_for_removal, monkeypatch, is_applied):
+def test_creation_survives_lost_transaction(zk, token, prepare, wait_for_removal, monkeypatch, is_applied):
     send, until_loss = Driver._send, count(1)
 
     def lossy_send(driver, batch):
@@ -145,7 +143,7 @@ def test_an_opening_survives_a_lost_transaction(zk, token, prepare, wait_for_rem
     wait_for_removal()
 
 
-def test_tokens_rise_when_the_name_is_used_and_removed_at_any_step(
+def test_tokens_increase_despite_concurrent_removal_at_any_step(
     zk, other_zk, zkfence_namespace, options, token, prepare, faults
 ):
     for step in range(1, 6):
@@ -171,9 +169,7 @@ def test_tokens_rise_when_the_name_is_used_and_removed_at_any_step(
         assert tokens == sorted(set(tokens))
 
 
-def test_an_opening_is_not_retried_however_often_others_open_and_delete_locks(
-    zk, other_zk, zkfence_namespace, options, token, faults
-):
+def test_creation_needs_no_retry_under_concurrent_lock_churn(zk, other_zk, zkfence_namespace, options, token, faults):
     token(zk, "first")
     lose_race_for_epoch(zk, zkfence_namespace)
     round_trips = []
@@ -192,10 +188,10 @@ def test_an_opening_is_not_retried_however_often_others_open_and_delete_locks(
         FencedLock(zk, name, **options).acquire(timeout=PATIENCE).release()
 
 
-def test_a_half_removed_lock_reopens_although_others_keep_taking_epochs(
+def test_partly_removed_lock_reopens_despite_epoch_contention(
     zk, other_zk, zkfence_namespace, token, faults, wait_for_removal
 ):
-    earlier = token(zk, "a", temporary=False)  # so that the server leaves the lock's node alone
+    earlier = token(zk, "a", temporary=False)  # permanent, so the server keeps the lock's node
     other_zk.delete(f"{zkfence_namespace}/locks/a/{earlier.epoch}")
     names = iter(range(20))
 
@@ -209,7 +205,7 @@ def test_a_half_removed_lock_reopens_although_others_keep_taking_epochs(
     wait_for_removal()
 
 
-def test_a_half_removed_lock_reopens_without_permission_to_delete_it(zk, zkfence_namespace, token):
+def test_partly_removed_lock_reopens_without_delete_permission(zk, zkfence_namespace, token):
     earlier = token(zk, "a", temporary=False)
     zk.delete(f"{zkfence_namespace}/locks/a/{earlier.epoch}")
     locks = f"{zkfence_namespace}/locks"
@@ -220,14 +216,14 @@ def test_a_half_removed_lock_reopens_without_permission_to_delete_it(zk, zkfence
         zk.set_acls(locks, OPEN_ACL_UNSAFE)
 
 
-def test_a_plain_client_with_a_chroot(zkfence_ensemble, zk, zkfence_namespace):
+def test_temporary_lock_works_with_plain_client_and_chroot(zkfence_ensemble, zk, zkfence_namespace):
     zk.ensure_path(zkfence_namespace)
     with zkfence_ensemble.client(hosts=zkfence_ensemble.hosts + zkfence_namespace, session_timeout=30) as plain:
         FencedLock(plain, "a", temporary=True).acquire().release()
         eventually(lambda: not plain.get_children("/zkfence/locks"), "the lock is removed")
 
 
-def test_the_test_double_removes_idle_locks():
+def test_memory_zookeeper_removes_idle_locks():
     with MemoryZooKeeper() as server, zkfence.connect(server.hosts, session_timeout=30) as zk:
         with FencedLock(zk, "held", temporary=True), FencedLock(zk, "a", temporary=True) as first:
             first.release()
@@ -236,6 +232,6 @@ def test_the_test_double_removes_idle_locks():
             assert second.token > first.token
 
 
-def test_temporary_must_be_a_boolean(zk):
+def test_temporary_must_be_boolean(zk):
     with pytest.raises((TypeError, ValueError), match="temporary"):
         FencedLock(zk, "a", temporary=60)

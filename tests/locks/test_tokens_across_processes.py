@@ -1,4 +1,4 @@
-"""Tokens, over processes and servers: unique, rising, and no two live holders at once."""
+"""Tests for mutual exclusion and unique, increasing tokens across processes and servers."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def workers(hosts: str, namespace: str) -> Iterator[list[subprocess.Popen[str]]]
 
 
 def run(started: list[subprocess.Popen[str]], times: int) -> list[Held]:
-    """Every thread of every process holds the lock so many times."""
+    """Make every worker thread acquire the lock ``times`` times, and return the holds sorted by start time."""
     for worker in started:
         assert worker.stdin is not None
         worker.stdin.write(f"run {times}\n")
@@ -54,7 +54,7 @@ def run(started: list[subprocess.Popen[str]], times: int) -> list[Held]:
 
 
 @pytest.mark.parametrize("times", [5, pytest.param(200, marks=[pytest.mark.long, pytest.mark.timeout(400)])])
-def test_tokens_rise_over_processes_and_over_the_deletion_of_the_lock(
+def test_tokens_increase_across_processes_and_lock_deletion(
     zkfence_ensemble3: LocalEnsemble, zkfence_namespace: str, times: int
 ) -> None:
     with workers(zkfence_ensemble3.hosts, zkfence_namespace) as started, zkfence_ensemble3.client() as zk:

@@ -1,4 +1,4 @@
-"""Answers: whatever is done with one, kazoo's connection goes on."""
+"""Tests for response handling: failing callbacks and mismatched responses must not break kazoo's connection."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from zkfence._session._kazoo import Answers, Kazoo, SharedReply
 from zkfence.testing import LocalEnsemble
 
 
-def test_a_receiver_of_answers_that_fails_does_not_end_the_client(zkfence_ensemble: LocalEnsemble) -> None:
+def test_failing_response_callback_does_not_stop_client(zkfence_ensemble: LocalEnsemble) -> None:
     called = threading.Semaphore(0)
 
     def fail(answers: Answers) -> None:
@@ -28,20 +28,20 @@ def test_a_receiver_of_answers_that_fails_does_not_end_the_client(zkfence_ensemb
         kazoo.send([Exists("/")], None, fail)
         assert called.acquire(timeout=60)
         client._call(_CONNECTION_DROP, None)
-        kazoo.send([Exists("/")], None, fail)  # told that the connection is lost, or answered by the next one
+        kazoo.send([Exists("/")], None, fail)  # completes with a connection loss or after the reconnect
         assert called.acquire(timeout=60)
         assert client.retry(client.exists, "/")
         assert client.client_id == session
 
 
-def test_nobody_waits_for_the_answers_to_nothing() -> None:
-    """Whoever looks after several nodes may find that none is left."""
+def test_empty_batch_completes_immediately() -> None:
+    """A batch can be empty when no nodes remain to be checked."""
     assert Answers(0, lambda answers: None).complete
 
 
 @pytest.mark.parametrize("operation", [Get("/"), Create("/a", b""), Multi((Check("/"),))])
-def test_the_answer_to_another_request_is_told_as_such(operation: Operation) -> None:
-    """A KazooClient takes the answer to `add_auth` for that to the oldest request."""
+def test_mismatched_response_is_reported(operation: Operation) -> None:
+    """A plain `KazooClient` mistakes the response to `add_auth` for the response to its oldest pending request."""
     answers = Answers(1, lambda answers: None)
     answers.replies[0].set(True)
     (result,) = Kazoo(KazooClient(), lambda event: None).results([operation], answers)
@@ -49,7 +49,7 @@ def test_the_answer_to_another_request_is_told_as_such(operation: Operation) -> 
     assert "use zkfence.connect()" in str(result)
 
 
-def test_the_answer_to_another_request_reaches_all_who_share_a_listing() -> None:
+def test_mismatched_response_fails_all_sharers_of_listing() -> None:
     asked, joined = Answers(1, lambda answers: None), Answers(1, lambda answers: None)
     asked.replies[0] = shared = SharedReply(asked)
     assert shared.join(joined.replies[0])

@@ -1,4 +1,4 @@
-"""What a session does in the background."""
+"""Tests for a session's background tasks."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from zkfence._session._session import Session
 
 
 class AtOnce(SequentialThreadingHandler):
-    """What it starts is through before the starter goes on, as a greenlet of eventlet's can be."""
+    """Handler whose `spawn` returns only after the function has finished, as can happen with eventlet."""
 
     was_through = False
 
@@ -23,7 +23,7 @@ class AtOnce(SequentialThreadingHandler):
         return thread
 
 
-def test_an_errand_may_run_before_its_sender_goes_on() -> None:
+def test_background_task_can_finish_before_spawn_returns() -> None:
     handler, done = AtOnce(), list[bool]()
     session = Session.of(KazooClient(handler=handler))
     session.run_errand(lambda: done.append(True))

@@ -1,4 +1,4 @@
-"""Lease: it never seems to last longer than the leader keeps the session, against a model of how leaders hear of it."""
+"""Tests that a `Lease` never outlasts its session, using a model of how the leader tracks session activity."""
 
 from __future__ import annotations
 
@@ -14,31 +14,31 @@ from hypothesis import strategies as st
 from zkfence._core._queue import is_proved
 from zkfence._session._lease import Lease
 
-TICK = 6.0  # seconds: the longest that is promised for, twice ZooKeeper's default
+TICK = 6.0  # seconds; the longest supported tickTime, twice ZooKeeper's default
 
 
 @dataclass
 class Leader:
-    """One leader and the server that the client talks to: the leader itself, or a follower.
+    """Model of the leader and of the client's server, which is either the leader or a follower.
 
-    ``asked_at``: the moments at which the follower tells the leader who was active since the moment before. Requests
-    that are passed on arrive behind what was told before them.
+    Every half tick, the leader polls the follower for the sessions that were active since the previous poll. Forwarded
+    requests reach the leader after any earlier report.
     """
 
     timeout: float
     first_question: float = 0.0
-    tick: float | None = None  # the longest that allows such a session
+    tick: float | None = None  # default: the longest tick that allows this timeout
     is_follower: bool = True
     arrivals: list[float] = field(default_factory=list)
-    connected_at: float = float("-inf")  # which the leader hears of at once
+    connected_at: float = float("-inf")  # connections reach the leader immediately
 
     def question_after(self, moment: float) -> float:
-        """The first moment at or after ``moment`` at which the follower is asked."""
+        """Return the time of the leader's first poll at or after ``moment``."""
         half = (self.tick or min(TICK, self.timeout / 2)) / 2
         return self.first_question + math.ceil((moment - self.first_question) / half) * half
 
     def heard_by(self, cut_at: float) -> float:
-        """When the leader heard last of the client, if nothing passes from the follower since ``cut_at``."""
+        """Return when the leader last saw client activity, if the follower is partitioned from ``cut_at`` on."""
         told = [
             self.question_after(arrival) if self.is_follower else arrival
             for arrival in self.arrivals
@@ -47,13 +47,13 @@ class Leader:
         return max((moment for moment in told if moment <= cut_at), default=self.connected_at)
 
     def session_ends_at(self, cut_at: float) -> float:
-        """The earliest moment at which the leader may end the session then; it rounds up to its next tick."""
+        """Return the earliest time at which the leader may expire the session, ignoring rounding up to a tick."""
         return self.heard_by(cut_at) + self.timeout
 
 
 @dataclass(frozen=True)
 class Request:
-    """Times that it takes, in seconds: the pause before it, to the server, and back."""
+    """Timing of one request in seconds: the preceding pause, the request latency and the response latency."""
 
     pause: float
     out: float
@@ -70,7 +70,7 @@ requests = st.builds(Request, durations(12.0), durations(3.0), durations(3.0), s
 
 
 def play(lease: Lease, leader: Leader, course: list[Request]) -> list[tuple[float, float]]:
-    """Send the requests; for each acknowledged write, the moment at which the server had it, and of its answer."""
+    """Simulate the requests, and return the arrival time and response time of each write."""
     clock, written = 0.0, []
     for request in course:
         sent_at = clock + request.pause
@@ -86,10 +86,10 @@ def play(lease: Lease, leader: Leader, course: list[Request]) -> list[tuple[floa
 
 
 @given(timeouts, st.floats(-TICK, 0), st.booleans(), st.lists(requests, min_size=1, max_size=12))
-def test_it_ends_before_the_session_whenever_the_server_is_cut_off_behind_the_last_write(
+def test_lease_ends_before_session_if_partitioned_after_last_write(
     timeout: float, first_question: float, is_follower: bool, course: list[Request]
 ) -> None:
-    """The process may stand still and messages may be late as long as they like."""
+    """The property holds for arbitrary process pauses and message delays."""
     lease, leader = Lease(), Leader(timeout, first_question, is_follower=is_follower)
     written = play(lease, leader, course)
     for arrived_at, _ in written[-1:]:
@@ -100,7 +100,9 @@ def test_it_ends_before_the_session_whenever_the_server_is_cut_off_behind_the_la
     st.floats(0.4, 4.0), st.floats(0, 1), st.floats(0.01, 0.5),
     st.lists(st.builds(Request, durations(1.0), durations(0.3), durations(0.3)), min_size=1, max_size=20),
 )  # fmt: skip
-def test_short_sessions_have_short_ticks(timeout: float, first: float, ticks: float, course: list[Request]) -> None:
+def test_lease_is_safe_for_short_sessions_and_ticks(
+    timeout: float, first: float, ticks: float, course: list[Request]
+) -> None:
     tick = timeout * ticks
     lease, leader = Lease(), Leader(timeout, -first * tick, tick)
     for arrived_at, _ in play(lease, leader, course)[-1:]:
@@ -108,7 +110,7 @@ def test_short_sessions_have_short_ticks(timeout: float, first: float, ticks: fl
 
 
 @given(timeouts, st.floats(0, 100))
-def test_after_idle_time_the_first_write_proves_a_ping_and_the_lease_never_runs_short(timeout, idle):
+def test_first_write_after_idle_period_confirms_earlier_ping(timeout, idle):
     lease, interval = Lease(), timeout / 6 * 1.1
     lease.connected(0.0, 0.0)
     for ping in range(int(idle / interval) + 1):
@@ -121,7 +123,7 @@ def test_after_idle_time_the_first_write_proves_a_ping_and_the_lease_never_runs_
         assert lease.ends_at(timeout) - clock > 0.48 * timeout
 
 
-def test_a_pause_while_idle_shortens_the_next_lease():
+def test_pause_while_idle_shortens_next_lease():
     lease = Lease()
     lease.touched(0.0, 0.0, 10.0)
     lease.touched(9.0, 9.0, 10.0)
@@ -131,7 +133,7 @@ def test_a_pause_while_idle_shortens_the_next_lease():
 
 @given(timeouts, st.floats(0, 1))
 @example(10.0, 0.72)
-def test_a_lease_that_is_long_enough_for_a_grant_can_be_renewed_in_time(timeout, pause):
+def test_lease_sufficient_for_grant_can_be_renewed_in_time(timeout, pause):
     lease, clock = Lease(), pause * timeout
     lease.connected(0.0, 0.0)
     lease.proved(clock, clock, timeout)
@@ -142,7 +144,7 @@ def test_a_lease_that_is_long_enough_for_a_grant_can_be_renewed_in_time(timeout,
             lease.proved(clock, clock, timeout)
 
 
-def test_a_process_that_stood_still_while_it_held_has_no_lease_when_it_goes_on() -> None:
+def test_lease_is_not_renewed_immediately_after_long_pause() -> None:
     lease = Lease()
     for moment in (0.0, 1.5, 3.0):
         lease.proved(moment, moment + 0.01, 10.0)
@@ -154,8 +156,8 @@ def test_a_process_that_stood_still_while_it_held_has_no_lease_when_it_goes_on()
     assert lease.ends_at(10.0) == pytest.approx(14.0 + 9.9)
 
 
-def test_the_time_that_a_write_was_on_its_way_is_not_counted() -> None:
-    """Both may have reached the server together, between two questions."""
+def test_write_latency_does_not_count_toward_write_spacing() -> None:
+    """Both writes may have reached the follower between the same two polls by the leader."""
     lease = Lease()
     lease.proved(0.0, 1.0, 10.0)
     lease.proved(3.0, 3.0, 10.0)
@@ -165,10 +167,10 @@ def test_the_time_that_a_write_was_on_its_way_is_not_counted() -> None:
 
 
 @given(timeouts, durations(30.0), durations(5.0), durations(5.0), st.lists(requests, min_size=1, max_size=4))
-def test_a_connection_is_heard_of_when_it_is_made(
+def test_lease_starts_at_connect_once_confirmed_by_write(
     timeout: float, apart: float, out: float, back: float, course: list[Request]
 ) -> None:
-    """And only a write shows that it was the leader that heard of it."""
+    """Only a later write proves that the leader knows about the connection."""
     lease = Lease()
     leader = Leader(timeout, connected_at=apart + out)
     lease.connected(apart, apart + out + back)
@@ -180,7 +182,7 @@ def test_a_connection_is_heard_of_when_it_is_made(
         assert apart + timeout * 0.99 <= lease.ends_at(timeout) <= leader.session_ends_at(written[-1][0])
 
 
-def test_a_write_that_was_sent_before_says_nothing_of_a_new_connection() -> None:
+def test_write_sent_before_connect_does_not_confirm_connection() -> None:
     lease = Lease()
     lease.connected(5.0, 6.0)
     lease.proved(5.5, 6.5, 10.0)
@@ -188,7 +190,7 @@ def test_a_write_that_was_sent_before_says_nothing_of_a_new_connection() -> None
 
 
 @pytest.mark.parametrize(("timeout", "tick"), [(30.0, 6.0), (12.0, 6.0), (6.0, 3.0), (0.4, 0.2)])
-def test_two_writes_between_two_questions_of_the_leader_prove_nothing(timeout: float, tick: float) -> None:
+def test_two_writes_within_one_poll_interval_start_no_lease(timeout: float, tick: float) -> None:
     lease, leader = Lease(), Leader(timeout, first_question=-0.01 * tick, tick=tick)
     leader.arrivals += [0.0, 0.48 * tick]
     lease.proved(0.0, 0.0, timeout)
@@ -199,13 +201,13 @@ def test_two_writes_between_two_questions_of_the_leader_prove_nothing(timeout: f
     assert lease.ends_at(timeout) == pytest.approx(timeout * 0.99)
 
 
-def test_nothing_is_sure_before_the_first_write() -> None:
+def test_no_lease_before_first_write() -> None:
     assert Lease().ends_at(10.0) == float("-inf")
     assert Lease().beat_due_at(10.0) == float("-inf")
 
 
 @pytest.mark.parametrize("timeout", [0.4, 1.0, 4.0, 6.0, 10.0, 60.0])
-def test_a_beat_when_it_is_due_keeps_the_lease_far_from_its_end(timeout: float) -> None:
+def test_timely_heartbeats_keep_wide_lease_margin(timeout: float) -> None:
     lease, clock, left = Lease(), 0.0, []
     lease.connected(0.0, 0.0)
     for _ in range(50):
@@ -219,7 +221,7 @@ def test_a_beat_when_it_is_due_keeps_the_lease_far_from_its_end(timeout: float) 
     assert clock > 45 * timeout / 6, "no more beats than are needed"
 
 
-def test_many_writes_take_no_room() -> None:
+def test_memory_is_bounded_under_many_writes() -> None:
     lease = Lease()
     for number in range(10_000):
         lease.proved(number / 1000, number / 1000, 10.0)
@@ -228,7 +230,7 @@ def test_many_writes_take_no_room() -> None:
 
 
 @given(st.lists(st.tuples(st.floats(0, 20), durations(1.0)), min_size=1, max_size=8))
-def test_a_late_report_of_another_thread_takes_nothing_back(writes: list[tuple[float, float]]) -> None:
+def test_out_of_order_reports_never_shorten_lease(writes: list[tuple[float, float]]) -> None:
     lease = Lease()
     ends = []
     for sent_at, taken in writes:
@@ -237,8 +239,8 @@ def test_a_late_report_of_another_thread_takes_nothing_back(writes: list[tuple[f
     assert ends == sorted(ends)
 
 
-def test_a_write_that_follows_soon_counts_on_a_new_connection() -> None:
-    """Otherwise it would prove nothing that the one before has not."""
+def test_write_soon_after_previous_confirms_new_connection() -> None:
+    """Without a reconnect, a write this close to the previous one would not extend the lease."""
     lease = Lease()
     lease.connected(5.0, 5.0)
     lease.proved(10.0, 10.1, 10.0)

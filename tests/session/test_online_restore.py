@@ -1,4 +1,4 @@
-"""ZooKeeper 3.9's online restore rolls the data back and discards all watches, but keeps connections open."""
+"""Tests for ZooKeeper 3.9's online restore, which rolls back data and discards watches but keeps connections open."""
 
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
@@ -24,7 +24,7 @@ def clients():
         yield lambda hosts, timeout=4: stack.enter_context(zkfence.connect(hosts, session_timeout=timeout))
 
 
-# --- emulated, on any server ------------------------------------------------------------------------------------
+# --- emulated restore, on any server ---
 
 
 class RemoveWatches(NamedTuple):
@@ -45,7 +45,7 @@ def discard_watches(client):
         result.get(timeout=PATIENCE)
 
 
-def test_a_reissued_sequence_number_does_not_imply_a_free_lock(zkfence_ensemble, zkfence_namespace, clients):
+def test_reissued_sequence_number_does_not_imply_free_lock(zkfence_ensemble, zkfence_namespace, clients):
     zk, other_zk = (clients(zkfence_ensemble.hosts, timeout=30) for _ in range(2))
     lock, other = (FencedLock(each, "a", namespace=zkfence_namespace) for each in (zk, other_zk))
     for _ in range(5):
@@ -59,7 +59,7 @@ def test_a_reissued_sequence_number_does_not_imply_a_free_lock(zkfence_ensemble,
         assert lock.try_acquire() is None
 
 
-# --- the real command -------------------------------------------------------------------------------------------
+# --- real restore command ---
 
 
 class Restorable:
@@ -92,8 +92,8 @@ def server():
         yield Restorable(ensemble.hosts, port)
 
 
-def test_after_a_restore_the_holder_is_notified_and_the_waiter_takes_over(server, clients):
-    """This relies on the server, which expires all sessions from before the restore."""
+def test_restore_notifies_holder_and_waiter_takes_over(server, clients):
+    """This relies on the server expiring all sessions that predate the restore."""
     zk, other_zk = clients(server.hosts), clients(server.hosts)
     lock, other = FencedLock(zk, "a"), FencedLock(other_zk, "a")
     lock.acquire().release()
@@ -107,7 +107,7 @@ def test_after_a_restore_the_holder_is_notified_and_the_waiter_takes_over(server
     zk.stop(), other_zk.stop()
 
 
-def test_a_lock_that_was_taken_after_a_restore_is_not_free(server, clients):
+def test_lock_acquired_after_restore_is_not_seen_as_free(server, clients):
     zk, other_zk = (clients(server.hosts, timeout=30) for _ in range(2))
     lock = FencedLock(zk, "a")
     for _ in range(4):
@@ -120,7 +120,7 @@ def test_a_lock_that_was_taken_after_a_restore_is_not_free(server, clients):
     zk.stop(), other_zk.stop()
 
 
-def test_a_shared_epoch_from_after_the_backup_is_not_used(server, clients):
+def test_shared_epoch_newer_than_backup_is_discarded(server, clients):
     zk, other_zk = (clients(server.hosts, timeout=30) for _ in range(2))
     FencedLock(zk, "a").acquire().release()
     backup = server.back_up()

@@ -1,4 +1,4 @@
-"""What a restored ZooKeeper gives back to a session that goes on."""
+"""Tests for removing ephemeral nodes that a ZooKeeper restore brings back for a live session."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from zkfence._session._session import Session
 from zkfence.testing import LocalEnsemble
 
 
-def test_a_new_connection_removes_what_the_session_owns_and_nobody_knows_and_nothing_else(
+def test_reconnect_removes_only_untracked_own_contenders(
     zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
 ) -> None:
     with zkfence.connect(zkfence_ensemble.hosts, session_timeout=30.0) as zk:
@@ -27,7 +27,7 @@ def test_a_new_connection_removes_what_the_session_owns_and_nobody_knows_and_not
         eventually(lambda: len(lock.contenders()) == 2, "somebody waits")
         data, _ = zk.get(held.path)
         counter = held.path.rpartition("/")[0]
-        for name in ("x-", "other-"):  # that of a contender, and one of somebody else's nodes
+        for name in ("x-", "other-"):  # an untracked contender and an unrelated node
             zk.create(f"{counter}/{name}", data.replace(b'"guid":"', b'"guid":"0'), ephemeral=True, sequence=True)
         before = set(zk.get_children(counter))
         zk._call(_CONNECTION_DROP, None)
@@ -43,10 +43,10 @@ def test_a_new_connection_removes_what_the_session_owns_and_nobody_knows_and_not
         slot.release()
 
 
-def test_a_server_that_does_not_know_the_request_is_asked_once(
+def test_unsupported_get_ephemerals_is_not_retried(
     zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It answers, and hangs up."""
+    """The server responds to an unknown opcode with an error and closes the connection."""
     monkeypatch.setattr(_revived._GetEphemerals, "type", 120)
     with (
         zkfence.connect(zkfence_ensemble.hosts, session_timeout=30.0) as zk,

@@ -1,7 +1,7 @@
-"""A worker process of test_deadline: uses three grants without a pause, until each of them says that it is lost.
+"""Worker process for test_deadline that uses three grants in a busy loop until each raises `LockLost`.
 
-Prints ``holding``, and later one line of JSON: for each way to use a grant, whether the first use after a gap of a
-session timeout was refused.
+Prints ``holding``, then one line of JSON that records, for each operation, whether its first call after a pause longer
+than the session timeout raised.
 """
 
 from __future__ import annotations

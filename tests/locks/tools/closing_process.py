@@ -1,4 +1,4 @@
-"""A worker that holds a lock on each of several ensembles, and closes their sessions at a word on its input."""
+"""Worker process that holds a lock on each of several ensembles and closes all sessions after a line on stdin."""
 
 from __future__ import annotations
 

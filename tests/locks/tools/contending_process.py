@@ -1,7 +1,7 @@
-"""A worker process of test_tokens_across_processes: several threads acquire and release one lock.
+"""Worker process for test_tokens_across_processes, in which several threads contend for one lock.
 
-Reads lines from stdin: after ``run TIMES`` each thread holds the lock that often, and then one line of JSON is printed,
-a list of ``[token, held from, held until]`` by the machine-wide monotonic clock.
+For each ``run TIMES`` line on stdin, every thread acquires the lock that many times. The process then prints one line
+of JSON, a list of ``[token, held from, held until]`` measured with the system-wide monotonic clock.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ def contend(client: zkfence.Client, namespace: str, times: int, held: list[tuple
     for _ in range(times):
         with lock.acquire() as grant:
             held_from = time.monotonic()
-            time.sleep(0.001)  # without it, the intervals are too short to overlap even without a lock
+            time.sleep(0.001)  # hold long enough that a broken lock would cause overlaps
             held.append((grant.token, held_from, time.monotonic()))
 
 

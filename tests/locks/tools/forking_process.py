@@ -1,4 +1,4 @@
-"""A worker process of test_fork: forks while it holds a lock and its threads are busy. Prints what went wrong."""
+"""Worker process for test_fork that forks while holding a lock, with other threads busy. Prints any failures."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def refuses(use: Callable[[], object]) -> bool:
 
 
 def look_in_child(grant: Grant, lock: FencedLock, hosts: str, namespace: str) -> None:
-    """Whatever the parent's threads had locked at the fork."""
+    """Assert that the child holds no locks and never blocks on a mutex that a parent thread held at the fork."""
     assert refuses(grant.check)
     assert refuses(lambda: grant.stamp("r"))
     assert refuses(lambda: lock.acquire(timeout=60))
@@ -59,7 +59,7 @@ def main(hosts: str, namespace: str) -> None:
         child = os.fork()
         if child == 0:
             look_in_child(grant, lock, hosts, namespace)
-            sys.exit(0)  # the way of a program that ends, with all that is registered for it
+            sys.exit(0)  # exit normally, so that atexit handlers run
         go.set()
         deadline = time.monotonic() + 60
         while (ended := os.waitpid(child, os.WNOHANG)) == (0, 0):
@@ -70,7 +70,7 @@ def main(hosts: str, namespace: str) -> None:
             time.sleep(0.02)
         assert ended[1] == 0, "the child has failed"
     deadline = _lease.now() + grant.remaining()
-    while _lease.now() + grant.remaining() < deadline + 2:  # the heart beats on
+    while _lease.now() + grant.remaining() < deadline + 2:  # wait for heartbeats to extend the lease
         grant.check()
         time.sleep(0.02)
     grant.release()

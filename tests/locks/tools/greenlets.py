@@ -1,6 +1,7 @@
-"""Steps of test_gevent, each in greenlets of one process: ``greenlets.py HOSTS NAMESPACE PATCHED``.
+"""Checks for test_gevent, run in one process as ``greenlets.py HOSTS NAMESPACE PATCHED``.
 
-With PATCHED ``1``, the standard library is gevent's. Prints one line of JSON: what each step found, ``""`` if nothing.
+If PATCHED is ``1``, gevent monkey-patches the standard library. Prints one line of JSON that maps each check to its
+traceback, or to ``""`` if it passed.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from zkfence import (
 from zkfence._session import _lease
 from zkfence._session._session import Session
 
-TIMEOUT = 4.0  # seconds: a busy machine may be late with a heartbeat by half of it
+TIMEOUT = 4.0  # seconds; tolerates heartbeats that are up to 2 s late on a busy machine
 
 
 class Steps:

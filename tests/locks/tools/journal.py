@@ -1,4 +1,4 @@
-"""Journal: what the holders of a lock did, in the order in which ZooKeeper committed it."""
+"""A log of lock holders' activity, stored in ZooKeeper in commit order."""
 
 from __future__ import annotations
 
@@ -9,8 +9,11 @@ from zkfence import Grant
 
 
 class Journal:
-    """An entry is made in one transaction with a check that the grant's own node is there. So the order of the entries
-    is the order in which grants were live, whoever was paused where: no clock and no thread is asked."""
+    """Log that detects overlapping holders without relying on clocks or thread scheduling.
+
+    Each entry is created in a transaction that also checks that the grant's node exists. The entries therefore show the
+    order in which grants were valid, even if a holder was paused.
+    """
 
     def __init__(self, zk: KazooClient, path: str) -> None:
         self._zk = zk
@@ -18,7 +21,7 @@ class Journal:
         zk.ensure_path(path)
 
     def enter(self, client: KazooClient, grant: Grant, *, shared: bool = False) -> bool:
-        """``shared``: a reader's. ``False``: the grant's node is gone, so nothing was entered."""
+        """Append an entry, or return False if the grant's node was deleted. Set ``shared`` for a read grant."""
         transaction = client.transaction()
         transaction.check(grant.path, -1)
         transaction.create(f"{self._path}/entry-", f"{grant.token} {int(shared)}".encode(), sequence=True)
@@ -29,8 +32,7 @@ class Journal:
         return True
 
     def check(self) -> list[int]:
-        """Assert that no grant was live after a later one had been, but readers beside readers; the tokens of all
-        grants, each once."""
+        """Assert that no grant was valid after a newer conflicting one, and return the sorted distinct tokens."""
         latest = latest_alone = -1
         tokens: set[int] = set()
         for name in sorted(self._zk.get_children(self._path)):

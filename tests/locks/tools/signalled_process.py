@@ -1,6 +1,6 @@
-"""A worker process of test_signals: holds or awaits the lock ``a`` in one of several ways, and is then sent signals.
+"""Worker process for test_signals that holds or waits for lock ``a`` in a chosen scenario until it is signalled.
 
-Prints ``holding`` or ``waiting`` when it is that far, and what else a test wants to know.
+Prints ``holding`` or ``waiting`` when it is ready, followed by the progress messages that the test expects.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ import zkfence
 
 
 def say(text: str) -> None:
-    """In one system call: a handler may say something in the middle of what it has interrupted."""
+    """Print a line with one system call, so that it is safe to use from a signal handler."""
     os.write(sys.stdout.fileno(), f"{text}\n".encode())
 
 
 def wait_for(event: Any) -> None:
-    """In short steps: a signal that comes just before a step begins to block is heard when it ends."""
+    """Wait for the event in short intervals, so that a signal arriving just before a wait is still handled."""
     while not event.wait(0.2):
         pass
 
@@ -56,7 +56,7 @@ class Worker:
         return zkfence.FencedLock(client, name, namespace=self._namespace)
 
     def bare(self) -> None:
-        """The control: nothing hears the signal."""
+        """Hold the lock without a signal handler, as a control case."""
         with self.connect() as zk, self.lock(zk):
             say("holding")
             wait_for_ever()
@@ -74,7 +74,7 @@ class Worker:
         self.holds_and_heeds_others()
 
     def never_closes(self) -> None:
-        """A script that leaves everything to the end of the process."""
+        """Hold the lock without ever releasing it or closing the client."""
         zk = self.connect_stock()
         with zkfence.exit_on_signals():
             grant = self.lock(zk).acquire()
@@ -144,7 +144,7 @@ class Worker:
             wait_for_ever()
 
     def stubborn_thread(self, grace: float = 0.3) -> None:
-        """A thread that heeds nothing, and is no daemon."""
+        """Hold the lock in a non-daemon thread that ignores the shutdown request."""
         zk = self.connect()
 
         def work() -> None:
@@ -162,7 +162,7 @@ class Worker:
         self.stubborn_thread(grace=math.inf)
 
     def hosted(self) -> None:
-        """A host with a handler of its own, which ends when it likes."""
+        """Simulate a host application that has its own signal handler and decides when to exit."""
         told = threading.Event()
 
         def handler(signum: int, frame: FrameType | None) -> None:
@@ -183,11 +183,11 @@ class Worker:
         with zkfence.exit_on_signals(grace=0.3):
             say("holding")
             wait_for(grant.lost)
-        time.sleep(1.5)  # longer than a process without a host would be left
+        time.sleep(1.5)  # outlast the forced exit that applies without a handler
         say("host goes on")
 
     def swallowed(self) -> None:
-        """The signal comes while kazoo wakes its connection."""
+        """Raise SIGTERM while kazoo writes to its wakeup socket, where it swallows exceptions."""
 
         class Socket:
             def __init__(self, socket: Any) -> None:
@@ -211,12 +211,12 @@ class Worker:
             wait_for_ever()
 
     def forks(self) -> None:
-        """The child has the handlers of its parent, and none of its locks."""
+        """Fork and terminate a child, which inherits the parent's signal handlers but none of its locks."""
         with zkfence.exit_on_signals(), self.connect() as zk, self.lock(zk):
             reader, writer = os.pipe()
             child = os.fork()
             if child == 0:
-                os.write(writer, b"!")  # Python drops what comes before the fork has returned
+                os.write(writer, b"!")  # Python drops signals that arrive before fork() returns
                 wait_for_ever()
             os.read(reader, 1)
             os.kill(child, signal.SIGTERM)

@@ -1,6 +1,6 @@
-"""A worker process of test_admin: holds a lock, and has claimed the data that it is about to write.
+"""Worker process for test_admin that holds a lock and has claimed a resource.
 
-Prints its stamp for a write that it has not sent, as JSON. Writes after a line on stdin, and prints what came of it.
+Prints the stamp of an unsent write as JSON. After a line on stdin, it attempts a write and prints the outcome.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from zkfence_receivers import FileReceiver, ZkfenceError
 
 
 def main(hosts: str, namespace: str, folder: str, name: str) -> None:
-    """``name``: of a lock, or of the only slot of a semaphore."""
+    """Run the worker. ``name`` is a lock name, or the name of a semaphore's only slot."""
     with zkfence.connect(hosts, session_timeout=60.0) as client, FileReceiver(folder) as store:
         semaphore, slot, _ = name.partition("#")
         if slot:

@@ -1,5 +1,4 @@
-"""A worker process of test_lost_replies: waits for lock "a", prints its grant as a line of JSON, holds it until stdin
-ends."""
+"""Worker process for test_lost_replies that acquires lock "a", prints the grant as JSON, and holds until EOF."""
 
 from __future__ import annotations
 
