@@ -1,4 +1,4 @@
-"""The servers of the tests come from zkfence's own pytest plugin, zkfence.testing.plugin, as for everybody else."""
+"""Shared pytest configuration. Server fixtures come from zkfence's public plugin, zkfence.testing.plugin."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from hypothesis import HealthCheck, settings
 from zkfence._logging import flush_log
 from zkfence_receivers._mounts import mount_of
 
-# A busy machine is no fault. And a change is not to fail for an example that was never tried before: other ones are
-# looked for with `--hypothesis-profile search`.
+# Disable Hypothesis deadlines so that a loaded machine does not fail tests, and derandomize so that runs are
+# reproducible. Use `--hypothesis-profile search` to try new examples.
 settings.register_profile("patient", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True)
 settings.register_profile("search", settings.get_profile("patient"), derandomize=False)
 settings.load_profile("patient")
 
-# A shell's background job and nohup ignore these, and what ignores them stays deaf through every exec: the tests that
-# send them need them as a terminal has them.
+# Background jobs and nohup ignore these signals, and child processes inherit that across exec. Tests that send them
+# need the default handlers.
 _AS_ON_A_TERMINAL = {
     signal.SIGINT: signal.default_int_handler,
     signal.SIGQUIT: signal.SIG_DFL,
@@ -36,19 +36,19 @@ _AS_ON_A_TERMINAL = {
 
 
 def pytest_configure():
-    """The health check rejects stores on tmpfs, and Debian 13 mounts one on /tmp."""
+    """Move pytest's temporary directories off tmpfs (/tmp on Debian 13), which the health check rejects."""
     if mount_of(os.path.realpath(tempfile.gettempdir())).kind == "tmpfs":
         os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/var/tmp")
 
 
 def pytest_collection_finish():
-    """Modules and test items live until the end. Scanning them stalls all threads for half a second per collection."""
+    """Exclude modules and test items from garbage collection. Scanning them stalls all threads for half a second."""
     gc.collect()
     gc.freeze()
 
 
 def pytest_terminal_summary(terminalreporter):
-    """One line for each reason to skip."""
+    """Print the number of skipped tests for each skip reason."""
     reasons = Counter()
     for report in terminalreporter.stats.get("skipped", ()):
         reason = report.longrepr[2].removeprefix("Skipped: ")
@@ -73,7 +73,7 @@ def signals_as_on_a_terminal() -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def log_levels_of_its_own() -> Iterator[None]:
-    """Commands and examples that run in this process choose theirs, which is more than most tests expect."""
+    """Restore the log levels after each test, because in-process commands and examples change them."""
     before = {name: logging.getLogger(name).level for name in ("zkfence", "zkfence.exposure")}
     yield
     for name, level in before.items():
@@ -82,7 +82,7 @@ def log_levels_of_its_own() -> Iterator[None]:
 
 @pytest.fixture(scope="session", autouse=True)
 def servers_in_memory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Servers flush what they write as ever, and no test waits for a busy disk. What tests write lies on it."""
+    """Put server data on tmpfs so that fsync does not wait for a busy disk. ``tmp_path`` stays on disk."""
     tmp_path_factory.getbasetemp()
     memory, before = Path("/dev/shm"), tempfile.tempdir
     if memory.is_dir() and shutil.disk_usage(memory).free > 4 << 30:
@@ -93,7 +93,7 @@ def servers_in_memory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None
 
 @pytest.fixture
 def caplog(caplog, monkeypatch):
-    """Locks log in the background, so reading the captured log first waits for queued records."""
+    """Wrap ``caplog`` so that reading it first flushes the records that locks log in the background."""
 
     def flushing(read):
         return property(lambda self: flush_log(60) or read(self))
@@ -106,7 +106,7 @@ def caplog(caplog, monkeypatch):
 
 @pytest.fixture
 def nobody() -> Iterator[str]:
-    """An address that is the test's own, and at which nobody listens."""
+    """A reserved loopback address that refuses connections."""
     with socket.socket() as bound:
         bound.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{bound.getsockname()[1]}"

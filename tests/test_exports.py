@@ -1,4 +1,4 @@
-"""What the packages export."""
+"""Tests for the packages' public exports and optional imports."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_all_is_sorted_and_complete(package: str) -> None:
 
 
 @pytest.mark.parametrize(("package", "name"), NAMES)
-def test_a_public_name_says_where_it_is_imported_from(package: str, name: str) -> None:
+def test_public_name_has_public_module(package: str, name: str) -> None:
     value = getattr(importlib.import_module(package), name)
     if not isinstance(value, type | FunctionType):
         return
@@ -56,10 +56,10 @@ def test_a_public_name_says_where_it_is_imported_from(package: str, name: str) -
     assert getattr(importlib.import_module(value.__module__), name) is value
     assert pickle.loads(pickle.dumps(value)) is value
     if isinstance(value, type):
-        typing.get_type_hints(value)  # finds every name, though it looks in that module
+        typing.get_type_hints(value)  # annotations must resolve in the public module
 
 
-def test_a_traceback_says_it_too() -> None:
+def test_traceback_shows_public_module() -> None:
     code = "from zkfence_receivers.words import Token; Token.parse('none')"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert "\nzkfence_receivers.InvalidToken: " in done.stderr
@@ -86,7 +86,7 @@ print(json.dumps(told))
 """
 
 
-def test_every_name_that_needs_an_extra_says_what_to_install() -> None:
+def test_missing_extra_error_names_the_extra() -> None:
     done = subprocess.run([sys.executable, "-c", WITHOUT_EXTRAS, *PACKAGES], capture_output=True, text=True, check=True)
     extras = {
         name: re.findall(r"needs .*pip install 'zkfence\[(\w+)]'", told)
@@ -122,12 +122,12 @@ def test_every_name_that_needs_an_extra_says_what_to_install() -> None:
         ("zkfence.etcd", ["kazoo", "zkfence._session._session"]),
         ("zkfence", ["redis", "typer", "rich", "zkfence.aio"]),
         (
-            "zkfence.testing.plugin",  # in everybody's pytest
+            "zkfence.testing.plugin",  # loaded by every pytest run once zkfence is installed
             ["kazoo", "ssl", "zkfence.testing._ensemble", "zkfence_receivers.testing", "zkfence_receivers._files"],
         ),
     ],
 )
-def test_an_import_does_not_pull_in_what_it_may_not_need(module: str, absent: list[str]) -> None:
+def test_import_does_not_load_optional_modules(module: str, absent: list[str]) -> None:
     code = f"import sys, {module}; sys.exit(', '.join(set({absent!r}) & set(sys.modules)) or 0)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

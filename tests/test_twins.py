@@ -1,4 +1,4 @@
-"""``X_async.py`` must do for asyncio what ``X.py`` does for threads.
+"""Check that each ``X_async.py`` matches its blocking counterpart ``X.py``.
 
 Functions with the same name are compared without types, docstrings and async syntax. ``twins.diff`` records the
 intended differences. To change one, run ``python -m tests.test_twins`` and review the change to that file.
@@ -14,15 +14,15 @@ from typing import Any, Final
 
 ROOT: Final = Path(__file__).parents[1]
 UNLIKE: Final = {
-    "zkfence/_connect_async.py",  # calls the original in a thread
-    "zkfence/_session/_driver_async.py",  # tasks are woken, cancelled and limited in another way than threads
+    "zkfence/_connect_async.py",  # calls the blocking version in a thread
+    "zkfence/_session/_driver_async.py",  # tasks differ from threads in wake-up, cancellation and timeouts
 }
 TWINS: Final = sorted(
     {str(path.relative_to(ROOT)) for top in ("zkfence", "receivers") for path in (ROOT / top).rglob("*_async.py")}
     - UNLIKE
 )
 
-WORDS: Final = {  # of asyncio, and what they are without it
+WORDS: Final = {  # patterns of async names and their blocking equivalents
     r"\basync_(orm_block|run|slot)\b": r"\1",
     r"\b[Aa]sync(?=[A-Z_c])": "",
     r"\b__a(enter|exit)__": r"__\1__",
@@ -35,7 +35,7 @@ RECORDED: Final = Path(__file__).with_name("twins.diff")
 
 
 class Bare(ast.NodeTransformer):
-    """Takes out what does nothing, and what makes a coroutine of a function."""
+    """Strips docstrings, type annotations, casts and async syntax from an AST."""
 
     def visit(self, node: ast.AST) -> Any:
         self.generic_visit(node)
@@ -56,7 +56,7 @@ class Bare(ast.NodeTransformer):
 
 
 def functions_of(path: Path) -> dict[str, list[str]]:
-    """The lines of each function and method of a module."""
+    """Return the normalized source lines of each function and method in a module."""
     found = {}
     for node in Bare().visit(ast.parse(path.read_text())).body:
         prefix, functions = (f"{node.name}.", node.body) if isinstance(node, ast.ClassDef) else ("", [node])
@@ -80,7 +80,7 @@ def differences() -> str:
     return "\n".join(lines) + "\n"
 
 
-def test_asyncio_twins_differ_only_as_recorded() -> None:
+def test_async_modules_differ_only_as_recorded() -> None:
     assert differences() == RECORDED.read_text(encoding="utf-8"), (
         "make the same change in both twins, or record an intended difference with `python -m tests.test_twins`"
     )

@@ -1,4 +1,4 @@
-"""What the tests themselves wait with."""
+"""Tests for the timing helpers in tests/tools/waiting.py."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ with quickly(1.0), Stopwatch() as watch:
 """
 
 
-def test_what_takes_too_long_is_not_quick() -> None:
+def test_slow_block_exceeds_time_limit() -> None:
     with pytest.raises(AssertionError), quickly(0.1):
         time.sleep(1)
 
 
-def test_a_moment_in_which_the_process_stands_still_does_not_count() -> None:
+def test_stopwatch_excludes_time_while_process_is_stopped() -> None:
     with subprocess.Popen(
         [sys.executable, "-c", FROZEN],
         stdin=subprocess.PIPE,

@@ -1,4 +1,4 @@
-"""The images of docker/, built where they are missing or out of date; and one cluster of containers for each file."""
+"""Fixtures that build the images in docker/ on demand and create one container cluster per test module."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ BUILD = Path(__file__).parents[2] / "docker" / "build.sh"
 
 @functools.cache
 def engine_error() -> str:
-    """Why no engine answers; empty where one does."""
+    """Return the error from contacting the Docker engine, or an empty string on success."""
     try:
         return subprocess.run(
             ["docker", "version"], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True
@@ -43,7 +43,7 @@ def build(image: str) -> str:
 
 @pytest.fixture(scope="session")
 def image() -> Callable[[str], str]:
-    """Builds one of build.sh's images, and tells its id: its name may belong to another clone's a moment later."""
+    """A function that builds an image with build.sh and returns its ID. Another checkout could reassign its tag."""
     return build
 
 

@@ -1,4 +1,4 @@
-"""The alert rules that come with the documentation fire when they should, and say it in whole sentences."""
+"""Run promtool's unit tests for the documented Prometheus alert rules and their messages."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.timeout(1200)  # it waits until the image is built
+pytestmark = pytest.mark.timeout(1200)  # includes building the image
 
 ROOT = Path(__file__).parents[2]
 
 
-def test_each_alert_fires_when_it_should(image: Callable[[str], str]) -> None:
+def test_alert_rules_fire_as_expected(image: Callable[[str], str]) -> None:
     promtool = ["docker", "run", "--rm", "--volume", f"{ROOT}:/clone:ro", image("prometheus"), "promtool"]
     done = subprocess.run(
         [*promtool, "test", "rules", "/clone/tests/cluster/tools/alerts.yml"], capture_output=True, text=True

@@ -1,4 +1,4 @@
-"""Locks on an ensemble in containers, whose servers die, hang, are cut off and replaced."""
+"""Tests for locks on a containerized ensemble whose servers are killed, paused, disconnected or replaced."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from zkfence import FencedLock
 from .tools.containers import Cluster
 from .tools.ensemble import PATIENCE, Ensemble, Server, take_once
 
-pytestmark = pytest.mark.timeout(1200)  # the first test waits until the images are built
+pytestmark = pytest.mark.timeout(1200)  # the first test includes building the images
 
 Fate = Callable[[Cluster, Server], Iterator[None]]
 
@@ -45,7 +45,7 @@ def disconnected(cluster: Cluster, server: Server) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("fate", [killed, paused, disconnected])
-def test_a_lock_outlives_its_leader(cluster: Cluster, ensemble: Ensemble, fate: Fate) -> None:
+def test_lock_survives_leader_failure(cluster: Cluster, ensemble: Ensemble, fate: Fate) -> None:
     leader = ensemble.leader()
     with (
         ensemble.connect(without=leader) as one,
@@ -57,7 +57,7 @@ def test_a_lock_outlives_its_leader(cluster: Cluster, ensemble: Ensemble, fate: 
             waiting = thread.submit(rival.acquire, timeout=PATIENCE)
             eventually(lambda: len(rival.contenders()) == 2, "the rival stands in line", within=PATIENCE)
             with contextmanager(fate)(cluster, leader):
-                take_once(other, "another")  # there is a new leader
+                take_once(other, "another")  # waits for a new leader
                 grant.check()
                 assert not waiting.done()
                 assert [contender.holds for contender in rival.contenders()] == [True, False]
@@ -67,7 +67,7 @@ def test_a_lock_outlives_its_leader(cluster: Cluster, ensemble: Ensemble, fate: 
     ensemble.wait_until_whole()
 
 
-def test_tokens_rise_over_a_stop_of_all_servers(ensemble: Ensemble) -> None:
+def test_tokens_increase_across_full_ensemble_restart(ensemble: Ensemble) -> None:
     with ensemble.connect() as client:
         before = take_once(client, "a")
         ensemble.remove()

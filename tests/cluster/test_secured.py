@@ -1,4 +1,4 @@
-"""The secured deployment of `tests/deployment`, on the ZooKeeper and Redis images."""
+"""Run the secured deployment scenario of `tests/deployment` on the ZooKeeper and Redis images."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.deployment.tools.servers import Deployment
 pytestmark = pytest.mark.timeout(1200)  # includes building the images
 
 
-def test_the_quickstart_and_every_command_work_across_a_failover(cluster, image, tmp_path, monkeypatch):
+def test_quickstart_and_commands_work_across_failover(cluster, image, tmp_path, monkeypatch):
     images = {kind: image(kind) for kind in ("zookeeper", "redis")}
     deployment = Deployment(
         tmp_path,

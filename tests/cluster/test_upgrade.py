@@ -1,4 +1,4 @@
-"""ZooKeeper 3.8 becomes 3.9 under the locks, as its users do it: one server after another, on its volume."""
+"""Test a rolling upgrade from ZooKeeper 3.8 to 3.9 while locks are in use."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from zkfence import FencedLock
 from .tools.containers import Cluster
 from .tools.ensemble import PATIENCE, Ensemble, take_once
 
-pytestmark = pytest.mark.timeout(1200)  # it waits until the images are built
+pytestmark = pytest.mark.timeout(1200)  # includes building the images
 
 
-def test_a_lock_is_held_while_its_servers_are_upgraded(cluster: Cluster, image: Callable[[str], str]) -> None:
+def test_lock_survives_rolling_upgrade(cluster: Cluster, image: Callable[[str], str]) -> None:
     ensemble = Ensemble(cluster, image("zookeeper-3.8"))
     for server in ensemble.servers:
         eventually(partial(server.has_version, "3.8."), "it is an old one", within=PATIENCE)

@@ -1,4 +1,4 @@
-"""Workers in containers that are paused and cut off while they hold, and a Redis that is killed under them."""
+"""Tests that pause or disconnect containerized lock holders, or kill their Redis server."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .tools.playground import Playground, log
 if TYPE_CHECKING:
     from docker.models.containers import Container
 
-pytestmark = pytest.mark.timeout(1200)  # the first test waits until the images are built
+pytestmark = pytest.mark.timeout(1200)  # the first test includes building the images
 
 BELIEVING_WORKER = Path(__file__).with_name("tools") / "believing_worker.py"
 
@@ -32,7 +32,7 @@ def playground(cluster: Cluster, image: Callable[[str], str]) -> Iterator[Playgr
 
 
 def pause_a_holder(playground: Playground) -> Container:
-    """Pause a worker that has claimed and not written yet."""
+    """Pause and return a worker that has claimed the report but not yet written to it."""
     while True:
         holder, mark = playground.lock.holder(), playground.mark()
         if holder is None or holder.token != mark.token or mark.written == mark.token:
@@ -41,11 +41,11 @@ def pause_a_holder(playground: Playground) -> Container:
         worker.pause()
         if playground.mark() == mark:
             return worker
-        worker.unpause()  # its line was on its way already
+        worker.unpause()  # its write was already in flight
 
 
 def what_comes_of_a_pause(playground: Playground) -> str:
-    """Pause a holder until another one has written; returns what it says then."""
+    """Pause a holder until another worker has written. Return its first log line after resuming."""
     worker = pause_a_holder(playground)
     before = log(worker)
     playground.wait_for_line(after=playground.mark().token)
@@ -54,14 +54,14 @@ def what_comes_of_a_pause(playground: Playground) -> str:
     return log(worker).removeprefix(before).splitlines()[0]
 
 
-def test_the_late_line_of_a_paused_worker_is_refused_and_raises_an_alert(playground: Playground) -> None:
+def test_stale_write_of_paused_worker_is_rejected_and_alerted(playground: Playground) -> None:
     while "REFUSED: 'report': token" not in (said := what_comes_of_a_pause(playground)):
-        assert "LockLost" in said  # it had not made its request yet, and has noticed by itself
+        assert "LockLost" in said  # the worker detected the loss before sending its write
     playground.check_report()
     eventually(lambda: "ZkfenceStaleWriteRefused" in playground.alerts(), "it is raised", within=PATIENCE, every=0.1)
 
 
-def test_what_redis_has_acknowledged_outlives_its_kill(playground: Playground) -> None:
+def test_acknowledged_writes_survive_redis_kill(playground: Playground) -> None:
     with playground.lock.acquire(timeout=PATIENCE) as grant:
         late = grant.stamp("report")
     playground.wait_for_line(after=grant.token)
@@ -78,7 +78,7 @@ def test_what_redis_has_acknowledged_outlives_its_kill(playground: Playground) -
     playground.check_report()
 
 
-def test_a_worker_that_is_cut_off_knows_it_before_another_one_holds(
+def test_partitioned_worker_detects_loss_before_next_grant(
     cluster: Cluster, image: Callable[[str], str], playground: Playground
 ) -> None:
     def start(name: str) -> Container:

@@ -1,4 +1,4 @@
-"""Stores that are restored from a baseline."""
+"""Fixtures that restore stores from the dumps of earlier releases."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .tools import places
 
 @pytest.fixture(scope="module")
 def redis() -> Iterator[LocalRedis]:
-    with LocalRedis() as server:  # of its own: all its keys are replaced
+    with LocalRedis() as server:  # dedicated server, because loading a dump replaces all keys
         yield server
 
 
@@ -28,7 +28,7 @@ def google_store():
 
 @pytest.fixture
 def place(stored: Path, request: pytest.FixtureRequest, tmp_path: Path) -> places.Place:
-    """A store with the content of the dump ``stored``."""
+    """A store restored from the dump file ``stored``."""
     place: places.Place
     match stored.stem:
         case "redis":

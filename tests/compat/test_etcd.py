@@ -1,4 +1,4 @@
-"""The data promise for locks in etcd."""
+"""Backward compatibility of the lock data stored in etcd."""
 
 import json
 from base64 import b64encode
@@ -12,7 +12,7 @@ from .tools.etcd import NAME, NAMESPACE, describe, kv
 
 
 @pytest.mark.parametrize("stored", sorted(Path(__file__).parent.glob("*/etcd.json")), ids=lambda path: path.parent.name)
-def test_an_older_holder_blocks_and_its_successor_has_the_same_lock_and_a_higher_token(stored, zkfence_etcd):
+def test_old_holder_blocks_and_successor_gets_higher_token(stored, zkfence_etcd):
     recorded = json.loads(stored.read_text())
     for key, value in recorded["keys"].items():
         kv(zkfence_etcd, "put", key=key, value=value)

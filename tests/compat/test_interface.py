@@ -1,6 +1,6 @@
-"""The interface promise: whatever a program, a shell or a machine could say to an earlier release works on.
+"""Backward compatibility of public names, errors, commands and packaging metadata.
 
-`write_interface` has recorded what it was. Signatures are compared by `test_signatures`.
+`write_interface` records the baselines. `test_signatures` compares the function signatures.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def today() -> dict[str, Any]:
     return interface()
 
 
-def test_every_name_is_imported_from_where_it_was(recorded: dict[str, Any]) -> None:
+def test_recorded_names_are_still_importable(recorded: dict[str, Any]) -> None:
     missing = [
         f"{module}.{name}"
         for module, names in recorded["names"].items()
@@ -45,7 +45,7 @@ def test_every_name_is_imported_from_where_it_was(recorded: dict[str, Any]) -> N
     assert not missing, "\n".join(missing)
 
 
-def test_every_class_is_caught_and_told_as_what_it_was(recorded: dict[str, Any]) -> None:
+def test_classes_keep_their_public_base_classes(recorded: dict[str, Any]) -> None:
     def find(name: str) -> type:
         module, _, own = name.rpartition(".")
         return getattr(import_module(module), own)
@@ -60,7 +60,7 @@ def test_every_class_is_caught_and_told_as_what_it_was(recorded: dict[str, Any])
 
 
 @pytest.mark.parametrize("release", since("0.2.0"))
-def test_lock_constructors_take_the_same_arguments(release: str, today: dict[str, Any]) -> None:
+def test_lock_constructors_accept_recorded_arguments(release: str, today: dict[str, Any]) -> None:
     for name, before in json.loads(inherited(HERE / release / "interface.json").read_text())["locks"].items():
         now = today["locks"][name]
         assert set(before) - set(now) == set(), name
@@ -68,7 +68,7 @@ def test_lock_constructors_take_the_same_arguments(release: str, today: dict[str
         assert now[: len(positional)] == positional, name
 
 
-def test_errors_that_another_process_has_pickled_are_loaded(release: str) -> None:
+def test_errors_pickled_by_old_release_can_be_loaded(release: str) -> None:
     loaded = pickle.loads((HERE / release / "errors.pickle").read_bytes())
     now = errors()
     assert {name: type(error) for name, error in loaded.items()} == {name: now[name] for name in loaded}
@@ -77,25 +77,23 @@ def test_errors_that_another_process_has_pickled_are_loaded(release: str) -> Non
     }
 
 
-def test_errors_are_pickled_by_public_names_which_every_release_has() -> None:
+def test_errors_are_pickled_by_public_name() -> None:
     assert [name for name, each in errors().items() if "._" in each.__module__] == []
 
 
 @pytest.mark.parametrize("kind", ["fixtures", "environment"])
-def test_fixtures_and_variables_are_called_what_they_were(
+def test_recorded_fixtures_and_variables_still_exist(
     kind: str, recorded: dict[str, Any], today: dict[str, Any]
 ) -> None:
     assert set(recorded[kind]) - set(today[kind]) == set()
 
 
-def test_extras_commands_and_plugins_are_installed_by_the_same_names(
-    recorded: dict[str, Any], today: dict[str, Any]
-) -> None:
+def test_recorded_extras_scripts_and_plugins_still_exist(recorded: dict[str, Any], today: dict[str, Any]) -> None:
     for kind, names in recorded["distribution"].items():
         assert set(names) - set(today["distribution"][kind]) == set(), kind
 
 
-def test_every_command_is_typed_as_it_was(recorded: dict[str, Any], today: dict[str, Any]) -> None:
+def test_commands_accept_recorded_arguments_and_options(recorded: dict[str, Any], today: dict[str, Any]) -> None:
     changed = []
     for name, before in recorded["commands"].items():
         now = today["commands"].get(name)

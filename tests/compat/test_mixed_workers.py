@@ -1,4 +1,4 @@
-"""Today's workers alongside the workers and commands of earlier releases, on one real server."""
+"""Tests that run current workers alongside the workers and commands of earlier releases on one real server."""
 
 import subprocess
 import sys
@@ -74,7 +74,7 @@ def token_of(lock):
         return grant.token
 
 
-def test_tokens_rise_across_deletions(old, zk, lock, zkfence_namespace):
+def test_tokens_increase_across_lock_deletions(old, zk, lock, zkfence_namespace):
     tokens = []
     for users in ("new old", "old new", "new", "new", "share new", "old", "share old", "new"):
         for user in users.split():
@@ -86,7 +86,7 @@ def test_tokens_rise_across_deletions(old, zk, lock, zkfence_namespace):
     assert tokens == sorted(set(tokens))
 
 
-def test_tokens_rise_when_an_old_worker_shares_a_temporary_lock(old, zk, zkfence_namespace):
+def test_tokens_increase_when_old_worker_shares_temporary_lock(old, zk, zkfence_namespace):
     tokens = []
     with ThreadPoolExecutor() as pool:
         for _ in range(2):
@@ -100,19 +100,19 @@ def test_tokens_rise_when_an_old_worker_shares_a_temporary_lock(old, zk, zkfence
     assert tokens == sorted(set(tokens))
 
 
-def test_tokens_rise_across_an_old_tidy(old, zk, lock, zkfence_namespace):
+def test_tokens_increase_across_old_tidy(old, zk, lock, zkfence_namespace):
     if old.name == "0.1.0":
         pytest.skip("this release has no tidy")
     lose_race_for_epoch(zk, zkfence_namespace)
     before = token_of(lock)
-    old.token(zkfence_namespace, "later")  # dates the last use of the first lock
+    old.token(zkfence_namespace, "later")  # lets tidy determine when lock "a" was last used
     old.command(zkfence_namespace, "locks", "tidy", "--idle", "0s", "--yes")
     assert not zk.exists(f"{zkfence_namespace}/locks/a")
     assert token_of(lock) > before
 
 
 @pytest.mark.parametrize("who", ["worker", "repair"])
-def test_a_half_opened_lock_is_taken_over(old, zk, lock, zkfence_namespace, monkeypatch, who):
+def test_old_release_takes_over_half_opened_lock(old, zk, lock, zkfence_namespace, monkeypatch, who):
     earlier, opening = [], _acquire.opening
 
     def delayed(*arguments):
@@ -128,7 +128,7 @@ def test_a_half_opened_lock_is_taken_over(old, zk, lock, zkfence_namespace, monk
     assert token_of(lock) > max(earlier)
 
 
-def test_an_old_downgrade_is_not_taken_for_a_release(old, zk, lock, zkfence_namespace):
+def test_old_downgrade_is_not_mistaken_for_release(old, zk, lock, zkfence_namespace):
     if old.name == "0.1.0":
         pytest.skip("this release has no downgrade")
     held = old.do("acquire", zkfence_namespace, "a")
@@ -142,7 +142,7 @@ def test_an_old_downgrade_is_not_taken_for_a_release(old, zk, lock, zkfence_name
         assert waiter.result() > held
 
 
-def test_todays_commands_work_under_an_old_run(old, zkfence_ensemble, zkfence_namespace, tmp_path, monkeypatch):
+def test_current_commands_work_under_old_run(old, zkfence_ensemble, zkfence_namespace, tmp_path, monkeypatch):
     if old.name not in since("0.2.0"):
         pytest.skip("this release does not export the store")
     monkeypatch.setenv("ZKFENCE_ZK", zkfence_ensemble.hosts)
@@ -152,6 +152,6 @@ def test_todays_commands_work_under_an_old_run(old, zkfence_ensemble, zkfence_na
     outer = [*old.zkfence, "run", "a", "--store", tmp_path, "--"]
     subprocess.run([*outer, *today, "put", "--", "echo", "new"], check=True, timeout=120)
     assert (tmp_path / "a").read_text() == "new\n"
-    # Only ZKFENCE_RUN_HOLDERS shows the innermost run that the outermost one holds its lock.
+    # The innermost run can detect the outermost run's lock only through ZKFENCE_RUN_HOLDERS.
     nested = [*outer, *old.zkfence, "run", "b", "--", *today, "run", "a", "--timeout", "1m", "--", "true"]
     assert "WouldDeadlock" in subprocess.run(nested, capture_output=True, text=True, timeout=120, check=False).stderr

@@ -1,6 +1,6 @@
-"""The interface promise, as its users see it: programs that were written for an earlier release run as they are.
+"""Check that programs written for earlier releases still run unmodified.
 
-Each is stored once, in the first baseline that could run it, and is never changed.
+Each program is stored in the first baseline that could run it, and its code must never change.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ Run = Callable[..., str]
 
 @pytest.fixture
 def run(tmp_path: Path) -> Run:
-    """Runs one of the programs in a scratch directory; returns what it has printed."""
+    """A function that runs a program in a temporary directory and returns its stdout."""
     for programs in Path(__file__).parent.glob("*/programs"):
         shutil.copytree(programs, tmp_path, dirs_exist_ok=True)
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
@@ -43,21 +43,21 @@ def configured(monkeypatch: pytest.MonkeyPatch, zkfence_ensemble: LocalEnsemble,
     monkeypatch.setenv("ZKFENCE_SESSION_TIMEOUT", "30s")
 
 
-def test_a_lock_and_files(run: Run, zkfence_ensemble: LocalEnsemble) -> None:
+def test_lock_with_file_receiver(run: Run, zkfence_ensemble: LocalEnsemble) -> None:
     said = run(sys.executable, "reports.py", zkfence_ensemble.hosts, "store")
     assert said.splitlines()[-1] == "one more line"
     assert " is older than " in said
 
 
-def test_tasks_and_redis(run: Run, zkfence_ensemble: LocalEnsemble, zkfence_redis: LocalRedis) -> None:
+def test_asyncio_lock_with_redis_receiver(run: Run, zkfence_ensemble: LocalEnsemble, zkfence_redis: LocalRedis) -> None:
     assert run(sys.executable, "tasks.py", zkfence_ensemble.hosts, zkfence_redis.url) == "b'10' 9\n"
 
 
-def test_readers_writers_and_a_semaphore(run: Run, zkfence_ensemble: LocalEnsemble) -> None:
+def test_read_write_lock_and_semaphore(run: Run, zkfence_ensemble: LocalEnsemble) -> None:
     assert run(sys.executable, "pages.py", zkfence_ensemble.hosts, "store.db") == "b'text'\nReadOnlyStamp\n"
 
 
-def test_a_receiver_of_ones_own(run: Run) -> None:
+def test_custom_receiver(run: Run) -> None:
     assert " passed" in run(sys.executable, "-m", "pytest", "-q", "own_receiver.py")
 
 
@@ -72,11 +72,11 @@ def test_streams_and_datasets(run: Run, tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("configured")
-def test_leadership_lock_sets_and_the_outbox(run: Run) -> None:
+def test_leadership_lock_sets_and_outbox(run: Run) -> None:
     printed = run(sys.executable, "scheduler.py", "shop.db")
     assert printed == "[('a', b'receipt'), ('b', b'receipt')] []\nb'text'\n['a', 'b']\n"
 
 
 @pytest.mark.usefixtures("configured")
-def test_run_put_get_and_the_exported_variables(run: Run, zkfence_redis: LocalRedis) -> None:
+def test_run_put_get_and_exported_variables(run: Run, zkfence_redis: LocalRedis) -> None:
     assert run("sh", "backup.sh", zkfence_redis.url) == "1\n2\n3\na shard\nadmitted\n"

@@ -1,6 +1,6 @@
-"""The interface promise: every function and class takes what it took in an earlier release. griffe reads both sources.
+"""Use griffe to check that public signatures are compatible with those of earlier releases.
 
-It cannot follow a public name that leads nowhere any more, and says nothing then: `test_interface` imports them all.
+griffe silently skips exported names that no longer resolve, so `test_interface` imports them all.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ import pytest
 from .tools.baselines import RELEASES, TOP, sources_of
 
 PACKAGES = ("zkfence_receivers", "zkfence")
-# Their default is now None, "as configured". tests/client/test_config.py checks the values for calls that pass hosts.
+# These now default to None, which means the configured value. tests/client/test_config.py checks the effective
+# defaults.
 CONFIGURED = {"auth", "check_hostname", "connect_timeout", "namespace", "session_timeout", "tls"}
 
 
@@ -27,13 +28,16 @@ def is_configured(each: griffe.Breakage) -> bool:
 
 
 def is_argument_check(each: griffe.Breakage) -> bool:
-    """The locks' ``__new__`` only checked argument names. `test_interface` compares their real arguments."""
+    """Return whether this is the removal of a lock's ``__new__``, which only validated argument names.
+
+    `test_interface` compares the actual constructor arguments.
+    """
     return each.kind is griffe.BreakageKind.OBJECT_REMOVED and each.obj.name == "__new__"
 
 
 def load(top: Path) -> dict[str, griffe.Module]:
     loader = griffe.GriffeLoader(search_paths=[top, top / "receivers"], allow_inspection=False)
-    # Without the last word it takes a folder of that name where pytest was started, which is today's.
+    # Without try_relative_path=False, griffe would load the current sources from the working directory.
     return {package: loader.load(package, try_relative_path=False) for package in PACKAGES}
 
 
@@ -44,7 +48,7 @@ def told(each: griffe.Breakage) -> str:
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_every_signature_takes_what_it_took(release: str, tmp_path: Path) -> None:
+def test_signatures_are_backward_compatible(release: str, tmp_path: Path) -> None:
     before, now = load(sources_of(release, tmp_path)), load(TOP)
     breaks = [each for package in PACKAGES for each in griffe.find_breaking_changes(before[package], now[package])]
     changed = sorted({told(each) for each in breaks if not is_configured(each) and not is_argument_check(each)})

@@ -1,4 +1,4 @@
-"""Workers of earlier releases alongside today's, on a store that has streams and datasets."""
+"""Tests that run old and current workers on the same store with streams and datasets."""
 
 import subprocess
 import sys
@@ -11,7 +11,7 @@ from zkfence_receivers import StaleToken, Stamp
 from ..receivers.large_data.tools.places import S3, Files, commit, contents
 from .tools.baselines import RELEASES, environment_for, since, sources_of
 
-MULTIPART = 17 * 2**20  # more than one part in every release
+MULTIPART = 17 * 2**20  # large enough for a multipart upload in every release
 PROLOGUE = """
 import os, sys, boto3, zkfence_receivers as old
 assert old.__file__.startswith(os.getcwd())
@@ -63,7 +63,7 @@ for store in (old.FileReceiver(root, retention=0), objects):
 
 
 @pytest.mark.parametrize("release", [each for each in RELEASES if each not in since("0.2.0")])
-def test_an_earlier_release_reads_streams_and_sweeps_nothing_that_is_needed(release, tmp_path_factory, zkfence_s3):
+def test_old_release_reads_streams_and_sweep_keeps_live_data(release, tmp_path_factory, zkfence_s3):
     sources = sources_of(release, tmp_path_factory.mktemp("old"))
     with closing(zkfence_s3.client()) as client:
         files, s3 = Files(tmp_path_factory.mktemp("store")), S3(client, zkfence_s3.bucket)
@@ -93,7 +93,7 @@ def test_an_earlier_release_reads_streams_and_sweeps_nothing_that_is_needed(rele
 
 
 @pytest.mark.parametrize("release", since("0.2.0"))
-def test_two_releases_read_replace_sweep_and_fence_each_others_data(release, tmp_path_factory, zkfence_s3):
+def test_releases_read_replace_sweep_and_fence_each_other(release, tmp_path_factory, zkfence_s3):
     sources = sources_of(release, tmp_path_factory.mktemp("old"))
     with closing(zkfence_s3.client()) as client:
         files, s3 = Files(tmp_path_factory.mktemp("store")), S3(client, zkfence_s3.bucket)

@@ -1,4 +1,4 @@
-"""The data promise for streams, datasets and retained versions. `write_staged` records them."""
+"""Backward compatibility of stored streams, datasets and retained versions, as recorded by `write_staged`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from zkfence_receivers import Mark, StaleToken, Stamp, Token
 from .tools import places
 from .tools.baselines import COMPAT, name_of
 
-# obstore's memory store numbers its ETags, so a restore changes them. A warning is the documented result.
+# obstore's memory store uses a counter for ETags, so a restore changes them and causes a documented warning.
 _NEW_ETAGS = pytest.mark.filterwarnings("ignore:.*appeared or changed after the commit")
 STORED = [
     pytest.param(path, id=name_of(path), marks=[_NEW_ETAGS] if path.stem == "etags" else [])
@@ -56,7 +56,7 @@ def test_versions_stay_readable_while_later_holders_write(place: places.Staging,
                 assert found == [text for _, text in sorted(expected["current"]["files"].items())], name
 
 
-def test_a_sweep_removes_only_replaced_and_abandoned_versions(place: places.Staging, resources: dict[str, Any]) -> None:
+def test_sweep_removes_only_replaced_and_abandoned_versions(place: places.Staging, resources: dict[str, Any]) -> None:
     def remains() -> set[str]:
         dump = place.dump()
         return {text for text in ("replaced", "abandoned") if f': "{text}'.encode() in dump}

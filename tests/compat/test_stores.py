@@ -1,4 +1,4 @@
-"""The data promise: what an earlier release has stored opens whole. `write_stores` fills a folder for each release."""
+"""Backward compatibility of the marks and data stored by earlier releases, as recorded by `write_stores`."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def store(place: places.Place) -> Iterator[Receiver]:
 
 @pytest.fixture
 def resources(stored: Path) -> dict[str, Any]:
-    """What the release itself has found in the store: for each resource its mark and data, and the last request."""
+    """The mark, data and last request of each resource, as read by the release that wrote the store."""
     common, own = inherited(stored.with_name("resources.json")), inherited(stored.with_suffix(".json"))
     return json.loads(common.read_text()) | (json.loads(own.read_text()) if own else {})
 
@@ -52,7 +52,7 @@ def send(store: Receiver, resource: str, payload: Any, stamp: Stamp) -> Reply:
     return store.apply_stamped(resource, None if payload is None else places.bytes_of(payload), stamp)
 
 
-def test_marks_and_data_are_as_they_were(store: Receiver, resources: dict[str, Any]) -> None:
+def test_marks_and_data_match_recording(store: Receiver, resources: dict[str, Any]) -> None:
     for name, expected in resources.items():
         mark = Mark.from_json(expected["mark"], name)
         assert store.mark(name) == mark, name
@@ -62,14 +62,14 @@ def test_marks_and_data_are_as_they_were(store: Receiver, resources: dict[str, A
         assert store.mark(name) == mark, f"{name}: reading has changed it"
 
 
-def test_the_last_request_is_recognised_when_it_comes_again(store: Receiver, resources: dict[str, Any]) -> None:
+def test_replay_of_last_request_returns_recorded_reply(store: Receiver, resources: dict[str, Any]) -> None:
     for name, expected in resources.items():
         if last := expected.get("last"):
             reply = send(store, name, last["payload"], Stamp.from_json(last["stamp"]))
             assert {"existed": reply.existed, "duplicate": reply.duplicate} == last["reply"], name
 
 
-def test_an_older_token_is_refused(store: Receiver, resources: dict[str, Any]) -> None:
+def test_stale_token_is_rejected(store: Receiver, resources: dict[str, Any]) -> None:
     for name, expected in resources.items():
         mark = Mark.from_json(expected["mark"], name)
         payload = {"a": "late"} if isinstance(expected["content"], dict) else "late"
@@ -78,10 +78,10 @@ def test_an_older_token_is_refused(store: Receiver, resources: dict[str, Any]) -
         assert store.mark(name) == mark, name
 
 
-def test_the_next_holder_reads_what_was_there_and_writes(store: Receiver, resources: dict[str, Any]) -> None:
+def test_next_holder_reads_old_data_and_writes(store: Receiver, resources: dict[str, Any]) -> None:
     for name, expected in resources.items():
         mark = Mark.from_json(expected["mark"], name)
-        if name == "forged":  # no token is above it
+        if name == "forged":  # its mark has the maximum token
             mark = store.reset_mark(name, expect=mark.token, to=Token(7), reason="forged")
         now = Stamp(Token(mark.token + 1), mark.lock, "next", op=1)
         assert content_of(store, name, now) == expected["content"], name
@@ -97,7 +97,7 @@ def test_the_next_holder_reads_what_was_there_and_writes(store: Receiver, resour
 
 @pytest.mark.parametrize("migrate", [False, True], ids=["as stored", "migrated"])
 @pytest.mark.parametrize("stored", [path for path in STORED if path.with_suffix(".outbox").exists()], ids=name_of)
-def test_an_outbox_sends_what_was_unsent_in_order_and_under_the_same_keys(store, stored, migrate):
+def test_outbox_sends_pending_entries_in_order_with_same_keys(store, stored, migrate):
     recorded = json.loads(stored.with_suffix(".outbox").read_text())
     if migrate and hasattr(store, "migrate"):
         store.migrate()
@@ -108,5 +108,6 @@ def test_an_outbox_sends_what_was_unsent_in_order_and_under_the_same_keys(store,
     assert box.retry() == len(recorded["failed"])
     box.relay([outbox.Term(20)], lambda entry: sent.append([entry.key, entry.resource, places.text_of(entry.body)]))
 
-    assert sorted(sent, key=lambda entry: entry[1]) == sorted(unsent, key=lambda entry: entry[1])  # order per resource
+    # stable per-resource order
+    assert sorted(sent, key=lambda entry: entry[1]) == sorted(unsent, key=lambda entry: entry[1])
     assert box.failed() == []

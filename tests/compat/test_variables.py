@@ -1,6 +1,6 @@
-"""The interface promise: every environment variable of an earlier release still takes effect.
+"""Check that every environment variable of an earlier release still takes effect.
 
-Those that `zkfence run` exports are used by the programs and by `test_mixed_workers`.
+The variables that `zkfence run` exports are covered by the frozen programs and `test_mixed_workers`.
 """
 
 import json
@@ -40,7 +40,7 @@ def set_secret(request, monkeypatch, tmp_path):
 
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory):
-    """A ZooKeeper with mutual TLS and SASL, whose certificate is for another host. Yields its port and the files."""
+    """Start ZooKeeper with mutual TLS, SASL and a certificate for another host. Yield its port and key directory."""
     directory, authority = tmp_path_factory.mktemp("secured"), trustme.CA()
     server, worker = authority.issue_cert("zookeeper.example"), authority.issue_cert("worker@zkfence.example")
     authority.cert_pem.write_to_path(directory / "ca.pem")
@@ -62,7 +62,7 @@ def secured(tmp_path_factory):
         "fips-mode": "false",
     }
     netty = [str(jar) for name in ("codec", "resolver") if (jar := DEBIAN_JARS / f"netty-{name}.jar").exists()]
-    classpath = ":".join([find_installation().classpath, *netty])  # Debian's manifest omits them
+    classpath = ":".join([find_installation().classpath, *netty])  # missing from Debian's manifest
     options = [f"-Djava.security.auth.login.config={directory / 'jaas'}"]
     with testing.LocalEnsemble(classpath=classpath, config=config, jvm_options=options, durable=False):
         yield port, directory
@@ -74,7 +74,7 @@ def test_every_recorded_variable_is_tested():
     }
     users = [Path(__file__), COMPAT / "test_mixed_workers.py", *COMPAT.glob("*/programs/*.*")]
     tested = {name for path in users for name in re.findall(r"ZKFENCE_\w+", path.read_text())}
-    # A Django setting, and a switch of the pytest plugin: tests/receivers/orm and tests/testing cover them.
+    # The exceptions are a Django setting and a pytest plugin switch, covered by tests/receivers/orm and tests/testing.
     assert {name.removesuffix("_FILE") for name in recorded} - tested <= {"ZKFENCE_UNFENCED", "ZKFENCE_SKIP_MISSING"}
 
 
@@ -144,7 +144,7 @@ def test_gateway_key(set_secret):
     ],
     ids=lambda each: each if isinstance(each, str) else "",
 )
-def test_locations_of_test_servers(variable, server, monkeypatch, tmp_path):
+def test_server_location_variables(variable, server, monkeypatch, tmp_path):
     monkeypatch.setenv(variable, str(tmp_path / "missing"))
     with pytest.raises(testing.ServerNotFound), server():
         pass

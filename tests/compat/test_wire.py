@@ -1,4 +1,4 @@
-"""Both promises between processes: workers, gateways and checkers of two releases understand each other."""
+"""Wire compatibility between the workers, gateways and history checkers of different releases."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def said(release: Path) -> dict[str, Any]:
     return json.loads((release / "wire.json").read_text())
 
 
-def test_stamps_are_read_and_written_as_they_were(said: dict[str, Any]) -> None:
+def test_stamp_serialization_is_unchanged(said: dict[str, Any]) -> None:
     for expected in said["stamps"]:
         stamp = Stamp.from_json(expected["json"])
         assert repr(stamp) == expected["is"]
@@ -35,7 +35,7 @@ def test_stamps_are_read_and_written_as_they_were(said: dict[str, Any]) -> None:
         assert (stamp.to_json(), stamp.to_headers()) == (expected["json"], expected["headers"])
 
 
-def test_an_older_client_hears_from_the_gateway_what_it_heard(said: dict[str, Any]) -> None:
+def test_gateway_responses_to_old_client_are_unchanged(said: dict[str, Any]) -> None:
     with wire.serving(gateway(MemoryReceiver(), key=wire.KEY)) as url:
         for exchange in said["exchanges"] + said["by_hand"]:
             response = wire.ask(url, exchange["request"])
@@ -45,13 +45,13 @@ def test_an_older_client_hears_from_the_gateway_what_it_heard(said: dict[str, An
 
 
 def without_advice(answer: dict[str, Any]) -> dict[str, Any]:
-    """Sentences for people may change."""
+    """Remove the human-readable ``detail`` field, which may change between releases."""
     if answer["headers"].get("content-type") != "application/problem+json":
         return answer
     return answer | {"body": {name: value for name, value in json.loads(answer["body"]).items() if name != "detail"}}
 
 
-def test_an_older_gateway_is_asked_what_it_knows_and_understood(said: dict[str, Any]) -> None:
+def test_client_works_with_old_gateway(said: dict[str, Any]) -> None:
     unexpected: list[Any] = []
     with (
         wire.serving(wire.replaying(said["exchanges"], unexpected)) as url,
@@ -61,7 +61,7 @@ def test_an_older_gateway_is_asked_what_it_knows_and_understood(said: dict[str, 
     assert unexpected == []
 
 
-def test_redis_functions_answer_other_languages_as_they_did(said: dict[str, Any], zkfence_redis: LocalRedis) -> None:
+def test_redis_function_responses_are_unchanged(said: dict[str, Any], zkfence_redis: LocalRedis) -> None:
     with zkfence_redis.client() as client:
         assert [without_reason(each) for each in wire.call(client)] == [
             without_reason(each) for each in said["answers"]
@@ -69,11 +69,11 @@ def test_redis_functions_answer_other_languages_as_they_did(said: dict[str, Any]
 
 
 def without_reason(answer: Any) -> Any:
-    """Reasons are sentences for people."""
+    """Remove the human-readable reason from an error response."""
     return answer[0] if isinstance(answer, list) and answer[0].startswith(("invalid-", "mark-corrupt")) else answer
 
 
-def test_an_older_history_is_checked(release: Path) -> None:
+def test_old_history_can_be_checked(release: Path) -> None:
     report = check(read_history(release / "history"))
     assert {violation.invariant.value for violation in report.violations} == {"fenced"}
     assert report.counts["acquire", "ok"] == 2

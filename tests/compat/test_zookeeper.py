@@ -1,4 +1,4 @@
-"""The data promise: what an earlier release has left in ZooKeeper goes on. `write_zookeeper` has made it."""
+"""Backward compatibility of the lock data stored in ZooKeeper, as recorded by `write_zookeeper`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def release(request: pytest.FixtureRequest) -> Path:
 
 @pytest.fixture(scope="module")
 def found(release: Path) -> dict[str, Any]:
-    """What the release itself has seen: its locks, the last token of each, and who stood in line for one of them."""
+    """The recorded locks, their last tokens, and the contenders of the held lock."""
     return json.loads(release.with_suffix(".json").read_text())
 
 
@@ -38,21 +38,21 @@ def client(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         yield client
 
 
-def test_who_holds_and_who_waits_is_known_and_nobody_passes_them(client: zkfence.Client, found: dict[str, Any]) -> None:
+def test_old_contenders_are_listed_and_block_acquisition(client: zkfence.Client, found: dict[str, Any]) -> None:
     lock = FencedLock(client, "held")
     listed = [asdict(each) for each in lock.contenders()]
     assert [each | before for before, each in zip(found["held"], listed, strict=True)] == listed, "and perhaps more"
     assert lock.try_acquire() is None
     for each in found["held"]:
-        client.delete(each["path"])  # their processes have died, but their sessions live for a minute
+        client.delete(each["path"])  # the processes were killed, but their sessions last a minute
     with lock.acquire(timeout=30) as grant:
         assert grant.token > max(each["token"] for each in found["held"])
 
 
-def test_tokens_of_every_lock_go_on(client: zkfence.Client, found: dict[str, Any]) -> None:
+def test_tokens_of_every_lock_keep_increasing(client: zkfence.Client, found: dict[str, Any]) -> None:
     for kind, namespace, name, options in found["locks"]:
         lock = getattr(zkfence, kind)(client, name, namespace=namespace, **options)
         with lock.acquire(timeout=30) as grant:
-            last = Token.parse(found["last"][grant.stamp("any").lock])  # a store knows the lock by this name
+            last = Token.parse(found["last"][grant.stamp("any").lock])  # keyed by the lock ID that stores record
             assert grant.token > last, name
             assert (grant.token.epoch > last.epoch) == (name == "comes to the end"), f"{name}: its sequence goes on"

@@ -1,4 +1,4 @@
-"""An interrupt may come at any line, also while an attempt notes which node is its own: `leave` has to find it."""
+"""Tests that `leave` can find an attempt's node after an interrupt at any line that records the node."""
 
 from __future__ import annotations
 
@@ -16,11 +16,13 @@ from zkfence._core._operations import Created, Node
 
 from .test_release import COUNTER, SessionView, Stat, attempt, landed, path
 
-NEW = 99  # the creation id of the node that is noted
+NEW = 99  # czxid of the new node
 
 
 def is_interrupted(act: Callable[[], object], at: int) -> bool:
-    """Raise at so many lines of the core; tells whether there were as many."""
+    """Call ``act``, raising KeyboardInterrupt at the ``at``-th line executed in the core. Return whether it was
+    raised.
+    """
     lines = count()
 
     def trace(frame: FrameType, event: str, argument: Any) -> Any:
@@ -51,13 +53,13 @@ def each_interrupted(begin: Callable[[], tuple[Attempt, Callable[[], object]]]) 
 
 
 def is_found(one: Attempt, node: str) -> bool:
-    """As the very node, or else by its GUID: then `leave_all` passes over the path that the attempt has."""
+    """Return whether the attempt records the node, or else makes `leave_all` search for it by GUID."""
     if one.path == node:
         return (one.state, one.czxid, one.session_id) == (State.QUEUED, NEW, SessionView.session_id)
     return one.state is State.CREATING or one.lost_creates
 
 
-def test_a_new_node_is_found_after_an_interrupt() -> None:
+def test_new_node_is_found_after_interrupt() -> None:
     def begin() -> tuple[Attempt, Callable[[], object]]:
         one = Attempt(Layout("/zkfence"), "a", "guid", b"{}")
         one.creating(1)
@@ -66,7 +68,7 @@ def test_a_new_node_is_found_after_an_interrupt() -> None:
     assert all(is_found(one, path(1)) for one in each_interrupted(begin))
 
 
-def test_a_reader_that_was_a_writer_is_found_after_an_interrupt() -> None:
+def test_downgraded_node_is_found_after_interrupt() -> None:
     reader = f"{COUNTER}/r-0000000001"
 
     def begin() -> tuple[Attempt, Callable[[], object]]:

@@ -1,4 +1,4 @@
-"""Exact numbers of requests and wake-ups. On a real server they depend on thread scheduling."""
+"""Exact request and wake-up counts. These are simulated because on a real server they depend on thread scheduling."""
 
 from itertools import pairwise
 
@@ -22,7 +22,7 @@ def crowd(lock):
     return [lock.acquire(session=number % 2) for number in range(24)]
 
 
-def test_a_free_lock_takes_one_round_trip_to_acquire_and_one_to_release(lock):
+def test_uncontended_acquire_and_release_take_one_round_trip_each(lock):
     lock.acquire().release()
     for _ in range(3):
         holder = lock.acquire()
@@ -31,7 +31,7 @@ def test_a_free_lock_takes_one_round_trip_to_acquire_and_one_to_release(lock):
         assert lock.round_trips == ["Delete"]
 
 
-def test_two_sessions_that_take_turns_need_one_round_trip_each(lock):
+def test_alternating_sessions_take_one_round_trip_each(lock):
     for session in (0, 1) * 3:
         lock.acquire(session=session).release()
     for session in (0, 1):
@@ -40,20 +40,20 @@ def test_two_sessions_that_take_turns_need_one_round_trip_each(lock):
         holder.release()
 
 
-def test_a_single_reader_takes_one_round_trip(lock):
+def test_single_reader_takes_one_round_trip(lock):
     lock.acquire(READ).release()
     assert lock.acquire(READ).holds
     assert len(lock.round_trips) == 1
 
 
-def test_an_unexpected_client_costs_no_extra_round_trip(lock):
+def test_unexpected_client_costs_no_extra_round_trip(lock):
     for session in (0, 0, 1):
         lock.acquire(session=session).release()
     assert lock.acquire().holds
     assert lock.round_trips == ["Create Get"]
 
 
-def test_the_least_recently_used_name_is_evicted_and_costs_one_lookup(lock, monkeypatch):
+def test_lru_eviction_costs_one_lookup(lock, monkeypatch):
     monkeypatch.setattr(_cache, "CAPACITY", 2)
     for name in "abac":
         lock.acquire(name=name).release()
@@ -65,14 +65,14 @@ def test_the_least_recently_used_name_is_evicted_and_costs_one_lookup(lock, monk
     assert lock.round_trips == ["Get", "Create Get"]
 
 
-def test_sessions_that_keep_opening_new_names_need_three_round_trips_each(lock):
+def test_concurrent_new_names_take_three_round_trips_each(lock):
     for turn in range(3):
         holders = lock.acquire_together({session: f"{turn}-{session}" for session in range(4)})
         assert all(each.holds for each in holders)
     assert len(lock.round_trips) == 3 * len(holders)
 
 
-def test_a_handoff_between_sessions_needs_no_read_by_the_next_holder(lock):
+def test_cross_session_handoff_needs_no_read_by_next_holder(lock):
     first, second, third = [lock.acquire(session=session) for session in range(3)]
     first.release()
     assert second.holds
@@ -82,15 +82,15 @@ def test_a_handoff_between_sessions_needs_no_read_by_the_next_holder(lock):
     assert lock.round_trips == ["Delete"]
 
 
-def test_a_handoff_within_a_session_reads_nothing(lock):
+def test_same_session_handoff_needs_no_read(lock):
     for holder, follower in pairwise([lock.acquire() for _ in range(4)]):
         holder.release()
         assert follower.holds
         assert lock.round_trips == ["Delete"]
 
 
-def test_a_handoff_in_a_crowd_wakes_two_waiters_and_lists_nothing(lock, crowd):
-    for holder in crowd[:18]:  # these joined a short queue
+def test_long_queue_handoff_wakes_two_waiters_without_listing(lock, crowd):
+    for holder in crowd[:18]:  # these contenders joined while the queue was short
         holder.release()
         crowd.append(lock.acquire(session=len(crowd) % 2))
     for place in range(18, 22):
@@ -99,14 +99,14 @@ def test_a_handoff_in_a_crowd_wakes_two_waiters_and_lists_nothing(lock, crowd):
         assert lock.round_trips == ["Multi", "Get Get"]
 
 
-def test_joining_a_crowd_lists_nothing(lock, crowd):
+def test_joining_long_queue_needs_no_listing(lock, crowd):
     for holder in crowd[:2]:
         holder.release()
     assert not lock.acquire().holds
     assert lock.round_trips == ["Create Get", "Get Get Get"]
 
 
-def test_giving_up_in_a_crowd_costs_the_next_waiter_one_listing(lock, crowd):
+def test_cancellation_in_long_queue_costs_one_listing(lock, crowd):
     impatient, behind = lock.acquire(session=2), lock.acquire(session=3)
     impatient.give_up()
     assert not behind.holds
@@ -114,7 +114,7 @@ def test_giving_up_in_a_crowd_costs_the_next_waiter_one_listing(lock, crowd):
     assert lock.round_trips == ["Delete", "Get Get", "Children", "Get"]
 
 
-def test_releasing_a_read_write_lock_wakes_only_those_it_blocked(lock):
+def test_read_write_release_wakes_only_blocked_waiters(lock):
     first, second = lock.acquire(READ), lock.acquire(READ, session=1)
     writer = lock.acquire()
     readers = [lock.acquire(READ, session=number % 2) for number in range(4)]
@@ -126,7 +126,7 @@ def test_releasing_a_read_write_lock_wakes_only_those_it_blocked(lock):
     assert last.holds
 
 
-def test_a_woken_semaphore_waiter_does_not_renew_the_watches_it_has(lock):
+def test_woken_semaphore_waiter_does_not_renew_existing_watches(lock):
     holders = [lock.acquire(semaphore(6), session=1) for _ in range(6)]
     first, *others = [lock.acquire(semaphore(6)) for _ in range(3)]
     first.give_up()
@@ -136,7 +136,7 @@ def test_a_woken_semaphore_waiter_does_not_renew_the_watches_it_has(lock):
     assert [each.holds for each in others] == [True, False]
 
 
-def test_a_free_semaphore_takes_three_round_trips(lock):
+def test_uncontended_semaphore_takes_three_round_trips(lock):
     for _ in range(2):
         lock.acquire(semaphore(1)).release()
     assert lock.acquire(semaphore(1)).holds

@@ -1,4 +1,4 @@
-"""Opening and rolling, step by step: what a roll needs for a proof."""
+"""Step-by-step tests of creating a namespace and rolling a lock to the next epoch."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def stat(czxid: int) -> Any:
 
 @pytest.fixture
 def attempt() -> Attempt:
-    """Its node has a closing number, in the counter path of epoch 1."""
+    """An attempt whose node in epoch 1 has a sequence number at the ceiling."""
     attempt = Attempt(Layout("/z"), "a", "guid", b"")
     attempt.creating(1)
     attempt.queued(Created("/z/locks/a/1/x-2147483647", stat(5)), 7)
@@ -35,7 +35,7 @@ EPOCH = Node(b"1", stat(1))
 LOCK = Node(dump(epoch=1), stat(2))
 
 
-def test_a_roll_deletes_the_own_closing_node_in_the_same_transaction(attempt: Attempt) -> None:
+def test_roll_deletes_closing_node_in_same_transaction(attempt: Attempt) -> None:
     steps = find_epoch(attempt, SESSION, lambda: "id", closed=1)
     next(steps)
     effect = steps.send(Replies(0.0, (EPOCH, LOCK, Node(b"", stat(5)))))
@@ -46,8 +46,8 @@ def test_a_roll_deletes_the_own_closing_node_in_the_same_transaction(attempt: At
 
 
 @pytest.mark.parametrize("own", [NoNode(), Node(b"", stat(6))], ids=["gone", "another one at its path"])
-def test_without_the_own_closing_node_nothing_is_rolled(attempt: Attempt, own: object) -> None:
-    """The namespace may have been made anew, and have an epoch 1 again, whose path is open."""
+def test_no_roll_without_own_closing_node(attempt: Attempt, own: object) -> None:
+    """The namespace may have been recreated, with a new epoch 1 that is still open."""
     steps = find_epoch(attempt, SESSION, lambda: "id", closed=1)
     next(steps)
     with pytest.raises(StopIteration) as ended:
@@ -56,8 +56,8 @@ def test_without_the_own_closing_node_nothing_is_rolled(attempt: Attempt, own: o
     assert attempt.path == ""
 
 
-def test_a_namespace_that_is_made_a_second_time_gets_another_id() -> None:
-    """Somebody has deleted it meanwhile, and its epochs begin again: receivers have to tell the tokens apart."""
+def test_recreated_namespace_gets_new_id() -> None:
+    """Epochs restart in a recreated namespace, so receivers need a new ID to distinguish its tokens."""
     ids = iter(["first", "second"])
     steps = find_epoch(Attempt(Layout("/z"), "a", "guid", b""), SESSION, lambda: next(ids))
     made: list[object] = []
@@ -68,7 +68,7 @@ def test_a_namespace_that_is_made_a_second_time_gets_another_id() -> None:
         if isinstance(first, Multi):
             made.append(first.operations[0])
             effect = steps.send(Replies(0.0, (None,)))
-        else:  # nothing is there but the root, before the first time and after it
+        else:  # only the root exists, both before and after the first creation
             found = [Node(b"", stat(1)) if read == Get("/") else NoNode() for read in effect.operations]
             effect = steps.send(Replies(0.0, tuple(found)))
     assert made == [Create("/z", dump(id="first")), Create("/z", dump(id="second"))]

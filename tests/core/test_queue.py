@@ -1,4 +1,4 @@
-"""Who follows a holder without a look, and who has to look."""
+"""Tests for when a waiter may take over a lock by handoff and when it must reread the queue."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SEAL = Seal("/zkfence", 0)
 
 
 def waiting(owner=8) -> Any:
-    """The steps of number 1, which waits for number 0."""
+    """Return the generator of contender 1, suspended while it waits for contender 0."""
     attempt = Attempt(
         Layout("/zkfence"), "a", "guid", b"{}", state=State.QUEUED, epoch=1, path=path(1), czxid=6, session_id=7,
         connection=SessionView.connection,
@@ -31,12 +31,12 @@ def waiting(owner=8) -> Any:
     return steps
 
 
-def test_a_deletion_in_the_own_session_may_be_the_end_of_the_session():
+def test_same_session_deletion_event_requires_read():
     assert isinstance(waiting(SessionView.session_id).send({Deleted(path(0), SEAL), path(0)}), Batch)
 
 
 @pytest.mark.parametrize("departure", [HOLDER, Deleted(path(0), SEAL)])
-def test_who_follows_a_holder_needs_no_look(departure) -> None:
+def test_handoff_from_holder_needs_no_read(departure) -> None:
     with pytest.raises(StopIteration) as end:
         waiting().send({departure, path(0)})
     assert end.value.value.token.sequence == 1
@@ -45,21 +45,21 @@ def test_who_follows_a_holder_needs_no_look(departure) -> None:
 @pytest.mark.parametrize(
     "fired",
     [
-        {path(0)},  # it may have left the line without ever holding
-        {HOLDER._replace(czxid=4), path(0)},  # somebody else at the same path, before the lock was made anew
+        {path(0)},  # the predecessor may have left without holding the lock
+        {HOLDER._replace(czxid=4), path(0)},  # an older node at the same path, before the lock was recreated
         {HOLDER._replace(namespace_id="other"), path(0)},
-        {HOLDER, path(0), path(1)},  # the own node is gone, too
+        {HOLDER, path(0), path(1)},  # the waiter's own node was also deleted
         {Deleted(path(0), Seal("/zkfence", 0)), path(0)},  # a late event from an earlier namespace
         {Deleted(path(0), SEAL), path(0), path(1)},
-        {""},  # the connection has changed
+        {""},  # the connection state changed
     ],
 )
-def test_anybody_else_has_to_look(fired: set[str | PastHolder]) -> None:
+def test_other_events_require_read(fired: set[str | PastHolder]) -> None:
     assert isinstance(waiting().send(fired), Batch)
 
 
-def test_an_only_child_that_is_listed_may_be_somebody_else() -> None:
-    """The own node was deleted behind the wait; the listing is all that is looked at, since the node is watched."""
+def test_listing_with_only_foreign_child_restarts_acquisition() -> None:
+    """The waiter's node was deleted after it woke. The node is watched, so only the listing is read."""
     steps = waiting()
     assert steps.send({path(0)}) == Batch((Children(COUNTER, shared=True),))
     with pytest.raises(StartOver):

@@ -1,4 +1,4 @@
-"""Leaving, alone and in a crowd: the requests, and what is made of the responses."""
+"""Tests for the requests that `leave_all` sends and its handling of the responses."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def landed(*results: object) -> Replies:
     return Replies(0.0, results)
 
 
-def test_a_crowd_that_is_watched_leaves_in_one_flight() -> None:
+def test_watched_nodes_are_deleted_in_one_batch() -> None:
     crowd = [attempt(number) for number in range(100)]
     crowd[3].watermark = 3
     steps = leave_all(crowd, SessionView())
@@ -81,7 +81,7 @@ def test_a_crowd_that_is_watched_leaves_in_one_flight() -> None:
     assert all(each.nothing_left for each in crowd)
 
 
-def test_a_deletion_that_is_not_confirmed_goes_on() -> None:
+def test_unconfirmed_deletion_is_retried() -> None:
     crowd = [attempt(0), attempt(1)]
     steps = leave_all(crowd, SessionView())
     next(steps)
@@ -92,8 +92,8 @@ def test_a_deletion_that_is_not_confirmed_goes_on() -> None:
     assert all(each.nothing_left for each in crowd)
 
 
-def test_a_node_that_was_not_watched_is_looked_at_before_it_is_deleted() -> None:
-    """It may be somebody else's, in a namespace that was made anew."""
+def test_unwatched_node_is_checked_before_deletion() -> None:
+    """In a recreated namespace, the node at that path may belong to another client."""
     crowd = [attempt(number, watched=False) for number in range(3)]
     steps = leave_all(crowd, SessionView())
     assert next(steps) == Batch(tuple(Exists(path(number)) for number in range(3)))
@@ -104,7 +104,7 @@ def test_a_node_that_was_not_watched_is_looked_at_before_it_is_deleted() -> None
     assert all(each.nothing_left for each in crowd)
 
 
-def test_nodes_that_may_have_been_made_are_looked_for_once_for_all() -> None:
+def test_unconfirmed_creates_share_one_lookup() -> None:
     crowd = [attempt(number) for number in range(3)]
     for each in crowd[1:]:
         each.creating(1)
@@ -114,7 +114,7 @@ def test_nodes_that_may_have_been_made_are_looked_for_once_for_all() -> None:
     assert steps.send(landed(None, Listing(names, Stat(1)))) == Batch(tuple(Get(path(each)) for each in (1, 4, 5)))
     nodes = [
         Node(b'{"guid":"guid-1"}', Stat(1)),
-        Node(b'{"guid":"guid-2"}', Stat(4, ephemeralOwner=6)),  # of an earlier session: goes by itself
+        Node(b'{"guid":"guid-2"}', Stat(4, ephemeralOwner=6)),  # expires with its earlier session
         Node(b'{"guid":"somebody"}', Stat(5)),
     ]
     assert steps.send(landed(*nodes)) == Batch((Delete(path(0)), Delete(path(1))))
@@ -123,7 +123,7 @@ def test_nodes_that_may_have_been_made_are_looked_for_once_for_all() -> None:
     assert all(each.state is State.IDLE for each in crowd)
 
 
-def test_the_end_of_the_session_ends_it() -> None:
+def test_session_loss_aborts_release() -> None:
     steps = leave_all([attempt(0)], SessionView())
     next(steps)
     with pytest.raises(SessionLost):

@@ -1,4 +1,4 @@
-"""A semaphore's slots, step by step, on the model of ZooKeeper."""
+"""Step-by-step tests of semaphore slots against the ZooKeeper model."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from zkfence._core._release import leave
 from zkfence._core._semaphore import SlotAcquisition
 
 LAYOUT = Layout("/z")
-BATCHES = 200  # more than enough
+BATCHES = 200  # upper bound that detects an infinite loop
 
 
 class Client:
-    """One whose server never lags; nothing is done while somebody waits."""
+    """A synchronous client whose server never lags. It does not support waiting."""
 
     connection = 1
     session_timeout = 10.0
@@ -51,7 +51,7 @@ class Client:
         return f"{self.session_id}-{next(self._ids)}"
 
     def run(self, steps: Any, before: Callable[[core.Batch], object] = lambda batch: None) -> Any:
-        """The steps' result. ``before`` is called before each batch."""
+        """Run the generator and return its result, calling ``before`` before each batch."""
         answer: object = None
         for _ in range(BATCHES):
             try:
@@ -93,19 +93,19 @@ def leader() -> Leader:
     return Leader(Chance(0))
 
 
-def test_a_slot_that_is_held_from_an_older_epoch_does_not_hide_the_free_one(leader: Leader) -> None:
-    """Its newest counter path is empty, so that it looks free for as long as it is held."""
+def test_slot_held_in_older_epoch_does_not_hide_free_slot(leader: Leader) -> None:
+    """The held slot appears free because its newest counter path is empty."""
     client = Client(leader)
     assert client.run(client.exclusive(0).run()) is not None
-    rolling = client.exclusive(0, ceiling=1)  # for this one the counter has come to its end
+    rolling = client.exclusive(0, ceiling=1)  # the low ceiling forces a roll
     assert client.run(rolling.run()) is None
     client.run(leave(rolling.attempts[0], client))
     granted: Granted = client.run(client.semaphore().run())
     assert granted.slot == 1
 
 
-def test_a_permit_of_somebody_else_at_the_same_path_is_not_taken_for_the_own_one(leader: Leader) -> None:
-    """The namespace was made anew since the own one was granted."""
+def test_foreign_permit_at_same_path_is_not_adopted(leader: Leader) -> None:
+    """The namespace is recreated after the client's permit was granted."""
     client, other = Client(leader), Client(leader, 8)
     acquisition = client.semaphore()
     (permit,) = acquisition.attempts

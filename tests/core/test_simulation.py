@@ -1,4 +1,4 @@
-"""The core and the receivers' rule against models of ZooKeeper and a store: docs/internals/simulation.md."""
+"""Randomized simulation of the protocol core and the admission rule. See docs/internals/simulation.md."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SEEDS = 20_000
 TOP = Path(__file__).parents[2]
 
 
-def test_no_rule_is_broken_whatever_happens() -> None:
+def test_invariants_hold_under_random_faults() -> None:
     found = run(range(600))
     assert not found.failures, "\n".join(f"{each.text}\n{command(each.seed)}" for each in found.failures)
     assert min(found.figures.values()) > 10, f"the runs show too little: {found.figures}"
@@ -25,13 +25,13 @@ def test_no_rule_is_broken_whatever_happens() -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-def test_no_rule_is_broken_in_many_runs() -> None:
+def test_invariants_hold_for_many_seeds() -> None:
     failures = [each for found in search(range(SEEDS)) for each in found.failures]
     assert not failures, "\n".join(f"{each.text}\n{command(each.seed)}" for each in failures)
 
 
-def test_a_seed_replays_exactly() -> None:
-    """In another process, too, whose sets have another order."""
+def test_seed_replay_is_deterministic() -> None:
+    """The replay runs in a subprocess with a different hash seed, which changes the iteration order of sets."""
     world = seeded(7, is_traced=True)
     world.run()
     assert world.trace is not None
@@ -44,8 +44,8 @@ def test_a_seed_replays_exactly() -> None:
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_a_mutant_is_gone_when_it_is_left(mutant: Mutant) -> None:
-    """And each still fits the code that it changes."""
+def test_mutant_is_applied_and_reverted(mutant: Mutant) -> None:
+    """Applying a mutant also checks that its patch still matches the source."""
     before = [function.__code__ for function in mutant.changes]
     with mutant.applied():
         assert all(function.__code__ is not code for function, code in zip(mutant.changes, before, strict=True))
@@ -53,12 +53,12 @@ def test_a_mutant_is_gone_when_it_is_left(mutant: Mutant) -> None:
 
 
 @pytest.mark.parametrize("name", ["does not look at older epochs", "check and write are two steps"])
-def test_a_bug_is_found(name: str) -> None:
+def test_sample_mutant_is_detected(name: str) -> None:
     assert any(run([seed], name).failures for seed in range(2000))
 
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_every_mutant_is_found(mutant: Mutant) -> None:
+def test_every_mutant_is_detected(mutant: Mutant) -> None:
     assert any(found.failures for found in search(range(SEEDS), mutant.name))

@@ -1,4 +1,4 @@
-"""Small worlds, and every run of them with few deviations."""
+"""Exhaustive simulation of small configurations with a bounded number of deviations."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ NUMBERS = {configuration.name: number for number, configuration in enumerate(CON
 
 
 @pytest.mark.parametrize("name", NUMBERS)
-def test_no_rule_is_broken_with_one_deviation(name: str) -> None:
+def test_invariants_hold_with_one_deviation(name: str) -> None:
     for each in every_run(NUMBERS[name], 1):
         assert not each.rule, f"{each.text}\n{command(CONFIGURATIONS[NUMBERS[name]], each.deviations)}"
 
 
 @pytest.mark.long
-def test_each_run_comes_once_and_none_is_missing() -> None:
-    """Each option of each decision has been taken, after every run with one deviation less."""
+def test_enumeration_is_complete_without_duplicates() -> None:
+    """Every run below the bound must be extended by each option of each later decision."""
     runs = list(every_run(NUMBERS["two"], 2))
     tried = {each.deviations for each in runs}
     assert len({tuple(dict(deviations).items()) for deviations in tried}) == len(runs)
@@ -33,7 +33,7 @@ def test_each_run_comes_once_and_none_is_missing() -> None:
                 assert number <= last or taken <= tried
 
 
-def test_a_bug_is_found_with_the_fewest_deviations_and_replayed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_mutant_is_found_with_fewest_deviations_and_replayed(capsys: pytest.CaptureFixture[str]) -> None:
     bug, number = "a lock that is made again begins with epoch 1", NUMBERS["locks are deleted"]
     found = next(each for each in every_run(number, 2, bug) if each.rule)
     assert len(found.deviations) == 1
@@ -42,8 +42,8 @@ def test_a_bug_is_found_with_the_fewest_deviations_and_replayed(capsys: pytest.C
     assert replay(CONFIGURATIONS[number], found.deviations, None) == 0
 
 
-def test_a_store_that_forgets_a_claim_unnoticed_is_found() -> None:
-    """No seed restores a backup: this one is not among the mutants."""
+def test_undetected_claim_loss_violates_invariant() -> None:
+    """This mutant is not in `MUTANTS` because no random seed restores a backup."""
     bug = Mutant("", {Request.judge: {"if self.claimed and forgotten": "if False"}})
     with bug.applied():
         rules = {each.rule for each in every_run(NUMBERS["a store that is restored"], 1)}

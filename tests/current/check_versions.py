@@ -1,4 +1,4 @@
-"""The servers of `make test-current` are the ones that docs/deploy.md lists. Only that target collects this file."""
+"""Check that `make test-current` uses the server versions listed in docs/deploy.md. Only that target runs this file."""
 
 import re
 import socket

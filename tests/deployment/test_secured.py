@@ -1,4 +1,4 @@
-"""The secured deployment on local servers. `tests/cluster` runs it in containers."""
+"""Run the secured deployment scenario on local servers. `tests/cluster` runs it in containers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .tools.scenario import use_across_a_failover
 from .tools.servers import Deployment
 
 
-def test_the_quickstart_and_every_command_work_across_a_failover(monkeypatch):
+def test_quickstart_and_commands_work_across_failover(monkeypatch):
     def launch(kind, name, command):
         process = ServerProcess(workspace, f"{name}-process")
         process.start(command)

@@ -1,4 +1,4 @@
-"""Each page finds the servers as if nobody had used them."""
+"""Fixtures that give each documentation page clean server state."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""docs/errors.md has every public error, and no other."""
+"""Check that docs/errors.md lists exactly the public errors."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ..tools.pages import ROOT
 ROOTS = {"ZkfenceError", "LockError", "ReceiverError", "Refused"}  # described above the tables
 
 
-def test_every_error_has_a_row() -> None:
+def test_every_public_error_is_documented() -> None:
     public = {
         name
         for module in (zkfence, zkfence.etcd, zkfence_receivers, zkfence.testing, zkfence.verify)

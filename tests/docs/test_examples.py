@@ -1,11 +1,11 @@
-"""Every example in the users' documents works as it stands there.
+"""Run every code example in the user documentation.
 
-The blocks of a page run in their order and in one folder, with the tests' servers in the place of the reader's. Python
-blocks share their names, as in an interactive session, and may await. A block that begins with `# NAME.py` is a file of
-that name. A shell block may end with a comment that names its exit status: `# exit status 3`.
+The blocks of a page run in order in one directory, with placeholder addresses replaced by the test servers. Python
+blocks share their globals, as in an interactive session, and may use top-level await. A block that begins with `#
+NAME.py` is written to that file. A shell block may end with its expected status: `# exit status 3`.
 
-A comment before a block changes that: `<!-- not run: WHY -->` has only its syntax checked, `<!-- keeps running -->` is
-for a server, which runs until the end of the page.
+An HTML comment before a block overrides this. With `<!-- not run: WHY -->`, only the syntax is checked. With `<!--
+keeps running -->`, the block is a server that runs until the end of the page.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from zkfence_receivers import MySQLReceiver, Receiver
 
 from ..tools.pages import FOR_MAINTAINERS, FOR_USERS, ROOT, Block, blocks
 
-# What a reader has, as the documents call it, and the fixture that stands for it.
+# Maps each placeholder in the documentation to the fixture that replaces it.
 READERS = {
     "zk1:2181,zk2:2181,zk3:2181": "zookeeper",
     "etcd1:2379,etcd2:2379,etcd3:2379": "etcd",
@@ -72,7 +72,7 @@ def test_every_example_works(page: Path, session: Session, request: pytest.Fixtu
             session.run(block, re.sub("|".join(map(re.escape, READERS)), in_its_place, block.code))
 
 
-def test_make_has_every_target_that_a_document_names() -> None:
+def test_documented_make_targets_exist() -> None:
     targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
     for page in FOR_USERS + FOR_MAINTAINERS:
         named = re.findall(r"(?:^|`)make ([a-z][a-z-]*)", page.read_text(), re.MULTILINE)
@@ -80,7 +80,7 @@ def test_make_has_every_target_that_a_document_names() -> None:
 
 
 class Session:
-    """What somebody does who follows a page from top to bottom."""
+    """Runs the code blocks of one page in order, with shared state."""
 
     def __init__(self, ends: contextlib.ExitStack) -> None:
         self._ends = ends
@@ -141,7 +141,7 @@ class Session:
 
 
 def run_here(command: list[str]) -> int:
-    """The exit status of `zkfence …` in this process, which saves a second of imports; every question gets a yes."""
+    """Run a `zkfence` command in-process to save import time, confirming its prompt. Return the exit status."""
     with pytest.MonkeyPatch.context() as patch, contextlib.redirect_stdout(io.StringIO()):
         patch.setattr(sys, "argv", command)
         patch.setattr(sys, "stdin", io.StringIO("y\n"))
@@ -151,7 +151,7 @@ def run_here(command: list[str]) -> int:
 
 
 def compiled(block: Block, code: str) -> CodeType:
-    """With the page's line numbers, so that a traceback shows the page."""
+    """Compile a block with the page's file name and line numbers, so that tracebacks point to the page."""
     source = "\n" * (block.line - 1) + code
     made = compile(source, str(block.page), "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
     assert isinstance(made, CodeType)
@@ -192,7 +192,7 @@ def bucket(zkfence_s3: LocalS3, zkfence_namespace: str, monkeypatch: pytest.Monk
 
 @pytest.fixture
 def mysql(zkfence_mariadb: LocalMariaDB) -> str:
-    """A new, migrated database for each page, with a table of the reader's own."""
+    """The URL of a new, migrated database that includes an application table."""
     database = f"shop_{os.urandom(6).hex()}"
     with zkfence_mariadb.connect() as connection, connection.cursor() as cursor:
         cursor.execute(f"CREATE DATABASE {database}")

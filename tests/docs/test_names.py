@@ -1,4 +1,4 @@
-"""The pages for maintainers name what exists, and every package lists its modules."""
+"""Check that the maintainer docs refer to existing paths and names, and that every package lists its modules."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def place(path: str) -> Path:
 
 
 def exists(name: str) -> bool:
-    """Whether a dotted name is there; one that begins with an underscore or in lower case is in one of the packages."""
+    """Return whether a dotted name resolves. A name without a package prefix is looked up in both packages."""
     for prefix in ("",) if name.startswith("zkfence") else ("zkfence.", "zkfence_receivers."):
         try:
             resolve_name(prefix + name)
@@ -36,7 +36,7 @@ def exists(name: str) -> bool:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_what_a_page_names_exists(page: Path) -> None:
+def test_documented_paths_and_names_exist(page: Path) -> None:
     spans = code_in(page.read_text(encoding="utf-8"))
     paths = {span for span in spans if re.fullmatch(r"[\w./-]+", span) and span.partition("/")[0] in FOLDERS}
     names = {span for span in spans if re.fullmatch(r"(_\w+|words|zkfence\w*)(\.\w+)+", span) and not is_file(span)}
@@ -63,7 +63,7 @@ def test_every_package_lists_its_modules() -> None:
     assert missing == []
 
 
-def test_packages_name_modules_that_they_have() -> None:
+def test_modules_listed_in_packages_exist() -> None:
     for package in PACKAGES.values():
         for init in package.rglob("__init__.py"):
             for name in re.findall(r"`(_[a-z_]+)`", init.read_text(encoding="utf-8")):

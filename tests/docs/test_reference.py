@@ -1,4 +1,4 @@
-"""The API reference has every public name, by the path that it is imported from."""
+"""Check that the API reference documents every public name under its import path."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ REFERENCE = Path(__file__).parents[2] / "docs" / "api"
 
 
 @pytest.mark.parametrize("page", sorted(REFERENCE.rglob("*.rst")), ids=lambda page: f"{page.parent.name}.{page.stem}")
-def test_the_reference_has_every_public_name(page: Path) -> None:
+def test_reference_includes_every_public_name(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
     module = import_module(re.findall(r"automodule:: (\S+)", text)[0])
 
@@ -22,7 +22,7 @@ def test_the_reference_has_every_public_name(page: Path) -> None:
 
 @pytest.mark.parametrize("module", ["zkfence", "zkfence.aio"])
 @pytest.mark.parametrize("name", ["FencedLock", "FencedWriteLock", "FencedReadLock", "FencedSemaphore"])
-def test_locks_show_their_real_signature(module: str, name: str) -> None:
+def test_lock_classes_expose_constructor_signature(module: str, name: str) -> None:
     lock = getattr(import_module(module), name)
     assert lock.__new__ is object.__new__, "Sphinx and editors would show its signature instead"
     assert list(inspect.signature(lock).parameters)[:2] == ["client", "name"]

@@ -1,4 +1,4 @@
-"""The site: each reference leads somewhere, and each page is in the navigation."""
+"""Build the documentation site to detect broken references and pages missing from the navigation."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.long
-def test_it_is_built_without_a_warning(tmp_path: Path) -> None:
+def test_site_builds_without_warnings(tmp_path: Path) -> None:
     build = ["-m", "sphinx", "--quiet", "--fail-on-warning", "--keep-going", "-c", "docs", "-b", "dummy"]
 
     built = subprocess.run(

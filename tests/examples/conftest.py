@@ -1,4 +1,4 @@
-"""Each example finds the servers as if nobody had used them."""
+"""Fixtures that give each example clean server state."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ def zk(zookeeper: str) -> Iterator[zkfence.Client]:
 
 @pytest.fixture
 def other_zk(zookeeper: str) -> Iterator[zkfence.Client]:
-    """Another worker's."""
+    """A second client, representing another worker."""
     with zkfence.connect(zookeeper, session_timeout=30.0) as client:
         yield client
 
 
 @pytest.fixture
 def database(postgres: str) -> str:
-    """With the tables that the examples need."""
+    """The DSN of a PostgreSQL database with the tables that the examples need."""
     with psycopg.connect(postgres) as connection:
         connection.execute(PostgresReceiver.migration())
         connection.execute((ROOT / "examples" / "tables.sql").read_text())

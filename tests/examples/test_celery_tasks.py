@@ -1,4 +1,4 @@
-"""examples/celery_tasks.py, on a worker with two processes."""
+"""Tests for examples/celery_tasks.py, using a Celery worker with two processes."""
 
 from __future__ import annotations
 
@@ -38,11 +38,11 @@ def worker(zookeeper: str, redis_server: str, tmp_path: Path) -> Iterator[subpro
     worker.wait()
 
 
-def test_the_late_twin_changes_nothing(
+def test_stale_duplicate_task_is_rejected(
     worker: subprocess.Popen[bytes], zk: zkfence.Client, redis_server: str, tmp_path: Path
 ) -> None:
     slow, quick, log = tmp_path / "slow", tmp_path / "quick", tmp_path / "log"
-    os.mkfifo(slow)  # who reads it waits until somebody writes
+    os.mkfifo(slow)  # reading the FIFO blocks until the test writes to it
     quick.write_text("new")
     url = f"redis://{redis_server}"
     with Celery(broker=url) as broker, redis.Redis.from_url(url) as client, RedisReceiver(client) as store:

@@ -1,4 +1,4 @@
-"""examples/crontab and its job"""
+"""Tests for examples/crontab and its job script."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ..tools.pages import ROOT
 EXAMPLES = ROOT / "examples"
 
 
-def test_the_job_runs_under_its_token_and_changes_nothing_with_an_old_one(zookeeper: str, database: str) -> None:
+def test_job_runs_and_stale_token_is_rejected(zookeeper: str, database: str) -> None:
     [line] = re.findall(r"^(?:[\d*]+ +){5}(.+)", (EXAMPLES / "crontab").read_text(), re.MULTILINE)
     path = f"{EXAMPLES}:{sysconfig.get_path('scripts')}:{os.environ['PATH']}"
     environment = {**os.environ, "PATH": path, "ZKFENCE_ZK": zookeeper, "DATABASE_URL": database}

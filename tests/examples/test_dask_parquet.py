@@ -1,4 +1,4 @@
-"""examples/dask_parquet.py"""
+"""Tests for examples/dask_parquet.py."""
 
 import signal
 import subprocess
@@ -26,7 +26,7 @@ def cluster(zkfence_s3, zookeeper, monkeypatch):
         yield client
 
 
-def test_a_paused_driver_whose_workers_keep_writing_changes_nothing(cluster, zkfence_s3, zkfence_namespace):
+def test_output_of_paused_driver_is_not_published(cluster, zkfence_s3, zkfence_namespace):
     from dask.distributed import Event
     from pyarrow import fs, parquet
 

@@ -1,4 +1,4 @@
-"""examples/etcd_lock.py"""
+"""Tests for examples/etcd_lock.py."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from zkfence_receivers import FileReceiver, StaleToken
 from ..tools.waiting import PATIENCE
 
 
-def test_who_is_replaced_while_he_writes_adds_nothing(zkfence_etcd: LocalEtcd, tmp_path: Path) -> None:
+def test_replaced_holder_cannot_append(zkfence_etcd: LocalEtcd, tmp_path: Path) -> None:
     with zkfence_etcd.client() as etcd, zkfence_etcd.client() as other, FileReceiver(tmp_path) as store:
 
         def replaced_meanwhile() -> str:

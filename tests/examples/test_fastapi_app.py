@@ -1,4 +1,4 @@
-"""examples/fastapi_app.py"""
+"""Tests for examples/fastapi_app.py."""
 
 from __future__ import annotations
 
@@ -25,17 +25,17 @@ def client(zookeeper: str, redis_server: str, monkeypatch: pytest.MonkeyPatch) -
         yield client
 
 
-def test_a_change_is_added_to_what_is_there(client: TestClient) -> None:
+def test_patch_merges_with_existing_prices(client: TestClient) -> None:
     client.patch("/prices", json={"tea": 3})
     assert client.patch("/prices", json={"milk": 1}).json() == {"tea": 3, "milk": 1}
 
 
-def test_busy_is_409(client: TestClient, zk: zkfence.Client) -> None:
+def test_busy_lock_returns_409(client: TestClient, zk: zkfence.Client) -> None:
     with zkfence.FencedLock(zk, "prices"):
         assert client.patch("/prices", json={"tea": 3}).status_code == 409
 
 
-def test_refused_is_503(
+def test_stale_write_returns_503(
     client: TestClient, zk: zkfence.Client, redis_server: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     claim = aio.RedisReceiver.claim
@@ -59,7 +59,7 @@ def test_refused_is_503(
     monkeypatch.undo()
 
 
-def test_redis_that_is_away_is_503(zookeeper: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_redis_returns_503(zookeeper: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ZKFENCE_ZK", zookeeper)
     with LocalRedis() as server:
         monkeypatch.setenv("REDIS_URL", f"redis://{server.host}:{server.port}")

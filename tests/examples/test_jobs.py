@@ -1,4 +1,4 @@
-"""examples/jobs.py"""
+"""Tests for examples/jobs.py."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from zkfence_receivers import PostgresReceiver, StaleToken
 from .tools.taking_over import end_turn_of_holder
 
 
-def test_workers_share_the_jobs_and_whoever_was_replaced_cannot_finish_his(
+def test_workers_share_jobs_and_replaced_worker_cannot_commit(
     zk: zkfence.Client, other_zk: zkfence.Client, database: str
 ) -> None:
     with PostgresReceiver(database) as store, psycopg.connect(database, autocommit=True) as connection:

@@ -1,4 +1,4 @@
-"""examples/kubernetes.yaml: what its container runs, with the tests' ZooKeeper in the place of the cluster's"""
+"""Run the container commands of examples/kubernetes.yaml against the test ZooKeeper server."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ..tools.pages import ROOT
 from ..tools.waiting import PATIENCE
 
 
-def test_its_commands_work(zookeeper: str, tmp_path: Path) -> None:
+def test_container_command_and_readiness_probe_work(zookeeper: str, tmp_path: Path) -> None:
     deployment = yaml.safe_load((ROOT / "examples" / "kubernetes.yaml").read_text())["spec"]
     pod = deployment["template"]
     [container] = pod["spec"]["containers"]

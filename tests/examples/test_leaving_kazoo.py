@@ -1,4 +1,4 @@
-"""examples/leaving_kazoo.py: whoever works side by side in a step of it never does so at the same time"""
+"""Check that examples/leaving_kazoo.py preserves mutual exclusion in every migration step."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def old_lock(zk: zkfence.Client, name: str) -> AbstractContextManager[object]:
 
 
 @pytest.mark.parametrize("kinds", [(old_lock, both_locks), (both_locks, new_lock)])
-def test_two_kinds_of_workers_keep_each_other_out(kinds: tuple[Take, Take], zookeeper: str) -> None:
+def test_workers_of_adjacent_migration_steps_exclude_each_other(kinds: tuple[Take, Take], zookeeper: str) -> None:
     working = threading.Lock()
 
     def work(take: Take) -> None:
@@ -28,16 +28,14 @@ def test_two_kinds_of_workers_keep_each_other_out(kinds: tuple[Take, Take], zook
             for _ in range(10):
                 with take(zk, "prices"):
                     assert working.acquire(blocking=False)
-                    zk.exists("/")  # takes a moment
+                    zk.exists("/")  # gives other workers time to overlap
                     working.release()
 
     with ThreadPoolExecutor(4) as workers:
         list(workers.map(work, kinds * 2))
 
 
-def test_an_old_worker_is_found_while_there_is_one_and_waits_when_its_lock_is_closed(
-    zk: zkfence.Client, other_zk: zkfence.Client
-) -> None:
+def test_old_worker_is_listed_and_blocked_by_closed_lock(zk: zkfence.Client, other_zk: zkfence.Client) -> None:
     with old_lock(other_zk, "prices"):
         assert old_workers(zk, "prices") == ["old"]
     with both_locks(other_zk, "prices"):

@@ -1,4 +1,4 @@
-"""examples/own_table.py"""
+"""Tests for examples/own_table.py."""
 
 from __future__ import annotations
 
@@ -12,9 +12,7 @@ from zkfence_receivers import PostgresReceiver, StaleToken
 from .tools.taking_over import end_turn_of_holder
 
 
-def test_whoever_is_replaced_while_he_calculates_changes_nothing(
-    zk: zkfence.Client, other_zk: zkfence.Client, database: str
-) -> None:
+def test_replaced_holder_cannot_update_prices(zk: zkfence.Client, other_zk: zkfence.Client, database: str) -> None:
     def replaced_meanwhile(prices: Prices) -> Prices:
         end_turn_of_holder(other_zk, "prices")
         reprice(other_zk, store, a_tenth_off)

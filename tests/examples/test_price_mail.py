@@ -1,4 +1,4 @@
-"""examples/price_mail.py, with a mail server that takes everything"""
+"""Tests for examples/price_mail.py, using a fake SMTP server."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from zkfence_receivers import Outbox, PostgresReceiver
 
 
 class MailServer(socketserver.StreamRequestHandler):
-    """As much of SMTP as smtplib wants to hear."""
+    """A minimal SMTP handler that accepts and records every message."""
 
     mails: ClassVar[list[str]] = []
 
@@ -28,7 +28,7 @@ class MailServer(socketserver.StreamRequestHandler):
                 self.wfile.write(b"250\r\n")
 
 
-def test_a_committed_change_is_mailed(zk: zkfence.Client, database: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_committed_change_is_mailed(zk: zkfence.Client, database: str, monkeypatch: pytest.MonkeyPatch) -> None:
     leadership = zkfence.Leadership(zkfence.FencedLock(zk, "outbox"))
 
     def send_one(entry: object) -> None:

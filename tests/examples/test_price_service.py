@@ -1,4 +1,4 @@
-"""examples/price_service.py, called by examples/price_worker.py"""
+"""Tests for examples/price_service.py and its client, examples/price_worker.py."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from examples.price_worker import set_price
 from ..receivers.http.tools.http_server import serving
 
 
-def test_a_worker_changes_a_price_and_one_that_comes_late_does_not(
+def test_price_is_updated_and_stale_request_is_rejected(
     zk: zkfence.Client, database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DATABASE_URL", database)

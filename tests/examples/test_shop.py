@@ -1,4 +1,4 @@
-"""examples/shop, a Django app with a command. In processes of their own, because Django takes its settings but once."""
+"""Tests for the Django app in examples/shop. They use subprocesses because Django can be configured only once."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ assert [price.price for price in Price.objects.all()] == [9]
 REPRICE = [sys.executable, "-m", "django", "reprice", "--settings", "shop.settings"]
 
 
-def test_the_command_runs_once_at_a_time(zookeeper: str, zk: zkfence.Client, database: str) -> None:
+def test_command_does_not_run_concurrently(zookeeper: str, zk: zkfence.Client, database: str) -> None:
     environment = {**os.environ, "ZKFENCE_ZK": zookeeper, "DATABASE_URL": database}
 
     def reprice() -> subprocess.CompletedProcess[str]:
@@ -45,7 +45,7 @@ def test_the_command_runs_once_at_a_time(zookeeper: str, zk: zkfence.Client, dat
         assert connection.execute("SELECT price FROM prices").fetchall() == [(90,)]
 
 
-def test_djangos_tests_leave_the_real_database_alone(zookeeper: str, database: str) -> None:
+def test_django_tests_do_not_modify_real_database(zookeeper: str, database: str) -> None:
     environment = {**os.environ, "ZKFENCE_ZK": zookeeper, "DATABASE_URL": database}
     environment["DJANGO_SETTINGS_MODULE"] = "shop.settings"
     subprocess.run([sys.executable, "-c", IN_A_TEST], cwd=ROOT / "examples", env=environment, check=True)

@@ -1,4 +1,4 @@
-"""The table of the killed stores, at the end of the run."""
+"""Print a summary table of the store crash tests at the end of the run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The check of killed stores finds what it is there for."""
+"""Tests for the checker used by the store crash tests."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ OLDER = Mark(7, 7)  # type: ignore[arg-type]
     ("known", "seen"),
     [
         (WRITTEN, Seen(MARK, payload_of(8, 2))),
-        (WRITTEN, Seen(MARK, payload_of(8, 4))),  # on its way when it was killed
-        (WRITTEN, Seen(MARK, None)),  # the deletion was on its way
+        (WRITTEN, Seen(MARK, payload_of(8, 4))),  # the write was in flight during the crash
+        (WRITTEN, Seen(MARK, None)),  # the deletion was in flight
         (DELETED, Seen(MARK, None)),
         (Known(token=8), Seen(MARK, None)),
         (Known(), Seen(None, None)),
     ],
 )
-def test_what_can_have_happened_is_no_violation(known: Known, seen: Seen) -> None:
+def test_valid_state_has_no_violations(known: Known, seen: Seen) -> None:
     assert list(violations(known, seen, lambda: known)) == []
 
 
@@ -44,11 +44,11 @@ def test_what_can_have_happened_is_no_violation(known: Known, seen: Seen) -> Non
         (Known(8, (8, 2), writes={(8, 2)}), Seen(MARK, None), "nothing is there"),
     ],
 )
-def test_what_cannot_have_happened_is_found(known: Known, seen: Seen, what: str) -> None:
+def test_invalid_state_is_reported(known: Known, seen: Seen, what: str) -> None:
     assert any(what in violation for violation in violations(known, seen, lambda: known))
 
 
-def test_logs_are_read_as_they_grow_and_half_lines_are_left_for_later(tmp_path: Path) -> None:
+def test_logs_are_read_incrementally_and_partial_lines_deferred(tmp_path: Path) -> None:
     log, store, history = Log(tmp_path / "a.log"), MemoryReceiver(), History(tmp_path)
     store.claim("one", stamp_of(7, 1))
     log.note(">", 7, 1, "claim", "one")
@@ -56,7 +56,7 @@ def test_logs_are_read_as_they_grow_and_half_lines_are_left_for_later(tmp_path: 
     assert check(store, history, lambda: None) == []
     log.note(">", 7, 2, "write", "one")
     log.note("=", 7, 2, "write", "one")
-    assert len(check(store, history, lambda: None)) == 1  # the store knows nothing of it
+    assert len(check(store, history, lambda: None)) == 1  # the acknowledged write is missing
     store.apply_stamped("one", payload_of(7, 2), stamp_of(7, 2))
     assert check(store, history, lambda: None) == []
     log.note("=", 7, 3, "batch", "one")
@@ -69,9 +69,7 @@ def test_logs_are_read_as_they_grow_and_half_lines_are_left_for_later(tmp_path: 
     log.close()
 
 
-def test_a_line_that_is_completed_during_a_read_is_read_whole_by_the_next(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_line_completed_during_read_is_parsed_by_next_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path, history = tmp_path / "a.log", History(tmp_path)
     remainder = [b"im one\n= 9 1 claim one\n"]
 

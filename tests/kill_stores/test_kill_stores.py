@@ -1,6 +1,6 @@
-"""kill -9 of each store under load: no mark below an acknowledged token, no acknowledged change lost.
+"""Kill each store with SIGKILL under load and check that no acknowledged token or change is lost.
 
-A few kills of two stores here; ``pytest -m long tests/kill_stores`` does at least 50 of each.
+By default, two stores are killed a few times. ``pytest -m long tests/kill_stores`` kills each at least 50 times.
 """
 
 from __future__ import annotations
@@ -21,15 +21,13 @@ Record = Callable[[str, object], None]
 KILLS: Final = int(os.environ.get("ZKFENCE_KILLS", "50"))
 
 
-# One with a server and one without. The conformance tests kill each store, or its clients, a few times too.
+# One embedded store and one server. The conformance tests also kill each store, or its clients, a few times.
 @pytest.mark.parametrize("name", ["files", "redis"])
-def test_a_store_that_is_killed_forgets_nothing_that_it_has_acknowledged(
-    name: str, tmp_path: Path, record_property: Record
-) -> None:
+def test_acknowledged_changes_survive_kill(name: str, tmp_path: Path, record_property: Record) -> None:
     kill(name, 2, tmp_path, record_property)
 
 
-def test_a_store_that_does_forget_is_found_out(tmp_path: Path) -> None:
+def test_non_durable_store_is_detected(tmp_path: Path) -> None:
     store = Redis(tmp_path, appendonly="no")
     outcome = kill_again_and_again("redis without a file", store, 1, tmp_path, freezing=True)
     assert any("below the acknowledged token" in violation for violation in outcome.violations)
@@ -38,9 +36,7 @@ def test_a_store_that_does_forget_is_found_out(tmp_path: Path) -> None:
 @pytest.mark.long
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("name", STORES)
-def test_a_store_that_is_killed_again_and_again_forgets_nothing_that_it_has_acknowledged(
-    name: str, tmp_path: Path, record_property: Record
-) -> None:
+def test_acknowledged_changes_survive_repeated_kills(name: str, tmp_path: Path, record_property: Record) -> None:
     outcome = kill(name, KILLS, tmp_path, record_property)
     assert outcome.acknowledged > 10 * KILLS, "too few to tell anything"
 

@@ -1,4 +1,4 @@
-"""The wheel as a user gets it: built from this tree, installed into an environment outside of it, without a network."""
+"""Fixtures that build the wheel and install it offline into a virtual environment outside the source tree."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ WHEELHOUSE = Path(sys.prefix) / "wheelhouse"
 
 @dataclass(frozen=True, slots=True)
 class Environment:
-    """A virtual environment, and a folder to work in that is not the repository."""
+    """A virtual environment and a working directory outside the repository."""
 
     folder: Path
     workplace: Path
 
     def run(self, program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Run a program of the environment; its exit status is the caller's to judge."""
+        """Run a program from the virtual environment, without checking its exit status."""
         return subprocess.run(
             [self.folder / "bin" / program, *arguments],
             cwd=self.workplace,
@@ -36,7 +36,7 @@ class Environment:
 
 @pytest.fixture(scope="session")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The wheel of this tree, as ``make wheel`` builds it."""
+    """The wheel built from this source tree, as by ``make wheel``."""
     dist = tmp_path_factory.mktemp("dist")
     subprocess.run([sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", dist], cwd=ROOT, check=True)
     (built,) = dist.iterdir()
@@ -45,13 +45,13 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="session")
 def bare(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Environment:
-    """An environment with the wheel, no extra, and what pip resolves for it."""
+    """An environment with only the wheel and its required dependencies."""
     return install(str(wheel), tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
 def from_git(tmp_path_factory: pytest.TempPathFactory) -> Environment:
-    """Installed from the URL of a repository with a snapshot of this tree, uncommitted changes included."""
+    """An environment installed from a git URL with a snapshot of this tree, including uncommitted changes."""
     if not shutil.which("git"):
         pytest.skip("git is not installed")
     repository = tmp_path_factory.mktemp("repository")
@@ -68,7 +68,7 @@ def install(requirement: str, tmp_path_factory: pytest.TempPathFactory) -> Envir
     made = Environment(tmp_path_factory.mktemp("venv"), tmp_path_factory.mktemp("workplace"))
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", made.folder], check=True)
     offline = ["--isolated", "--no-index", "--find-links", WHEELHOUSE]
-    pip = [sys.executable, "-m", "pip", "--python", made.folder / "bin" / "python"]  # which the new one can do without
+    pip = [sys.executable, "-m", "pip", "--python", made.folder / "bin" / "python"]  # the new environment has no pip
     installed = subprocess.run(
         [*pip, "install", *offline, "--no-cache-dir", requirement], capture_output=True, text=True
     )

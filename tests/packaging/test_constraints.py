@@ -1,4 +1,4 @@
-"""The lock gives the same files on every machine, next year too, and covers what pyproject.toml asks for."""
+"""Check that constraints.txt is reproducible and covers all requirements in pyproject.toml."""
 
 from __future__ import annotations
 
@@ -26,27 +26,27 @@ def _asked_for() -> list[str]:
 
 
 @pytest.mark.parametrize("line", LINES, ids=lambda line: line.split("==")[0])
-def test_each_package_is_one_version_with_hashes(line: str) -> None:
+def test_each_package_is_pinned_with_hashes(line: str) -> None:
     assert _HASHED.fullmatch(line)
 
 
-def test_names_no_address_and_no_option() -> None:
+def test_constraints_have_no_urls_or_options() -> None:
     assert "://" not in LOCK
     assert not [line for line in LINES if line.startswith(("-", "/"))]
 
 
 @pytest.mark.parametrize("text", _asked_for())
-def test_covers_what_the_project_asks_for(text: str) -> None:
+def test_constraints_satisfy_project_requirement(text: str) -> None:
     wanted = Requirement(text)
     pinned = [Requirement(line.partition("--hash")[0]) for line in LINES]
 
-    # Several where Python's versions differ.
+    # A package can have different pins for different Python versions.
     versions = [one.specifier for one in pinned if canonicalize_name(one.name) == canonicalize_name(wanted.name)]
     assert versions
     assert all(wanted.specifier.contains(str(version).removeprefix("==")) for version in versions)
 
 
-def test_a_kazoo_whose_stop_leaves_the_session_open_is_not_taken() -> None:
-    """Its locks would stay held until the session has timed out; 2.11 is the first that closes it."""
+def test_kazoo_2_10_is_excluded() -> None:
+    """Before 2.11, kazoo's stop() leaves the session open, so locks stay held until it times out."""
     (kazoo,) = map(Requirement, PYPROJECT["project"]["dependencies"])
     assert not kazoo.specifier.contains("2.10.0")

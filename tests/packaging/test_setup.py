@@ -1,4 +1,4 @@
-"""The set-up on a machine where it cannot install anything says what has to be installed."""
+"""Tests for the setup scripts on a simulated machine where they cannot install missing packages."""
 
 from __future__ import annotations
 
@@ -10,13 +10,15 @@ import pytest
 
 from .conftest import ROOT
 
-# What the script may use before it knows what the machine has.
+# The programs that setup.sh may use before it has checked the prerequisites.
 _TOOLS = ["cat", "cmp", "dirname", "mkdir", "sed", "sh", "uname"]
 
 
 @pytest.fixture
 def machine(tmp_path: Path) -> Path:
-    """A clone's scripts, and a ``bin`` for the PATH: an ordinary user's, without sudo, Python, Java and Redis."""
+    """A directory with the scripts and a minimal ``bin`` for PATH: non-root, and without sudo, Python, Java or
+    Redis.
+    """
     tools = tmp_path / "bin"
     tools.mkdir()
     for name in _TOOLS:
@@ -45,7 +47,7 @@ def _set_up(machine: Path, **environment: str) -> subprocess.CompletedProcess[st
     )
 
 
-def test_without_root_it_tells_the_debian_command(machine: Path) -> None:
+def test_prints_apt_command_without_root(machine: Path) -> None:
     _program(machine / "bin" / "apt-get", "exit 1")
 
     ran = _set_up(machine)
@@ -56,7 +58,7 @@ def test_without_root_it_tells_the_debian_command(machine: Path) -> None:
     assert wanted <= set(command.split())
 
 
-def test_services_that_were_installed_are_disabled_where_there_is_no_systemd_yet(machine: Path) -> None:
+def test_installed_services_are_disabled_without_systemd(machine: Path) -> None:
     tools, disabled = machine / "bin", machine / "disabled"
     for name in ("chmod", "grep", "rm"):
         found = shutil.which(name)
@@ -65,7 +67,7 @@ def test_services_that_were_installed_are_disabled_where_there_is_no_systemd_yet
     for folder in ("usr/sbin", "etc"):
         (machine / folder).mkdir(parents=True)
     _program(tools / "apt-get", "exit 0")
-    # As Debian's own: without the variable it says that it was not called from dpkg.
+    # Like Debian's deb-systemd-helper, the stub fails unless DPKG_MAINTSCRIPT_PACKAGE is set.
     _program(tools / "deb-systemd-helper", f'[ -n "$DPKG_MAINTSCRIPT_PACKAGE" ] && echo "$*" >>{disabled}')
     _program(tools / "update-rc.d", f'echo "$*" >>{disabled}')
 
@@ -91,7 +93,7 @@ def test_services_that_were_installed_are_disabled_where_there_is_no_systemd_yet
     assert [path for folder in ("usr", "etc") for path in (machine / folder).rglob("*") if path.is_file()] == []
 
 
-def test_what_is_there_is_not_asked_for(machine: Path) -> None:
+def test_installed_packages_are_not_requested(machine: Path) -> None:
     _program(machine / "bin" / "apt-get", "exit 1")
     _program(machine / "bin" / "redis-server", "echo 'Redis server v=6.2.0 sha=00000000:0 malloc=libc bits=64'")
     _program(machine / "bin" / "java", """echo 'openjdk version "11.0.2" 2019-01-15' >&2""")
@@ -103,21 +105,21 @@ def test_what_is_there_is_not_asked_for(machine: Path) -> None:
 
 
 @pytest.mark.parametrize("version", ['java version "1.8.0_292"', "The operation couldn't be completed."])
-def test_a_java_that_is_too_old_or_no_java_at_all_is_missing(machine: Path, version: str) -> None:
+def test_old_or_broken_java_is_reported_missing(machine: Path, version: str) -> None:
     _program(machine / "bin" / "apt-get", "exit 1")
     _program(machine / "bin" / "java", f"cat >&2 <<'EOF'\n{version}\nEOF")
 
     assert "default-jre-headless" in _set_up(machine).stderr
 
 
-def test_a_redis_that_is_too_old_is_missing(machine: Path) -> None:
+def test_old_redis_is_reported_missing(machine: Path) -> None:
     _program(machine / "bin" / "apt-get", "exit 1")
     _program(machine / "bin" / "redis-server", "echo 'Redis server v=6.0.16 sha=00000000:0 malloc=libc bits=64'")
 
     assert "redis-server" in _set_up(machine).stderr
 
 
-def test_without_apt_it_tells_what_is_needed(machine: Path) -> None:
+def test_lists_prerequisites_without_apt(machine: Path) -> None:
     ran = _set_up(machine)
 
     assert ran.returncode == 1
@@ -125,7 +127,7 @@ def test_without_apt_it_tells_what_is_needed(machine: Path) -> None:
     assert "redis-server" in ran.stderr
 
 
-def test_an_unusable_interpreter_is_rejected_before_anything_changes(machine: Path) -> None:
+def test_unusable_interpreter_is_rejected_before_any_change(machine: Path) -> None:
     (machine / ".venv" / "made-from").mkdir(parents=True)
     before = set(machine.rglob("*"))
 
@@ -136,7 +138,7 @@ def test_an_unusable_interpreter_is_rejected_before_anything_changes(machine: Pa
     assert set(machine.rglob("*")) == before
 
 
-def test_a_virtual_environment_that_it_did_not_make_is_left_alone(machine: Path) -> None:
+def test_foreign_virtual_environment_is_not_modified(machine: Path) -> None:
     theirs = machine / ".venv" / "pyvenv.cfg"
     theirs.parent.mkdir()
     theirs.write_text("home = /usr/bin\n")

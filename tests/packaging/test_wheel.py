@@ -1,4 +1,4 @@
-"""The wheel has everything, asks for kazoo alone, and tells which extra is missing."""
+"""Tests for the wheel's contents, its dependencies and its error messages about missing extras."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ from .conftest import ROOT, Environment
         "zkfence_receivers/admit_vectors.json",
     ],
 )
-def test_has_what_is_no_python_module(wheel: Path, name: str) -> None:
+def test_wheel_includes_data_files(wheel: Path, name: str) -> None:
     assert name in zipfile.Path(wheel).root.namelist()
 
 
-def test_is_made_from_the_source_distribution_too(wheel: Path, tmp_path: Path) -> None:
+def test_wheel_built_from_sdist_is_identical(wheel: Path, tmp_path: Path) -> None:
     build = [sys.executable, "-m", "hatchling", "build", "-d", tmp_path]
     subprocess.run([*build, "-t", "sdist"], cwd=ROOT, check=True)
     (sdist,) = tmp_path.glob("*.tar.gz")
-    subprocess.run(["tar", "-xf", sdist, "-C", tmp_path], check=True)  # Debian's Python 3.11 has no filter for it yet
+    subprocess.run(["tar", "-xf", sdist, "-C", tmp_path], check=True)  # Debian's Python 3.11 lacks tarfile filters
     subprocess.run([*build, "-t", "wheel"], cwd=tmp_path / sdist.name.removesuffix(".tar.gz"), check=True)
 
     assert (tmp_path / wheel.name).read_bytes() == wheel.read_bytes()
 
 
-def test_its_description_has_no_link_that_only_a_clone_can_follow(bare: Environment) -> None:
+def test_description_has_no_relative_links(bare: Environment) -> None:
     shown = bare.run(
         "python", "-c", "from importlib.metadata import metadata; print(metadata('zkfence')['Description'])"
     )
@@ -48,7 +48,7 @@ def test_its_description_has_no_link_that_only_a_clone_can_follow(bare: Environm
     assert re.findall(r"\]\((?!https://)[^)]*\)", shown.stdout) == []
 
 
-def test_brings_the_pages_that_messages_name(bare: Environment) -> None:
+def test_wheel_includes_docs_referenced_in_messages(bare: Environment) -> None:
     sources = [
         path.read_text(encoding="utf-8") for half in ("zkfence", "receivers") for path in (ROOT / half).rglob("*.py")
     ]
@@ -61,20 +61,20 @@ def test_brings_the_pages_that_messages_name(bare: Environment) -> None:
         assert (shown.returncode, shown.stdout.partition("\n")[0]) == (0, title)
 
 
-def test_has_the_two_packages_and_nothing_else(wheel: Path) -> None:
+def test_wheel_contains_only_both_packages(wheel: Path) -> None:
     names = {path.name for path in zipfile.Path(wheel).iterdir()}
 
     assert {name for name in names if not name.endswith(".dist-info")} == {"zkfence", "zkfence_receivers"}
 
 
-def test_brings_kazoo_and_no_other_package(bare: Environment) -> None:
+def test_kazoo_is_only_dependency(bare: Environment) -> None:
     names = "from importlib.metadata import distributions; print(*sorted(each.name for each in distributions()))"
 
     assert bare.run("python", "-c", names).stdout == "kazoo zkfence\n"
 
 
 @pytest.mark.parametrize("module", ["zkfence", "zkfence_receivers", "zkfence.testing", "zkfence_receivers.testing"])
-def test_is_imported_with_kazoo_alone(bare: Environment, module: str) -> None:
+def test_imports_without_extras(bare: Environment, module: str) -> None:
     imported = bare.run("python", "-W", "error", "-c", f"import {module}; print({module}.__file__)")
 
     assert imported.returncode == 0, imported.stderr
@@ -82,7 +82,7 @@ def test_is_imported_with_kazoo_alone(bare: Environment, module: str) -> None:
 
 
 @pytest.mark.parametrize("installation", ["bare", "from_git"])
-def test_the_first_example_of_the_readme_runs_as_pasted(installation: str, request: pytest.FixtureRequest) -> None:
+def test_first_readme_example_runs_unmodified(installation: str, request: pytest.FixtureRequest) -> None:
     environment = request.getfixturevalue(installation)
     example = next(block.code for block in blocks(ROOT / "README.md") if block.language == "python")
 
@@ -92,7 +92,7 @@ def test_the_first_example_of_the_readme_runs_as_pasted(installation: str, reque
     assert "new report" in ran.stdout
 
 
-def test_the_redis_receiver_names_its_extra(bare: Environment) -> None:
+def test_redis_receiver_import_error_names_extra(bare: Environment) -> None:
     imported = bare.run("python", "-c", "from zkfence_receivers import RedisReceiver")
 
     assert imported.returncode == 1
@@ -100,7 +100,7 @@ def test_the_redis_receiver_names_its_extra(bare: Environment) -> None:
     assert "zkfence[redis]" in imported.stderr
 
 
-def test_the_command_names_its_extra(bare: Environment) -> None:
+def test_cli_error_names_missing_extra(bare: Environment) -> None:
     ran = bare.run("zkfence", "demo")
 
     assert ran.returncode == 2
@@ -108,7 +108,7 @@ def test_the_command_names_its_extra(bare: Environment) -> None:
     assert "Traceback" not in ran.stderr
 
 
-def test_tells_of_its_extras_the_command_and_the_pytest_plugin(bare: Environment) -> None:
+def test_metadata_lists_extras_and_entry_points(bare: Environment) -> None:
     told = bare.run(
         "python",
         "-c",

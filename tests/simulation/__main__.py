@@ -1,4 +1,4 @@
-"""``python -m tests.simulation``: many seeds, or one of them again, with its trace."""
+"""Simulate a range of seeds, or replay one seed with its trace: ``python -m tests.simulation``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .world import seeded
 
 
 def replay(seed: int, mutant: str | None, lines: int) -> int:
-    """Print what one seed does."""
+    """Run one seed and print its trace. Return 1 if it violates an invariant."""
     world = seeded(seed, is_traced=True)
     with mutated(mutant):
         try:

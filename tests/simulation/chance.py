@@ -1,4 +1,4 @@
-"""Chance: everything that a run leaves open is decided here."""
+"""The source of all nondeterminism in a simulation run."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from random import Random
 
 
 class Chance(Random):
-    """By a seed."""
+    """A seeded random number generator."""
 
     def happens(self, probability: float) -> bool:
         return self.random() < probability
 
     def up_to(self, most: float) -> float:
-        """How long something takes."""
+        """Return a random duration between 0 and ``most``."""
         return most * self.random()
 
     def span(self, spans: Sequence[float]) -> float:
-        """How long a fault lasts."""
+        """Choose the duration of a fault from ``spans``."""
         return self.choice(spans)

@@ -1,4 +1,4 @@
-"""Client: one process with its session, and its connection to a server that lags."""
+"""A simulated client process with its ZooKeeper session and its connection to a lagging server."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Client:
-    """What the protocol calls its session, and the way of every request and answer."""
+    """The session object passed to the protocol core. Routes all requests, responses and watch events."""
 
     def __init__(self, world: World, number: int) -> None:
         self.world = world
@@ -29,21 +29,21 @@ class Client:
         self.session_timeout = 10.0
         self.epoch_versions: dict[str, int] = {}
         self.cache = Cache(self)
-        self._under: dict[str, list[core.Seal]] = {}  # by watched path
+        self._under: dict[str, list[core.Seal]] = {}  # keyed by watched path
         self._unbroken: set[core.Seal] = set()
         self.link: Connection | None = None
         self.tasks: list[Task] = []
-        self.parked: list[tuple[Task, core.Replies | None]] = []  # until there is a connection
+        self.parked: list[tuple[Task, core.Replies | None]] = []  # tasks waiting for a connection
         self.held: dict[str, tuple[Attempt, Task]] = {}
-        self.listings: dict[str, tuple[Batch, int]] = {}  # the last ones that others may share
-        self._leaving: set[str] = set()  # nodes that holders delete at this moment
+        self.listings: dict[str, tuple[Batch, int]] = {}  # latest shareable listing per path
+        self._leaving: set[str] = set()  # nodes being deleted by their holders
         self.latency, self.lag = world.weather.links[number]
         self.throttled_until = 0.0
-        self._seen = 0  # the newest state that a server has shown
-        self._unanswered: list[Request] = []  # until it is clear whether the session lives
+        self._seen = 0  # highest zxid seen in a response
+        self._unanswered: list[Request] = []  # pending until the session's state is known
 
     def remaining(self) -> float:
-        """Sometimes the last proof is too old, and a grant has to be proved by a write."""
+        """Return the remaining lease time, or occasionally 0 to force a write that confirms the grant."""
         return 0.0 if self.world.chance.happens(self.world.weather.doubt) else self.session_timeout
 
     def is_awaited(self, path: str) -> bool:
@@ -52,11 +52,11 @@ class Client:
     def is_unbroken(self, seal: core.Seal) -> bool:
         return seal in self._unbroken
 
-    # --- sending ------------------------------------------------------------------------------------------------
+    # --- requests ---------------------------------------------------------------------------------------------------
 
     def send(self, task: Task, operations: tuple[core.Operation, ...], leaving: core.PastHolder | None = None) -> None:
         world, link = self.world, self.link
-        if link is None:  # what is not sent is lost, which is told once there is a connection
+        if link is None:  # disconnected: report ConnectionLost after reconnecting
             lost = core.Replies(world.timeline.now, (core.ConnectionLost(),) * len(operations))
             self.parked.append((task, lost))
             return
@@ -80,12 +80,12 @@ class Client:
         return self.world.chance.up_to(self.latency)
 
     def _serve(self, link: Connection) -> None:
-        """The server executes what has arrived, one request after another; others may come in between."""
+        """Execute the queued requests in order on the server. Other clients' requests may interleave."""
         world, leader = self.world, self.world.leader
         while link.requests and link is self.link:
             operation, batch, _ = link.requests[0]
             if type(operation) not in LOCAL and link.session_id not in leader.live:
-                world.timeline.after(0, self.cut, link)  # the leader refuses it, and the server hangs up
+                world.timeline.after(0, self.cut, link)  # expired session: the server closes the connection
                 return
             before = leader.zxid
             if world.timeline.now < self.throttled_until and world.chance.happens(0.5):
@@ -100,10 +100,10 @@ class Client:
                 return
         link.is_serving = False
 
-    # --- being told ---------------------------------------------------------------------------------------------
+    # --- responses and events ---------------------------------------------------------------------------------------
 
     def follow(self) -> None:
-        """The leader has committed something: the server will see it."""
+        """Schedule the server to catch up with the leader's latest commit."""
         link = self.link
         if link is None or link.is_advancing or link.view == self.world.leader.zxid:
             return
@@ -138,7 +138,7 @@ class Client:
                 self._fired(first)
             else:
                 request, result, view = first
-                if view > self._seen:  # each answer tells; no server that is behind it takes the client
+                if view > self._seen:  # servers behind this zxid reject the client on reconnect
                     self._seen = view
                 operation = request[0]
                 if isinstance(operation, core.Get) and operation.seal and not isinstance(result, Exception):
@@ -159,7 +159,7 @@ class Client:
         elif held is not None:
             self._verify([held])
         seals = self._under.pop(path, None)
-        if path not in self._leaving:  # otherwise `left` follows
+        if path not in self._leaving:  # otherwise `left` notifies the waiters
             self._tell(path, core.Deleted(path, seals[-1]) if seals and isinstance(path, Deletion) else None)
 
     def left(self, holder: core.PastHolder, *, deleted: bool) -> None:
@@ -170,19 +170,19 @@ class Client:
         for task in self.tasks:
             task.told(path, departure)
 
-    # --- what is held -------------------------------------------------------------------------------------------
+    # --- held locks -------------------------------------------------------------------------------------------------
 
     def hold(self, task: Task, attempts: Sequence[Attempt]) -> None:
-        """From now on the holder is told when one of its nodes is gone."""
+        """Register the held nodes, so that the holder is notified if one is deleted."""
         held = [(attempt, task) for attempt in attempts]
         self.held.update((attempt.path, (attempt, task)) for attempt in attempts)
-        if task.is_woken:  # something has changed before the grant was told
+        if task.is_woken:  # a watch fired before the grant was returned
             self._verify(held)
         elif any(attempt.connection != self.connection for attempt in attempts):
             self.world.timeline.after(self._delay(), self._watch, held)
 
     def holds(self, task: Task, attempt: Attempt) -> bool:
-        """As far as it is known."""
+        """Return whether the client believes that the task still holds this attempt's node."""
         return self.held.get(attempt.path) == (attempt, task)
 
     def drop(self, task: Task, attempts: Sequence[Attempt]) -> None:
@@ -191,19 +191,19 @@ class Client:
                 del self.held[attempt.path]
 
     def _watch(self, held: Sequence[tuple[Attempt, Task]]) -> None:
-        """A moment after the grant: most do not hold for as long."""
+        """Set watches on the nodes that are still held. This is deferred because most locks are released sooner."""
         held = [(attempt, task) for attempt, task in held if self.holds(task, attempt)]
         if held:
             self._verify(held)
 
     def _lose(self, attempt: Attempt, task: Task) -> None:
-        """The node of a holder is gone, and it knows; what is at its path by now is somebody else's."""
+        """Handle the deletion of a holder's node. A new node at the same path belongs to another contender."""
         self.drop(task, [attempt])
         attempt.gone()
         self.world.hurry(task)
 
     def _verify(self, held: Sequence[tuple[Attempt, Task]]) -> None:
-        """Look whether what is held is still there: watches do not survive a connection."""
+        """Check that the held nodes still exist and renew their watches, which do not survive a reconnect."""
         verifier = Task(self, f"{self.name}'s verifier")
         verifier.steps = self._verifying([(attempt, attempt.path, task) for attempt, task in held])
         verifier.wake()
@@ -212,16 +212,16 @@ class Client:
         try:
             nodes = yield from core.read(*(core.Get(path, watch=True) for _, path, _ in held))
         except core.SessionLost:
-            return  # which they are told anyway
+            return  # `connect` notifies the holders of the expiry
         for (attempt, path, task), node in zip(held, nodes, strict=True):
             is_gone = isinstance(node, core.NoNode) or core.unwrap(node).stat.czxid != attempt.czxid
             if is_gone and attempt.path == path:
                 self._lose(attempt, task)
 
-    # --- connecting ---------------------------------------------------------------------------------------------
+    # --- connection -------------------------------------------------------------------------------------------------
 
     def connect(self) -> None:
-        """To a server that lags as it likes, but not behind what the client has seen. An old session may be over."""
+        """Connect to a server that has at least the last zxid seen, replacing the session if it has expired."""
         world, leader = self.world, self.world.leader
         if self.link is not None:
             return
@@ -253,8 +253,7 @@ class Client:
             self._verify(list(self.held.values()))
 
     def cut(self, link: Connection | None = None, away: float = 1.0) -> None:
-        """The connection ends. Of the requests under way, some have arrived, some arrive late, some never; no answer
-        does."""
+        """Drop the connection. Each in-flight request is applied now, late or never, and all responses are lost."""
         world, leader = self.world, self.world.leader
         if self.link is None or link not in (None, self.link):
             return

@@ -1,6 +1,6 @@
-"""Decisions: chance replaced by a list, so that every run can be tried, one after another.
+"""Scripted decisions that replace randomness, so that all runs can be enumerated.
 
-Where the list says nothing, a run takes the default: the first option, the likelier outcome. The rest are *deviations*.
+An unscripted decision takes the default: the first option or the likelier outcome. Any other choice is a *deviation*.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _T = TypeVar("_T")
 
 
 class Deviation(NamedTuple):
-    """At the open decision with this number, not the default but another option."""
+    """A non-default option chosen at the decision with the given number."""
 
     number: int
     option: int
@@ -23,11 +23,11 @@ class Deviation(NamedTuple):
 class Decisions(Chance):
     def __init__(self, deviations: Iterable[Deviation]) -> None:
         super().__init__(0)
-        self.options: list[int] = []  # that each open decision had so far
+        self.options: list[int] = []  # option count of each decision so far
         self._deviations = dict(deviations)
 
     def decide(self, options: int) -> int:
-        """One of so many; the default is 0."""
+        """Return the chosen index in ``range(options)``. The default is 0."""
         if options < 2:
             return 0
         self.options.append(options)

@@ -1,4 +1,4 @@
-"""``python -m tests.simulation.exhaust``: small configurations, and every run of them with few deviations."""
+"""Explore all runs of small configurations up to a number of deviations: ``python -m tests.simulation.exhaust``."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ Deviations = tuple[Deviation, ...]
 
 class Run(NamedTuple):
     deviations: Deviations
-    options: Sequence[int]  # of each decision
-    rule: str = ""  # that it breaks
+    options: Sequence[int]  # option count of each decision
+    rule: str = ""  # the violated invariant, if any
     text: str = ""
 
 
-# --- searching --------------------------------------------------------------------------------------------------
+# --- search -----------------------------------------------------------------------------------------------------
 
 
 def run(configuration: Configuration, deviations: Deviations) -> Run:
@@ -43,7 +43,7 @@ def run(configuration: Configuration, deviations: Deviations) -> Run:
 
 
 def _next(before: Run) -> Iterator[Deviations]:
-    """With one deviation more, behind those that there are: so each run comes once."""
+    """Yield each extension of the run by one later deviation, so that no run is generated twice."""
     first = before.deviations[-1].number + 1 if before.deviations else 0
     for number in range(first, len(before.options)):
         for option in range(1, before.options[number]):
@@ -59,7 +59,7 @@ Map = Callable[[Callable[[Run], Sequence[Run]], Iterable[Run]], Iterable[Sequenc
 
 
 def every_run(number: int, most: int, mutant: str | None = None, *, using: Map = map) -> Iterator[Run]:
-    """Each run with at most so many deviations, once; none comes before one with fewer."""
+    """Yield each run with at most ``most`` deviations once, in order of increasing deviation count."""
     with mutated(mutant):
         level = [run(CONFIGURATIONS[number], ())]
     yield level[0]
@@ -72,7 +72,7 @@ def every_run(number: int, most: int, mutant: str | None = None, *, using: Map =
 
 
 def fewest_deviations(mutant: str, most: int) -> int | None:
-    """That show a bug, in any configuration; ``None`` if it takes more than ``most``."""
+    """Return the fewest deviations that expose the mutant in any configuration, or ``None`` if above ``most``."""
     with _pool() as pool:
         found = pool.map(partial(_first_failure, most=most, mutant=mutant), range(len(CONFIGURATIONS)), chunksize=1)
     return min((each for each in found if each is not None), default=None)
@@ -86,18 +86,18 @@ def _pool() -> Pool:
     return get_context("fork").Pool(len(os.sched_getaffinity(0)))
 
 
-# --- the command ------------------------------------------------------------------------------------------------
+# --- command line -----------------------------------------------------------------------------------------------
 
 
 def command(configuration: Configuration, deviations: Deviations, mutant: str | None = None) -> str:
-    """What replays a run, and shows what happens."""
+    """Return the shell command that replays a run with its trace."""
     said = ",".join(f"{number}.{option}" for number, option in deviations)
     bug = f" --mutant {quote(mutant)}" if mutant else ""
     return f"{sys.executable} -m tests.simulation.exhaust --only {quote(configuration.name)} --run '{said}'{bug}"
 
 
 def replay(configuration: Configuration, deviations: Deviations, mutant: str | None) -> int:
-    """Print what one run does."""
+    """Replay one run and print its trace. Return 1 if it violates an invariant."""
     world = SmallWorld(Decisions(deviations), configuration.weather, configuration.faults, is_traced=True)
     with mutated(mutant):
         try:
@@ -113,7 +113,7 @@ def replay(configuration: Configuration, deviations: Deviations, mutant: str | N
 
 
 def exhaust(number: int, most: int, mutant: str | None) -> int:
-    """Try every run of one configuration on all cores, up to the first that breaks a rule."""
+    """Explore all runs of one configuration on all cores, stopping at the first violation."""
     configuration = CONFIGURATIONS[number]
     began, tried = time.monotonic(), 0
     with _pool() as pool:

@@ -1,4 +1,4 @@
-"""Faults: what goes wrong, by name."""
+"""Fault injection for the simulator."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class Faults:
-    """Each is a method; it gets the worker that it is about."""
+    """Injects faults by name. Each fault is a method that takes the affected worker's task."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -41,7 +41,7 @@ class Faults:
         task.client.cut(away=self._chance.span((1.0, 10.0, 100.0)))
 
     def expire(self, task: Task) -> None:
-        """Its session ends on the server, which the client does not know. Its nodes are there for a moment more."""
+        """Expire the session on the server without notifying the client. Its nodes are deleted after a delay."""
         world, session_id = self._world, task.client.session_id
         if session_id in world.leader.live:
             assert session_id is not None
@@ -51,31 +51,31 @@ class Faults:
             )
 
     def vanish(self, task: Task) -> None:
-        """Cut off for longer than its session lives."""
+        """Disconnect the client and expire its session."""
         task.client.cut(away=self._chance.span((1.0, 10.0, 100.0)))
         self.expire(task)
 
     def interrupt(self, task: Task) -> None:
-        """An acquisition is given up, this one's if it is under way."""
+        """Cancel one of the client's acquisitions, preferring this task's."""
         acquiring = [each for each in task.client.tasks if each.is_acquiring]
         if acquiring:
             (task if task.is_acquiring else self._chance.choice(acquiring)).interrupt()
 
     def freeze(self, task: Task) -> None:
-        """A worker stands still."""
+        """Pause the worker."""
         task.frozen_until = self._world.timeline.now + self._chance.span((10.0, 100.0, 1000.0))
 
     def oversleep(self, task: Task) -> None:
-        """A worker stands still for longer than its session lives, and then goes on where it was."""
+        """Pause the worker and expire its session. The worker later resumes where it stopped."""
         self.freeze(task)
         self.expire(task)
 
     def lag(self, task: Task) -> None:
-        """Its servers fall behind."""
+        """Increase the replication lag of the client's servers."""
         task.client.lag = self._chance.span((100.0, 1000.0))
 
     def throttle(self, task: Task) -> None:
-        """Its server has too much to do, and refuses a part of what it is asked."""
+        """Make the client's server throttle half of its requests for a while."""
         task.client.throttled_until = self._world.timeline.now + self._chance.span((10.0, 100.0))
 
     def restart_store(self, task: Task) -> None:
@@ -87,17 +87,17 @@ class Faults:
     def break_store(self, task: Task) -> None:
         self._world.store.broken = self._chance.choice((1, 3))
 
-    # --- what other people do -----------------------------------------------------------------------------------
+    # --- changes by other clients -----------------------------------------------------------------------------------
 
     def delete_contender(self, task: Task) -> None:
         tree = self._world.leader.tree
         contenders = [path for path, entry in tree.items() if entry.ephemeralOwner]
         if self._chance.happens(0.5):
-            contenders = contenders[-1:]  # which has only just come
+            contenders = contenders[-1:]  # the newest contender
         self._delete(contenders)
 
     def touch_contender(self, task: Task) -> None:
-        """A contender's data is written, as when a holder records since when it holds."""
+        """Rewrite a contender's data, as a holder does when it records its acquisition time."""
         leader = self._world.leader
         contenders = [path for path, entry in leader.tree.items() if entry.ephemeralOwner]
         if contenders:
@@ -117,7 +117,7 @@ class Faults:
         self._delete([path for path in self._world.leader.tree if path == LAYOUT.namespace])
 
     def replace_namespace(self, task: Task) -> None:
-        """The namespace is recreated and reaches the same numbers. Another session briefly owns the newest path."""
+        """Recreate the namespace with the same sequence numbers. Another session briefly owns the newest path."""
         world, leader = self._world, self._world.leader
         before = leader.tree
         contenders = [path for path in before if parse_node_name(path.rpartition("/")[2])]
@@ -136,7 +136,7 @@ class Faults:
         world.timeline.after(20.0, world.close, owner)
 
     def repair_namespace(self, task: Task) -> None:
-        """The epochs go on much higher, as `zkfence epoch raise` has it; no lock is retired."""
+        """Raise the epoch by 100 like `zkfence epoch raise`, but without closing the existing counter paths."""
         leader = self._world.leader
         epoch = leader.tree.get(LAYOUT.epoch)
         if epoch is not None:
@@ -147,7 +147,7 @@ class Faults:
             self._world.follow()
 
     def tidy(self, task: Task) -> None:
-        """Somebody removes the locks that nobody is in, over the connection of this worker."""
+        """Remove idle locks, using this worker's connection."""
         tidier = Task(task.client, "tidier")
         tidier.steps = self._tidying()
         tidier.wake()
@@ -158,7 +158,7 @@ class Faults:
             yield from remove_idle(LAYOUT, locks, self._world.leader.zxid)
 
     def retire(self, task: Task) -> None:
-        """Somebody retires marks, over the connection of this worker. Several runs may overlap."""
+        """Retire marks, using this worker's connection. Several retirements may overlap."""
         retirer = Task(task.client, "retirer")
         retirer.steps = self._retiring(self._chance.choice(("", "a")))
         retirer.wake()
@@ -170,7 +170,7 @@ class Faults:
             prefix, floor = f"{found.namespace_id}/{names}", Token.of(found.epoch, 0)
             yield core.Backoff(0)
             store.raise_floor(prefix, floor)
-            while self._chance.happens(0.9) and store.retire_one(prefix, floor):  # it may be interrupted
+            while self._chance.happens(0.9) and store.retire_one(prefix, floor):  # simulate an interrupted retirement
                 yield core.Backoff(0)
 
     def _delete(self, paths: list[str]) -> None:
@@ -184,7 +184,7 @@ class Faults:
             self._world.follow()
 
     def make_a_stranger(self, task: Task) -> None:
-        """Somebody's own node in a counter path."""
+        """Create a node that is not a contender in a counter path."""
         leader = self._world.leader
         counters = [path for path in leader.tree if path.startswith(f"{LAYOUT.locks}/") and path.count("/") == 4]
         counters = [path for path in counters if not leader.tree[path].ephemeralOwner]

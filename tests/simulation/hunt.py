@@ -1,4 +1,4 @@
-"""``python -m tests.simulation.hunt``: let the simulator find each mutant, and print a table."""
+"""Search for a failing seed for each mutant and print a table: ``python -m tests.simulation.hunt``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .search import Failure, command, search
 
 
 def first_failure(mutant: str, seeds: int) -> Failure | None:
-    """Of the first seeds, the first that shows the bug."""
+    """Return the first failure that the mutant causes in ``range(seeds)``, or ``None``."""
     for found in search(range(seeds), mutant):
         if found.failures:
             return found.failures[0]

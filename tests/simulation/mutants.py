@@ -1,8 +1,8 @@
-"""Mutants: bugs on purpose, one at a time, in the real core, the real rule or the model store.
+"""Mutants: deliberate bugs in the protocol core, the admission rule or the model store.
 
-The simulator has to find each: ``python -m tests.simulation.hunt``. No file is changed: the source of a function is
-read, some lines of it are replaced, and its code is exchanged in this process. Where the code has a second guard
-against the same bug, the mutant takes both away.
+The simulator must detect each one: ``python -m tests.simulation.hunt``. A mutant patches the source text of a function
+and replaces its code object in this process. No file is modified. If two checks guard against the same bug, the mutant
+removes both.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from .worker import Worker
 class Mutant(NamedTuple):
     name: str
     changes: Mapping[Any, Mapping[str, str]]
-    """For each function, lines or parts of them, and what becomes of them."""
+    """Source replacements for each function, as ``{old text: new text}``."""
 
     @contextmanager
     def applied(self) -> Iterator[None]:

@@ -1,6 +1,6 @@
-"""Referee: the rules of docs/internals/protocol.md, judged by the leader's state and the store's disk.
+"""Checks the invariants of docs/internals/protocol.md against the leader's state and the store's disk.
 
-No worker can see either.
+Workers have access to neither.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 class Violation(AssertionError):
-    """A rule is broken."""
+    """An invariant was violated."""
 
     def __init__(self, rule: str, detail: str) -> None:
         super().__init__(f"{rule}: {detail}")
@@ -40,16 +40,16 @@ class Violation(AssertionError):
 
 @dataclass(eq=False)
 class Holding:
-    """A grant, until its worker gives it back."""
+    """A grant that its worker has not released yet."""
 
     worker: str
     granted: Granted
     attempts: Sequence[Attempt]
-    nodes: Sequence[tuple[str, int]]  # path and czxid, which the attempts forget
+    nodes: Sequence[tuple[str, int]]  # (path, czxid), copied because attempts reset them
 
 
 def is_blocked(tree: Tree, attempt: Attempt, number: int, ceiling: int, gone: Sequence[str] = ()) -> bool:
-    """Whether somebody stands in front whom a contender of this kind has to wait for, as the docs tell it."""
+    """Return whether earlier contenders block this attempt, according to the documented rules."""
     lock = attempt.lock_path
     ahead = 0
     for epoch in epochs_in(tree[lock].children):
@@ -70,22 +70,22 @@ class Referee:
         self._ceiling = ceiling
         self.holdings: list[Holding] = []
         self.grants = self.downgrades = self.zombies = self.refusals = self.changes = self.retirements = 0
-        self._issued: defaultdict[int, int] = defaultdict(int)  # by the creation id of /epoch
+        self._issued: defaultdict[int, int] = defaultdict(int)  # keyed by the czxid of /epoch
         self._tokens: set[tuple[str, str, Token]] = set()
-        self._highest: defaultdict[tuple[str, str, str], int] = defaultdict(int)  # by prefix, of those that lived
-        self._claimed: defaultdict[str, int] = defaultdict(int)  # the highest token that a store has accepted
+        self._highest: defaultdict[tuple[str, str, str], int] = defaultdict(int)  # highest live token per prefix
+        self._claimed: defaultdict[str, int] = defaultdict(int)  # highest accepted token per resource
         self._written: defaultdict[str, int] = defaultdict(int)
         self._retired: dict[str, Token] = {}  # the token of each resource's last retired mark
         self._floors: list[tuple[str, Token]] = []
         self._acknowledged: defaultdict[str, set[bytes]] = defaultdict(set)
         self._sent: set[bytes] = set()
         self._reads: defaultdict[str, set[bytes]] = defaultdict(set)
-        self._excused: set[bytes] = set()  # updates that a backup did not have
+        self._excused: set[bytes] = set()  # updates missing from a restored backup
 
-    # --- the lock -----------------------------------------------------------------------------------------------
+    # --- lock invariants --------------------------------------------------------------------------------------------
 
     def check_epoch(self) -> None:
-        """The last epoch issued never falls: a lock that was deleted would come back with old tokens."""
+        """Check that /epoch never decreases. Otherwise a recreated lock would reuse old tokens."""
         entry = self._leader.tree.get("/z/epoch")
         if entry is not None:
             issued = int(entry.data)
@@ -105,15 +105,15 @@ class Referee:
         attempts: Sequence[Attempt],
         before: Holding | None = None,
     ) -> Holding:
-        """Tokens are unique, and rise over the grants whose nodes are live; those exclude each other.
+        """Record a grant. Check that its token is unique and, if its nodes exist, increasing and exclusive.
 
-        ``before``: what this worker held as a writer, with the same token.
+        For a downgrade, ``before`` is the worker's write grant with the same token.
         """
         self.grants += before is None
         self.downgrades += before is not None
         name, token, namespace = granted.attempt.lock_name, granted.token, granted.namespace_id
         holding = Holding(worker, granted, attempts, [(each.path, each.czxid) for each in attempts])
-        family = name.partition("#")[0]  # an eviction tells the slots of a semaphore apart by token
+        family = name.partition("#")[0]  # eviction identifies a semaphore's slots by token
         if before is None and (namespace, family, token) in self._tokens:
             raise Violation("tokens are unique", f"{worker} has {token.dotted}, which was granted before")
         self._tokens.add((namespace, family, token))
@@ -126,7 +126,7 @@ class Referee:
                     "a grant's node lives as long as its session", f"{worker} has {attempt.path} of another"
                 )
         if not all(self._is_live(*node) for node in holding.nodes):
-            self.zombies += 1  # at birth: the receiver refuses it
+            self.zombies += 1  # already lost when granted, so fencing must reject it
             return holding
         if namespace != load_namespace_id("/z", self._leader.tree["/z"].data):
             raise Violation("a grant names its namespace", f"{worker} has the id of another one")
@@ -164,7 +164,7 @@ class Referee:
         return [holding for holding in self.holdings if all(self._is_live(*node) for node in holding.nodes)]
 
     def _check_turn(self, worker: str, attempt: Attempt) -> None:
-        """The node was there, with nobody in front, at one moment at least."""
+        """Check that the attempt's node existed without a blocker ahead of it at some point."""
         number = int(attempt.path[-10:])
         for zxid in range(self._leader.zxid, attempt.czxid - 1, -1):
             state = self._leader.states[zxid]
@@ -176,7 +176,7 @@ class Referee:
         raise Violation("a grant waits for its turn", f"it was never {worker}'s, with {attempt.path}")
 
     def _is_freed(self, zxid: int, attempt: Attempt, number: int) -> bool:
-        """The next transaction is a manual recursive deletion that removes the blockers before this contender.
+        """Return whether the next transaction is a recursive deletion that removes the blockers before this node.
 
         For a handoff, it counts as single deletions in that order, which is how many tools send it.
         """
@@ -188,7 +188,7 @@ class Referee:
         return not is_blocked(tree, attempt, number, self._ceiling, gone)
 
     def _check_opening(self, worker: str, attempt: Attempt) -> None:
-        """A counter path is created with an epoch that was issued, and above the floor of the last repair."""
+        """Check that the counter path's epoch was issued and is above the floor of the last repair."""
         states = self._leader.states
         tree = states[states[attempt.czxid][attempt.counter].czxid]
         floor = load_identity("/z", tree["/z"].data).floor
@@ -203,9 +203,9 @@ class Referee:
             self.holdings.remove(holding)
 
     def check_waiting(self, worker: str, attempt: Attempt) -> None:
-        """Nothing happens any more, and somebody waits."""
+        """Check that a worker that is still waiting when the simulation is idle is really blocked."""
         if not attempt.path:
-            return  # for a closing node to leave
+            return  # waiting for a closing node to be deleted
         if not self._is_live(attempt.path, attempt.czxid):
             raise Violation("who waits stands in line", f"{worker} waits without a node")
         if not is_blocked(self._leader.tree, attempt, int(attempt.path[-10:]), self._ceiling):
@@ -217,13 +217,13 @@ class Referee:
             raise Violation("nothing stays behind", ", ".join(left))
 
     def _is_rollover(self, zxid: int) -> bool:
-        """This transaction deleted a closing node, so it could not create the next counter path's first contender."""
+        """Return whether the transaction deleted a closing node, and so could not create the first contender."""
         return any(parse_node_name(path.rpartition("/")[2]) for path in self._leader.changes[zxid])
 
-    # --- the receiver -------------------------------------------------------------------------------------------
+    # --- receiver invariants ----------------------------------------------------------------------------------------
 
     def check_mark(self, resource: str, mark: Mark | None, data: bytes | None) -> None:
-        """After every step of the store, a restart too."""
+        """Check that the mark never decreases and matches the data. Called after every store step and restart."""
         token = self._retired.get(resource, 0) if mark is None else mark.token
         if token < self._claimed[resource]:
             raise Violation("a mark never falls", f"{resource} has {token}, {self._claimed[resource]} was acknowledged")
@@ -234,12 +234,12 @@ class Referee:
                 raise Violation("an op is recorded with its data", f"{resource} has op {mark.op} without it")
 
     def retired(self, resource: str, mark: Mark) -> None:
-        """The rules for requests stay the same: whatever the mark would have rejected, something else must."""
+        """Record a retired mark. Requests that the mark would have rejected must still be rejected."""
         self.retirements += 1
         self._retired[resource] = mark.token
 
     def accepted(self, request: Request, data: bytes | None) -> None:
-        """The store has carried out this request, and has this data now."""
+        """Check a request that the store applied. ``data`` is the resource's data afterwards."""
         resource, token, action = request.resource, request.stamp.token, request.action
         if request.claimed and token > self._claimed[resource]:
             raise Violation("a forgotten claim is noticed", f"{action} by {token.dotted}, and {resource} knows nothing")
@@ -267,7 +267,7 @@ class Referee:
             raise Violation("updates are neither doubled nor invented", f"{ids} in {resource}")
 
     def restored(self, disk: Mapping[str, Kept]) -> None:
-        """The store is as it was at an earlier moment, and the rules count from there."""
+        """Reset the expected state after the store was restored from a backup."""
         self._claimed.clear()
         self._written.clear()
         self._excused = set(self._sent)
@@ -279,7 +279,7 @@ class Referee:
         self._sent.add(entry)
 
     def acknowledged(self, resource: str, entry: bytes, data: bytes | None) -> None:
-        """``data`` is what the store has by now."""
+        """Record an acknowledged update and check it against ``data``, the store's current data."""
         self._acknowledged[resource].add(entry)
         self._check_list(resource, data or b"")
 
@@ -287,7 +287,7 @@ class Referee:
         self._reads[resource].add(data or b"")
 
     def refused(self, worker: str, request: Request, error: Exception) -> None:
-        """A refusal has a reason."""
+        """Check that the store had a valid reason to reject the request."""
         self.refusals += 1
         stamp = request.stamp
         if isinstance(error, WrongNamespace):
@@ -302,7 +302,7 @@ class Referee:
         raise Violation("a refusal has a reason", f"{worker} with {stamp.token.dotted}: {error}")
 
     def check_data(self, resource: str, data: bytes | None) -> None:
-        """At the end: whatever was read under a claim is still there, and the tokens along the list never fall."""
+        """Check that the final data extends every claimed read and that its tokens never decrease."""
         ids = (data or b"").split()
         self._check_list(resource, data or b"")
         there = [each for each in ids if each not in self._excused]

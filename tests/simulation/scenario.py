@@ -14,7 +14,7 @@ from .world import World
 
 
 class Scenario:
-    """Locks and four sessions. Every action runs until the world is idle."""
+    """A simulation with four sessions. Every action runs until the simulation is idle."""
 
     def __init__(self):
         weather = replace(
@@ -23,15 +23,15 @@ class Scenario:
         self.world = World(Chance(0), weather)
         for client in self.world.clients:
             client.connect()
-        self.round_trips = []  # of the last action, such as ["Create Get", "Children"]
-        self.woken = []  # the contenders that the last action woke, once for each wake-up
+        self.round_trips = []  # requests of the last action, such as ["Create Get", "Children"]
+        self.woken = []  # one contender per wake-up in the last action
 
     def acquire(self, kind=EXCLUSIVE, *, session=0, name="a"):
-        """Returns a contender that holds the lock or is queued."""
+        """Start an acquisition and return its contender, which holds the lock or is queued."""
         return self.acquire_together({session: name}, kind)[0]
 
     def acquire_together(self, names, kind=EXCLUSIVE):
-        """``names``: a lock name for each session."""
+        """Start concurrent acquisitions. ``names`` maps each session to a lock name."""
         tasks = {Task(self.world.clients[session], self.world.fresh_id()): name for session, name in names.items()}
         for task in tasks:
             task.client.tasks.append(task)
@@ -75,6 +75,6 @@ class Contender(Worker):
                 self._scenario.woken.append(self)
 
     def _leave(self, attempts):
-        """Always as ``release()`` does; a `Worker` sometimes chooses the bulk path."""
+        """Release each attempt separately, like ``release()``. The base class sometimes uses the bulk release."""
         for attempt in attempts:
             yield from leave(attempt, self._client)

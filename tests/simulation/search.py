@@ -1,4 +1,4 @@
-"""Search: many seeds, spread over the cores."""
+"""Run many seeds in parallel on all cores."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Failure(NamedTuple):
     seed: int
     rule: str
     text: str
-    steps: int  # the fewer, the easier to read
+    steps: int  # shorter runs are easier to debug
 
 
 class Found(NamedTuple):
@@ -32,7 +32,7 @@ class Found(NamedTuple):
 
 
 def command(seed: int, mutant: str | None = None) -> str:
-    """What replays a seed, and shows what happens."""
+    """Return the shell command that replays a seed with its trace."""
     bug = f" --mutant {quote(mutant)}" if mutant else ""
     return f"{sys.executable} -m tests.simulation --seed {seed}{bug}"
 
@@ -42,7 +42,7 @@ def mutated(mutant: str | None) -> AbstractContextManager[None]:
 
 
 def run(seeds: Sequence[int], mutant: str | None = None) -> Found:
-    """In this process."""
+    """Run the seeds in the current process."""
     failures: list[Failure] = []
     figures: Counter[str] = Counter()
     with mutated(mutant):
@@ -57,7 +57,7 @@ def run(seeds: Sequence[int], mutant: str | None = None) -> Found:
 
 
 def search(seeds: Sequence[int], mutant: str | None = None) -> Iterator[Found]:
-    """On all cores; the results come in the order of the seeds."""
+    """Run the seeds on all cores and yield the results in seed order."""
     chunks = [(seeds[start : start + _CHUNK], mutant) for start in range(0, len(seeds), _CHUNK)]
     with get_context("fork").Pool(len(os.sched_getaffinity(0))) as pool:
         yield from pool.imap(_run, chunks)

@@ -1,6 +1,6 @@
-"""Small worlds: few workers, and whatever goes wrong or comes in another order is a decision of its own.
+"""Small configurations for exhaustive search, in which every fault and reordering is an explicit decision.
 
-Nothing takes time by itself: first come, first served, and a step is late where a decision says so.
+Steps take no time and run in FIFO order unless a decision delays them.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from .weather import Weather
 from .world import World
 from .zookeeper import END
 
-LATE: Final = 50.0  # longer than anybody waits for an answer
+LATE: Final = 50.0  # longer than any response timeout
 
 
 class Configuration(NamedTuple):
     name: str
-    deviations: int  # at most
+    deviations: int  # maximum per run
     faults: Sequence[str]
     weather: Weather
 
 
 class Line(Timeline):
-    """Where several steps are due, the first one may have to wait: for the next one, or until all the others rest."""
+    """A timeline in which a decision can delay a step until after the next step, or until all others are idle."""
 
     def __init__(self, decisions: Decisions, tell: Callable[[str], object]) -> None:
         super().__init__()
@@ -50,7 +50,7 @@ class Line(Timeline):
 
 
 class SmallWorld(World):
-    """``faults``: what may go wrong whenever something has happened."""
+    """A world that may inject any of ``faults`` at each trigger point."""
 
     def __init__(
         self, decisions: Decisions, weather: Weather, faults: Sequence[str], *, is_traced: bool = False
@@ -67,7 +67,7 @@ class SmallWorld(World):
 
 
 def _small(name: str, deviations: int, faults: Sequence[str] = (), **changes: Any) -> Configuration:
-    """Two workers, one lock, one turn each, in a namespace that exists."""
+    """Build a configuration. The default is two workers that acquire one lock once in an existing namespace."""
     weather: dict[str, Any] = {
         "kinds": [EXCLUSIVE], "locks": 1, "workers": 2, "rounds": 1, "waits": 1.0, "patience": 1.0, "downgrades": 0.0,
         "uses_store": False, "is_deaf": True, "end": END, "ceiling": 5, "crowd": 16, "first_epoch": 1, "split": 0.0,

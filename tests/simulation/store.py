@@ -1,4 +1,4 @@
-"""Store: a receiver in the model, behind a network that loses, delays and doubles requests; its disk survives."""
+"""A model receiver with a durable disk, behind a network that drops, delays and duplicates requests."""
 
 from __future__ import annotations
 
@@ -14,22 +14,22 @@ if TYPE_CHECKING:
     from .task import Task
     from .world import World
 
-PATIENCE = 20.0  # so long a client waits for an answer
+PATIENCE = 20.0  # in virtual time
 
 
 class DiskFull(Exception):
-    """The data could not be changed, and was not."""
+    """The write failed and left the data unchanged."""
 
 
 class Kept(NamedTuple):
-    """What is kept of one resource."""
+    """The stored state of one resource."""
 
     mark: Mark | None = None
     data: bytes | None = None
 
 
 class Letter:
-    """A request, until its sender has an answer or waits no longer."""
+    """An in-flight request, pending until its first response or its timeout."""
 
     __slots__ = ("is_over", "request", "task")
 
@@ -48,16 +48,16 @@ class Store:
     def __init__(self, world: World) -> None:
         self._world = world
         self._disk: dict[str, Kept] = {}
-        self._marks: dict[str, Mark | None] = {}  # what a running server goes by
-        self._past: list[tuple[str, Kept]] = []  # every change of the disk
-        self._floors: dict[str, Token] = {}  # durable
-        self.broken = 0  # so many of the next changes fail
+        self._marks: dict[str, Mark | None] = {}  # in-memory copy, reloaded on restart
+        self._past: list[tuple[str, Kept]] = []  # history of disk writes
+        self._floors: dict[str, Token] = {}  # survives restarts
+        self.broken = 0  # number of upcoming writes that fail
 
     def data(self, resource: str) -> bytes | None:
         return self._disk.get(resource, Kept()).data
 
     def send(self, request: Request, task: Task) -> None:
-        """The task gets a `Reply`, an error, or ``None`` where no answer came in time."""
+        """Send a request. The task resumes with a `Reply`, an error, or ``None`` on timeout."""
         chance, weather, timeline = self._world.chance, self._world.weather, self._world.timeline
         letter = Letter(request, task)
         for _ in range(1 + chance.happens(weather.doubles)):
@@ -70,7 +70,7 @@ class Store:
     def _arrive(self, letter: Letter) -> None:
         request = letter.request
         kept = self._disk.get(request.resource, Kept())
-        # Where marks are retired, the data is in the user's own tables, which outlive them.
+        # With retirement, the data is in the user's own tables and outlives the marks.
         data_present = kept.data is not None and not self._world.weather.retires
         floor = floor_of(self._floors, request.stamp.lock)
         try:
@@ -81,7 +81,7 @@ class Store:
         self._carry_out(letter, decision)
 
     def _carry_out(self, letter: Letter, decision: Decision) -> None:
-        """In the same step as the judgement."""
+        """Apply the decision, atomically with the check that produced it."""
         request = letter.request
         before = self._disk.get(request.resource, Kept())
         result: object = Reply(data=before.data)
@@ -100,13 +100,13 @@ class Store:
         self._reply(letter, result)
 
     def _changed(self, request: Request, data: bytes | None) -> bytes | None:
-        """A change is one of the store's own operations: it appends."""
+        """Return the data after the request. ``CHANGE`` models a native store operation and appends the payload."""
         if request.action is Action.CHANGE:
             return b" ".join([*(data or b"").split(), request.payload])
         return request.payload if request.action is Action.WRITE else data
 
     def _without_op(self, before: Mark | None, after: Mark | None) -> Mark | None:
-        """The token may have been raised already; the op is recorded only with its data."""
+        """Return the mark after a failed write. The token may have been raised, but the op is not recorded."""
         if before is None or after is None or after.token == before.token or self._world.chance.happens(0.5):
             return before
         return Mark(after.token, before.written, after.lock, after.holder)
@@ -121,7 +121,7 @@ class Store:
         self._world.referee.floor_raised(prefix, floor)
 
     def retire_one(self, prefix: str, floor: Token) -> bool:
-        """Delete one mark below the floor. Returns whether there was one."""
+        """Delete one mark below the floor. Return whether there was one."""
         for resource, mark in self._marks.items():
             if mark is not None and mark.lock.startswith(prefix) and mark.token < floor:
                 if self._world.trace is not None:
@@ -135,13 +135,13 @@ class Store:
         self._world.referee.check_mark(resource, self._marks.get(resource), self.data(resource))
 
     def restart(self) -> None:
-        """What was on its way is on its way; what the disk has is all there is."""
+        """Reload the marks from disk. In-flight requests are still delivered."""
         self._marks = {resource: kept.mark for resource, kept in self._disk.items()}
         for resource in self._disk:
             self.check(resource)
 
     def restore(self) -> None:
-        """A backup is put in place of the disk: marks and data are those of one earlier moment."""
+        """Restore a backup, resetting marks and data to the same earlier point in time."""
         if self._past:
             self._past = self._past[: self._world.chance.randrange(len(self._past))]
             self._disk = dict(self._past)

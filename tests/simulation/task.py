@@ -1,4 +1,4 @@
-"""Task: one worker's steps and what they wait for: the driver of the core, in virtual time."""
+"""The driver that runs a worker's protocol generator in virtual time."""
 
 from __future__ import annotations
 
@@ -18,8 +18,7 @@ Steps = Generator[Any, Any, Any]
 
 
 class Ask(NamedTuple):
-    """An effect of the workers' own: a request to the store, answered with a `Reply`, an error, or ``None`` if no
-    answer comes."""
+    """An effect that sends a request to the store and results in a `Reply`, an error, or ``None`` on timeout."""
 
     request: Request
 
@@ -30,11 +29,11 @@ class Ask(NamedTuple):
 
 
 class Patience(NamedTuple):
-    """Go on once nothing else happens any more."""
+    """An effect that suspends the task until the simulation is idle."""
 
 
-INTERRUPTED: Final = "interrupted"  # the answer to whatever is given up
-_CHANGED: Final = object()  # the answer to a `WaitChanged` is what has fired until it goes on
+INTERRUPTED: Final = "interrupted"  # the result of a cancelled effect
+_CHANGED: Final = object()  # replaced by the fired watches when the task resumes
 
 
 class Task:
@@ -52,15 +51,15 @@ class Task:
 
     @property
     def is_woken(self) -> bool:
-        """Something has changed that it has not looked at."""
+        """Whether a watch event is pending."""
         return bool(self._fired)
 
     def awaits(self, path: str) -> bool:
-        """It acquires, and is told of this node."""
+        """Return whether the task is acquiring a lock and watching ``path``."""
         return self.is_acquiring and path in self._subscribed
 
     def told(self, path: str, departure: core.Departure | None = None) -> None:
-        """A watch has fired; with an empty path, the connection has changed."""
+        """Deliver a watch event. An empty path means that the connection state changed."""
         if path in self._subscribed:
             self._fired.add(path)
             if departure is not None:
@@ -70,7 +69,7 @@ class Task:
                 self.wake(_CHANGED)
 
     def interrupt(self) -> None:
-        """The acquisition is given up, as by a timeout or a Ctrl-C; what is under way stays under way."""
+        """Cancel the acquisition, like a timeout or Ctrl-C. In-flight requests are not cancelled."""
         if self.is_acquiring and (self.batch is not None or self.is_waiting):
             if self.batch is not None:
                 self.batch.task = None
@@ -79,7 +78,7 @@ class Task:
             self.wake(INTERRUPTED)
 
     def wake(self, answer: object = None) -> None:
-        """Go on, when the process gets to it."""
+        """Resume the task, after a delay if its process is paused."""
         world = self.client.world
         now = world.timeline.now
         if self.frozen_until > now:
@@ -131,18 +130,18 @@ class Task:
 
 
 class Batch:
-    """Requests sent back to back, and their answers so far."""
+    """A group of pipelined requests and the responses received so far."""
 
     __slots__ = ("leaving", "missing", "owner", "results", "sent_at", "shared", "task")
 
     def __init__(self, task: Task, size: int, sent_at: float, leaving: core.PastHolder | None) -> None:
         self.leaving = leaving
         self.owner = task
-        self.task: Task | None = task  # none waits for the answers any more once the owner has given up
+        self.task: Task | None = task  # None once the owner has cancelled
         self.results: list[object] = [None] * size
         self.missing = size
         self.sent_at = sent_at
-        self.shared: dict[int, list[tuple[Batch, int]]] = {}  # who else waits for the answer to a request of this one
+        self.shared: dict[int, list[tuple[Batch, int]]] = {}  # other batches sharing each response
 
     def answer(self, index: int, result: object) -> None:
         for other, place in self.shared.pop(index, ()):

@@ -1,4 +1,4 @@
-"""Timeline: virtual time. What is due next happens next, at once, and nothing else makes time pass."""
+"""An event queue in virtual time. The clock advances only by jumping to the next scheduled event."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ class Timeline:
         self._count = 0
 
     def after(self, delay: float, action: Callable[..., object], *arguments: Any) -> None:
-        self._count += 1  # of two that are due at once, the first one comes first
+        self._count += 1  # breaks ties in FIFO order
         heappush(self._due, (self.now + delay, self._count, action, arguments))
 
     def run(self, before_each: Callable[[], object]) -> None:
-        """Do everything that is due, and what follows from it."""
+        """Run events until the queue is empty."""
         due = self._due
         while due:
             self.now, _, action, arguments = heappop(due)

@@ -1,6 +1,6 @@
-"""Weather: what one seed is about. Drawn anew for each, from extremes (swarm testing).
+"""Workload and fault parameters, drawn from extreme values for each seed (swarm testing).
 
-A run that has a little of everything hardly ever meets a bug that needs much of one thing.
+Moderate values for every parameter would rarely trigger bugs that need one extreme condition.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from zkfence._core._kinds import EXCLUSIVE, READ, Kind, semaphore
 
 from .zookeeper import END
 
-_REQUESTS: Final = ("create", "delete", "multi")  # what the leader has just ordered
-_USE: Final = ("claim", "read", "write")  # what the store has just carried out
+_REQUESTS: Final = ("create", "delete", "multi")  # writes committed by the leader
+_USE: Final = ("claim", "read", "write")  # requests applied by the store
 MOMENTS: Final = (*_REQUESTS, *_USE, "grant", "step")
 
 _APART: Final = ("cut", "expire", "vanish", "lag", "throttle")
@@ -35,7 +35,7 @@ _CASTS: Final[Sequence[Sequence[Kind]]] = (
 
 
 class Fault(NamedTuple):
-    """Something that goes wrong a moment after the ``nth`` time that something else has happened."""
+    """A fault injected up to ``delay`` after the ``nth`` occurrence of a trigger event."""
 
     kind: str
     moment: str
@@ -45,38 +45,38 @@ class Fault(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Weather:
-    kinds: Sequence[Kind]  # dealt out to the workers in turn
+    kinds: Sequence[Kind]  # assigned to the workers round-robin
     locks: int
     clients: int
     workers: int
     rounds: int
-    waits: float  # how many acquisitions wait
-    patience: float  # how many holders keep the lock until nothing else happens
-    downgrades: float  # how many writers go on as readers
+    waits: float  # probability that an acquisition is blocking
+    patience: float  # probability of holding the lock until the simulation is idle
+    downgrades: float  # probability that a writer downgrades to a reader
     uses_store: bool
-    is_deaf: bool  # holders do not heed that they have lost the lock, or hear of it too late
-    end: int  # the last number that a sequence gives
+    is_deaf: bool  # holders keep writing after losing the lock
+    end: int  # highest ZooKeeper sequence number
     ceiling: int
-    crowd: int  # from how many contenders on the watermark is used
+    crowd: int  # queue length from which the watermark is used
     first_epoch: int
-    links: Sequence[tuple[float, float]]  # of each client: how long requests take, and how far its servers lag
-    split: float  # how often other things happen between the requests of a batch
-    hesitation: float  # how often a process stands still between two steps
-    pause: float  # and how long
-    doubt: float  # how often a grant has to be proved by a write
-    distance: float  # of the store
+    links: Sequence[tuple[float, float]]  # (request latency, server lag) per client
+    split: float  # probability of interleaving between the requests of a batch
+    hesitation: float  # probability that a process pauses between two steps
+    pause: float  # maximum duration of a process pause
+    doubt: float  # probability that a grant must be confirmed by a write
+    distance: float  # maximum normal latency to the store
     losses: float
     doubles: float
     faults: Sequence[Fault]
-    legacy: int = 0  # so many clients open locks, contend and downgrade as earlier releases do
-    shares: bool = False  # the others open locks in shared epochs from the start
-    names: str = ""  # each acquisition picks one of these locks
-    temporary: float = 0.0  # how many acquisitions create containers; none of the legacy clients' do
-    retires: bool = False  # the store's marks can be retired
+    legacy: int = 0  # number of clients that use the protocol of earlier releases
+    shares: bool = False  # non-legacy clients use shared epochs from the start
+    names: str = ""  # one-letter lock names that each acquisition picks from
+    temporary: float = 0.0  # probability that a non-legacy acquisition creates container nodes
+    retires: bool = False  # whether the store's marks can be retired
 
 
 def draw(random: Random, seed: int) -> Weather:
-    """Every sixth seed retires marks, and every fifth has temporary locks."""
+    """Draw the profile for a seed. Every sixth seed retires marks, and every fifth has temporary locks."""
     if seed % 6 == 5:
         weather = replace(_anything(random), retires=True, **random.choice((_floors, _retired))(random))
     else:
@@ -88,12 +88,12 @@ def _temporary(random: Random, weather: Weather) -> Weather:
     weather = replace(weather, temporary=random.choice((1.0, 1.0, 0.5)))
     if random.random() < 0.8:
         return weather
-    # Few names are used twice, so what an interrupted opening leaves behind stays.
+    # Names are rarely reused, so nodes leaked by an interrupted acquisition remain detectable.
     return replace(weather, names="abcdef", faults=[*weather.faults, *_faults(random, ["interrupt"], ["multi"], 2, 6)])
 
 
 def _themed(random: Random) -> Weather:
-    """Most seeds have a theme, the others whatever comes."""
+    """Draw a random profile and, for most seeds, override part of it with a theme."""
     weather = _anything(random)
     themes = (
         _rolls,
@@ -149,7 +149,7 @@ def _anything(random: Random) -> Weather:
 
 
 def _faults(random: Random, kinds: Sequence[str], moments: Sequence[str], number: int, latest: int) -> Sequence[Fault]:
-    """``latest``: the count at which the last one may strike; there are many more steps than anything else."""
+    """Draw ``number`` faults with trigger counts up to ``latest``, or ten times that for the frequent "step"."""
     faults = []
     for _ in range(number):
         moment = random.choice(moments)
@@ -162,7 +162,7 @@ def _faults(random: Random, kinds: Sequence[str], moments: Sequence[str], number
 
 
 def _rolls(random: Random) -> dict[str, Any]:
-    """Short epochs, and everybody in everybody's way; hardly any faults."""
+    """Return a theme with short epochs, high contention and few faults."""
     clients = random.choice((2, 3))
     return {
         "clients": clients,
@@ -179,7 +179,7 @@ def _rolls(random: Random) -> dict[str, Any]:
 
 
 def _pairs(random: Random) -> dict[str, Any]:
-    """Two in turns, who remember each other's last visit; one kind of trouble with one kind of request."""
+    """Return a theme with two alternating clients, warm caches, and one fault type on one request type."""
     kinds = ("cut", "expire", "vanish", "interrupt", "delete_contender", "delete_contender", "delete_namespace")
     return {
         "clients": 2,
@@ -195,7 +195,7 @@ def _pairs(random: Random) -> dict[str, Any]:
 
 
 def _turns(random: Random) -> dict[str, Any]:
-    """Some who come back again and again, with long epochs."""
+    """Return a theme with repeated acquisitions in long epochs."""
     workers = random.choice((2, 3, 4))
     clients = random.choice((1, workers, workers))
     return {
@@ -212,7 +212,7 @@ def _turns(random: Random) -> dict[str, Any]:
 
 
 def _anew(random: Random) -> dict[str, Any]:
-    """Somebody deletes what is in use, and it is made again, with the same names and numbers."""
+    """Return a theme in which nodes in use are deleted and recreated with the same names and numbers."""
     kinds = [random.choice(_REMOVED[1:]), random.choice((*_APART, *_STILL, "delete_namespace"))]
     return {
         "clients": 3,
@@ -227,7 +227,7 @@ def _anew(random: Random) -> dict[str, Any]:
 
 
 def _tidied(random: Random) -> dict[str, Any]:
-    """Somebody removes locks that nobody is in, again and again, while others come and go."""
+    """Return a theme in which idle locks are repeatedly removed while workers acquire and release them."""
     workers = random.choice((1, 2, 3))
     return {
         "clients": workers,
@@ -242,7 +242,7 @@ def _tidied(random: Random) -> dict[str, Any]:
 
 
 def _openings(random: Random) -> dict[str, Any]:
-    """One client opens two locks at the same moment, again and again, and somebody repairs the namespace."""
+    """Return a theme in which one client repeatedly opens two locks concurrently during namespace repairs."""
     return {
         "clients": 1,
         "workers": 4,
@@ -260,7 +260,7 @@ def _openings(random: Random) -> dict[str, Any]:
 
 
 def _sharing(random: Random) -> dict[str, Any]:
-    """Clients of very different speeds open locks in shared epochs, while locks are deleted and repaired."""
+    """Return a theme in which fast and slow clients use shared epochs while locks are deleted and repaired."""
     trouble = ("freeze", random.choice(("repair_namespace", "delete_namespace", "interrupt", "cut", "delete_lock")))
     return {
         "clients": 3,
@@ -282,7 +282,7 @@ def _sharing(random: Random) -> dict[str, Any]:
 
 
 def _handoffs(random: Random) -> dict[str, Any]:
-    """A queue of separate clients, in which waiters disappear and holders downgrade."""
+    """Return a theme with a queue of separate clients, in which waiters disappear and holders downgrade."""
     kinds = ("delete_contender", random.choice(("interrupt", "expire", "touch_contender", "touch_contender")))
     return {
         "clients": 4,
@@ -301,7 +301,7 @@ def _handoffs(random: Random) -> dict[str, Any]:
 
 
 def _reused(random: Random) -> dict[str, Any]:
-    """The namespace is recreated repeatedly, and fast clients reuse the paths that a slow one still refers to."""
+    """Return a theme in which fast clients reuse a slow client's paths in a repeatedly recreated namespace."""
     return {
         "clients": 2,
         "workers": random.choice((2, 3, 4)),
@@ -324,7 +324,7 @@ def _reused(random: Random) -> dict[str, Any]:
 
 
 def _cached(random: Random) -> dict[str, Any]:
-    """Readers and writers of one session share its cache, and the session may expire."""
+    """Return a theme in which readers and writers share the cache of one session, which may expire."""
     return {
         "clients": 1,
         "workers": 3,
@@ -342,7 +342,7 @@ def _cached(random: Random) -> dict[str, Any]:
 
 
 def _overtaken(random: Random) -> dict[str, Any]:
-    """A lock is opened, granted and deleted between two requests of a slow client."""
+    """Return a theme in which a lock is opened, granted and deleted between two requests of a slow client."""
     return {
         "clients": 2,
         "workers": 2,
@@ -357,7 +357,7 @@ def _overtaken(random: Random) -> dict[str, Any]:
 
 
 def _floors(random: Random) -> dict[str, Any]:
-    """Floors are computed again and again, while clients of very different speeds open, roll and lose locks."""
+    """Return a theme in which floors are repeatedly computed while clients open, roll and lose locks."""
     moments = ("multi", random.choice((*_REQUESTS, "grant", "step")))
     return {
         "clients": 3,
@@ -375,9 +375,9 @@ def _floors(random: Random) -> dict[str, Any]:
 
 
 def _retired(random: Random) -> dict[str, Any]:
-    """Holders wake up after their locks and marks are gone.
+    """Return a theme in which paused holders resume after their locks and marks were removed.
 
-    The namespace stays: a retired resource accepts another one, whose tokens cannot be compared.
+    The namespace is never deleted: a retired resource accepts another namespace, whose tokens are not comparable.
     """
     trouble = random.choice((*_STILL, *_APART, *_STORE, "delete_lock", "repair_namespace"))
     return {
@@ -399,7 +399,7 @@ def _retired(random: Random) -> dict[str, Any]:
 
 
 def _zombies(random: Random) -> dict[str, Any]:
-    """Holders that lose the lock while they use the store, and go on."""
+    """Return a theme in which holders keep using the store after losing the lock."""
     return {
         "clients": 2,
         "workers": 2,

@@ -1,4 +1,4 @@
-"""Wording: operations and answers as a trace tells them."""
+"""Formatting of operations and responses for the trace."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from .zookeeper import Entry
 
 
 def say(thing: Any) -> str:
-    """In one short line."""
+    """Format an operation or a response as one short line."""
     match thing:
         case core.Batch(operations) | core.Multi(operations):
             said = ", ".join(map(say, operations))

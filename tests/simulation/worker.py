@@ -1,4 +1,4 @@
-"""What a worker does: it takes the lock, changes the resource through the receiver, and gives the lock back."""
+"""A simulated worker that acquires a lock, updates a resource through the receiver and releases the lock."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from .world import World
 
 LAYOUT: Final = Layout("/z")
-TRIES: Final = 3  # of a request that is not answered
+TRIES: Final = 3  # maximum attempts per store request
 
 
 class LostGrant(Exception):
-    """The worker knows that it holds no more."""
+    """The worker detected that it lost the lock."""
 
 
 class Worker:
@@ -67,7 +67,7 @@ class Worker:
             yield from self._leave(attempts)
         self.procedure = None
 
-    # --- the lock -----------------------------------------------------------------------------------------------
+    # --- locking ----------------------------------------------------------------------------------------------------
 
     def _share(self) -> Steps:
         """Obtain a shared epoch, as after losing the compare-and-set for some other name."""
@@ -102,7 +102,7 @@ class Worker:
         return Acquisition(attempt, self._client, fresh_id=world.fresh_id, wait=wait, ceiling=world.weather.ceiling)
 
     def _until_interrupted(self, steps: Steps) -> Steps:
-        """The steps' result; ``None`` where they are given up half way, as by a timeout or a Ctrl-C."""
+        """Run the generator and return its result, or ``None`` if it is cancelled, as by a timeout or Ctrl-C."""
         self._task.is_acquiring = True
         answer: object = None
         while answer is not INTERRUPTED:
@@ -132,7 +132,7 @@ class Worker:
                 attempt.session_lost()
 
     def _downgrade(self, holding: Holding) -> Steps:
-        """Go on as a reader; the grant that is over, where that fails."""
+        """Downgrade to a read lock and hold it. Return the new holding, or the old one if the downgrade fails."""
         world, client, granted, attempts = self._world, self._client, holding.granted, holding.attempts
         if granted.attempt.kind is not EXCLUSIVE or len(attempts) > 1 or not granted.attempt.path:
             return holding
@@ -146,7 +146,7 @@ class Worker:
                 yield from self._hold(granted, attempts)
         return holding
 
-    # --- the resource -------------------------------------------------------------------------------------------
+    # --- store access -----------------------------------------------------------------------------------------------
 
     def _hold(self, granted: Granted, attempts: Sequence[Attempt]) -> Steps:
         world, client = self._world, self._client
@@ -161,7 +161,7 @@ class Worker:
             yield core.Backoff(0)
 
     def _use(self, granted: Granted) -> Steps:
-        """Claim; then read, append and write back, or let the store append: a list that loses nothing."""
+        """Claim the resource, then append entries to its list by read-modify-write or by a native append."""
         world, attempt = self._world, granted.attempt
         resource = attempt.lock_name
         mode = attempt.kind.mode
@@ -187,14 +187,14 @@ class Worker:
             if (yield from self._ask(Request(resource, action, stamps.take(), payload, claimed=True))) is not None:
                 world.referee.acknowledged(resource, entry, world.store.data(resource))
             else:
-                is_certain = False  # it may still be on its way: only a claim keeps it from changing what is read next
+                is_certain = False  # the write may still be in flight, so fence it with a claim before reading
 
     def _check(self, attempt: Attempt) -> None:
         if not self._client.holds(self._task, attempt):
             raise LostGrant
 
     def _ask(self, request: Request) -> Steps:
-        """The reply; ``None`` where nobody knows, or the store has failed. The same request may be sent again."""
+        """Send a request with retries. Return the reply, or ``None`` if every attempt timed out or failed."""
         for _ in range(self._world.chance.randint(1, TRIES)):
             reply = yield Ask(request)
             if isinstance(reply, Refused | MarkCorrupt):

@@ -1,4 +1,4 @@
-"""World: workers, servers, a store and faults around the real core, in virtual time."""
+"""The simulation: workers, servers, a store and faults around the real protocol core, in virtual time."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .wording import say
 from .worker import Worker
 from .zookeeper import Leader
 
-STEPS = 10_000  # more than any run needs: it hangs
+STEPS = 10_000  # a run that exceeds this is considered hung
 
 
 class World:
@@ -72,7 +72,7 @@ class World:
         return self._sessions
 
     def figures(self) -> dict[str, int]:
-        """What the run was good for."""
+        """Return the counters that show what the run exercised."""
         referee = self.referee
         return {
             "steps": self.steps,
@@ -85,10 +85,10 @@ class World:
             "faults": self._faults.count,
         }
 
-    # --- what follows from a change -----------------------------------------------------------------------------
+    # --- event handling ---------------------------------------------------------------------------------------------
 
     def committed(self, task: Task, operation: core.Operation, result: object) -> None:
-        """The leader has ordered a write of this task."""
+        """Handle a write by this task that the leader has committed."""
         if self.trace is not None:
             self.tell(f"zxid {self.leader.zxid} by {task.name}: {say(operation)}: {say(result)}")
         self.follow()
@@ -126,22 +126,22 @@ class World:
         self.follow()
 
     def reach(self, moment: str, task: Task) -> None:
-        """This task has got there; a fault may have waited for it, and mostly strikes the same one."""
+        """Count a trigger event and inject the faults scheduled for it, usually into the same task."""
         self._reached[moment] += 1
         for fault in self._ambushes.get((moment, self._reached[moment]), ()):
             victim = task if self.chance.happens(0.7) else self.chance.choice(self._workers)[0]
             self.timeline.after(self.chance.up_to(fault.delay), self._faults.strike, fault.kind, victim)
 
     def hurry(self, task: Task) -> None:
-        """A holder that knows that it holds no more has nothing to wait for."""
+        """Wake a holder early if it is waiting for the simulation to become idle."""
         if task in self.patient:
             self.patient.remove(task)
             task.wake()
 
-    # --- running ------------------------------------------------------------------------------------------------
+    # --- main loop --------------------------------------------------------------------------------------------------
 
     def run(self) -> None:
-        """Until every worker is done. Raises `Violation`."""
+        """Run until every worker has finished. Raises `Violation` if an invariant is violated."""
         with _crowd(self.weather.crowd):
             try:
                 self._run()
@@ -182,7 +182,7 @@ class World:
 
 
 def seeded(seed: int, *, is_traced: bool = False) -> World:
-    """The world of a seed, which replays exactly."""
+    """Return the deterministic simulation for a seed."""
     chance = Chance(seed)
     return World(chance, draw(chance, seed), is_traced=is_traced)
 

@@ -1,8 +1,8 @@
-"""A model of ZooKeeper, as small as the protocol lets it be.
+"""A minimal model of ZooKeeper.
 
-One leader commits transactions one after another and keeps every state. A connection is served from a *view*, a state
-that may lag behind; it executes its requests in order, and tells of watched nodes before it shows what has changed.
-The sequence of a node ends at a low number, where it stands still.
+One leader commits transactions serially and keeps every state. A connection is served from a *view*, a state that may
+lag behind. It executes requests in order and delivers watch events before any response that reflects the change.
+Sequence numbers saturate at a low maximum.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from zkfence._core import _operations as core
 
 from .chance import Chance
 
-END: Final = 7  # the last number that a sequence gives, again and again
+END: Final = 7  # sequence numbers saturate at this value
 
 
 class Entry(NamedTuple):
-    """A node, with the stat under ZooKeeper's names."""
+    """A node and its stat fields, named as in ZooKeeper."""
 
     data: bytes
     czxid: int
@@ -36,7 +36,7 @@ class Entry(NamedTuple):
         return len(self.children)
 
 
-LOCAL: Final = frozenset({core.Get, core.Exists, core.Children})  # answered by any server, whatever its leader says
+LOCAL: Final = frozenset({core.Get, core.Exists, core.Children})  # reads served without contacting the leader
 
 Tree = Mapping[str, Entry]
 
@@ -48,7 +48,7 @@ class Deletion(str):
 
 
 class Draft:
-    """A transaction under way: the next state, if all of it goes well."""
+    """An uncommitted transaction on a copy of the tree."""
 
     def __init__(self, tree: Tree, zxid: int, session_id: int, chance: Chance, end: int) -> None:
         self.tree = dict(tree)
@@ -113,7 +113,7 @@ class Draft:
 
     def _next_number(self, sequence: int) -> str:
         if sequence == self._end and self._chance.happens(0.2):
-            return f"-{self._chance.randrange(1, 4):09d}"  # seen where creates are pipelined over the end
+            return f"-{self._chance.randrange(1, 4):09d}"  # real servers do this for pipelined creates at overflow
         return f"{sequence:010d}"
 
     def delete(self, path: str) -> None:
@@ -128,7 +128,8 @@ class Draft:
         self.tree[parent_path] = parent._replace(pzxid=self._zxid, children=left, cversion=parent.cversion + 1)
 
     def delete_all(self, path: str) -> None:
-        for child in self._entry(path).children[:: 1 if self._zxid % 3 else -1]:  # tools differ in their order
+        # real tools delete in different orders
+        for child in self._entry(path).children[:: 1 if self._zxid % 3 else -1]:
             self.delete_all(f"{path}/{child}")
         self.delete(path)
 
@@ -140,14 +141,14 @@ class Draft:
 
 
 class Leader:
-    """Every state there was; the last one is the truth."""
+    """The ZooKeeper leader, with the history of all states. The last state is the current one."""
 
     def __init__(self, chance: Chance, end: int = END) -> None:
         self.states: list[Tree] = [{"/": Entry(b"", 0)}]
         self.changes: list[list[str]] = [[]]
         self.zxid = 0
         self.live: set[int] = set()
-        self.late: dict[int, deque[core.Operation]] = {}  # writes of a session that are still on their way
+        self.late: dict[int, deque[core.Operation]] = {}  # delayed in-flight writes per session
         self._chance = chance
         self._end = end
 
@@ -167,7 +168,7 @@ class Leader:
         self.zxid += 1
 
     def write(self, operation: core.Operation, session_id: int) -> object:
-        """A refusal is a transaction as well."""
+        """Apply a write and return its result or failure. A failed write also consumes a zxid."""
         draft = self.draft(session_id)
         try:
             result = draft.apply(operation)
@@ -178,7 +179,7 @@ class Leader:
         return result
 
     def write_late(self, session_id: int) -> core.Operation | None:
-        """The first write that is still on its way arrives now, unless its session is over."""
+        """Apply the session's oldest delayed write, or discard it if the session has expired."""
         late = self.late.get(session_id)
         if not late:
             return None
@@ -189,7 +190,7 @@ class Leader:
         return operation
 
     def settle(self, session_id: int) -> None:
-        """Before anything newer of a session is ordered, what was on its way has arrived or never will."""
+        """Apply or discard the session's delayed writes, which must not be ordered after its newer requests."""
         while self.late.get(session_id):
             if self._chance.happens(0.5):
                 self.write_late(session_id)
@@ -197,20 +198,23 @@ class Leader:
                 self.late[session_id].clear()
 
     def empty_containers(self) -> list[str]:
-        """What a pass of the server's container manager selects. One that never had a child stays."""
+        """Return the containers that the server would select for removal: empty ones that once had a child."""
         return [
             path for path, entry in self.tree.items() if entry.is_container and entry.cversion and not entry.children
         ]
 
     def remove_container(self, path: str) -> None:
-        """The deletion can come long after the selection, and only checks that the path has no children by then: it
-        may hit a recreated node, even a persistent one."""
+        """Delete a previously selected container if it has no children.
+
+        As in ZooKeeper, this can happen long after the selection and may delete a recreated node, even a persistent
+        one.
+        """
         entry = self.tree.get(path)
         if entry is not None and not entry.ephemeralOwner:
             self.write(core.Delete(path), 0)
 
     def close(self, session_id: int) -> None:
-        """The end of a session is committed, and with it that of its nodes."""
+        """Commit the closing of a session, which deletes its ephemeral nodes."""
         draft = self.draft()
         for path, entry in self.tree.items():
             if entry.ephemeralOwner == session_id:
@@ -218,23 +222,23 @@ class Leader:
         self.commit(draft)
 
 
-Request = tuple[core.Operation, Any, int]  # an operation, the batch that it belongs to, and its place there
+Request = tuple[core.Operation, Any, int]  # (operation, batch, index in the batch)
 
 
 class Connection:
-    """What one server does for one client."""
+    """The server side of one client connection."""
 
     def __init__(self, leader: Leader, session_id: int, view: int) -> None:
         self.leader = leader
         self.session_id = session_id
         self.view = view
         self.requests: deque[Request] = deque()
-        self.out: deque[str | tuple[Request, object, int]] = deque()  # events, answers (with the view)
+        self.out: deque[str | tuple[Request, object, int]] = deque()  # events, and responses with their view
         self.watches: set[str] = set()
-        self.is_serving = self.is_delivering = self.is_advancing = False  # the next step is due already
+        self.is_serving = self.is_delivering = self.is_advancing = False  # whether that step is already scheduled
 
     def advance(self, zxid: int) -> None:
-        """See the transactions up to this one."""
+        """Advance the view to ``zxid`` and queue the watch events that fire."""
         watches = self.watches
         while self.view < zxid:
             self.view += 1
@@ -245,11 +249,11 @@ class Connection:
                         self.out.append(path)
 
     def refuse(self, failure: core.Failure) -> None:
-        """The next request is answered, and not executed."""
+        """Fail the next request without executing it."""
         self.out.append((self.requests.popleft(), failure, self.view))
 
     def execute(self) -> object:
-        """The next request. A write is answered when this server has seen it."""
+        """Execute the next request. For a write, the view catches up with the leader before the response is queued."""
         request = self.requests.popleft()
         result = self._result(request[0])
         self.out.append((request, result, self.view))

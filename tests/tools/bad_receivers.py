@@ -1,5 +1,8 @@
-"""A good receiver, and bad ones that differ from it in one thing each. The kit is run over all of them by
-``tests/receivers/test_conformance.py``; this module is not collected by itself."""
+"""A correct receiver, and variants with one bug each.
+
+``tests/receivers/test_conformance.py`` runs the conformance kit on them. pytest does not collect this module by
+default.
+"""
 
 from __future__ import annotations
 
@@ -48,11 +51,11 @@ from zkfence_receivers.words import (
     with_reply,
 )
 
-OLDER = "older:"  # what marks of an earlier format begin with
+OLDER = "older:"  # prefix of marks in an earlier format
 
 
 class Disk:
-    """What a store keeps: marks as JSON, data, records of resets. `restart` loses what was not flushed."""
+    """In-memory storage for JSON marks, data and reset records. `restart` discards unflushed changes."""
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
@@ -71,7 +74,7 @@ class Disk:
 
 
 class Good(Receiver):
-    """Does all of it as it should be done, in methods that the bad ones override."""
+    """A correct receiver, split into small methods that the buggy variants override."""
 
     def __init__(self, disk: Disk) -> None:
         self.disk = disk
@@ -141,13 +144,13 @@ class Good(Receiver):
         self.disk.resets.append((reset.resource, reset.to_json()))
 
 
-# --- the gravest faults -----------------------------------------------------------------------------------------------
+# --- critical bugs ----------------------------------------------------------------------------------------------------
 
 
 class AdmitsRandomTokens(Good):
     def __init__(self, disk: Disk) -> None:
         super().__init__(disk)
-        self.chance = random.Random(1)  # the same ones in every run
+        self.chance = random.Random(1)  # fixed seed for reproducibility
 
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
         if mark is not None and self.chance.random() < 0.5:
@@ -156,7 +159,7 @@ class AdmitsRandomTokens(Good):
 
 
 class ForgetsOnRestart(Good):
-    """Its marks are in memory only."""
+    """Keeps its marks only in memory."""
 
     def flush(self, request: Request) -> None:
         self.disk.flushed = {}, self.disk.data.copy(), []
@@ -183,7 +186,7 @@ class ComparesAsFloats(Good):
         return replace(decision, mark=after)
 
 
-# --- the comparison ---------------------------------------------------------------------------------------------------
+# --- token comparison -------------------------------------------------------------------------------------------------
 
 
 class ComparesAsText(Good):
@@ -196,7 +199,7 @@ class ComparesAsText(Good):
 
 
 class AcceptsTheTokenBelow(Good):
-    """Off by one."""
+    """Has an off-by-one error in the token comparison."""
 
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
         if mark is not None and mark.token == request.stamp.token + 1:
@@ -238,7 +241,7 @@ class LetsReadersRaiseWhatWasWritten(Good):
 
 
 class RefusesWithoutReason(Good):
-    """A holder's second write."""
+    """Rejects a valid holder's second write."""
 
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
         if request.action is Action.WRITE and mark is not None and mark.written == request.stamp.token:
@@ -246,7 +249,7 @@ class RefusesWithoutReason(Good):
         return super().judge(request, mark, data)
 
 
-# --- the lock, and data without a mark -------------------------------------------------------------------------------
+# --- lock pinning and unfenced data ----------------------------------------------------------------------------------
 
 
 class DoesNotPinTheLock(Good):
@@ -284,7 +287,7 @@ class DoesNotMindForgottenClaims(Good):
 
 
 def speak_to_a_server() -> None:
-    """By a call to the system: the kit stops behind those, and does not have to find a gap of one line by luck."""
+    """Make a system call. The kit pauses threads after such calls, so it hits the race window reliably."""
     os.getppid()
 
 
@@ -321,7 +324,7 @@ class ClaimsInTwoSteps(Good):
 
 
 class PutsDataAndMarkInTwoSteps(Good):
-    """A claim may come between."""
+    """Releases its lock between writing the data and the mark, so a claim can interleave."""
 
     def put_data(self, request: Request) -> None:
         super().put_data(request)
@@ -331,7 +334,7 @@ class PutsDataAndMarkInTwoSteps(Good):
 
 
 class LetsGoForOneLine(Good):
-    """One of hundreds, after a call that is not Python's; and who waits for the lock only looks now and then."""
+    """Releases its lock around one system call among hundreds of executed lines. Waiters poll for the lock."""
 
     @contextlib.contextmanager
     def alone(self) -> Iterator[None]:
@@ -353,7 +356,7 @@ class LetsGoForOneLine(Good):
 
 
 class LocksOnlyWhatIsThere(Good):
-    """As a row is locked: where there is none yet, another first request may come between."""
+    """Locks only existing marks, like a row lock, so two first requests can race."""
 
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
         decision = super().judge(request, mark, data)
@@ -377,7 +380,7 @@ class DoesNotFlushWrites(Good):
 
 
 class DoesNotClaim(Good):
-    """The mark is only raised by a write."""
+    """Ignores claims on an existing mark, so only a write raises the mark."""
 
     def change(self, request: Request, mark: Mark | None) -> None:
         if request.action not in CLAIMS or mark is None or not self.get_mark(request.resource):
@@ -432,7 +435,7 @@ class ChangesTheDataOnARefusal(Good):
 
 
 class AppliesCopiesAgain(Good):
-    """The op is ignored."""
+    """Ignores the op, so duplicate requests are applied again."""
 
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
         return super().judge(request, None if mark is None else replace(mark, op=0), data)
@@ -447,7 +450,7 @@ class AcknowledgesLateCopies(Good):
 
 
 class AcknowledgesAnotherPayload(Good):
-    """The digest is not compared."""
+    """Does not compare the digests of requests with the same op."""
 
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
         if mark is not None and mark.op == request.stamp.op:
@@ -467,7 +470,7 @@ class RefusesCopies(Good):
 
 
 class BelievesWhatItRemembers(Good):
-    """Where the store's mark looks like the one that it has made last."""
+    """Uses its cached mark whenever the stored mark has the same digest."""
 
     def __init__(self, disk: Disk) -> None:
         super().__init__(disk)
@@ -488,7 +491,7 @@ class CountsOpsIn32Bits(Good):
 
 
 class DoesNotCountClaims(Good):
-    """The own late writes land after a second claim."""
+    """Does not record the op of a claim, so a holder's delayed write can be applied after its second claim."""
 
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
         if request.action in CLAIMS:
@@ -620,7 +623,7 @@ class DiskHarness(Harness):
 
 
 class Short(ReceiverConformance):
-    """Everything, at the size that a bad receiver is surely found out with."""
+    """The full conformance kit, with the smallest sizes that reliably detect each bug."""
 
     required = HOOKS.keys() - {"opener"}
     seconds = 0.2
@@ -648,7 +651,7 @@ def _all(root: type[Good]) -> Iterator[type[Good]]:
 globals().update({f"Test{receiver.__name__}": _kit_for(receiver) for receiver in _all(Good)})
 
 
-# --- for asyncio ------------------------------------------------------------------------------------------------------
+# --- asyncio ----------------------------------------------------------------------------------------------------------
 
 
 class GoodForTasks(aio.Receiver):
@@ -666,7 +669,7 @@ class GoodForTasks(aio.Receiver):
 
 
 class TwoStepsForTasks(GoodForTasks):
-    """Another client comes between, as with a driver that awaits the store twice."""
+    """Checks and writes non-atomically, like a driver that awaits the store twice."""
 
     def __init__(self, disk: Disk) -> None:
         self.blocking = ChecksAndWritesInTwoSteps(disk)
@@ -690,11 +693,11 @@ class TestTwoStepsForTasks(Short):
         return TasksHarness(TwoStepsForTasks)
 
 
-# --- in several processes -------------------------------------------------------------------------------------------
+# --- multiple processes ---------------------------------------------------------------------------------------------
 
 
 class GoodInAFile(Good):
-    """Keeps its disk in a file, under a lock of that file."""
+    """A correct receiver that stores its state in a file, protected by a file lock."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(Disk())
@@ -726,15 +729,17 @@ class GoodInAFile(Good):
         self._replace(self._path, json.dumps({"marks": self.disk.marks, "data": data}))
 
     def _replace(self, path: Path, text: str) -> None:
-        """At once: whoever is killed meanwhile leaves the old text."""
+        """Replace the file atomically, so that a killed process leaves the old content."""
         temporary = path.with_suffix(f".{threading.get_native_id()}")
         temporary.write_text(text)
         temporary.rename(path)
 
 
 class ExcludesThreadsOnly(GoodInAFile):
-    """As if it were the only process: its lock is its own, and it reads the file once. So one that was opened before
-    the others wrote is surely wrong in the end, even where no two of them were at work at once."""
+    """Uses a process-local lock and reads the file only once.
+
+    An instance that was opened before other processes wrote always ends up stale, even if they never ran concurrently.
+    """
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)
@@ -745,8 +750,10 @@ class ExcludesThreadsOnly(GoodInAFile):
 
 
 class LeavesItsLockBehind(GoodInAFile):
-    """Who has the lock keeps it until somebody else asks, and it outlives who has it: some client has it at any moment
-    in which all of them can be killed."""
+    """Uses a lock that is not released when its owner dies.
+
+    The owner keeps the lock until another client requests it, so killing all clients always leaves it locked.
+    """
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)
@@ -754,7 +761,7 @@ class LeavesItsLockBehind(GoodInAFile):
 
     @contextlib.contextmanager
     def file_lock(self) -> Iterator[None]:
-        in_line = self._path.with_suffix(".in-line")  # the first one has the lock
+        in_line = self._path.with_suffix(".in-line")  # queue of clients, with the lock's owner first
         with super().file_lock():
             names = in_line.read_text().split() if in_line.exists() else []
             if self._name not in names:

@@ -1,4 +1,4 @@
-"""BusyLink: a ZooKeeper server that has too much to do, as a link of the proxy."""
+"""A proxy link that simulates an overloaded ZooKeeper server."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _THROTTLED: Final = -127  # ZooKeeper's ThrottledOp
 
 
 class BusyLink(Link):
-    """Answers with ThrottledOp, and does not hand on, every request whose like it has not heard before."""
+    """Responds with ThrottledOp to the first occurrence of each request, without forwarding the request."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -27,7 +27,7 @@ class BusyLink(Link):
                 frame = struct.pack(">iiqi", 16, xid, 0, _THROTTLED)
             elif to is self._server and xid > 0 and opcode != CLOSE and self._refuses(opcode, frame[12:40]):
                 self._refused.add(xid)
-                harmless = struct.pack(">iii1s?", xid, _EXISTS, 1, b"/", False)  # is answered in its turn
+                harmless = struct.pack(">iii1s?", xid, _EXISTS, 1, b"/", False)  # preserves response order
                 frame = struct.pack(">i", len(harmless)) + harmless
         super()._pass_on(frame, to, gate)
 

@@ -11,6 +11,6 @@ from cryptography.hazmat.primitives.serialization import (
 
 
 def key_of(certificate: trustme.LeafCert, encryption: KeySerializationEncryption | None = None) -> bytes:
-    """In PKCS 8, the one form that ZooKeeper reads."""
+    """Return the private key in PKCS #8, the only format that ZooKeeper reads."""
     key = load_pem_private_key(certificate.private_key_pem.bytes(), None)
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption or NoEncryption())

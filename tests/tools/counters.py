@@ -1,7 +1,7 @@
-"""Counters: what a ZooKeeper server numbers the next sequential child of a node with, set to any value.
+"""Set the sequence counter of a ZooKeeper node to any value.
 
-No request can do that: 2**31 children would have to be made. It is the node's ``cversion``, so it is changed in the
-server's snapshot on disk, while the server is down.
+Reaching the limit through requests would take 2**31 creates. The counter is the node's ``cversion``, so this module
+edits it in the snapshot file while the server is stopped.
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ from typing import Final
 
 from zkfence.testing import LocalEnsemble, LocalNode
 
-# The format: FileSnap, SerializeUtils and DataTree.serialize in ZooKeeper's sources; everything is big-endian.
+# For the big-endian file format, see FileSnap, SerializeUtils and DataTree.serialize in ZooKeeper's sources.
 _MAGIC: Final = b"ZKSN"
 _VERSION: Final = 2
 _STAT: Final = struct.Struct(">qqqqiiiqq")  # czxid mzxid ctime mtime version cversion aversion ephemeralOwner pzxid
 _CVERSION_AT: Final = struct.calcsize(">qqqqi")
 _SESSION_SIZE: Final = struct.calcsize(">qi")
-_END: Final = "/"  # instead of a path: the root's own path is empty in a snapshot
-_SEAL: Final = struct.Struct(">qi1s")  # the Adler-32 of all before it, and a text of one character
+_END: Final = "/"  # end marker (the root's path is empty in a snapshot)
+_SEAL: Final = struct.Struct(">qi1s")  # Adler-32 of the preceding bytes, then a one-character string
 
 
 def set_counters(ensemble: LocalEnsemble, counters: Mapping[str, int]) -> None:
-    """Let the next sequential child of each path have this number. Restarts the one server of the ensemble.
+    """Set the number of each path's next sequential child. Restarts the single-server ensemble.
 
-    Sessions outlive it, as they outlive any restart. Raises `KeyError` for a path that is not there.
+    Sessions survive the restart. Raises `KeyError` if a path does not exist.
     """
     (node,) = ensemble.nodes
     path = whole_snapshot(node)
@@ -39,9 +39,9 @@ def set_counters(ensemble: LocalEnsemble, counters: Mapping[str, int]) -> None:
 
 
 def whole_snapshot(node: LocalNode) -> Path:
-    """Stop the server with a snapshot that has everything, and no transaction after it.
+    """Stop the server and return the path of a snapshot that includes all transactions.
 
-    It takes one whenever it starts, after it has read its log, and starts a new log file for what comes later.
+    On startup, ZooKeeper replays its log, takes a snapshot and starts a new log file for later transactions.
     """
     folder = node.folder / "data" / "version-2"
     for _ in range(10):
@@ -51,7 +51,7 @@ def whole_snapshot(node: LocalNode) -> Path:
         newest = max(folder.glob("snapshot.*"), key=_zxid)
         if all(_zxid(log) <= _zxid(newest) for log in folder.glob("log.*")):
             return newest
-        # A session has ended in that moment, or a client is at work.
+        # A session expiry or a client wrote after the snapshot. Retry.
     raise AssertionError("the server is never idle: something else is using it")
 
 
@@ -60,7 +60,7 @@ def _zxid(file: Path) -> int:
 
 
 class Snapshot:
-    """The bytes of a ZooKeeper snapshot (3.5 to 3.9, not compressed), and where each node's stat is in them."""
+    """An uncompressed ZooKeeper snapshot (3.5 to 3.9), indexed by the offset of each node's stat."""
 
     def __init__(self, data: bytes) -> None:
         self._data = bytearray(data)
@@ -69,7 +69,7 @@ class Snapshot:
         self._end = self._at
 
     def cversion(self, path: str) -> int:
-        """The number of the node's next sequential child."""
+        """Return the number of the node's next sequential child."""
         stat = _STAT.unpack_from(self._data, self._stats[path])
         return int(stat[5])
 
@@ -77,26 +77,28 @@ class Snapshot:
         struct.pack_into(">i", self._data, self._stats[path] + _CVERSION_AT, value)
 
     def sealed(self) -> bytes:
-        """The whole file again, with its checksum. What newer servers write behind it, a digest of the tree and the
-        last transaction, is left out: it would not be true any more, and they read the files of older ones too."""
+        """Return the snapshot with a new checksum.
+
+        The tree digest and last zxid that newer servers append are omitted. They would be wrong, and they are optional.
+        """
         body = bytes(self._data[: self._end])
         return body + _SEAL.pack(zlib.adler32(body), 1, b"/")
 
     def _walk(self) -> Iterator[tuple[str, int]]:
-        """Every node's path, and where its stat begins."""
+        """Yield each node's path and the offset of its stat."""
         if self._data[:4] != _MAGIC or self._int(4) != _VERSION:
             raise ValueError("this is no snapshot, or a compressed one")
-        self._at = 16  # behind the id of the database
+        self._at = 16  # skip the header, which ends with the database ID
         self._skip(self._next_int() * _SESSION_SIZE)
-        for _ in range(self._next_int()):  # the table of ACLs
+        for _ in range(self._next_int()):  # ACL table
             self._skip(8)
             for _ in range(self._next_int()):
                 self._skip(4)
                 self._next_text()
                 self._next_text()
         while (path := self._next_text()) != _END:
-            self._skip(max(self._next_int(), 0))  # the node's data; -1 for none
-            self._skip(8)  # its number in the table of ACLs
+            self._skip(max(self._next_int(), 0))  # node data (length -1 if null)
+            self._skip(8)  # index into the ACL table
             yield path or "/", self._at
             self._skip(_STAT.size)
 

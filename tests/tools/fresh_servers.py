@@ -1,4 +1,4 @@
-"""The tests' servers as if nobody had used them: for programs that name locks and tables as they like."""
+"""Fixtures that provide clean server state, for programs with hard-coded lock and table names."""
 
 from __future__ import annotations
 

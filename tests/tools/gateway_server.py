@@ -1,6 +1,6 @@
-"""LocalGateways: a server with a gateway for every folder that is asked for, each below a path of its own.
+"""A test server that serves a separate file gateway under each URL prefix.
 
-As a script, that server: ``gateway_server.py ROOT PORT``.
+To run it as a script: ``gateway_server.py ROOT PORT``.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class LocalGateways(LocalServer):
 
 
 class Gateways:
-    """What Starlette's Mount does, for names that come up later."""
+    """An ASGI app that routes by path prefix like Starlette's Mount, creating each gateway on first use."""
 
     def __init__(self, root: Path) -> None:
         self._root = root

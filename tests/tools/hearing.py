@@ -1,4 +1,4 @@
-"""Listening to what locks and receivers do."""
+"""Helpers that capture lock and receiver events."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from zkfence_receivers import events
 
 @contextmanager
 def hearing() -> Iterator[list[events.Event]]:
-    """Yields the events so far; at the end of the block, all of them are there."""
+    """Yield a list that collects events. The list is complete when the block exits."""
     heard: list[events.Event] = []
     end = events.listen(heard.append)
     try:
@@ -20,5 +20,5 @@ def hearing() -> Iterator[list[events.Event]]:
 
 
 def errors_in(heard: list[events.Event]) -> list[type[BaseException] | None]:
-    """What became of each request, in their order."""
+    """Return the error type of each request in order, with ``None`` for a success."""
     return [event.error for event in heard if isinstance(event, events.Requested)]

@@ -1,4 +1,4 @@
-"""Histories, written by hand."""
+"""A builder of handwritten histories for the verifier's tests."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ COUNTER = "/zkfence/locks/a/1"
 
 
 class Story:
-    """What happens, one thing after another, unless ``during`` says when.
+    """Builds a history. Operations are sequential unless ``during`` gives their start and end times.
 
-    Tokens are sequence numbers of epoch 1. The holder of each has the process ``p1``, ``p2`` …
+    Tokens are sequence numbers in epoch 1. The holder of token N is process ``pN``.
     """
 
     def __init__(self) -> None:
@@ -26,7 +26,7 @@ class Story:
         self, process: str, action: str, outcome: str = "ok", *, during: tuple[int, int] | None = None,
         ending: dict[str, Any] | None = None, **fields: Any,
     ) -> Operation:  # fmt: skip
-        """``ending``: what is only known at the end."""
+        """Append an operation. ``ending`` has the fields of its completion event."""
         begun, ended = during or (self._now + 1, self._now + 2)
         self._now = max(self._now, begun, ended)
         number = len(self.history.operations)
@@ -41,7 +41,7 @@ class Story:
         return self.happens(f"p{token}", "acquire", lock="a", during=during, ending=fields)
 
     def in_line(self, token: int, created: int, deleted: int | None, prefix: str = "x", **fields: Any) -> None:
-        """A grant whose node was there between two transactions."""
+        """Add a grant whose node existed from transaction ``created`` to transaction ``deleted``."""
         path = f"{COUNTER}/{prefix}-{token:010d}"
         self.nodes._create(path, token, created)
         if deleted is not None:
@@ -56,7 +56,7 @@ class Story:
         return self.request("read", token, ending={"value": value}, mode="read", **fields)
 
     def append(self, token: int, op: int, base: str, line: str, outcome: str = "ok", **fields: Any) -> str:
-        """The state after it: here, a state is named by its lines."""
+        """Add a write that appends a line, and return the new value, which spells out its lines."""
         value = f"{len(base) + len(line)}:{base.partition(':')[2]}{line}"
         self.request("write", token, outcome, op=op, value=value, base=base, added=f"{line}\n", **fields)
         return value

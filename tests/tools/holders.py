@@ -1,4 +1,4 @@
-"""Holders: a critical section that detects violations of mutual exclusion."""
+"""A critical section that detects violations of mutual exclusion."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from typing import Final
 from zkfence import Token
 from zkfence._grant_base import GrantBase
 
-# A section that does not yield runs to its end under the GIL or on the event loop, so it excludes others without any
-# lock. The pause only makes a violation visible: no correct run depends on its length.
+# Without a pause, the GIL or the event loop would serialize the sections even without a lock. The pause only exposes
+# violations: correct runs do not depend on its length.
 PAUSE: Final = 0.002
 
 
 class Holders:
-    """Call `work` while holding a grant, and `check` at the end. Each lock or semaphore slot counts separately."""
+    """Checks mutual exclusion per lock or semaphore slot. Call `work` while holding a grant, and `check` at the end."""
 
     def __init__(self) -> None:
         self.tokens: list[Token] = []  # in the order of entry

@@ -1,7 +1,7 @@
-"""Lagging: a follower that serves clients and is behind its leader, for as long as a test wants.
+"""Make a ZooKeeper follower lag behind its leader while it keeps serving clients.
 
-A real follower is behind for milliseconds: what the leader has committed waits in its queue, while a client comes
-back and has its session confirmed. Here the queue is on the way from the leader.
+A real follower lags for milliseconds, during which it can revalidate the session of a reconnecting client. A proxy
+extends this window by buffering the leader's commits.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Final
 from zkfence.testing import LocalEnsemble, LocalNode
 
 _LOOPBACK: Final = "127.0.0.1"
-# Types of a QuorumPacket: `Leader` in ZooKeeper's sources. Behind a SNAP comes the whole tree, which is no packet.
+# QuorumPacket types, from `Leader` in ZooKeeper's sources. A SNAP packet is followed by the unframed data tree.
 _PROPOSAL: Final = 2
 _PING: Final = 5
 _REVALIDATE: Final = 6
@@ -28,7 +28,7 @@ _SNAP_END: Final = b"BenWasHere"
 
 @contextmanager
 def lagging_follower(ensemble: LocalEnsemble) -> Iterator[tuple[LocalNode, Lag]]:
-    """A follower that can be made to lag. Restarts it before and after; its leader has to stay meanwhile."""
+    """Yield a follower and its lag control. Restarts the follower on entry and exit. The leader must not change."""
     leader = ensemble.leader()
     follower = next(node for node in ensemble.nodes if node is not leader)
     with Lag(quorum_port(leader)) as lag, detour(follower, leader, lag.port):
@@ -36,18 +36,18 @@ def lagging_follower(ensemble: LocalEnsemble) -> Iterator[tuple[LocalNode, Lag]]
 
 
 def quorum_port(leader: LocalNode) -> int:
-    """Where it listens for its followers."""
+    """Return the port on which the leader accepts followers."""
     return int(_peer(leader, leader)[1])
 
 
 def election_port(node: LocalNode) -> int:
-    """Where it listens for the votes of others."""
+    """Return the node's leader election port."""
     return int(_peer(node, node)[2])
 
 
 @contextmanager
 def detour(follower: LocalNode, leader: LocalNode, port: int) -> Iterator[None]:
-    """Let a follower find its leader at ``port``, where something stands between them. Restarts it before and after."""
+    """Route a follower's connection to its leader through ``port``. Restarts the follower on entry and exit."""
     configuration = follower.folder / "zoo.cfg"
     original = configuration.read_text()
     line, _, election_port = _peer(follower, leader)
@@ -61,7 +61,7 @@ def detour(follower: LocalNode, leader: LocalNode, port: int) -> Iterator[None]:
 
 
 def _peer(node: LocalNode, other: LocalNode) -> tuple[str, str, str]:
-    """The line in which a server's configuration names another one, and the ports in it: quorum and election."""
+    """Return the line for ``other`` in the node's zoo.cfg, with its quorum port and election port."""
     pattern = rf"^server\.{other.name.removeprefix('node-')}=.+:(\d+):(\d+)$"
     found = re.search(pattern, (node.folder / "zoo.cfg").read_text(), re.MULTILINE)
     assert found is not None
@@ -69,12 +69,12 @@ def _peer(node: LocalNode, other: LocalNode) -> tuple[str, str, str]:
 
 
 class Lag:
-    """Stands between a follower and its leader, which listens for followers on ``leader_port``."""
+    """A proxy between a follower and its leader's quorum port that can delay commits."""
 
     def __init__(self, leader_port: int) -> None:
         self._leader_port = leader_port
         self._sending = threading.Lock()
-        self._held: list[bytes] | None = None  # what the follower does not know yet, while it lags
+        self._held: list[bytes] | None = None  # buffered packets, or None if not lagging
         self._follower: socket.socket | None = None
         self._leader: socket.socket | None = None
         self._listener = socket.create_server((_LOOPBACK, 0))
@@ -92,16 +92,16 @@ class Lag:
 
     @property
     def port(self) -> int:
-        """Where the follower finds its leader."""
+        """The port that the follower connects to."""
         return int(self._listener.getsockname()[1])
 
     def begin(self) -> None:
-        """From now on the follower hears of no change. It stays in the quorum and confirms sessions to clients."""
+        """Start buffering commits. The follower stays in the quorum and keeps revalidating sessions."""
         with self._sending:
             self._held = []
 
     def end(self) -> None:
-        """The follower catches up."""
+        """Deliver the buffered commits and stop buffering."""
         with self._sending:
             assert self._held is not None
             assert self._follower is not None
@@ -109,11 +109,11 @@ class Lag:
             self._held = None
 
     def _serve(self) -> None:
-        """One connection after the other; a follower has one at a time."""
+        """Serve connections sequentially. A follower has only one at a time."""
         while True:
             try:
                 self._follower, _ = self._listener.accept()
-            except OSError:  # closed
+            except OSError:  # the listener was closed
                 return
             with self._follower, socket.create_connection((_LOOPBACK, self._leader_port)) as self._leader:
                 back = threading.Thread(target=self._to_leader, daemon=True)
@@ -137,11 +137,11 @@ class Lag:
         stream = leader.makefile("rb")
         with stream:
             while True:
-                head = stream.read(16)  # type, zxid, length of the data
+                head = stream.read(16)  # type, zxid, data length
                 if len(head) < 16:
                     return
                 kind, _, size = struct.unpack(">iqi", head)
-                packet = head + stream.read(max(size, 0) + 4)  # behind the data: a list of identities, never filled
+                packet = head + stream.read(max(size, 0) + 4)  # the data, then an always empty authinfo list
                 with self._sending:
                     if self._held is None or kind in (_PROPOSAL, _PING, _REVALIDATE):
                         follower.sendall(packet)
@@ -156,5 +156,5 @@ class Lag:
 
 def _end(connection: socket.socket | None) -> None:
     if connection is not None:
-        with contextlib.suppress(OSError):  # ended already
+        with contextlib.suppress(OSError):  # already disconnected
             connection.shutdown(socket.SHUT_RDWR)

@@ -1,4 +1,4 @@
-"""A network between a client and a server that loses what a test names."""
+"""A TCP proxy that drops selected requests or responses."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from typing import Self
 
 
 class Proxy:
-    """``lose_request(text)``: the next time that the client says ``text``, the server does not hear it, and the
-    connection is broken. ``lose_reply(text)``: the server hears it, and its answer is lost with the connection.
+    """Drops the next request that contains a given text, or its response, and closes the connection.
 
-    ``lost`` is how often that has happened. ``refusing``: later connections are broken at once.
+    With `lose_request`, the server never receives the request. With `lose_reply`, it does, but the response is lost.
+    ``lost`` counts the drops. While ``refusing`` is set, new connections are closed immediately.
     """
 
     def __init__(self, port: int) -> None:
@@ -45,7 +45,7 @@ class Proxy:
         self._request = text.encode()
 
     def lose_reply(self, text: str, then: Callable[[], object] = lambda: None) -> None:
-        """``then`` is called when the server has answered, and the client does not know yet."""
+        """Drop the response to the next matching request. ``then`` is called just before the client is disconnected."""
         self._then = then
         self._reply = text.encode()
 

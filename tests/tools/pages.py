@@ -1,4 +1,4 @@
-"""The documents, and the blocks of code in them."""
+"""Lists of the documentation pages, and a parser for their code blocks."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ _BLOCK = re.compile(
 @dataclass(frozen=True, slots=True)
 class Block:
     page: Path
-    line: int  # of its first line of code
+    line: int  # line number of the first line of code
     language: str
-    note: str  # the comment before it, which no reader sees
+    note: str  # text of the HTML comment before the block
     code: str
 
     def __str__(self) -> str:

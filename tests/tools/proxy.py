@@ -1,4 +1,4 @@
-"""Proxy: a network between clients and a ZooKeeper server, or any other, that fails when a test says so."""
+"""A fault-injecting TCP proxy for ZooKeeper and other servers."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _LOOPBACK: Final = "127.0.0.1"
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A request on its way to the server. ``body`` holds its paths and data as they are."""
+    """A ZooKeeper request seen by the proxy. ``body`` holds its raw paths and data."""
 
     xid: int
     opcode: int
@@ -36,23 +36,23 @@ Chosen = Callable[[Request], bool]
 
 
 def of(*opcodes: int, naming: str = "") -> Chosen:
-    """Chooses requests of these kinds, and of them only those with ``naming`` in them: a path, or data."""
+    """Return a predicate that matches requests with one of the opcodes and ``naming`` in their path or data."""
     return lambda request: request.opcode in opcodes and naming.encode() in request.body
 
 
 @dataclass(frozen=True, slots=True)
 class Strike:
-    """A fault that waits for its request. It strikes once; ``done`` is set then."""
+    """A one-shot fault triggered by a matching request. ``done`` is set once it has fired."""
 
     chosen: Chosen
-    at_reply: bool  # when the server has answered; otherwise before it hears of the request
+    at_reply: bool  # fire on the response instead of before forwarding the request
     cuts: bool
     act: Callable[[], object]
     done: threading.Event = field(default_factory=threading.Event)
 
 
 class Gate:
-    """One direction: lets frames through, or holds them. What is held stays in order; nothing is lost."""
+    """Pauses and resumes one direction of traffic. Held frames stay in order and are not dropped."""
 
     def __init__(self) -> None:
         self._opened = threading.Condition()
@@ -68,7 +68,7 @@ class Gate:
             self._opened.notify_all()
 
     def look(self) -> None:
-        """Make everybody who waits here look again whether it still wants to."""
+        """Wake all waiting threads so that they recheck whether their connection is closed."""
         with self._opened:
             self._opened.notify_all()
 
@@ -78,27 +78,29 @@ class Gate:
 
 
 class Proxy:
-    """Stands in front of one ZooKeeper server.
+    """A fault-injecting proxy for one ZooKeeper server.
 
     ::
 
         with Proxy(node.address) as proxy, zkfence.connect(proxy.address) as client:
-            strike = proxy.lose_reply(of(CREATE2))  # it will be applied, and the client will not know
+            fault = proxy.lose_reply(of(CREATE2))  # the create is applied, but its response is lost
             ...
-            assert strike.done.is_set()
+            assert fault.done.is_set()
 
-    As with TCP, a reply may be late, or be lost together with its connection; none is lost alone. Faults concern all
-    connections, those that are there and later ones.
+    As with TCP, a response can be delayed, or lost together with its connection, but never lost alone. Faults apply to
+    both existing and future connections.
     """
 
     def __init__(self, target: str, link: type[Link] | None = None) -> None:
-        """``target`` is the ``host:port`` of the server. It may be changed: later connections go to the new one.
-        ``link``: `PlainLink` where they do not talk as clients and servers of ZooKeeper do."""
+        """Create a proxy for the server at ``target`` (``host:port``). Changing ``target`` affects new connections.
+
+        Pass `PlainLink` as ``link`` for protocols other than ZooKeeper's client protocol.
+        """
         self.target = target
         self._link = link or Link
         self.to_server = Gate()
         self.to_client = Gate()
-        self.requests: Counter[int] = Counter()  # by opcode, as clients sent them
+        self.requests: Counter[int] = Counter()  # client request counts by opcode
         self.bytes_to_server = 0
         self.bytes_to_client = 0
         self._refusing = False
@@ -114,7 +116,7 @@ class Proxy:
 
     def __exit__(self, *exception: object) -> None:
         self.refuse()
-        self._listener.shutdown(socket.SHUT_RDWR)  # ends the thread's accept()
+        self._listener.shutdown(socket.SHUT_RDWR)  # unblocks accept()
         self._accepting.join()
         self._listener.close()
         for link in self._present():
@@ -122,7 +124,7 @@ class Proxy:
 
     @property
     def address(self) -> str:
-        """``host:port`` for clients."""
+        """The ``host:port`` that clients connect to."""
         return f"{_LOOPBACK}:{self._listener.getsockname()[1]}"
 
     @property
@@ -132,44 +134,44 @@ class Proxy:
     # --- faults -------------------------------------------------------------------------------------------------
 
     def cut(self) -> None:
-        """Break every connection. Clients may come back at once."""
+        """Close all connections. Clients can reconnect immediately."""
         for link in self._present():
             link.cut()
 
     def refuse(self) -> None:
-        """Break every connection, and every new one, until `heal`."""
+        """Close all connections and reject new ones until `heal` is called."""
         with self._lock:
             self._refusing = True
         self.cut()
 
     def go_deaf(self) -> None:
-        """Half-open, until `heal`: connections stay, new ones are accepted, and nothing comes through.
+        """Hold all traffic until `heal` is called. Connections stay open and new ones are accepted.
 
-        One direction alone: ``to_server.hold()``, ``to_client.hold()``.
+        To hold only one direction, use ``to_server.hold()`` or ``to_client.hold()``.
         """
         self.to_server.hold()
         self.to_client.hold()
 
     def heal(self) -> None:
-        """Let everything through again, what was held first."""
+        """Resume normal forwarding, starting with the held frames."""
         with self._lock:
             self._refusing = False
         self.to_server.open()
         self.to_client.open()
 
     def lose_reply(self, chosen: Chosen, then: Callable[[], object] = lambda: None) -> Strike:
-        """When the server has answered the next chosen request, break the connection in place of handing the reply on.
+        """Close the connection instead of forwarding the response to the next matching request.
 
-        ``then`` is called just before, when the client cannot know yet; it must not wait for the client.
+        ``then`` is called just before the connection is closed. It must not wait for the client.
         """
         return self._add(Strike(chosen, at_reply=True, cuts=True, act=then))
 
     def lose_request(self, chosen: Chosen, then: Callable[[], object] = lambda: None) -> Strike:
-        """Break the connection in place of handing the next chosen request on. ``then`` as in `lose_reply`."""
+        """Close the connection instead of forwarding the next matching request. See `lose_reply` for ``then``."""
         return self._add(Strike(chosen, at_reply=False, cuts=True, act=then))
 
     def hold_reply(self, chosen: Chosen) -> Strike:
-        """Hold the reply to the next chosen request, and whatever the server says after it, until `heal`."""
+        """Hold the response to the next matching request, and all later responses, until `heal` is called."""
         return self._add(Strike(chosen, at_reply=True, cuts=False, act=self.to_client.hold))
 
     def _add(self, strike: Strike) -> Strike:
@@ -177,10 +179,10 @@ class Proxy:
             self._strikes.append(strike)
         return strike
 
-    # --- for the links ------------------------------------------------------------------------------------------
+    # --- called by links --------------------------------------------------------------------------------------------
 
     def request_seen(self, request: Request, size: int) -> Strike | None:
-        """Count a request; the fault that has waited for it, if one has."""
+        """Count a request and return the fault that it triggers, if any."""
         with self._lock:
             self.requests[request.opcode] += 1
             self.bytes_to_server += size
@@ -205,7 +207,7 @@ class Proxy:
         while True:
             try:
                 client, _ = self._listener.accept()
-            except OSError:  # closed
+            except OSError:  # the listener was closed
                 return
             link = self._link(self, client)
             with self._lock:
@@ -217,14 +219,14 @@ class Proxy:
 
 
 class Link:
-    """One client's connection, and the one to the server that goes with it."""
+    """A client connection and its upstream connection to the server."""
 
     def __init__(self, proxy: Proxy, client: socket.socket) -> None:
         self._proxy = proxy
         self._client = client
         self._server = socket.socket()
         self._cut = threading.Event()
-        self._awaited: dict[int, Strike] = {}  # faults that wait for the reply with this xid
+        self._awaited: dict[int, Strike] = {}  # pending response faults by xid
         self._thread = threading.Thread(target=self._run, daemon=True)
 
     def start(self) -> None:
@@ -234,17 +236,17 @@ class Link:
         self._thread.join()
 
     def cut(self) -> None:
-        """End both connections; may be called from any thread, more than once."""
+        """Close both connections. Thread-safe and idempotent."""
         self._cut.set()
         for each in (self._client, self._server):
-            with contextlib.suppress(OSError):  # not connected, or closed by the other side
+            with contextlib.suppress(OSError):  # not connected, or closed by the peer
                 each.shutdown(socket.SHUT_RDWR)
         self._proxy.to_server.look()
         self._proxy.to_client.look()
 
     def _run(self) -> None:
         with self._client, self._server:
-            for each in (self._client, self._server):  # or else a frame may wait 40 ms for the other side's next word
+            for each in (self._client, self._server):  # Nagle's algorithm could delay a frame by 40 ms
                 each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             back = threading.Thread(target=self._pump, args=(self._replies,), daemon=True)
             host, _, port = self._proxy.target.rpartition(":")
@@ -261,12 +263,12 @@ class Link:
         try:
             direction()
         except OSError:
-            pass  # the other direction has cut
+            pass  # the thread for the other direction closed the sockets
         finally:
             self.cut()
 
     def _requests(self) -> None:
-        self._pass_on(_frame(self._client), self._server, self._proxy.to_server)  # the session's handshake
+        self._pass_on(_frame(self._client), self._server, self._proxy.to_server)  # session handshake
         while (frame := _frame(self._client)) and not self._cut.is_set():
             xid, opcode = struct.unpack_from(">ii", frame, 4)
             request = Request(xid, opcode, frame[12:])
@@ -299,7 +301,7 @@ class Link:
 
 
 class PlainLink(Link):
-    """Passes on whatever is said. Faults that wait for a request wait for ever."""
+    """Forwards raw bytes without parsing them. Faults that match requests never fire."""
 
     def _requests(self) -> None:
         self._copy(self._client, self._server, self._proxy.to_server)
@@ -313,7 +315,7 @@ class PlainLink(Link):
 
 
 def _frame(connection: socket.socket) -> bytes:
-    """The next frame with its length in front; empty at the end of the connection."""
+    """Read the next frame including its length prefix. Return empty bytes at EOF."""
     head = _exactly(connection, 4)
     if len(head) < 4:
         return b""

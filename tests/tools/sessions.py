@@ -1,4 +1,4 @@
-"""Sessions that end without their client, and requests that end with them."""
+"""Helpers that expire a ZooKeeper session or drop one of its requests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from zkfence._session._kazoo import Answers, Kazoo
 
 
 def end_session(client: KazooClient, hosts: str) -> None:
-    """End the client's session on the server, behind its back."""
+    """Expire the client's session by closing it from a second connection."""
     twin = KazooClient(hosts, client_id=client.client_id)
     twin.start()
     twin.stop()
@@ -22,7 +22,7 @@ def end_session(client: KazooClient, hosts: str) -> None:
 
 
 def lose_a_create(kazoo: Kazoo, monkeypatch: pytest.MonkeyPatch) -> threading.Event:
-    """The next create is neither sent nor answered, as when kazoo loses one with the session. Set once that is so."""
+    """Drop the next create, as kazoo can when a session expires. Return an event that is set once it is dropped."""
     send = kazoo.send
     lost = threading.Event()
 

@@ -1,4 +1,4 @@
-"""Puts a client into the state that it reaches when another client opens a lock at the same moment."""
+"""A helper that simulates losing the race for a new epoch against another client."""
 
 from uuid import uuid4
 
@@ -10,7 +10,7 @@ from zkfence._session._session import Session
 
 
 def lose_race_for_epoch(client, path):
-    """Returns the shared epoch in which the client opens new locks from now on."""
+    """Switch the client to a shared epoch for new locks, and return that epoch."""
     session, layout = Session.of(client), Layout(path)
     namespace = ask(session, find_namespace, layout, session, lambda: uuid4().hex)
     namespace.shared = None

@@ -1,4 +1,4 @@
-"""Unfenced: the control of a run. What it does not lose, no fence was needed for."""
+"""A receiver without fencing, used as a control to show that a test can detect lost updates."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from zkfence_receivers import Action, Mark, Receiver, Reply, Request
 
 
 class Unfenced(Receiver):
-    """Files as most people write them: whoever comes, may."""
+    """A file store that accepts every write regardless of its token."""
 
     def __init__(self, folder: str | os.PathLike[str]) -> None:
         self._folder = Path(folder)

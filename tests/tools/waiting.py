@@ -1,4 +1,4 @@
-"""Waiting for what has to happen, however busy the machine is."""
+"""Polling and timing helpers that tolerate a heavily loaded machine."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import ClassVar, Final, Self, TypeVar
 
 from zkfence_receivers.testing._wait import wait_until
 
-PATIENCE: Final = 60.0  # seconds: only a test that fails waits for so long
+PATIENCE: Final = 60.0  # seconds; only reached by failing tests
 
 E = TypeVar("E", bound=Exception)
 
@@ -21,9 +21,9 @@ def eventually(condition: Callable[[], object], what: str, within: float = PATIE
 
 
 def raised(error: type[E], match: str, call: Callable[[], object]) -> E:
-    """What ``call``, which always fails, raises once its message matches.
+    """Retry ``call``, which must always raise ``error``, until the message matches. Return that exception.
 
-    It has little time: on a busy machine that may be over before it knows the reason.
+    On a loaded machine, a call with a short timeout can expire before it detects the expected cause.
     """
     found: list[E] = []
 
@@ -40,14 +40,13 @@ def raised(error: type[E], match: str, call: Callable[[], object]) -> E:
 
 
 class Stopwatch:
-    """Counts the seconds in which this process could go on: a machine that stands still, or has no time for it, adds
-    next to nothing. ``held_up`` has the others.
+    """Measures elapsed time, excluding periods in which the process was stopped or starved of CPU.
 
-    A thread looks at the clock all the time; where it comes late, everything else did, too.
+    A thread polls the clock. If it wakes late, the delay is added to ``held_up`` instead of ``seconds``.
     """
 
     _LOOK: ClassVar = 0.01
-    _AT_MOST: ClassVar = 0.05  # seconds that one look can add
+    _AT_MOST: ClassVar = 0.05  # maximum seconds counted per poll
 
     def __init__(self) -> None:
         self.seconds = 0.0
@@ -80,7 +79,7 @@ class Stopwatch:
 
 @contextmanager
 def quickly(at_most: float) -> Iterator[None]:
-    """What happens in the block takes no longer, on a `Stopwatch`."""
+    """Assert that the block takes less than ``at_most`` seconds, as measured by a `Stopwatch`."""
     with Stopwatch() as watch:
         yield
     assert watch.seconds < at_most

@@ -1,6 +1,6 @@
-"""A worker of test_workers, in a container: uses a lock for as long as its grant allows it, and then takes it again.
+"""A containerized worker for test_workers that holds a lock until it is lost and then reacquires it.
 
-Prints, in lines of JSON, each token and since when it had it; and until when, after it was lost.
+It prints JSON lines with each token and the times at which the grant was first and last valid.
 """
 
 import json
@@ -20,7 +20,7 @@ def main() -> None:
         lock = zkfence.FencedLock(client, "believed", acl=OPEN_ACL_UNSAFE)
         while True:
             with lock.acquire() as grant:
-                used = time.monotonic()  # a clock that all containers share
+                used = time.monotonic()  # all containers share this clock
                 print(json.dumps({"token": grant.token, "since": used}))
                 try:
                     while True:

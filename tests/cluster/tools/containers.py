@@ -1,4 +1,4 @@
-"""Containers in a network of their own."""
+"""Run test containers on a dedicated Docker network."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from testcontainers.core.docker_client import DockerClient
 if TYPE_CHECKING:
     from docker.models.containers import Container
 
-# Does what testcontainers' own Ryuk would do, whose image cannot be pulled everywhere: it waits on a pipe whose other
-# end only our process holds, and which is closed at our end, however that comes.
+# Replaces testcontainers' Ryuk, whose image is not available everywhere. The script blocks on a pipe that closes when
+# the test process exits for any reason, and then removes the labelled resources.
 _GUARD = """
 trap '' HUP INT TERM
 read -r _
@@ -26,9 +26,9 @@ for network in $(docker network ls --quiet --filter "label=$1"); do docker netwo
 
 
 class Cluster:
-    """A network, and containers in it that find each other by their names.
+    """A Docker network whose containers resolve each other by name.
 
-    They and their volumes go at the end of the ``with`` block, or when our process ends without it.
+    Containers and volumes are removed when the ``with`` block or the test process exits.
     """
 
     def __enter__(self) -> Self:
@@ -62,9 +62,9 @@ class Cluster:
         port: tuple[int, int] | None = None,
         volume: str | None = None,
     ) -> Container:
-        """Start a container, with ``volume`` as its ``/data``.
+        """Start a container with ``volume`` mounted at ``/data``.
 
-        ``port``: one of its ports, and the one of 127.0.0.1 that leads there, after a restart too.
+        ``port`` is a (container port, port on 127.0.0.1) mapping, which survives restarts.
         """
         return self._docker.run(
             image,
@@ -80,7 +80,7 @@ class Cluster:
         )
 
     def run_on_host_network(self, image: str, command: Sequence[str], directory: Path) -> Container:
-        """Start a container that shares our user, ``directory`` and loopback interface.
+        """Start a container that shares the current user, ``directory`` and the host's loopback interface.
 
         Published ports do not work with Sentinel, which gives clients the addresses that it uses itself.
         """
@@ -96,12 +96,12 @@ class Cluster:
         )
 
     def disconnect(self, container: Container) -> None:
-        """Pull its network cable: connections stay open, and nothing arrives any more."""
+        """Detach the container from the network. Its connections stay open but receive no packets."""
         self._network.disconnect(container)
 
     def reconnect(self, container: Container) -> None:
-        """It gets its old address where nobody else has come into the network meanwhile.
+        """Reattach the container. It gets its old IP address unless another container has joined in the meantime.
 
-        With another one, a ZooKeeper server does not find back into its ensemble before it is restarted.
+        With a new address, a ZooKeeper server cannot rejoin its ensemble until it is restarted.
         """
         self._network.connect(container, aliases=[container.attrs["Config"]["Hostname"]])

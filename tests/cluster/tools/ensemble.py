@@ -19,11 +19,11 @@ from .containers import Cluster
 if TYPE_CHECKING:
     from docker.models.containers import Container
 
-PATIENCE = 120.0  # seconds; the machine may have much else to do
+PATIENCE = 120.0  # seconds; allows for a heavily loaded machine
 
 
 class Server:
-    """One server: a container, or one after another, on a volume that stays."""
+    """A ZooKeeper server whose data volume outlives its containers."""
 
     container: Container
 
@@ -42,13 +42,13 @@ class Server:
         }
 
     def start(self, image: str) -> None:
-        """In a new container."""
+        """Start the server in a new container."""
         self.container = self._cluster.run(
             image, self.name, environment=self._environment, port=(2181, self._port), volume=self._volume
         )
 
     def remove(self) -> None:
-        """End it in good order, and its container too. The volume stays."""
+        """Stop the server gracefully and remove its container, keeping the volume."""
         self.container.stop()
         self.container.remove()
 
@@ -56,7 +56,7 @@ class Server:
         return self.says("Zookeeper version").startswith(version)
 
     def says(self, label: str) -> str:
-        """What follows ``label`` in its answer to ``srvr``: empty where it does not answer, or not that."""
+        """Return a field of the server's ``srvr`` response, or an empty string if it is unavailable."""
         answer = b""
         with suppress(OSError), socket.create_connection(("127.0.0.1", self._port), 1.0) as connection:
             connection.sendall(b"srvr")
@@ -67,7 +67,7 @@ class Server:
 
 
 class Ensemble:
-    """Three servers, or one."""
+    """An ensemble of three servers, or a standalone server."""
 
     def __init__(self, cluster: Cluster, image: str, size: int = 3) -> None:
         self._image = image
@@ -80,12 +80,12 @@ class Ensemble:
         self.wait_until_whole()
 
     def remove(self) -> None:
-        """End all servers; `start` makes new containers on the same volumes."""
+        """Remove all containers. `start` creates new ones on the same volumes."""
         for server in self.servers:
             server.remove()
 
     def upgrade(self, image: str) -> Iterator[Server]:
-        """Replace one server after another, the leader last; yields each one that is back."""
+        """Replace the servers one at a time, the leader last. Yield each server once it has rejoined."""
         self._image = image
         leader = self.leader()
         for server in sorted(self.servers, key=lambda server: server is leader):
@@ -98,13 +98,15 @@ class Ensemble:
         eventually(self._is_whole, "all servers serve", within=PATIENCE, every=0.1)
 
     def leader(self) -> Server:
-        """As soon as there is one. For an ensemble that is whole: one that was cut off may still say that it leads."""
+        """Wait for a leader and return it. Requires a healthy ensemble, since a partitioned leader may still claim
+        to lead.
+        """
         leader = wait_until(self._find_leader, PATIENCE)
         assert leader, "there is no leader"
         return leader
 
     def connect(self, *, without: Server | None = None) -> zkfence.Client:
-        """A client of all servers, or of all but one. Its session outlives every election."""
+        """Connect to all servers except ``without``, with a session timeout long enough to survive elections."""
         hosts = ",".join(server.address for server in self.servers if server is not without)
         return zkfence.connect(hosts, session_timeout=40.0, connect_timeout=PATIENCE)
 
@@ -117,6 +119,6 @@ class Ensemble:
 
 
 def take_once(client: zkfence.Client, name: str) -> Token:
-    """Take a lock, which proves that there is a quorum, and give it back."""
+    """Acquire and release a lock, which proves that there is a quorum. Return the token."""
     with FencedLock(client, name).acquire(timeout=PATIENCE) as grant:
         return grant.token

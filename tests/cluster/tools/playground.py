@@ -1,5 +1,4 @@
-"""The playground of docker/, smaller: one ZooKeeper server, Redis, Prometheus, and three workers who add lines to one
-report."""
+"""A smaller version of the docker/ playground: ZooKeeper, Redis, Prometheus and three workers appending to a report."""
 
 from __future__ import annotations
 
@@ -27,7 +26,7 @@ ADDED = re.compile(r"in-redis: line (\d+) with token (\d+)\.(\d+)")
 
 
 class Playground:
-    """What the workers use, and the lock and the receiver for us."""
+    """The playground's containers, with a lock and a receiver for the test to use."""
 
     def __init__(self, cluster: Cluster, image: Callable[[str], str]) -> None:
         port, self._metrics_port = free_ports(2)
@@ -40,7 +39,7 @@ class Playground:
         environment = {"ZOOKEEPER": "zk1:2181", "REDIS": "redis://redis", "SECONDS": "0.5"}
         self.workers = {
             name: cluster.run(image("worker"), name, environment=environment)
-            for name in (f"zkfence-worker-{number}" for number in (1, 2, 3))  # as Prometheus knows them
+            for name in (f"zkfence-worker-{number}" for number in (1, 2, 3))  # Prometheus scrapes these names
         }
 
     def close(self) -> None:
@@ -49,23 +48,23 @@ class Playground:
         self._client.close()
 
     def mark(self) -> Mark:
-        """The report's, as soon as a worker has claimed it."""
+        """Wait until a worker has claimed the report, and return its mark."""
         eventually(lambda: self.store.mark("report") is not None, "somebody has claimed", within=PATIENCE, every=0.1)
         mark = self.store.mark("report")
         assert mark is not None
         return mark
 
     def wait_for_line(self, after: Token) -> None:
-        """One that was written by a later holder."""
+        """Wait until a holder with a token above ``after`` has written to the report."""
         eventually(lambda: (self.mark().written or 0) > after, "a later holder writes", within=PATIENCE, every=0.1)
 
     def alerts(self) -> set[str]:
-        """Those that Prometheus has raised."""
+        """Return the names of the active Prometheus alerts."""
         with urllib.request.urlopen(f"http://127.0.0.1:{self._metrics_port}/api/v1/alerts") as answer:
             return {alert["labels"]["alertname"] for alert in json.load(answer)["data"]["alerts"]}
 
     def check_report(self) -> None:
-        """Each line that a worker was told to be written is there, and in the order of the tokens."""
+        """Assert that the report contains every acknowledged line, in token order."""
         added = {
             (int(epoch), int(sequence)): f"{name} {number}"
             for name, worker in self.workers.items()
@@ -76,5 +75,5 @@ class Playground:
 
 
 def log(worker: Container) -> str:
-    """What it has printed."""
+    """Return the container's stdout."""
     return worker.logs(stderr=False).decode()

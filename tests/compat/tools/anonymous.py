@@ -1,4 +1,4 @@
-"""Imported first, it has what is written here tell of no real machine and nobody real."""
+"""Import this module first to keep the real host name and user name out of recorded data."""
 
 from __future__ import annotations
 

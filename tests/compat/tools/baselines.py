@@ -17,13 +17,13 @@ RELEASES: Final = {"0.1.0": "b72b9cb", "071ce48": "071ce48", "0.2.0": "2f97153"}
 
 
 def since(release: str) -> list[str]:
-    """This baseline and all later ones."""
+    """Return the names of this baseline and all later ones."""
     names = list(RELEASES)
     return names[names.index(release) :]
 
 
 def inherited(path: Path) -> Path | None:
-    """A baseline's file. A file that has not changed is stored only in the baseline that first had it."""
+    """Return a baseline's file, falling back to earlier baselines because unchanged files are stored only once."""
     names = list(RELEASES)
     candidates = (COMPAT / name / path.name for name in reversed(names[: names.index(path.parent.name) + 1]))
     return next((each for each in candidates if each.exists()), None)
@@ -34,7 +34,7 @@ def name_of(dump: Path) -> str:
 
 
 def sources_of(release: str, folder: Path) -> Path:
-    """The packages as they were."""
+    """Extract a release's packages from git into ``folder`` and return that directory."""
     command = ["git", "archive", "--format=zip", RELEASES[release], "zkfence", "receivers"]
     archive = subprocess.run(command, cwd=TOP, capture_output=True, check=False)
     if archive.returncode:
@@ -45,5 +45,5 @@ def sources_of(release: str, folder: Path) -> Path:
 
 
 def environment_for(sources: Path) -> dict[str, str]:
-    """For a process that imports both packages from ``sources``."""
+    """Return the environment for a subprocess that imports both packages from ``sources``."""
     return os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (sources, sources / "receivers")))}

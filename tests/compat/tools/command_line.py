@@ -1,4 +1,4 @@
-"""The command line, as its help tells it: what people go by, whichever library parses it."""
+"""Extract the command-line interface from the ``--help`` output, independently of the parser library."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ _DEFAULT: Final = re.compile(r"default: ([^;\]]*)")
 
 
 def commands(*words: str) -> Iterator[tuple[str, dict[str, Any]]]:
-    """The command of these words and all under it.
+    """Yield the name and interface of the command ``words`` and of all its subcommands.
 
-    Each with its ``arguments`` in order, whether they are required, and its ``options`` by every name that they have:
-    what value they take (``TOKEN``, or ``<file|redis>``; empty for a flag), whether they are required, their default.
+    ``arguments`` lists whether each positional argument is required. ``options`` maps every option name to its metavar
+    (``TOKEN``, ``<file|redis>``, or empty for a flag), whether it is required, and its default.
     """
     sections = {
         heading: [_entry(each) for each in _ENTRY.findall(text)] for heading, text in _SECTION.findall(_help(words))
@@ -40,14 +40,14 @@ def commands(*words: str) -> Iterator[tuple[str, dict[str, Any]]]:
         yield from commands(*words, word)
 
 
-_made_once: Final = cache(typer.main.get_command)  # of all commands, which takes longer than all that they say
+_made_once: Final = cache(typer.main.get_command)  # building the command tree is slower than printing help
 
 
 def _help(words: tuple[str, ...]) -> str:
     said = io.StringIO()
     with (
         mock.patch.object(sys, "argv", ["zkfence", *words, "--help"]),
-        mock.patch.object(sys, "excepthook", sys.excepthook),  # typer brings its own
+        mock.patch.object(sys, "excepthook", sys.excepthook),  # typer replaces it
         mock.patch.object(typer.main, "get_command", _made_once),
         redirect_stdout(said),
         suppress(SystemExit),
@@ -57,7 +57,7 @@ def _help(words: tuple[str, ...]) -> str:
 
 
 def _entry(text: str) -> tuple[str, str]:
-    """What it is, and the notes in brackets at the end of what is said of it."""
+    """Split a help entry into its name and the bracketed notes at the end of its description."""
     head, _, said = re.sub(r"\n +", "  ", text).partition("  ")
     return head, " ".join(said.rpartition("[")[2].split()) if said.endswith("]") else ""
 

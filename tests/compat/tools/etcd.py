@@ -1,4 +1,4 @@
-"""The keys that a held lock has in etcd, read and written through etcd's JSON API."""
+"""Read and write the etcd keys of a held lock through etcd's JSON API."""
 
 import urllib3
 

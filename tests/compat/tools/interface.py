@@ -1,4 +1,4 @@
-"""The interface of the zkfence that is imported, beside the signatures: what programs, shells and machines go by."""
+"""Collect the public interface of the imported zkfence version, except for function signatures."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def interface() -> dict[str, Any]:
 
 
 def errors() -> dict[str, type[ZkfenceError]]:
-    """Those of locks and receivers, which travel from worker to worker."""
+    """Return the lock and receiver error classes, which workers may pickle and send to each other."""
     packages = ("zkfence", "zkfence_receivers")
     return {
         name: each
@@ -43,7 +43,7 @@ def errors() -> dict[str, type[ZkfenceError]]:
 
 
 def _names() -> dict[str, list[str]]:
-    """What each public module gives out."""
+    """Return the exported names of each public module."""
     modules = [module for package in (zkfence, zkfence_receivers) for module in _public(package)]
     return {module.__name__: sorted(module.__all__) for module in modules if hasattr(module, "__all__")}
 
@@ -57,7 +57,7 @@ def _public(package: ModuleType) -> Iterator[ModuleType]:
 
 
 def _classes() -> dict[str, type]:
-    """By the first of their public names."""
+    """Return the public classes, keyed by their first public name."""
     found: dict[type, str] = {}
     for module, names in _names().items():
         for name in names:
@@ -68,7 +68,7 @@ def _classes() -> dict[str, type]:
 
 
 def _ancestors() -> dict[str, list[str]]:
-    """Of each class those that are public too: what an ``except`` or ``isinstance`` knows it by."""
+    """Return the public base classes of each public class, which ``except`` and ``isinstance`` depend on."""
     classes = _classes()
     return {
         name: sorted(other for other, parent in classes.items() if parent in each.__mro__[1:])
@@ -77,7 +77,7 @@ def _ancestors() -> dict[str, list[str]]:
 
 
 def _lock_constructors() -> dict[str, list[str]]:
-    """The arguments that each lock class really takes. They are inherited from private classes."""
+    """Return the constructor parameters of each lock class, which are inherited from private classes."""
     found = {}
     for name, each in _classes().items():
         if hasattr(each, "acquire"):
@@ -87,13 +87,13 @@ def _lock_constructors() -> dict[str, list[str]]:
 
 
 def _variables() -> set[str]:
-    """Those of the environment that the source speaks of."""
+    """Return the environment variables that appear in the source code."""
     folders = [Path(package.__path__[0]) for package in (zkfence, zkfence_receivers)]
     sources = [source.read_text() for folder in folders for source in folder.rglob("*.py")]
     return {name for source in sources for name in re.findall(r"\bZKFENCE_[A-Z_]+[A-Z]\b", source)}
 
 
 def _distribution() -> dict[str, Any]:
-    """Extras, commands and plugins."""
+    """Return the names of the distribution's extras, scripts and entry point groups."""
     project = tomllib.loads((Path(zkfence.__path__[0]).parent / "pyproject.toml").read_text())["project"]
     return {name: sorted(project[name]) for name in ("optional-dependencies", "scripts", "entry-points")}

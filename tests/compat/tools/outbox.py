@@ -9,7 +9,7 @@ from .places import text_of
 
 
 class Grant:
-    """For one resource."""
+    """A fake grant for a single resource."""
 
     def __init__(self, token):
         self._stamps = Stamps(Stamp(token, "4711c0ffee/outbox", f"holder-{token}", op=1), lambda: None)
@@ -19,7 +19,7 @@ class Grant:
 
 
 class Term(nullcontext):
-    """Lasts until the relay is idle."""
+    """A fake leadership term that lasts until the relay is idle."""
 
     def __init__(self, token):
         super().__init__(Grant(token))
@@ -39,7 +39,7 @@ def as_json(entry):
 
 
 def fill(store):
-    """Returns what a later version must find."""
+    """Populate the outbox and return the entries that a later version must find."""
 
     def fail(entry):
         raise RuntimeError("503")

@@ -1,7 +1,7 @@
-"""Places: where each kind of store keeps its things, taken out and put back past the receiver.
+"""Dump and restore the raw content of each kind of store, bypassing the receiver.
 
-What a release has stored is kept in this repository as these dumps. They use nothing of zkfence but public names, so
-that the script which writes them runs on every release, and the tests which read them on every later one.
+The repository keeps such dumps for each release. This module uses only public zkfence names, so that it can write dumps
+with any release and read them with every later one.
 """
 
 from __future__ import annotations
@@ -30,25 +30,25 @@ from zkfence_receivers import (
 )
 from zkfence_receivers.testing import LocalMariaDB, LocalPostgres, LocalRedis, LocalS3
 
-FOREVER: Final = "5000w"  # a retention
+FOREVER: Final = "5000w"  # retention period that never expires in tests
 
 
 class Place(Protocol):
-    """One store: empty, or with what a dump had."""
+    """A store backend that can be dumped and restored."""
 
     def open(self) -> Receiver: ...
 
     def plant(self, resource: str, data: bytes) -> None:
-        """Put data there as a program that knows nothing of zkfence does."""
+        """Write data directly to the store, without a mark."""
 
     def dump(self) -> bytes: ...
 
     def load(self, dump: bytes) -> None:
-        """Put back what `dump` gave, and nothing else."""
+        """Replace the store's entire content with the output of `dump`."""
 
 
 class Staging(Place, Protocol):
-    """A store whose files workers and readers access directly. A key is a path without the directory or bucket."""
+    """A backend whose files workers and readers access directly. Keys are relative to the directory or bucket."""
 
     def open(self, **options: Any) -> Any: ...
 
@@ -66,7 +66,7 @@ def commit(place: Staging, dataset: Any, files: dict[str, bytes], **options: Any
 
 
 def current(store: Any, resource: str) -> dict[str, Any] | None:
-    """A snapshot as JSON. The file of a single resource has an empty name."""
+    """Return the resource's snapshot as JSON data. The file of a single resource has an empty name."""
     snapshot = store.snapshot(resource)
     if snapshot is None:
         return None
@@ -78,7 +78,7 @@ def current(store: Any, resource: str) -> dict[str, Any] | None:
 
 
 def text_of(data: bytes) -> str:
-    """Any bytes as text that JSON takes and people can read, if they can read the bytes."""
+    """Decode arbitrary bytes losslessly into a string that can be stored in JSON."""
     return data.decode("utf-8", "surrogateescape")
 
 
@@ -91,7 +91,7 @@ def to_json(value: object) -> bytes:
 
 
 class Files:
-    """A folder, with the extended attributes and modification times that git does not keep."""
+    """A directory, dumped with the extended attributes and modification times that git does not preserve."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -140,12 +140,12 @@ def _file(path: Path) -> dict[str, Any]:
     attributes = {name: text_of(os.getxattr(path, name)) for name in os.listxattr(path) if name.startswith("user.")}
     content = None if path.is_dir() else text_of(path.read_bytes())
     status = path.stat()
-    modified = {"modified": status.st_mtime_ns} if content is not None else {}  # a dataset's manifest records it
+    modified = {"modified": status.st_mtime_ns} if content is not None else {}  # recorded in dataset manifests
     return {"content": content, "attributes": attributes, "mode": status.st_mode & 0o777, **modified}
 
 
 class Sqlite:
-    """A database file. Its pages are small, and so is the file."""
+    """An SQLite database file, with a small page size to keep the dump small."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -170,7 +170,7 @@ class Sqlite:
 
 
 class Redis:
-    """All keys of a server, and its functions. Not as the server's own dumps, which older servers do not read."""
+    """All keys and functions of a Redis server, dumped as JSON because older servers cannot read newer RDB files."""
 
     def __init__(self, server: LocalRedis) -> None:
         self._client = server.client()
@@ -206,7 +206,7 @@ class Redis:
 
 
 class Postgres:
-    """A database, as ``pg_dump`` writes it."""
+    """A PostgreSQL database, dumped with ``pg_dump``."""
 
     _NAME: Final = "compat"
 
@@ -232,7 +232,7 @@ class Postgres:
     def dump(self) -> bytes:
         command = ["pg_dump", "--inserts", "--no-owner", "--schema=zkfence", f"--dbname={self._dsn}"]
         lines = subprocess.run(command, check=True, capture_output=True).stdout.splitlines(keepends=True)
-        return b"".join(line for line in lines if not line.startswith(b"\\"))  # these are for psql alone
+        return b"".join(line for line in lines if not line.startswith(b"\\"))  # drop psql meta-commands
 
     def load(self, dump: bytes) -> None:
         self.make()
@@ -240,7 +240,7 @@ class Postgres:
 
 
 class MySQL:
-    """A database, as the statements that make it."""
+    """A MySQL database, dumped as SQL statements."""
 
     _NAME: Final = "compat"
 
@@ -290,7 +290,7 @@ class _Bucket:
 
 
 class S3(_Bucket):
-    """A bucket's objects under one prefix, each with its type and metadata."""
+    """The S3 objects under one prefix, with their content types and metadata."""
 
     _PREFIX: Final = "reports"
 

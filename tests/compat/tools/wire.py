@@ -1,4 +1,4 @@
-"""What a gateway and its client say to each other, written down and said again."""
+"""Record and replay HTTP exchanges with a gateway, and calls to the Redis functions."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .places import bytes_of, text_of
 
 KEY = "the-secret-of-the-gateway"
 LOCK = "4711c0ffee/reports/7"
-# Others of an exchange belong to the libraries that carry it.
+# Prefixes of the recorded headers. Other headers depend on the HTTP libraries.
 _KEPT = ("authorization", "content-type", "fencing-")
 
 _KEYED = {"authorization": f"Bearer {KEY}"}
@@ -36,7 +36,7 @@ BY_HAND: list[dict[str, Any]] = [
         ("GET", "/data?resource=trial", _KEYED | {"fencing-token": "8"}, ""),
     ]
 ]
-"""What people say with curl."""
+"""Handwritten requests, as a user would send them with curl."""
 
 _SENDER, _LATE = "4294967303 10 6 ns/reports guid-a", "4294967302 10 6 ns/reports guid-b"
 CALLS = [
@@ -52,12 +52,12 @@ CALLS = [
     ("adopt", "write", "4294967304 12 6 ns/elsewhere guid-c", ""),
     ("read", "read+", "4294967309 10 6 ns/reports guid-d", ""),
 ]
-"""The functions in Redis, as other languages call them: action, mode, sender, number and payload."""
+"""Redis function calls as sent from other languages: action, mode, sender, op with digest, and payload."""
 
 
 def call(client: redis.Redis) -> list[Any]:
-    """Call them all; returns what each has answered."""
-    RedisReceiver(client, prefix="other").claim("any", Stamp(Token(1)))  # brings the functions to the server
+    """Make all calls in `CALLS` and return the responses."""
+    RedisReceiver(client, prefix="other").claim("any", Stamp(Token(1)))  # loads the functions into the server
     keys = ["compat:{report-7}:mark", "compat:{report-7}:data"]
     client.delete(*keys)
     return [_text(client.fcall(f"zkfence_1_{action}", 2, *keys, *arguments)) for action, *arguments in CALLS]
@@ -70,7 +70,7 @@ def _text(answer: Any) -> Any:
 
 
 def talk(store: HttpReceiver) -> list[Any]:
-    """Everything that a client can ask for; returns what it hears."""
+    """Call every client operation and return the repr of each result."""
     name = "Bücher/7 {a}:100%"
     report = store.claim(name, Stamp(Token(7), LOCK, "first", op=1))
     heard: list[Any] = [report.read()]
@@ -88,7 +88,7 @@ def talk(store: HttpReceiver) -> list[Any]:
 
 @contextmanager
 def serving(application: Any) -> Iterator[str]:
-    """Yields its URL."""
+    """Serve an ASGI application in a thread and yield its URL."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         server = uvicorn.Server(uvicorn.Config(application, log_level="warning", lifespan="off"))
         thread = threading.Thread(target=server.run, args=([listener],))
@@ -101,7 +101,7 @@ def serving(application: Any) -> Iterator[str]:
 
 
 def recording(gateway: Any, exchanges: list[dict[str, Any]]) -> Any:
-    """The gateway, and what is said to it and by it."""
+    """Wrap the gateway in an ASGI application that appends each request and response to ``exchanges``."""
 
     async def application(scope: Any, receive: Any, send: Any) -> None:
         body, answer = await _body_of(receive), {"headers": {}, "body": ""}
@@ -124,7 +124,7 @@ def recording(gateway: Any, exchanges: list[dict[str, Any]]) -> Any:
 
 
 def replaying(exchanges: list[dict[str, Any]], unexpected: list[Any]) -> Any:
-    """What the gateway of that time has answered, as long as it is asked what it was asked then."""
+    """Return an ASGI application that replays recorded responses and collects mismatched requests in ``unexpected``."""
     expected = iter(exchanges)
 
     async def application(scope: Any, receive: Any, send: Any) -> None:
@@ -143,7 +143,7 @@ def replaying(exchanges: list[dict[str, Any]], unexpected: list[Any]) -> Any:
 
 
 def ask(url: str, request: dict[str, Any]) -> dict[str, Any]:
-    """Say once more what a client of that time has said."""
+    """Send a recorded request and return the response."""
     connection = http.client.HTTPConnection(urlsplit(url).netloc, timeout=30)
     try:
         connection.request(request["method"], request["target"], bytes_of(request["body"]), request["headers"])

@@ -1,4 +1,4 @@
-"""What programs rely on beside signatures, as a release has it, and its errors as other processes get them."""
+"""Record a release's public interface and a pickled instance of each error class."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def write_interface(release: Path) -> None:
 
 
 def example(error: type[ZkfenceError], attributes: dict[str, Any]) -> ZkfenceError:
-    """One with every kind of attribute that errors have, whatever its class is called with."""
+    """Return an instance of the error class with the given attributes, bypassing its constructor."""
     made = error.__new__(error)
     made.args = ("what to do",)
     made.__dict__.update(attributes)

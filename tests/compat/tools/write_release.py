@@ -1,4 +1,4 @@
-"""Records a baseline: the interface of a release, and a little of everything that it stores.
+"""Record a baseline: the interface of a release and samples of everything that it stores.
 
 Add the release and its commit to `baselines.RELEASES`, then run this on the packages of that commit::
 

@@ -1,4 +1,4 @@
-"""Streams, datasets, retained versions and abandoned stages, as a release leaves them. `write_release` runs it."""
+"""Record a release's streams, datasets, retained versions and abandoned stages. Called by `write_release`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def _stream(store: Any, resource: str, data: bytes, holder: int) -> None:
 
 
 def _fill(place: places.Staging, store: Any, stragglers: ExitStack) -> dict[str, dict[str, str]]:
-    """Returns the resources, each with the files that a reader of a replaced version was given."""
+    """Populate the store. Return each resource with the files that a reader of its replaced version was given."""
     retained: dict[str, dict[str, str]] = {}
 
     def retain(resource: str) -> None:
@@ -64,7 +64,7 @@ def _fill(place: places.Staging, store: Any, stragglers: ExitStack) -> dict[str,
 
 
 def _interrupt(place: places.Files) -> list[str]:
-    """Dataset commits whose process died before its first rename or removal, before its second, and so on."""
+    """Crash a dataset commit before each of its renames and removals in turn. Return the dataset names."""
     names = []
 
     def commit(holder: int, data: bytes) -> None:
@@ -79,7 +79,7 @@ def _interrupt(place: places.Files) -> list[str]:
 
 
 def write_staged(release: Path) -> None:
-    """``KIND.staged`` is the store, and ``KIND.staged.json`` what this release finds in it."""
+    """Write each store's dump to ``KIND.staged`` and its expected content to ``KIND.staged.json``."""
     for kind, place in all_places(_KINDS):
         with mock.patch.object(time, "time_ns", return_value=_REPLACED_AT):
             interrupted = _interrupt(place) if isinstance(place, places.Files) else []

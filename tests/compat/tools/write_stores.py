@@ -1,4 +1,4 @@
-"""Stores of every kind, as a release leaves them. `write_release` runs it."""
+"""Record a dump of every kind of store for a release. Called by `write_release`."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ FORGED: Final = Token(2**63 - 1)
 
 
 def stamp(sequence: int, op: int | None = 1, *, epoch: int = 3, mode: Mode = Mode.WRITE) -> Stamp:
-    """Of the holder who was granted the lock as that many before him."""
+    """Return a stamp for the holder with this sequence number."""
     return Stamp(Token.of(epoch, sequence), LOCK, f"holder-{sequence}", mode, op)
 
 
 class Story:
-    """What happened to a store's resources, and the last request for each of them."""
+    """Sends requests to a store and remembers the last one for each resource."""
 
     def __init__(self, store: Receiver) -> None:
         self._store = store
@@ -46,14 +46,14 @@ class Story:
         self._store.apply_stamped(resource, payload, stamp)
 
     def write(self, resource: str, data: bytes, *, holder: int = 0) -> None:
-        """A claim, and two writes."""
+        """Claim the resource, write a draft, and then write ``data``."""
         self.claim(resource, stamp(holder))
         self.apply(resource, b"a draft", stamp(holder, 2))
         self.apply(resource, data, stamp(holder, 3))
 
 
 def tell(story: Story, place: places.Place, store: Receiver) -> None:
-    """Everything that can leave its own kind of traces in a store."""
+    """Create a resource in each state that has a distinct stored representation."""
     for name in ("written", ODD_NAME, LONG_NAME):
         story.write(name, b"by the first holder")
         story.write(name, b"by the second holder", holder=7)
@@ -95,7 +95,7 @@ def tell_of_folders(story: Story, store: FileReceiver) -> None:
 
 
 def interrupt(story: Story, open_store: Callable[[], FileReceiver]) -> None:
-    """Requests whose process has died in the middle: before its first change of a folder, before its second …"""
+    """Crash each kind of request before each of its renames and removals in turn."""
     folder: dict[str, bytes | None] = {"a": b"new", "b": None, "c": b"new"}
     kinds: dict[str, tuple[Any, Callable[[FileReceiver, str, Stamp], object]]] = {
         "write": (b"new", lambda store, name, by: store.apply_stamped(name, b"new", by)),
@@ -118,7 +118,9 @@ def interrupt(story: Story, open_store: Callable[[], FileReceiver]) -> None:
 
 
 def dies_at(step: int, work: Callable[[], object]) -> bool:
-    """Do it in a process that dies before the ``step``-th time that it moves or removes a file, if it comes so far."""
+    """Run ``work`` in a child process that exits before its ``step``-th rename or removal. Return whether it got
+    that far.
+    """
     child = os.fork()
     if child == 0:
         left = step
@@ -137,7 +139,7 @@ def dies_at(step: int, work: Callable[[], object]) -> bool:
 
 
 def look(store: Receiver, resource: str, last: tuple[Stamp, Any] | None) -> dict[str, Any]:
-    """What this release finds in its own store, and what it says when the last request comes again."""
+    """Return a resource's mark and content, and the reply to a replay of its last request."""
     mark = store.mark(resource)
     assert mark is not None
     reader = Stamp(mark.token, mark.lock, mark.holder, Mode.READ)
@@ -163,7 +165,7 @@ def _text(data: bytes | None) -> str | None:
 
 
 def all_places(kinds: Iterable[str]) -> Iterator[tuple[str, Any]]:
-    """An empty store of each kind, which exists until the next one is requested."""
+    """Yield an empty store of each kind. Each store is removed when the iterator advances."""
     for kind in kinds:
         with ExitStack() as stack:
             yield kind, _empty_place(kind, Path(stack.enter_context(tempfile.TemporaryDirectory())), stack)
@@ -187,16 +189,16 @@ def _empty_place(kind: str, folder: Path, stack: ExitStack) -> places.Place:
             return places.S3(stack.enter_context(LocalS3()))
         case "google":
             return places.Objects(stack.enter_context(google()).store())
-        case "etags":  # conditions on ETags, as in Azure
+        case "etags":  # uses ETag preconditions, like Azure
             return places.Objects(MemoryStore())
         case "files-sidecars":
             stack.callback(setattr, os, "setxattr", os.setxattr)
-            del os.setxattr  # as on macOS
+            del os.setxattr  # simulate macOS
     return places.Files(folder / "files")
 
 
 def write_store(kind: str, place: places.Place, release: Path) -> None:
-    """``KIND.stored``; what is in every kind is told by ``resources.json``, what is in one alone by ``KIND.json``."""
+    """Write the dump ``KIND.stored`` and its expected content: ``resources.json`` (all kinds) and ``KIND.json``."""
     with place.open() as store:
         if isinstance(store, PostgresReceiver | MySQLReceiver):
             store.migrate()

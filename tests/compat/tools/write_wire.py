@@ -1,4 +1,4 @@
-"""What travels between a release's processes: stamps, what a gateway hears and says, and histories."""
+"""Record a release's wire formats: stamps, gateway exchanges, Redis function responses and histories."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def write_wire(release: Path) -> None:
 
 
 def write_history(release: Path) -> None:
-    """Of two stores, of which one lets a late write pass."""
+    """Record a history with a fenced store and an unfenced store that accepts a stale write."""
     shutil.rmtree(release / "history", ignore_errors=True)
     recorder = Recorder(release / "history", "worker")
     with (

@@ -1,4 +1,4 @@
-"""Locks of every kind, as a release leaves them in ZooKeeper. `write_release` runs it."""
+"""Record a ZooKeeper snapshot with every kind of lock for a release. Called by `write_release`."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from ...tools.waiting import eventually
 from . import places
 from .zookeeper_data import snapshot_of
 
-LAST_NUMBER: Final = 2**31 - 1  # ZooKeeper's counters end here
+LAST_NUMBER: Final = 2**31 - 1  # ZooKeeper's maximum sequence number
 SESSION: Final = 60.0
 CROWD: Final = 20
 
-# In the order in which the test takes them: class, namespace and name, and what else the class is given.
+# (class, namespace, name, keyword arguments), in the order in which the test acquires the locks.
 LOCKS: Final[list[tuple[str, str, str, dict[str, int]]]] = [
     ("FencedLock", "/zkfence", "reports/7", {}),
     ("FencedLock", "/zkfence", "Bücher/7 {a}:100%", {}),
@@ -72,7 +72,7 @@ def write_locks(release: Path) -> None:
 
 
 def _take_all(client: zkfence.Client) -> dict[str, zkfence.Token]:
-    """Each lock and each slot once; what a receiver knows it by, and the token."""
+    """Acquire each lock and each slot once. Return the tokens, keyed by the lock ID that receivers see."""
     tokens = {}
     for kind, namespace, name, options in LOCKS:
         with ExitStack() as held:
@@ -88,7 +88,7 @@ def _counter_of(client: zkfence.Client, name: str) -> str:
 
 
 def _crowd(client: zkfence.Client, name: str) -> None:
-    """So many at once that they leave a note of who is gone."""
+    """Queue enough contenders for the lock to record a watermark."""
     lock = FencedLock(client, name)
 
     def take() -> None:
@@ -111,7 +111,7 @@ def _repair(ensemble: LocalEnsemble, *arguments: str) -> None:
 
 @contextmanager
 def _holder_and_waiter(hosts: str) -> Iterator[None]:
-    """A process that has the lock, and one that waits for it. Both are killed, and their sessions live on."""
+    """Start a holder process and a waiter process, and kill both on exit so that their sessions remain."""
     processes = [_contend(hosts, info) for info in ("the holder", "the next")]
     yield
     for process in processes:
@@ -127,7 +127,7 @@ def _contend(hosts: str, info: str) -> subprocess.Popen[str]:
 
 
 def contend(hosts: str, info: str) -> None:
-    """What such a process does."""
+    """Queue for the lock and block until killed. Runs in a subprocess."""
     client = zkfence.connect(hosts, session_timeout=SESSION)
     lock = FencedLock(client, HELD, info=info)
     threading.Thread(target=lock.acquire, daemon=True).start()

@@ -1,4 +1,4 @@
-"""The data of a ZooKeeper server, taken out of it and put under another one: its newest snapshot has everything."""
+"""Copy the data of one ZooKeeper server to another through its newest snapshot."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from zkfence.testing import LocalEnsemble
 
 
 def snapshot_of(ensemble: LocalEnsemble) -> bytes:
-    """Ends the server. It takes a snapshot of what it has read whenever it starts."""
+    """Stop the server and return a complete snapshot. It is restarted first, because startup takes a snapshot."""
     ensemble.restart()
     (node,) = ensemble.nodes
     node.kill()
@@ -16,7 +16,7 @@ def snapshot_of(ensemble: LocalEnsemble) -> bytes:
 
 
 def ensemble_with(snapshot: bytes, folder: Path) -> LocalEnsemble:
-    """A server that has not started yet."""
+    """Return an unstarted ensemble that will load the snapshot."""
     (folder / "version-2").mkdir()
     (folder / "version-2" / "snapshot.0").write_bytes(snapshot)
     return LocalEnsemble(config={"dataDir": str(folder)})

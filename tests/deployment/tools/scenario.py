@@ -1,4 +1,4 @@
-"""What a team does in a secured deployment. Nothing here passes a connection setting: all are in the environment."""
+"""An end-to-end scenario for a secured deployment. All connection settings come from environment variables."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def use_across_a_failover(deployment, monkeypatch):
 
 
 def _quickstart(zk, store, line):
-    """Returns the stamp of a request that was never sent."""
+    """Append ``line`` to the report. Return an unused stamp of the released grant."""
     with zkfence.FencedLock(zk, "report-7") as grant:
         report = store.claim("report-7", grant)
         report.write((report.read() or b"") + line)

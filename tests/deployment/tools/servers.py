@@ -20,7 +20,7 @@ from zkfence._acl_text import parse_acl
 from zkfence._client._tls import tls_context
 from zkfence_receivers.testing._server import free_ports
 
-SECRET = "hunter2"  # a part of every password
+SECRET = "hunter2"  # included in every password, to detect leaks
 ACL = "sasl:worker:cdrw,sasl:admin:cdrwa"
 _NETTY = "/usr/share/java/netty-codec.jar:/usr/share/java/netty-resolver.jar"  # missing from Debian's manifest
 _REDIS = f"""
@@ -33,7 +33,11 @@ _REDIS = f"""
 
 
 class Deployment:
-    """``launch(kind, name, command)`` starts a server that can use ``directory``; the result must have ``kill()``."""
+    """Starts the secured ZooKeeper and Redis servers.
+
+    ``launch(kind, name, command)`` must start a server with access to ``directory`` and return an object with
+    ``kill()``.
+    """
 
     def __init__(self, directory, launch, *, java, classpath, redis_server):
         self.directory, self._launch, self._servers = directory, launch, {}
@@ -65,13 +69,13 @@ class Deployment:
         }
 
     def fail_over(self):
-        """Kill the ZooKeeper leader and the Redis master, wait for their successors, and restart Redis as a replica."""
+        """Kill the ZooKeeper leader and the Redis master, wait for failover, and restart Redis as a replica."""
         leader = next(port for port in self._zookeepers if b"Mode: leader" in self._status(port))
         self._zookeepers.remove(leader)
         master, replica = self._redises
         for port in (leader, master):
             self._servers[port].kill()
-        # Only now, so that a busy machine cannot cause a failover of its own.
+        # Shorten the timeout only now, so that a loaded machine cannot trigger a spurious failover.
         self._redis(self._sentinel, "SENTINEL SET", "main", "down-after-milliseconds", 1000)
         eventually(lambda: self._master() == replica, "Sentinel promotes the replica", within=120, every=0.2)
         self._redis(self._sentinel, "SENTINEL SET", "main", "down-after-milliseconds", 60000)
@@ -196,7 +200,7 @@ class Deployment:
         eventually(lambda: self._redis(self._sentinel, "PING"), "Sentinel responds", every=0.1)
 
     def _redis(self, port, *command):
-        """Returns ``None`` while the server is down."""
+        """Run a Redis command and return its result, or ``None`` if the server is down."""
         url = f"rediss://:{SECRET}-admin@127.0.0.1:{port}"
         with suppress(redis.ConnectionError), redis.from_url(url, ssl_ca_certs=f"{self.directory}/ca.pem") as client:
             return client.execute_command(*command)

@@ -1,4 +1,4 @@
-"""The Dask example, with tasks that wait for the test: ``python -m … STORE SCHEDULER``."""
+"""Run the Dask example with tasks that block until the test releases them: ``python -m … STORE SCHEDULER``."""
 
 import sys
 

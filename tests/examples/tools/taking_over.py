@@ -1,4 +1,4 @@
-"""A holder whose turn ends without it knowing, as after a long pause."""
+"""A helper that breaks the current holder's lock, to simulate a session expiry during a long pause."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Stores that do not write through: a power loss that they survive proves nothing about the others."""
+"""Stores with fsync disabled, as negative controls. A power loss test that they pass proves nothing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""PostgreSQL and MariaDB."""
+"""PostgreSQL and MariaDB backends for the crash tests."""
 
 from __future__ import annotations
 

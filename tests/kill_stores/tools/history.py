@@ -1,7 +1,7 @@
-"""History: what writers sent and what they were told, kept outside of the store, and what the store must have then.
+"""Logs of the writers' requests and outcomes, kept outside the store, and the checks of the store against them.
 
-Each writer has a log of its own, in lines of ``KIND TOKEN OP ACTION RESOURCE``. ``>`` is written before a request is
-sent, ``=`` at once after its acknowledgement, ``?`` where its outcome is unknown, ``!`` where it was refused.
+Each writer has its own log, with lines of ``KIND TOKEN OP ACTION RESOURCE``. ``KIND`` is ``>`` before a request is
+sent, ``=`` immediately after its acknowledgement, ``?`` if its outcome is unknown, and ``!`` if it was rejected.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ LOCK: Final = "0f3c9a1e/kills"
 RESOURCES: Final = ("one", "two", "three")
 
 T = TypeVar("T")
-Number = tuple[int, int]  # token and op: what orders all requests on a resource
+Number = tuple[int, int]  # (token, op), which orders all requests on a resource
 
 
 def stamp_of(token: int, op: int) -> Stamp:
@@ -41,13 +41,13 @@ def stamp_of(token: int, op: int) -> Stamp:
 
 
 def payload_of(token: int, op: int) -> bytes:
-    """It says whose it is, and a torn one would be seen."""
+    """Return a payload that identifies its request and makes a torn write detectable."""
     head = f"{token} {op} ".encode()
     return head + hashlib.sha256(head).hexdigest().encode() * (1 + token % 100)
 
 
 class Log:
-    """One writer's log. A line is one write, but a concurrent reader can see part of it."""
+    """One writer's log. Each line is a single write, but a concurrent reader can see a partial line."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self._fd = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
@@ -61,32 +61,32 @@ class Log:
 
 @dataclass
 class Known:
-    """What is known of one resource."""
+    """The logged state of one resource."""
 
-    token: int = 0  # the highest that was acknowledged
-    changed: Number = (0, 0)  # the last write or deletion that was acknowledged
-    deletions: set[Number] = field(default_factory=set)  # sent, acknowledged or not
-    writes: set[Number] = field(default_factory=set)  # sent, acknowledged or not
-    batches: set[Number] = field(default_factory=set)  # acknowledged
+    token: int = 0  # highest acknowledged token
+    changed: Number = (0, 0)  # last acknowledged write or deletion
+    deletions: set[Number] = field(default_factory=set)  # sent, whether or not acknowledged
+    writes: set[Number] = field(default_factory=set)  # sent, whether or not acknowledged
+    batches: set[Number] = field(default_factory=set)  # acknowledged only
 
 
 class History:
-    """All logs of a folder, read as they grow."""
+    """An incremental reader of all writer logs in a directory."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.count: Counter[str] = Counter()
-        self.by_writer: Counter[str] = Counter()  # acknowledgements
+        self.by_writer: Counter[str] = Counter()  # acknowledgement counts
         self._known: dict[str, Known] = {}
         self._read: Counter[Path] = Counter()
 
     def read(self) -> dict[str, Known]:
-        """What is known of each resource by now."""
+        """Read new log lines and return the logged state of each resource."""
         for path in sorted(self.folder.glob("*.log")):
             with path.open("rb") as log:
                 log.seek(self._read[path])
                 for line in log:
-                    if not line.endswith(b"\n"):  # still being written: its remainder would look like another line
+                    if not line.endswith(b"\n"):  # partial line: read it in full next time
                         break
                     self._read[path] += len(line)
                     self._learn(path.stem, line.decode())
@@ -113,14 +113,14 @@ class History:
 
 @dataclass(frozen=True)
 class Seen:
-    """What the store has of one resource."""
+    """The mark and data that the store returned for one resource."""
 
     mark: Mark | None
     data: bytes | None
 
 
 def look(store: Receiver, resource: str, patience: float) -> Seen:
-    """Mark and data of one moment, read without a claim while others go on writing."""
+    """Read the mark and then the data, without a claim, while writers are active."""
 
     def attempt() -> Seen:
         mark = store.mark(resource)
@@ -129,11 +129,13 @@ def look(store: Receiver, resource: str, patience: float) -> Seen:
         reading = Stamp(mark.token, mark.lock, mark.holder, Mode.READ)
         return Seen(mark, store.perform(Request(resource, Action.READ, reading)).data)
 
-    return _in_time(attempt, patience, StaleToken)  # somebody newer has written in between
+    return _in_time(attempt, patience, StaleToken)  # retry if a newer holder wrote in between
 
 
 def _in_time(attempt: Callable[[], T], patience: float, *transient: type[ReceiverError]) -> T:
-    """What it returns, as soon as the store answers again: parts of it may take longer to start than others."""
+    """Call ``attempt``, retrying transient errors until the timeout. Parts of a restarted store may still be
+    starting.
+    """
     deadline = time.monotonic() + patience
     while True:
         try:
@@ -145,7 +147,9 @@ def _in_time(attempt: Callable[[], T], patience: float, *transient: type[Receive
 
 
 def violations(known: Known, seen: Seen, sent_later: Callable[[], Known]) -> Iterator[str]:
-    """What is wrong with what was seen after ``known`` was read. ``sent_later``: what was sent by now."""
+    """Yield the violations in ``seen``, which was read after ``known``. ``sent_later`` returns the latest logged
+    state.
+    """
     if known.token and (seen.mark is None or seen.mark.token < known.token):
         yield f"the mark is {seen.mark}, below the acknowledged token {known.token}"
     if seen.data is None:
@@ -170,8 +174,11 @@ def violations(known: Known, seen: Seen, sent_later: Callable[[], Known]) -> Ite
 def check(
     store: Receiver, history: History, journal: Callable[[], set[Number] | None], *, patience: float = 30.0
 ) -> list[str]:
-    """Every violation that can be seen now. ``journal`` tells which batches the store has, where it keeps them;
-    ``patience``: seconds that a store may take until it answers."""
+    """Check the store against the logs and return all violations.
+
+    ``journal`` returns the batches in the store, if it supports them. ``timeout`` is in seconds, for each store
+    request.
+    """
     found: list[str] = []
     batches: set[Number] = set()
     known = {resource: Known(k.token, k.changed) for resource, k in history.read().items()}
@@ -185,7 +192,7 @@ def check(
             wrong = [f"it cannot be read: {error}"]
         found += [f"{resource}: {what}" for what in wrong]
         batches |= history.read()[resource].batches
-    kept = journal()  # after what was acknowledged has been read
+    kept = journal()  # must be read after the acknowledgements
     if kept is not None and (lost := batches - kept):
         found.append(f"{len(lost)} acknowledged batches are lost: {sorted(lost)[:3]}")
     return found

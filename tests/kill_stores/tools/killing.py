@@ -1,4 +1,4 @@
-"""Killing: a store under load is killed again and again, and looked at each time."""
+"""Repeatedly kill a store under load and check its contents after each kill."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ WRITERS: Final = 3
 
 @dataclass
 class Outcome:
-    """One row of the table."""
+    """The results for one store, printed as a row of the summary table."""
 
     store: str
     kills: int = 0
@@ -34,7 +34,7 @@ class Outcome:
     violations: list[str] = field(default_factory=list)
 
     def add(self, other: Outcome) -> None:
-        """What another run of the same store has seen."""
+        """Add the results of another run on the same store."""
         self.kills += other.kills
         self.acknowledged += other.acknowledged
         self.refused += other.refused
@@ -48,12 +48,12 @@ class Outcome:
         )
 
 
-ROW: Final = "killed store"  # the test's property that is a row of the table; properties reach the process that prints
+ROW: Final = "killed store"  # name of the test property that carries a row to the reporting process
 HEADER: Final = f"{'store':<22}{'kills':>6}{'acknowledged':>14}{'refused':>9}{'unknown':>9}{'violations':>12}"
 
 
 class Writers:
-    """Processes that write for ever. Each life of one has a log of its own."""
+    """A pool of writer processes that run until killed. Each new process gets its own log."""
 
     def __init__(self, load: Load, folder: Path, number: int = WRITERS) -> None:
         self._specification = pickle.dumps(load).hex()
@@ -64,7 +64,7 @@ class Writers:
         folder.mkdir(exist_ok=True)
 
     def start(self) -> None:
-        """Start those that are missing."""
+        """Start writers until the pool is full."""
         while len(self._processes) < self.number:
             self._lives += 1
             name = f"writer-{self._lives}"
@@ -78,7 +78,7 @@ class Writers:
                 )
 
     def wait_for_work(self, history: History, patience: float = 60.0) -> None:
-        """Until each of them has something acknowledged that was not when this began."""
+        """Wait until every writer has received a new acknowledgement."""
         history.read()
         before = history.by_writer.copy()
         deadline = time.monotonic() + patience
@@ -93,17 +93,17 @@ class Writers:
             waiting = {name for name in waiting if history.by_writer[name] == before[name]}
 
     def freeze(self) -> None:
-        """SIGSTOP for all of them: from here on nothing is acknowledged, though requests may be under way."""
+        """Stop all writers with SIGSTOP. Requests may still be in flight, but no acknowledgement is logged."""
         for process in self._processes.values():
             process.send_signal(signal.SIGSTOP)
 
     def go_on(self) -> None:
-        """SIGCONT for all that were frozen."""
+        """Resume all writers with SIGCONT."""
         for process in self._processes.values():
             process.send_signal(signal.SIGCONT)
 
     def kill(self, how_many: int | None = None) -> None:
-        """SIGKILL for so many of them, or for all: at the same time, since they are in each other's way."""
+        """Kill ``how_many`` writers, or all. Signal them all before waiting, because they can block each other."""
         victims = dict(list(self._processes.items())[:how_many])
         for process in victims.values():
             process.send_signal(signal.SIGKILL)
@@ -115,10 +115,10 @@ class Writers:
 def kill_again_and_again(
     name: str, store: Store, kills: int, folder: Path, *, seed: int = 1, freezing: bool = False
 ) -> Outcome:
-    """Returns what was seen; a violation does not end it.
+    """Kill the store ``kills`` times and return the results. A violation does not stop the run.
 
-    ``freezing``: the writers stand still from the kill until the store was looked at, so that nothing which they write
-    anew covers a loss. Otherwise they go on, as they do in life.
+    With ``freezing``, the writers are paused from each kill until the check, so that new writes cannot mask a loss.
+    Otherwise they keep running, as in production.
     """
     choose = random.Random(seed)
     outcome = Outcome(name)
@@ -126,13 +126,13 @@ def kill_again_and_again(
     store.start()
     try:
         load = store.load()
-        load.open().close()  # makes what has to be made, before many do it at once
+        load.open().close()  # initialize the store before concurrent writers start
         writers = Writers(load, history.folder)
         try:
             for _ in range(kills):
                 writers.start()
                 writers.wait_for_work(history)
-                time.sleep(choose.uniform(0, 0.05))  # any moment will do
+                time.sleep(choose.uniform(0, 0.05))  # kill at a random moment
                 if store.is_its_writers:
                     writers.kill(choose.randrange(1, WRITERS + 1))
                 else:
@@ -148,7 +148,7 @@ def kill_again_and_again(
                     writers.go_on()
         finally:
             writers.kill()
-        with closing(load.open()) as receiver:  # all is quiet now
+        with closing(load.open()) as receiver:  # final check with all writers stopped
             outcome.violations += check(receiver, history, store.journal)
     finally:
         store.close()

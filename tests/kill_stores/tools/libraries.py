@@ -1,4 +1,4 @@
-"""Stores that are a library in their writers' processes: those are killed."""
+"""Embedded backends for the crash tests. They have no server, so their writer processes are killed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SeaweedFS, an object store."""
+"""The SeaweedFS (S3) backend for the crash tests."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class SeaweedFS(ServerStore):
 
 
 class OwnS3Client(S3Receiver):
-    """Closes its client, too."""
+    """An S3 receiver that owns and closes its client."""
 
     def __init__(self, url: str, bucket: str) -> None:
         self._client = boto3.client(
@@ -36,7 +36,7 @@ class OwnS3Client(S3Receiver):
             region_name="us-east-1",
             config=Config(s3={"addressing_style": "path"}, connect_timeout=10, read_timeout=10),
         )
-        super().__init__(self._client, bucket, durability="asserted")  # probed in tests of its own
+        super().__init__(self._client, bucket, durability="asserted")  # other tests cover the probe
 
     def close(self) -> None:
         self._client.close()

@@ -1,4 +1,4 @@
-"""Store: one that is killed."""
+"""Base classes for the stores used in the crash tests."""
 
 from __future__ import annotations
 
@@ -8,36 +8,36 @@ from zkfence_receivers.testing._server import LocalServer
 
 
 class Store:
-    """One store, in use from `start` to `close`."""
+    """A store under test, usable between `start` and `close`."""
 
     def load(self) -> Load:
-        """What the writers do with it."""
+        """Return the workload for the writer processes."""
         raise NotImplementedError
 
     def start(self) -> None:
-        """Start it."""
+        """Start the store."""
 
     def kill(self) -> None:
-        """SIGKILL. Not called where the writers are the store: then they are killed."""
+        """Kill the store with SIGKILL. Not called for embedded stores, whose writers are killed instead."""
 
     def restart(self) -> None:
-        """Start it again with what it has kept; return when it answers."""
+        """Restart the store on its existing data and wait until it responds."""
 
     def close(self) -> None:
-        """End it."""
+        """Shut down the store."""
 
     def journal(self) -> set[Number] | None:
-        """The batches that it has; ``None`` where there are none."""
+        """Return the batches recorded in the store, or ``None`` if it does not support batches."""
         return None
 
     @property
     def is_its_writers(self) -> bool:
-        """Whether it is a library in their processes and no server."""
+        """Whether the store runs inside the writer processes instead of in a server."""
         return type(self).kill is Store.kill
 
 
 class ServerStore(Store):
-    """One that is a server of its own."""
+    """A store that runs as a separate server process."""
 
     def __init__(self, server: LocalServer) -> None:
         self._server = server

@@ -1,4 +1,4 @@
-"""The stores that are killed, by name. To add one: a `Store` that says what its writers do, and how it is killed."""
+"""The registry of stores for the crash tests. To add one, subclass `Store` and define its workload and `kill`."""
 
 from __future__ import annotations
 

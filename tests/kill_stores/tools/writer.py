@@ -1,6 +1,7 @@
-"""A process that takes one grant after the other and works under it, until it is killed.
+"""A writer process that sends requests with ever higher tokens until it is killed.
 
-``python -m tests.kill_stores.tools.writer SPECIFICATION LOG NUMBER``; the specification is a pickled `Load`, in hex.
+Usage: ``python -m tests.kill_stores.tools.writer SPECIFICATION LOG NUMBER``. The specification is a pickled `Load` in
+hex.
 """
 
 from __future__ import annotations
@@ -24,23 +25,23 @@ from zkfence_receivers import (
     Stamp,
 )
 
-PAUSE: Final = 0.005  # seconds between two attempts at a store that is down
+PAUSE: Final = 0.005  # seconds between retries while the store is down
 Batch = Callable[[Handle, int, int], None]
 
 
 @dataclass(frozen=True)
 class Load:
-    """What a writer needs; all of it is pickled."""
+    """A writer's workload. All fields must be picklable."""
 
     open: Callable[[], Receiver]
     batch: Batch | None = None
-    """One block of the store's own operations, which leaves ``token`` and ``op`` in a journal."""
+    """Runs one block of native store operations that records ``token`` and ``op`` in a journal."""
     spoil: Callable[[], None] | None = None
-    """Makes a control of it: done in the writer's process, before anything else."""
+    """Disables durability for a negative control. Called first in the writer process."""
 
 
 class _Numbered:
-    """A claimant whose stamps the writer can foretell."""
+    """A claimant with predictable op numbers."""
 
     def __init__(self, token: int) -> None:
         from zkfence_receivers.words import Stamps
@@ -60,8 +61,8 @@ class Writer:
         self._choose = random.Random(number)
 
     def work(self) -> None:
-        """One grant: claim, then read, write, delete, or a batch."""
-        token = time.monotonic_ns() * 16 + self._number  # larger than all that were taken before, on this machine
+        """Claim a resource with a new token, then send a few random reads, writes, deletions or batches."""
+        token = time.monotonic_ns() * 16 + self._number  # increases across all writers on this machine
         resource = self._choose.choice(RESOURCES)
         self._log.note(">", token, 1, "claim", resource)
         try:
@@ -81,7 +82,7 @@ class Writer:
                 return
 
     def _request(self, handle: Handle, token: int, op: int, resource: str) -> bool:
-        """One request; tells whether the grant can go on."""
+        """Send one random request. Return whether the grant is still usable."""
         kinds = ["write", "write", "write", "delete"] + (["batch"] * 3 if self._batch else [])
         kind = self._choose.choice(kinds)
         self._log.note(">", token, op, kind, resource)
@@ -105,7 +106,7 @@ class Writer:
         except ReceiverError:
             time.sleep(PAUSE)
             return False
-        except Exception:  # a driver's own, from within the block, which has rolled back
+        except Exception:  # a database driver error in the batch, which was rolled back
             if kind != "batch":
                 raise
             time.sleep(PAUSE)
@@ -114,7 +115,7 @@ class Writer:
         return True
 
     def _again(self, kind: str, resource: str, stamp: Stamp) -> bool:
-        """Send a request of unknown outcome until its outcome is known; tells whether it was applied."""
+        """Retry a request with an unknown outcome until it is resolved. Return whether it was applied."""
         payload = payload_of(stamp.token, stamp.op or 0) if kind == "write" else None
         while True:
             try:
@@ -130,7 +131,7 @@ class Writer:
 
 
 def main(specification: str, log: str, number: str) -> None:
-    load = pickle.loads(bytes.fromhex(specification))  # our parent's
+    load = pickle.loads(bytes.fromhex(specification))  # trusted input from the parent process
     if load.spoil is not None:
         load.spoil()
     writer = Writer(load, Log(log), int(number))

@@ -1,4 +1,4 @@
-"""With this directory on PYTHONPATH, every process sees an unknown kazoo version and uses the fallback loop."""
+"""Fake an unknown kazoo version in every process with this directory on PYTHONPATH, to force the fallback loop."""
 
 import kazoo
 

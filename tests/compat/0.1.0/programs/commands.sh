@@ -1,4 +1,4 @@
-# Usage: commands.sh HOSTS REDIS-URL, in a folder without reports.
+# Usage: commands.sh HOSTS REDIS-URL. The working directory must not contain "reports".
 set -eu
 
 mkdir reports

@@ -1,4 +1,4 @@
-"""A receiver of one's own, in the kit."""
+"""A custom receiver, tested with the conformance kit."""
 
 import threading
 

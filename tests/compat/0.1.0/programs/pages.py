@@ -1,4 +1,4 @@
-"""Readers, a writer, and workers that share three shards."""
+"""Use read and write locks, a semaphore with three shards, and a reentrant lock."""
 
 import sys
 

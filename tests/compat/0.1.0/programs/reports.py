@@ -1,4 +1,4 @@
-"""A worker that appends to a report, and one that was paused meanwhile."""
+"""Append to a report under a lock, then check that a stale write is rejected."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""Tasks that count together in Redis."""
+"""Increment a Redis counter from concurrent asyncio tasks."""
 
 import asyncio
 import sys
