@@ -1,12 +1,12 @@
-# Every target does its own set-up first (scripts/setup.sh), which costs nothing when it is done already.
+# Every target first runs scripts/setup.sh, which returns quickly if nothing is missing.
 
 .DEFAULT_GOAL := help
 .SUFFIXES:
 .PHONY: help setup test-setup demo test test-current test-fallback test-lowest lint long simulate exhaust mutants campaign soak bounds kill-stores power-loss bench-locks bench-receivers bench-large-data bench-scale bench-orders docs wheel wheel-check constraints clean distclean
 
 BIN := .venv/bin
-# Most tests wait for servers most of the time. A file stays in one process, which has servers of its own.
-# They go by name, since the last ones are short.
+# Most tests spend their time waiting for servers. Each file runs in one process, and each process has separate servers.
+# Files run in name order, because the last ones are short.
 PARALLEL := --numprocesses 4 --dist loadfile --no-loadscope-reorder
 SEEDS ?= 20000
 MINUTES ?= 10
@@ -18,9 +18,9 @@ CURRENT_TESTS := tests/current/check_versions.py tests/client tests/locks tests/
 	$(addprefix tests/receivers/,mysql orm outbox postgres redis test_renewed_secrets.py test_sql_timeouts.py test_urls.py) \
 	$(addprefix tests/testing/test_,ensemble.py mariadb.py postgres.py redis.py) tests/deployment \
 	--ignore tests/receivers/mysql/test_galera.py -k 'not sqlite'
-# Taken from the command line only: other tools set PYTHON in the environment.
+# Accept PYTHON from the command line only, because other tools set it in the environment.
 export PYTHON :=
-# Compiled modules are kept, whatever the environment says: the tests start hundreds of processes that import them.
+# Always cache bytecode, because the tests start hundreds of processes that import the same modules.
 export PYTHONDONTWRITEBYTECODE :=
 
 help: ## Show this help
@@ -32,7 +32,7 @@ help: ## Show this help
 setup: ## Install missing system packages (needs root or sudo) and create .venv from constraints.txt
 	@scripts/setup.sh
 
-test-setup: # the servers of the tests too
+test-setup: # also installs the servers that the tests need
 	@scripts/setup.sh test
 
 demo: setup ## Run the fencing demo on a real ZooKeeper
@@ -67,7 +67,7 @@ build/collected: | test-setup
 	@mkdir -p build
 	@$(BIN)/python -m pytest --collect-only --quiet >$@ 2>&1 || true
 
-# ZooKeeper's classes as Java has them in memory: the tests start a hundred servers, each of them a third faster.
+# A class data sharing archive, which makes each of the tests' hundred ZooKeeper servers start a third faster.
 build/zookeeper.jsa build/current-zookeeper.jsa: | test-setup
 	@$(BIN)/python -c 'from zkfence.testing import LocalEnsemble as Servers; \
 		servers = Servers(3, jvm_options=["-XX:ArchiveClassesAtExit=$(CURDIR)/$@"]); \

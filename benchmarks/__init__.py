@@ -1,1 +1,1 @@
-"""Benchmarks: programs that compare side by side in one run, and print ratios. See docs/internals/benchmarks.md."""
+"""Benchmarks that compare implementations within one run and print ratios. See docs/internals/benchmarks.md."""

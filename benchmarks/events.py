@@ -1,8 +1,7 @@
-"""What it costs to listen to events: ``python -m benchmarks.events``.
+"""Benchmark of event listener overhead: ``python -m benchmarks.events``.
 
-CPU time of one process, in microseconds, for each cycle of a free lock, and for each write to a store that does no I/O.
-There are rounds with nobody who listens, with a listener that does nothing, and with `zkfence.telemetry`, by turns; the
-least of each counts, since everything else on the machine can only add to it.
+Measures CPU time in microseconds per uncontended lock cycle and per write to an in-memory store. Each round runs with
+no listener, a no-op listener and `zkfence.telemetry`. The minimum is reported, because noise only adds time.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ _CYCLES: Final = 100
 
 
 def main(rounds: int = _ROUNDS) -> None:
-    """Measure, and print a table."""
+    """Run the benchmark and print a table."""
     meters = MeterProvider([PrometheusMetricReader(registry=CollectorRegistry())])
     listeners: dict[str, Callable[[], Callable[[], None]]] = {
         "nobody": lambda: lambda: None,
@@ -51,7 +50,7 @@ def main(rounds: int = _ROUNDS) -> None:
 
 
 def _cpu(step: Callable[[], object], end: Callable[[], None]) -> float:
-    """``end`` waits until the listener has heard all of it."""
+    """Return the CPU microseconds per call of ``step``, including ``end``, which waits for pending events."""
     began = time.process_time()
     for _ in range(_CYCLES):
         step()

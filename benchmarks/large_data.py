@@ -1,4 +1,4 @@
-"""Streams compared with plain copies, and the commit time of datasets: ``python -m benchmarks.large_data``."""
+"""Benchmark streams against plain copies, and time dataset commits: ``python -m benchmarks.large_data``."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from types_boto3_s3 import S3Client
 
 MIB: Final = 2**20
-# Seconds. A hypervisor may reclaim free memory, which is then several times slower to use as page cache. Without a
-# rest, the rate of a large copy depends on how recently the previous one was deleted.
+# Seconds to pause before a large copy. A hypervisor may reclaim free memory, which is then several times slower as page
+# cache. Without the pause, throughput depends on how recently the previous copy was deleted.
 _REST: Final = 10
 
 
@@ -60,7 +60,7 @@ class Place:
 
 @contextmanager
 def _empty(kind: str) -> Iterator[Place]:
-    os.sync()  # so that no measurement pays for the previous one
+    os.sync()  # flush the previous measurement's writes first
     if kind == "s3":
         with LocalS3() as server:
             yield Place(server.bucket, server.url)

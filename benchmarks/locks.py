@@ -1,6 +1,6 @@
-"""zkfence's lock beside kazoo's and Curator's, in one run on servers of its own: ``python -m benchmarks.locks``.
+"""Benchmark of zkfence's lock against kazoo and Curator on local servers: ``python -m benchmarks.locks``.
 
-What is measured, and how to read it: docs/internals/benchmarks.md.
+See docs/internals/benchmarks.md for the method and the output format.
 """
 
 from __future__ import annotations
@@ -24,8 +24,10 @@ _INTERRUPTED: Final = 130
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns the exit status: 1 if a cell failed or `--check` found a missed target, 130 after Ctrl-C, which still
-    reports what was measured."""
+    """Run the benchmark and return the exit status.
+
+    1: a measurement failed or ``--check`` found a missed target. 130: Ctrl-C, after printing partial results.
+    """
     options = Options.parse(arguments)
     screen, notes = Console(highlight=False), Console(stderr=True, highlight=False)
     contenders = _available(options.contenders, notes)

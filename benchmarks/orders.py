@@ -1,7 +1,7 @@
-"""One temporary lock per order, with clean-up running: ``python -m benchmarks.orders``.
+"""Benchmark one temporary lock per order, with cleanup running: ``python -m benchmarks.orders``.
 
-Fails if ZooKeeper's nodes, the marks or the workers' memory grow. Then compares the lock rate with kazoo's.
-The method is in docs/internals/benchmarks.md.
+Fails if the number of ZooKeeper nodes, the number of marks or the workers' memory grows. Also compares lock throughput
+with kazoo. See docs/internals/benchmarks.md for the method.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Writes through the receivers beside plain writes of the same durability: ``python -m benchmarks.receivers``.
+"""Benchmark of fenced writes against plain writes of equal durability: ``python -m benchmarks.receivers``.
 
-What is measured, and how to read it: docs/internals/benchmarks.md.
+See docs/internals/benchmarks.md for the method and the output format.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from ._receivers._run import Plan, run
 from ._receivers._table import failures, ratios
 
 _INTERRUPTED: Final = 130
-_FILE_WIDTH: Final = 200  # columns, where no terminal tells
+_FILE_WIDTH: Final = 200  # columns, when stdout is not a terminal
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns the exit status: 0, 1 where a cell failed, 130 after Ctrl-C, when what was measured is still reported."""
+    """Run the benchmark. Return 1 if a measurement failed, or 130 after Ctrl-C, which prints partial results."""
     options = Options.parse(arguments)
     screen, notes = Console(width=None if sys.stdout.isatty() else _FILE_WIDTH), Console(stderr=True)
     pairs = []

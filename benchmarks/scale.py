@@ -1,6 +1,6 @@
-"""How time and memory grow with the work, N of it and ten times as much: ``python -m benchmarks.scale``.
+"""Benchmark of time and memory growth between workloads of size N and 10 N: ``python -m benchmarks.scale``.
 
-What is measured, and how to read it: docs/internals/benchmarks.md.
+See docs/internals/benchmarks.md for the method and the output format.
 """
 
 from __future__ import annotations
@@ -37,15 +37,15 @@ from zkfence_receivers import FileReceiver, Token
 from ._common import _machine
 from ._common._arguments import count, list_of
 
-_MORE: Final = 10  # times N
-_MIB: Final = 1024  # KiB
+_MORE: Final = 10  # size of the large workload, as a multiple of N
+_MIB: Final = 1024  # KiB per MiB
 
 Work = Iterator[None]
-"""Sets up what it needs, yields, and does the work, which is what counts."""
+"""A generator that does its setup, yields once, and then runs the measured work."""
 
 
 def contenders(hosts: str, number: int) -> Work:
-    """So many tasks want one lock at the same moment; all of them get it."""
+    """Run ``number`` concurrent tasks that each acquire the same lock."""
 
     async def run() -> None:
         async with aio.connect(hosts, session_timeout=30.0) as zk:
@@ -56,7 +56,7 @@ def contenders(hosts: str, number: int) -> Work:
 
 
 def names(hosts: str, number: int) -> Work:
-    """So many new locks are used for the first time, all at the same moment."""
+    """Acquire ``number`` new locks concurrently."""
 
     async def run() -> None:
         async with aio.connect(hosts, session_timeout=30.0) as zk:
@@ -72,7 +72,7 @@ async def _use(zk: zkfence.Client, name: str) -> None:
 
 
 def held(hosts: str, number: int) -> Work:
-    """One thread takes so many locks, holds all of them, and gives them back."""
+    """Acquire ``number`` locks in one thread, then release them all."""
     with zkfence.connect(hosts, session_timeout=30.0) as zk:
         yield
         grants = [zkfence.FencedLock(zk, f"held {each}").acquire() for each in range(number)]
@@ -81,7 +81,7 @@ def held(hosts: str, number: int) -> Work:
 
 
 def connections(hosts: str, number: int) -> Work:
-    """One process has so many clients, each with a lock of its own."""
+    """Open ``number`` clients in one process, each holding a separate lock."""
     with ExitStack() as stack:
         yield
         for each in range(number):
@@ -90,7 +90,7 @@ def connections(hosts: str, number: int) -> Work:
 
 
 def data(hosts: str, number: int) -> Work:
-    """A resource of so many bytes is written and read."""
+    """Write and read a resource of ``number`` bytes."""
     with _resources(hosts) as (store, grant):
         resource, payload = store.claim("data", grant), bytes(number)
         yield
@@ -99,7 +99,7 @@ def data(hosts: str, number: int) -> Work:
 
 
 def resources(hosts: str, number: int) -> Work:
-    """So many resources of one store are claimed and written."""
+    """Claim and write ``number`` resources in one store."""
     with _resources(hosts) as (store, grant):
         yield
         for each in range(number):
@@ -118,7 +118,7 @@ def _resources(hosts: str) -> Iterator[tuple[FileReceiver, zkfence.Grant]]:
 
 
 def history(hosts: str, number: int) -> Work:
-    """`zkfence verify` checks so many turns on one resource: acquire, claim, write, release."""
+    """Verify a history of ``number`` acquire, claim, write and release cycles on one resource."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "history.jsonl")
         with path.open("w", encoding="utf-8") as file:
@@ -147,7 +147,7 @@ def _events(turns: int) -> Iterator[dict[str, object]]:
 
 
 def command(line: str, hosts: str, number: int) -> Work:
-    """A `zkfence` command runs in a protected namespace with so many idle locks, named after UUIDs."""
+    """Run a `zkfence` command on a protected namespace with ``number`` idle locks that have UUID names."""
 
     def run(namespace: str) -> None:
         arguments = [*line.split(), "--zk", hosts, "--namespace", namespace, "--zk-auth", "digest:worker:secret"]
@@ -156,13 +156,13 @@ def command(line: str, hosts: str, number: int) -> Work:
 
     _add_locks(hosts, f"/warm-up-{number}", 1)
     _add_locks(hosts, f"/idle-{number}", number)
-    run(f"/warm-up-{number}")  # imports are not part of the measurement
+    run(f"/warm-up-{number}")  # warm up, to exclude import time from the measurement
     yield
     run(f"/idle-{number}")
 
 
 def _add_locks(hosts: str, namespace: str, number: int) -> None:
-    """Create the nodes that an acquisition of each name leaves behind, but much faster."""
+    """Bulk-create the nodes of ``number`` idle locks, which is much faster than acquiring each one."""
     acl = [make_digest_acl("worker", "secret", all=True)]
     with zkfence.connect(hosts, session_timeout=30.0, auth=[("digest", "worker:secret")], acl=acl) as zk:
         zkfence.FencedLock(zk, "first", namespace=namespace).acquire().release()
@@ -179,7 +179,7 @@ def _add_locks(hosts: str, namespace: str, number: int) -> None:
 class Subject(NamedTuple):
     work: Callable[[str, int], Work]
     least: int
-    """N: so much that what each run costs anyway is little beside it."""
+    """The workload size N, large enough to make fixed overhead negligible."""
 
 
 SUBJECTS: Final = {
@@ -198,17 +198,17 @@ SUBJECTS: Final = {
 
 
 class Cost(NamedTuple):
-    """``memory``: in MiB, how much the process has grown at most."""
+    """Elapsed time, and peak memory growth in MiB."""
 
     seconds: float
     memory: float
 
 
 def measure(name: str, hosts: str, number: int) -> Cost:
-    """In a process that has done nothing else."""
+    """Measure one workload. Call this in a fresh process."""
     work = SUBJECTS[name].work(hosts, number)
     next(work)
-    Path("/proc/self/clear_refs").write_text("5")  # the peak counts from here
+    Path("/proc/self/clear_refs").write_text("5")  # reset the peak RSS counter
     before, began = _memory("VmRSS"), time.perf_counter()
     next(work, None)
     return Cost(time.perf_counter() - began, max(_memory("VmHWM") - before, 1 / _MIB))
@@ -250,7 +250,7 @@ def _subject(name: str) -> str:
 
 
 def _costs(name: str, least: int, rounds: int) -> Sequence[Cost]:
-    """The medians for N and for ten times as much. Each round has servers of its own: both begin with nothing."""
+    """Return the median costs for N and 10 N. Each round starts a new, empty ZooKeeper server."""
     costs: dict[int, list[Cost]] = {least: [], least * _MORE: []}
     for _ in range(rounds):
         with LocalEnsemble(durable=False, heap="512m") as ensemble:

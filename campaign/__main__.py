@@ -1,6 +1,6 @@
-"""Workers, locks and stores under real faults, and a check of it all: ``python -m campaign``.
+"""Entry point of the fault-injection campaign: ``python -m campaign``.
 
-What is done, and how to read the tables: docs/internals/campaign.md.
+See docs/internals/campaign.md for the method and the output format.
 """
 
 from __future__ import annotations
@@ -37,8 +37,10 @@ _SERVERS: Final = 3
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns the exit status: 0; 1 after a violation; 3 where the run is void: the control has lost nothing, or the
-    campaign itself failed; 130 after Ctrl-C."""
+    """Run the campaign and return the exit status.
+
+    0: success. 1: a violation was found. 3: the run was inconclusive or the campaign itself failed. 130: Ctrl-C.
+    """
     options = Options.parse(arguments)
     screen = Console(stderr=True)
     options.folder.mkdir(parents=True, exist_ok=True)
@@ -72,7 +74,7 @@ def _run(options: Options, screen: Console) -> int:
 
 
 def _campaign(options: Options, facts: dict[str, str], screen: Console) -> Notes:
-    """Leaves history and logs in the folder."""
+    """Inject faults and run the final checks, writing the history and logs to the output directory."""
     folder = options.folder.resolve()
     columns = (TextColumn("{task.description}"), TimeElapsedColumn())
     own = _namespace.is_own()

@@ -1,4 +1,4 @@
-"""What the bounds are measured on: servers, links to them and holders of locks, with one fault at a time."""
+"""Test environment for `campaign.bounds`: ZooKeeper servers, proxies and lock holder processes."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from zkfence_receivers.testing._process import ServerProcess, Workspace
 
 from ._workers import run_module
 
-_TICK: Final = 0.5  # seconds: tickTime
-# Or else a leader whose voter has changed its mind waits for initLimit, which is 50 ticks here.
+_TICK: Final = 0.5  # ZooKeeper's tickTime, in seconds
+# Without this option, a leader whose follower changed its vote waits for initLimit (50 ticks here).
 _JVM_OPTIONS: Final = ("-Dzookeeper.leader.maxTimeToWaitForEpoch=500",)
-SESSION: Final = 2.0  # of the holders
-AT_ONCE: Final = 5  # holders that others wait for
+SESSION: Final = 2.0  # session timeout of the holders, in seconds
+AT_ONCE: Final = 5  # maximum number of holders with a concurrent waiter
 _PATIENCE: Final = 60.0
 
 
 class Loss(NamedTuple):
-    """What a holder says that has lost its lock."""
+    """A holder's report of a lost lock. ``late`` is the time from its lease deadline to ``moment``, in seconds."""
 
     late: float
     moment: float
@@ -34,7 +34,7 @@ class Loss(NamedTuple):
 
 @dataclass(frozen=True)
 class BoundsServers:
-    """Three servers, links to them that can be cut, holders behind these, and a client that waits for their locks."""
+    """A ZooKeeper ensemble, the proxies through which holders connect, and a client that waits for their locks."""
 
     ensemble: LocalEnsemble
     links: Sequence[Proxy]
@@ -43,7 +43,7 @@ class BoundsServers:
     threads: ThreadPoolExecutor
 
     def holders(self, number: int, way: str = "listens") -> list[ServerProcess]:
-        """So many more processes that hold a lock, which has the name of the process."""
+        """Start ``number`` processes that each hold a lock named after the process."""
         so_far = len(list(self.workspace.path.iterdir()))
         holders = [ServerProcess(self.workspace, f"holder-{so_far + each}") for each in range(number)]
         hosts = ",".join(link.address for link in self.links)
@@ -54,7 +54,7 @@ class BoundsServers:
         return holders
 
     def next_grant(self, name: str) -> Future[float]:
-        """The moment at which somebody else is granted the lock."""
+        """Acquire the lock in a background thread. Return a future for the time of the grant."""
 
         def wait() -> float:
             with zkfence.FencedLock(self.client, name).acquire(timeout=_PATIENCE):
@@ -71,7 +71,8 @@ def start_servers(number: int = 3) -> Iterator[BoundsServers]:
         workspace = Workspace("bounds")
         ends.callback(workspace.close)
         threads = ends.enter_context(ThreadPoolExecutor(AT_ONCE))
-        client = ends.enter_context(zkfence.connect(ensemble.hosts, session_timeout=10.0))  # its end is that of waiting
+        # Entered last so that it closes first, which aborts pending acquisitions before the threads are joined.
+        client = ends.enter_context(zkfence.connect(ensemble.hosts, session_timeout=10.0))
         yield BoundsServers(ensemble, links, client, workspace, threads)
 
 
@@ -107,7 +108,7 @@ def paused_servers(servers: BoundsServers) -> Iterator[None]:
 
 
 def wait_for_loss(holder: ServerProcess) -> Loss:
-    """Raises `ServerFailed` where it says nothing."""
+    """Wait for the holder to report a lost lock. Raise `ServerFailed` on timeout."""
     holder.wait_until_ready(lambda _: "{" in holder.log.read_text(), _PATIENCE)
     (words,) = [line for line in holder.log.read_text().splitlines() if line.startswith("{")]
     return Loss(**json.loads(words))

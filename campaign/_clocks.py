@@ -1,4 +1,4 @@
-"""Clocks: processes with wall clocks of their own, which can be set without touching the machine's."""
+"""Per-process wall clock offsets, for simulating clock skew without changing the system clock."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _SOURCE: Final = Path(__file__).with_name("_wall_clock.c")
 
 
 class Clocks:
-    """The wall clocks of some processes; their monotonic clocks are the machine's."""
+    """Controller for the wall clocks of a set of processes. Monotonic clocks are not affected."""
 
     def __init__(self, folder: Path, names: Iterable[str]) -> None:
         self._folder = folder
@@ -25,18 +25,20 @@ class Clocks:
             (folder / name).write_bytes(bytes(1))
 
     def set(self, name: str, hours: int) -> None:
-        """So many hours later than the machine's, or earlier; from now on, and also after a restart of the process."""
-        with (self._folder / name).open("r+b") as file:  # it is mapped by the process, and must not be cut
+        """Offset the process's wall clock by ``hours``, which may be negative. The offset survives a restart."""
+        with (self._folder / name).open("r+b") as file:  # the process has memory-mapped the file, so do not truncate it
             file.write(hours.to_bytes(1, signed=True))
 
 
 @contextmanager
 def open_clocks(names: Iterable[str]) -> Iterator[Clocks | None]:
-    """For every process that starts meanwhile in a folder with one of the ``names``, whatever the path to it. ``None``
-    where there is no Linux or no C compiler."""
+    """Enable clock offsets for processes started within the context whose working directory is named in ``names``.
+
+    Yield ``None`` if the platform is not Linux or has no C compiler.
+    """
     workspace = Workspace("clocks")
     try:
-        workspace.path.chmod(0o755)  # PostgreSQL is another user's process
+        workspace.path.chmod(0o755)  # PostgreSQL runs as a different user
         library = workspace.path / "wall_clock.so"
         if not _build(library):
             yield None

@@ -1,4 +1,4 @@
-"""Everything that a campaign runs on: the servers, the stores, the links between them, and the workers."""
+"""Setup and teardown of a campaign's ZooKeeper servers, stores, proxies and workers."""
 
 from __future__ import annotations
 
@@ -29,19 +29,19 @@ SESSION: Final = 2.0  # seconds
 RACKS: Final = 3
 STORES: Final = ("files", "small disk", "redis", "postgres", "mariadb", "gateway")
 _DISK_SIZE: Final = 16 * 2**20
-# Small logs: they are kept.
+# Preallocate small transaction logs, because they are saved with the results.
 _JVM_OPTIONS: Final = ("-Dzookeeper.preAllocSize=256",)
-_FIRST_GROUP: Final = 61_000  # groups from here on belong to nobody
+_FIRST_GROUP: Final = 61_000  # group IDs from here on are unassigned
 
 Rack = Sequence[Proxy]
-"""The links of some workers, one to each server."""
+"""The proxies shared by a group of workers, one per ZooKeeper server."""
 
 
 @dataclass(frozen=True)
 class Environment:
-    """Each part is used by one thread only, but for ``over``, ``racks`` and what only reads."""
+    """The running servers and workers. Only ``finished``, ``racks`` and read-only access are thread-safe."""
 
-    worker_options: WorkerOptions  # of somebody who is behind none of the links
+    worker_options: WorkerOptions  # connects directly, bypassing the proxies
     ensemble: LocalEnsemble
     racks: Sequence[Rack]
     workers: Workers
@@ -55,23 +55,23 @@ class Environment:
     disk: Path | None
     clocks: Clocks | None
     loses_packets: bool
-    over: threading.Event = field(default_factory=threading.Event)  # no further faults; those that last end early
+    over: threading.Event = field(default_factory=threading.Event)  # stops new faults and cuts active ones short
 
     @property
     def folder(self) -> Path:
-        """What is left of the campaign goes there."""
+        """The output directory for the history, logs and results."""
         return Path(self.worker_options.history).parent
 
     def wait(self, seconds: float) -> None:
         self.over.wait(seconds)
 
     def wait_for(self, condition: Callable[[], bool], seconds: float) -> None:
-        """No longer than so many seconds."""
+        """Wait until ``condition`` is true, the campaign finishes or ``seconds`` have elapsed."""
         wait_until(lambda: self.over.is_set() or condition(), seconds, every=0.005)
 
 
 class _Ensemble(LocalEnsemble):
-    """Each server is in a group of its own, by which the network knows its packets."""
+    """An ensemble whose servers run with distinct group IDs, so that nftables can identify their packets."""
 
     def _command(self, installation: Installation, configuration: Path) -> list[str]:
         group = group_of(configuration.parent.name)
@@ -96,9 +96,12 @@ def open_environment(
     library: Path,
     mix: Path | None,
 ) -> Iterator[Environment]:
-    """Start all of it; nothing stays. ``disk``: a folder on which a small disk may be mounted. ``loses_packets``:
-    whether the network is the campaign's own. ``library``: the checkout whose packages the workers import.
-    ``mix``: another checkout, for half of the plain workers. ``triggers``: whether the accounts stay protected."""
+    """Start all servers and prepare the workers. Clean up everything on exit.
+
+    ``disk`` is the mount point for a small file system. ``loses_packets`` enables packet loss, which needs a private
+    network namespace. Workers import zkfence from the checkout ``library``; half of the basic workers use ``mix``
+    instead, if given. ``triggers`` controls whether the account tables stay protected.
+    """
     names = [f"worker-{number}" for number in range(workers)]
     nodes = [f"node-{number}" for number in range(1, servers + 1)]
     with ExitStack() as ends:
@@ -113,7 +116,7 @@ def open_environment(
             ends.enter_context(_mounted(disk))
         racks = [[ends.enter_context(Proxy(node.address)) for node in ensemble.nodes] for _ in range(RACKS)]
         workspace = Workspace("campaign")
-        ends.callback(workspace.close)  # ends the workers, first of all
+        ends.callback(workspace.close)  # stops the workers before the servers shut down
         addresses = {"files": str(workspace.path / "files"), "small disk": str((disk or workspace.path) / "small")}
         if redis is not None:
             addresses["redis"] = redis.url

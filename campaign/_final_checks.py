@@ -1,4 +1,4 @@
-"""After the last fault: is everybody served again, is nothing left behind, and what is there in the end?"""
+"""Checks that run after the last fault: worker recovery, leaked nodes and the final state of the stores."""
 
 from __future__ import annotations
 
@@ -22,17 +22,18 @@ from ._programs._oracle import audit_books
 from ._programs._tally import Tally
 from ._worker_options import Place
 
-_PATIENCE: Final = 60.0  # seconds, for a loaded machine
-_GRANTED: Final = b'"session":'  # only acquisitions that were granted have it
+_PATIENCE: Final = 60.0  # seconds; generous to allow for a loaded machine
+_GRANTED: Final = b'"session":'  # appears only in the records of successful acquisitions
 
 
 def final_checks(env: Environment, recorder: Recorder) -> Iterator[str]:
-    """What is wrong, in words. All faults are over."""
+    """Run all checks and yield a message for each problem. Call this after all faults have ended."""
     env.workers.restart_crashed()
     env.program_workers.restart_crashed()
     yield from _unserved(env)
     yield from _stuck_programs(env)
-    wait_until(lambda: not Tally.load(env.folder).missing, _PATIENCE, every=0.5)  # a short run may need longer
+    # a short run may not have exercised every counter yet
+    wait_until(lambda: not Tally.load(env.folder).missing, _PATIENCE, every=0.5)
     env.worker_options.stop_file.touch()
     names = [*env.workers.processes, *env.program_workers.processes]
     wait_until(lambda: all(env.worker_options.stopped_file(name).exists() for name in names), _PATIENCE)
@@ -52,7 +53,7 @@ def final_checks(env: Environment, recorder: Recorder) -> Iterator[str]:
 
 
 def _stuck_programs(env: Environment) -> Iterator[str]:
-    """Workers that a fault has left unable to write, for example with a broken ORM session."""
+    """Report workers that a fault left unable to write, for example because of a broken ORM session."""
     succeeded = {
         name: Journal(env.folder, program_of(name)).expect_success(worker=name)
         for name in env.program_workers.processes
@@ -64,7 +65,7 @@ def _stuck_programs(env: Environment) -> Iterator[str]:
 
 
 def _unserved(env: Environment) -> Iterator[str]:
-    """Workers that are not granted anything any more."""
+    """Report workers that no longer acquire any lock."""
     history = Path(env.worker_options.history)
     waiting = {name: {path: path.stat().st_size for path in _journals(history, name)} for name in env.workers.processes}
 
@@ -87,7 +88,7 @@ def _journals(history: Path, worker: str) -> Iterator[Path]:
 
 
 def _orphans(env: Environment) -> Iterator[str]:
-    """Nodes that are there although nobody wants a lock; the sessions of all workers are still alive."""
+    """Report ephemeral nodes that remain although all workers are idle. The workers' sessions are still alive."""
     with env.ensemble.client() as zk:
         wait_until(lambda: not list(_ephemerals(zk, "/zkfence")), _PATIENCE, every=0.2)
         for path in _ephemerals(zk, "/zkfence"):
@@ -95,7 +96,7 @@ def _orphans(env: Environment) -> Iterator[str]:
 
 
 def _ephemerals(zk: KazooClient, path: str) -> Iterator[str]:
-    """Locks, epochs and contenders: three steps down."""
+    """Yield the paths of all ephemeral nodes below ``path``."""
     try:
         names = zk.get_children(path)
     except NoNodeError:  # a temporary lock was removed
@@ -110,7 +111,7 @@ def _ephemerals(zk: KazooClient, path: str) -> Iterator[str]:
 
 
 def _read_everything(env: Environment, recorder: Recorder) -> Iterator[str]:
-    """The last reads: what was lost at the very end would be missed by nobody else."""
+    """Read every page one last time, so that the checker also detects the loss of the final writes."""
     with ExitStack() as ends, zkfence.connect(env.worker_options.hosts, session_timeout=30.0) as client:
         for name in env.worker_options.stores:
             place = Place(name, env.worker_options, client, recorder, ends)

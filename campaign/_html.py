@@ -1,4 +1,4 @@
-"""The results as a page: one HTML file that needs nothing else, with plots."""
+"""The self-contained HTML report of a campaign."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from ._tables import in_milliseconds, in_seconds
 from ._timeline import draw_timeline
 
 PAGE: Final = "report.html"
-_SHOWN: Final = 3  # of each kind of violation
-_WIDE: Final = 1000  # columns: no picture is broken
+_SHOWN: Final = 3  # maximum number of violations shown per kind
+_WIDE: Final = 1000  # columns; wide enough to avoid wrapping the diagrams
 
 
 def save_page(folder: Path, results: Results, operations: Sequence[Operation], report: Report) -> Path:
-    """``report``: the one that the results are from."""
+    """Write the HTML report and return its path. ``results`` must have been computed from ``report``."""
     metrics = results.metrics
     pages = Environment(
         loader=FileSystemLoader(Path(__file__).parent), autoescape=True, undefined=StrictUndefined, trim_blocks=True

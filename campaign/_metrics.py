@@ -1,4 +1,4 @@
-"""What a campaign has seen, counted from its history."""
+"""Statistics computed from a campaign's history."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from zkfence.verify import Invariant, Operation, Report, Violation
 from ._nemesis import FAULT
 from ._worker_options import CONTROL
 
-STALE: Final = "StaleToken"  # the error of a request that was refused because of its token
+STALE: Final = "StaleToken"  # error name of a request that was rejected for a stale token
 _CHANGES: Final = "write"
 _OF_CONTROL: Final = f"{CONTROL} "
 _REQUESTS: Final = frozenset({"claim", "read", _CHANGES})
@@ -24,8 +24,11 @@ _REQUESTS: Final = frozenset({"claim", "read", _CHANGES})
 
 @dataclass(frozen=True)
 class Recovery:
-    """``seconds``: for each fault, from the moment at which the others could go on until each lock had a new holder
-    whose write was acknowledged. For the last ones there may be none."""
+    """Recovery times for one kind of fault.
+
+    Each time runs from when recovery became possible until every lock had a new holder with an acknowledged write.
+    Faults near the end of the run may have no measurement.
+    """
 
     faults: int
     seconds: Sequence[float]
@@ -41,7 +44,7 @@ class Recovery:
 
 @dataclass(frozen=True)
 class Latency:
-    """Seconds, of the requests that a store has acknowledged."""
+    """Latency of a store's acknowledged requests, in seconds."""
 
     requests: int
     median: float
@@ -50,8 +53,11 @@ class Latency:
 
 @dataclass(frozen=True)
 class Metrics:
-    """``stale``: writes that were sent after a newer holder's claim was acknowledged. ``lost``: acknowledged lines that
-    the control has lost."""
+    """Summary statistics of a campaign.
+
+    ``stale`` lists the writes sent after a newer holder's claim was acknowledged. ``lost`` lists the acknowledged lines
+    that the unfenced control store lost.
+    """
 
     recoveries: Mapping[str, Recovery]
     latencies: Mapping[str, Latency]
@@ -71,7 +77,7 @@ class Metrics:
 
     @property
     def void(self) -> bool:
-        """Without a fence, nothing would have gone wrong either: that nothing did proves nothing."""
+        """Whether the run is inconclusive, because it had no stale write or the unfenced control store lost no data."""
         return not self.stale or not self.lost
 
     @classmethod
@@ -102,7 +108,7 @@ class Metrics:
 
 
 def store_of(resource: str) -> str:
-    """Its name, which is also that of the lock that guards it."""
+    """Return the name of the resource's store, which is also the name of its lock."""
     return resource.partition(":")[0].removeprefix(_OF_CONTROL)
 
 
@@ -142,7 +148,7 @@ def _recoveries(by_action: Mapping[str, Sequence[Operation]]) -> Mapping[str, Re
         if write.outcome == "ok":
             key = write.lock, write.token
             written[key] = min(write.completed, written.get(key, write.completed))
-    grants: dict[str, list[tuple[int, int]]] = defaultdict(list)  # of each lock: when, and its first write
+    grants: dict[str, list[tuple[int, int]]] = defaultdict(list)  # per lock: times of each grant and its first write
     for grant in by_action["acquire"]:
         if grant.outcome == "ok" and (first := written.get((grant.lock, grant.token))) is not None:
             grants[grant.lock].append((grant.completed, first))
@@ -161,7 +167,7 @@ def _recoveries(by_action: Mapping[str, Sequence[Operation]]) -> Mapping[str, Re
 
 
 def _recovery(moment: int, locks: Sequence[tuple[Sequence[int], Sequence[int]]]) -> list[float]:
-    """Nothing where the campaign was over before."""
+    """Return the recovery time as a one-item list, or an empty list if the run ended before recovery."""
     ends = []
     for granted, soonest in locks:
         after = bisect_right(granted, moment)

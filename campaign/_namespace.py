@@ -1,4 +1,4 @@
-"""The namespace: mounts and a network of the campaign's own, for root on Linux. Nobody else sees what happens there."""
+"""Private mount and network namespaces that isolate the campaign from the host. Requires root on Linux."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def may_be_made() -> bool:
 
 
 def enter() -> None:
-    """Start this program again in a new one, where that is possible."""
+    """Re-execute the campaign in new namespaces, if possible."""
     if is_own():
         raise_loopback()
     elif may_be_made():
@@ -36,10 +36,10 @@ def enter() -> None:
 
 
 def raise_loopback() -> None:
-    """A new network has nothing but a loopback interface, which is down."""
+    """Bring up the loopback interface, which is down in a new network namespace."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         fcntl.ioctl(any_socket, _SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", _IFF_UP))
 
 
-if __name__ == "__main__":  # a trial
+if __name__ == "__main__":  # run by can_create() as a probe
     raise_loopback()

@@ -1,4 +1,4 @@
-"""Nemesis: lets faults happen, several at a time."""
+"""The fault injector, called a nemesis as in Jepsen. It runs several faults concurrently."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from ._environment import Environment
 from ._faults import LANES, Fault, name_of
 from ._schedule import schedule
 
-FAULT: Final = "fault"  # an action in the history: invoked when it strikes, done when the others could go on
+FAULT: Final = "fault"  # history action that starts at injection and completes when recovery is possible
 
 
 class Nemesis:
     def __init__(self, env: Environment, recorder: Recorder, tell: Callable[[str], object]) -> None:
-        """``tell``: is told what happens now."""
+        """Create a fault injector that calls ``on_fault`` with the name of each fault as it starts."""
         self._env = env
         self._recorder = recorder
         self._tell = tell
 
     def run(self, faults: Sequence[Fault], seed: str, seconds: float, *, once: bool) -> None:
-        """For so many seconds, or until each of them has come ``once``. Everything is whole again afterwards."""
+        """Inject faults for ``seconds``, or until each has run if ``once`` is set. Undo all faults before returning."""
         plans = {}
         for name, lane in LANES.items():
             if chosen := [fault for fault in lane.faults if fault in faults]:

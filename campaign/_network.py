@@ -1,4 +1,4 @@
-"""The network: one of the campaign's own, in which packets get lost."""
+"""Packet loss in the campaign's private network namespace, using nftables."""
 
 from __future__ import annotations
 
@@ -17,18 +17,19 @@ def can_lose_packets() -> bool:
 
 @contextmanager
 def lost(*which: str) -> Iterator[None]:
-    """Packets that nobody receives meanwhile, as nftables chooses them. One fault at a time."""
+    """Drop packets that match any of the nftables expressions. Only one such context may be active at a time."""
     with _table("lost", _arriving(f"{each} drop" for each in which)):
         yield
 
 
 @contextmanager
 def cut_off(group: int, ports: Iterable[int], open_port: int | None = None) -> Iterator[None]:
-    """Nothing gets through between the processes of this group, which listen on these ports, and anybody else, but for
-    those who talk to them at the open port."""
+    """Block all traffic of the processes with group ID ``group``, which listen on ``ports``, except on
+    ``open_port``.
+    """
     open_rules = [] if open_port is None else [f"tcp sport {open_port} accept", f"tcp dport {open_port} accept"]
     listening = ", ".join(map(str, ports))
-    # Only who sends a packet can be told by its group. So the ports from which they send are noted.
+    # nftables can match the group ID only on outgoing packets, so record their source ports in a set.
     with _table(
         "cut_off",
         f"set ports {{ type inet_service; size 65535; flags dynamic; elements = {{ {listening} }}; }}",

@@ -1,4 +1,4 @@
-"""Options: what the command line asks for."""
+"""Command-line options of the campaign."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _KINDS: Final = {name_of(fault).replace(" ", "-"): fault for lane in LANES.value
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """``once``: it ends when each fault has come once. ``folder``: where history, logs and results go."""
+    """Parsed options. ``once`` stops after injecting each fault once; ``folder`` is the output directory."""
 
     minutes: float
     workers: int
@@ -37,12 +37,12 @@ class Options:
 
     @classmethod
     def parse(cls, arguments: Sequence[str] | None) -> Options:
-        """Ends the process with advice where the arguments are wrong."""
+        """Parse the arguments. Exit with a usage message if they are invalid."""
         parser = _parser()
         given = parser.parse_args(arguments)
         possible = [name for name, store in PROGRAMS.items() if store is None or store in given.stores]
         if given.programs is None:
-            # Without this fault a program's fence is not tested, and the run would be void.
+            # Only this fault tests a program's fencing. Without it, the run would be inconclusive.
             given.programs = possible if _KINDS["overtaken-programs"] in given.faults else []
         for name in given.programs:
             if name not in possible:

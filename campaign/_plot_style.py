@@ -1,6 +1,6 @@
-"""What all plots have in common.
+"""Styling shared by all plots.
 
-The colours are those of Okabe and Ito, which colour-blind people can tell apart.
+The colours are from the Okabe-Ito palette, which is colour-blind safe.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import plotly.graph_objects as go
 
 FAULT: Final = "#5b6470"
 WORK: Final = "#0072b2"
-WORK_AREA: Final = "#5ba4cf"  # the same, fainter
+WORK_AREA: Final = "#5ba4cf"  # a lighter shade of WORK
 REFUSED: Final = "#009e73"
 LOST: Final = "#d55e00"
 WRONG: Final = "#b3261e"
@@ -38,7 +38,7 @@ def figure(height: int, **layout: Any) -> go.Figure:
 
 
 def html(plot: go.Figure, name: str) -> str:
-    """Its place in a page, which has to have plotly.js."""
+    """Return the plot as an HTML fragment. The enclosing page must load plotly.js."""
     config = {"displayModeBar": False, "responsive": True, "showTips": False}
     text: str = plot.to_html(full_html=False, include_plotlyjs=False, div_id=name, config=config)
     return text

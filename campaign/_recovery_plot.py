@@ -1,4 +1,4 @@
-"""A plot of how long each fault was felt, kind by kind."""
+"""Plot of recovery times, grouped by kind of fault."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from ._metrics import Recovery
 
 _LINE: Final = 27  # pixels
 _FOOT: Final = 44
-_BESIDE: Final = (0.0, 0.18, -0.18, 0.09, -0.09)  # dots of one kind, so that equal ones can be told apart
+_BESIDE: Final = (0.0, 0.18, -0.18, 0.09, -0.09)  # vertical offsets that keep equal values visible
 
 
 def draw_recoveries(recoveries: Mapping[str, Recovery]) -> go.Figure:
-    """A dot for each fault, a line at the median of its kind; the slowest kinds are on top."""
+    """Draw a dot for each fault and a line at the median of each kind, with the slowest kind on top."""
     medians = {name: each.median for name, each in recoveries.items() if each.median is not None}
     names = sorted(medians, key=lambda name: medians[name])
     dots = [

@@ -1,4 +1,4 @@
-"""A restore: every ZooKeeper server gets an older copy of its data, and tokens go on above what was lost."""
+"""Restoring ZooKeeper from an older backup while keeping tokens increasing."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from zkfence_receivers import Token
 
 NAMESPACE: Final = "/zkfence"
 LOST: Final = "before-restore-*"
-"""Folders with what the servers had until then, for the check of what was granted on it."""
+"""Glob for the directories that hold the server data from before each restore, used to verify earlier grants."""
 
 
 def data_of(node: LocalNode) -> Path:
@@ -21,16 +21,16 @@ def data_of(node: LocalNode) -> Path:
 
 
 def last_epoch(ensemble: LocalEnsemble) -> int:
-    """That any lock has been given: what an administrator reckons from the largest token of all stores."""
+    """Return the highest epoch in use. An operator would estimate it from the highest token in the stores."""
     with ensemble.client() as zk:
         return plan(zk, Token(1), namespace=NAMESPACE).former_epoch or 0
 
 
 def raise_copy(copy: Path, above: Token) -> None:
-    """Leave one snapshot in the folder: the copy that was there, with all locks raised above the token.
+    """Replace the backup in ``copy`` with a single snapshot in which all locks are raised above the given token.
 
-    A server of its own does it, so that no worker gets a token that was issued before: the checker would rightly call
-    that a broken promise.
+    The repair runs on a private server. Otherwise a worker could receive a token that was already issued, which the
+    checker would report as a violation.
     """
     with LocalEnsemble() as private:
         (node,) = private.nodes
@@ -48,7 +48,7 @@ def raise_copy(copy: Path, above: Token) -> None:
 
 
 def restore(ensemble: LocalEnsemble, copy: Path, kept: Path) -> None:
-    """Give the copy to all servers, which are down. What they had goes into a folder in ``kept``."""
+    """Install the backup on all servers, which must be stopped. Save their previous data under ``archive``."""
     lost = kept / LOST.replace("*", str(len(list(kept.glob(LOST))) + 1))
     for node in ensemble.nodes:
         shutil.copytree(node.folder / "data", lost / node.name)

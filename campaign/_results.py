@@ -1,4 +1,4 @@
-"""Results: what the screen, the JSON file and the page tell."""
+"""Campaign results, shared by the console output, the JSON file and the HTML report."""
 
 from __future__ import annotations
 
@@ -26,8 +26,11 @@ class Total(NamedTuple):
 
 @dataclass(frozen=True)
 class Notes:
-    """What no history tells. ``facts``: about the run and its machine. ``complaints``: what is wrong besides.
-    ``finished``: whether it came to its end, with the last reads."""
+    """Information about a run that is not in its history.
+
+    ``facts`` describes the run and the machine. ``complaints`` lists the failed final checks. ``finished`` is true if
+    the run completed, including the final reads.
+    """
 
     facts: Mapping[str, str]
     complaints: Sequence[str] = ()
@@ -41,7 +44,7 @@ class Notes:
 
     @classmethod
     def load(cls, folder: Path) -> Notes:
-        """Raises OSError, or `HistoryError` where no campaign has written it."""
+        """Load the results file. Raise `OSError` if it is unreadable, or `HistoryError` if it is invalid."""
         try:
             document = json.loads((folder / FILE).read_text(encoding="utf-8"))
             return cls(document["facts"], document["complaints"], document["finished"])
@@ -67,7 +70,7 @@ class Results:
 
     @property
     def void(self) -> bool:
-        """Whether it proves nothing, one way or the other."""
+        """Whether the run is inconclusive."""
         return self.metrics.void or bool(self._untested or self.tally.missing) or not self.notes.finished
 
     @property
@@ -101,7 +104,7 @@ class Results:
 
     @property
     def summary(self) -> str:
-        """The verdict's numbers, in one sentence."""
+        """A short text summary of the main counts."""
         metrics = self.metrics
         return (
             f"Under {count_of(metrics.faults, 'fault')} of {count_of(len(metrics.recoveries), 'kind')}, workers were "

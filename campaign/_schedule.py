@@ -1,4 +1,4 @@
-"""The schedule: which fault comes when is a matter of the seed."""
+"""Deterministic ordering of faults from a seed."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ T = TypeVar("T")
 
 
 def schedule(kinds: Sequence[T], seed: str) -> Iterator[tuple[T, random.Random]]:
-    """Rounds without end, in each of which everything comes once, in an order of its own: a short run has all kinds.
+    """Yield the kinds indefinitely, in shuffled rounds, so that even a short run covers all of them.
 
-    Each has its own source of chance. What one takes from it changes nothing for those that follow.
+    Each item comes with a separate random generator, so drawing from it does not affect later items.
     """
-    choose = random.Random(seed)  # noqa: S311  # moments, not secrets
+    choose = random.Random(seed)  # noqa: S311  # not used for security
     while True:
         for kind in choose.sample(kinds, len(kinds)):
             yield kind, random.Random(choose.getrandbits(64))  # noqa: S311

@@ -1,4 +1,4 @@
-"""Stops a worker between its read and its write, so that its write can be made a stale one."""
+"""A cross-process breakpoint that stops a worker between its read and its write, to provoke a stale write."""
 
 from __future__ import annotations
 
@@ -10,25 +10,25 @@ from typing import Final, NamedTuple
 from zkfence_receivers.testing._wait import wait_until
 
 _EVERY: Final = 0.001
-_PATIENCE: Final = 10.0  # for a worker that has reached it to say so
+_PATIENCE: Final = 10.0  # seconds for a worker that hit the breakpoint to report it
 
 
 class StoppedWorker(NamedTuple):
-    """A worker that goes on only after `Breakpoint.release`. ``detail``: what it passed to `Breakpoint.reach`."""
+    """A worker that is blocked until `Breakpoint.release`. ``detail`` is the value it passed to `Breakpoint.reach`."""
 
     worker: str
     detail: str
 
 
 class Breakpoint:
-    """Both sides know its folder. It stops one worker at a time: whoever comes first."""
+    """A breakpoint signalled through files in a shared directory. It stops only the first worker that reaches it."""
 
     def __init__(self, folder: Path, name: str = "breakpoint") -> None:
         self._set = folder / f"{name}-is-set"
         self._hit = folder / f"{name}-was-hit"
 
     def reach(self, worker: str, detail: str, on_stop: Callable[[], None] = lambda: None) -> None:
-        """For workers."""
+        """Block until released if the breakpoint is set. Called by workers."""
         try:
             self._set.unlink()
         except FileNotFoundError:
@@ -41,16 +41,18 @@ class Breakpoint:
             time.sleep(_EVERY)
 
     def stop_somebody(self, wait_for: Callable[[Callable[[], bool]], object]) -> StoppedWorker | None:
-        """For the nemesis. ``wait_for`` waits for a condition as long as it likes; ``None`` where nobody came by."""
+        """Set the breakpoint and return the worker that hits it, or ``None`` if none does before ``wait_for``
+        returns.
+        """
         self._set.touch()
         wait_for(self._hit.exists)
         try:
             self._set.unlink()
-        except FileNotFoundError:  # somebody has reached it, perhaps in the last moment
+        except FileNotFoundError:  # a worker hit the breakpoint, possibly just now
             wait_until(self._hit.exists, _PATIENCE, every=_EVERY)
             return StoppedWorker(*self._hit.read_text().splitlines())
         return None
 
     def release(self) -> None:
-        """A worker that was paused meanwhile goes on when it is resumed."""
+        """Release the stopped worker. If its process is paused, it continues when resumed."""
         self._hit.unlink()

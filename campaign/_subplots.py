@@ -1,4 +1,4 @@
-"""A plot of rows, one below the other, that share their x axis: who looks closer at a moment sees it in all."""
+"""Vertically stacked plots with a shared x axis, so that zooming applies to all rows."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _EACH: Final = {"fixedrange": True, "ticklabelstandoff": 6, "zeroline": False}
 
 @dataclass(frozen=True)
 class Row:
-    """``height``: in pixels. ``axis``: its y axis. ``title``: of the group that begins with it."""
+    """One subplot. ``height`` is in pixels, ``axis`` configures the y axis, and a ``title`` starts a new group."""
 
     height: int
     traces: Sequence[go.Bar | go.Scatter]

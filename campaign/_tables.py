@@ -1,4 +1,4 @@
-"""Tables: the results on the screen."""
+"""Console tables of the campaign results."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ._metrics import Metrics
 from ._results import Results, count_of
 
 _NOTHING = "–"
-_SHOWN = 3  # violations of each program; results.json has all
+_SHOWN = 3  # violations printed per program; results.json lists all
 
 
 def print_tables(results: Results, screen: Console) -> None:

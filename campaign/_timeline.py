@@ -1,4 +1,4 @@
-"""A plot of the whole run, faults over what locks and stores did meanwhile."""
+"""Timeline plot of a run, showing faults, grant rates and stale writes."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ from ._nemesis import FAULT
 from ._subplots import Row, subplots
 
 _LANE_OF: Final = {name_of(fault): lane for lane, (_, faults) in LANES.items() for fault in faults}
-_OTHER: Final = "others"  # faults of an older history
+_OTHER: Final = "others"  # lane for unknown faults in histories from older versions
 _ENDINGS: Final = {"ok": "accepted", "fail": "failed:", "info": "outcome unknown:"}
-_MOST_STEPS: Final = 3600  # a longer run gets longer steps, not a larger page
+_MOST_STEPS: Final = 3600  # longer runs use larger time buckets, to limit the page size
 _LANE, _CURVE = 26, 62  # pixels
-_OVERSIZE: Final = 1.4  # how much longer than its size plotly draws a line
+_OVERSIZE: Final = 1.4  # plotly draws a line marker this many times longer than its nominal size
 
 
 @dataclass(frozen=True)
 class Clock:
-    """From the history's microseconds to the x axis: the time since the beginning, as a date, for its ticks."""
+    """Converter from history timestamps (microseconds) to elapsed time, expressed as a date for the axis ticks."""
 
     start: int
     end: int
@@ -41,7 +41,7 @@ class Clock:
 
     @property
     def step(self) -> int:
-        """Seconds."""
+        """The width of a time bucket, in seconds."""
         return 1 + (self.end - self.start) // (_MOST_STEPS * 1_000_000)
 
     def step_of(self, operation: Operation) -> int:
@@ -52,7 +52,7 @@ class Clock:
 
 
 def draw_timeline(operations: Sequence[Operation], metrics: Metrics) -> go.Figure:
-    """``operations``: one at least."""
+    """Draw the timeline. ``operations`` must not be empty."""
     ends = (each.invoked if each.outcome == "info" else each.completed for each in operations)
     clock = Clock(min(map(attrgetter("invoked"), operations)), max(ends))
     faults = [each for each in operations if each.action == FAULT]
@@ -62,7 +62,7 @@ def draw_timeline(operations: Sequence[Operation], metrics: Metrics) -> go.Figur
 
 
 def _faults(faults: Sequence[Operation], clock: Clock) -> Row:
-    """A line where a fault strikes, which is seen and found even if it took no time, and a bar until it is over."""
+    """Draw each fault as a bar, with a line at its start so that instantaneous faults are visible."""
     lanes = [_LANE_OF.get(each.resource, _OTHER) for each in faults]
     begun = [clock.at(each.invoked) for each in faults]
     told = {
@@ -76,7 +76,7 @@ def _faults(faults: Sequence[Operation], clock: Clock) -> Row:
         x=[(min(each.completed, clock.end) - each.invoked) / 1000 for each in faults],
         width=0.8,
         marker={"color": _plot_style.FAULT, "line": {"width": 0}},
-        text=[escape(each.resource) for each in faults],  # where there is room
+        text=[escape(each.resource) for each in faults],  # hidden if the bar is too short
         textposition="inside",
         insidetextanchor="start",
         textangle=0,
@@ -90,12 +90,12 @@ def _faults(faults: Sequence[Operation], clock: Clock) -> Row:
 
 
 def _categories(names: Sequence[str]) -> Mapping[str, Any]:
-    """The first on top."""
+    """Return a category axis with the first name on top."""
     return {"type": "category", "categoryarray": names, "range": [len(names) - 0.5, -0.5]}
 
 
 def _grants(grants: Iterable[Operation], clock: Clock) -> list[Row]:
-    """One row for each lock, all on one scale."""
+    """Return one row of grant rates per lock, all on the same scale."""
     steps = range(1 + (clock.end - clock.start) // (clock.step * 1_000_000))
     counts: dict[str, Counter[int]] = defaultdict(Counter)
     for each in grants:
@@ -119,7 +119,7 @@ def _grants(grants: Iterable[Operation], clock: Clock) -> list[Row]:
 
 
 def _marks(metrics: Metrics, clock: Clock) -> Row:
-    """Stale writes, and what the control has lost, at the moment at which somebody wrote over it."""
+    """Draw markers for stale writes, violations, and the writes that overwrote data in the unfenced control store."""
     refused = {each: f"stale write of {_who(each)}" for each in metrics.stale if each.error == STALE}
     others = {
         each: f"stale write of {_who(each)}<br>{_ENDINGS[each.outcome]} {escape(each.error)}"
@@ -130,7 +130,7 @@ def _marks(metrics: Metrics, clock: Clock) -> Row:
         each: f"{_who(each)}<br>acknowledged lines that were lost here: {lines}"
         for each, lines in Counter(map(_last, metrics.lost)).items()
     }
-    violated = {  # one for each step: there may be any number
+    violated = {  # at most one per time bucket, to limit the page size
         clock.step_of(last): (last, f"{escape(each.subject)}<br>{escape(each.explanation)}")
         for each in reversed(metrics.violations)
         for last in [_last(each)]

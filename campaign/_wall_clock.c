@@ -1,6 +1,6 @@
-/* A wall clock for one process, set some hours forward or back without touching the machine's: preloaded by _clocks.py.
+/* Offsets one process's wall clock by whole hours without changing the system clock. Preloaded by _clocks.py.
 
-   libfaketime 0.9.10 will not do: with it, Python's time.sleep() fails (EINVAL), Java's Object.wait() ends too early,
+   libfaketime 0.9.10 is unsuitable: Python's time.sleep() fails with EINVAL, Java's Object.wait() returns too early,
    and killed processes leave files in /dev/shm.
 
    Java, Redis, PostgreSQL and most Python builds time their waits with the monotonic clock. Python built for an old
@@ -20,10 +20,10 @@
 #include <unistd.h>
 
 static const signed char none;
-static const volatile signed char *hours = &none; /* one byte: nobody ever reads half of it */
+static const volatile signed char *hours = &none; /* a single byte, so reads are atomic */
 static int (*machines_clock)(clockid_t, struct timespec *);
 
-/* The file with the hours has the name of the folder in which the process starts; children inherit it. */
+/* Map the offset file, which is named after the initial working directory. Forked children inherit the mapping. */
 __attribute__((constructor)) static void find_hours(void) {
     char folder[PATH_MAX], path[2 * PATH_MAX];
     const char *clocks = getenv("CAMPAIGN_CLOCKS");

@@ -1,4 +1,4 @@
-"""What a worker is told: where the servers are, the stores and their locks, and when it has to stop."""
+"""Worker configuration: server addresses, stores with their locks, and the stop signal."""
 
 from __future__ import annotations
 
@@ -20,8 +20,11 @@ _CONNECT_TIMEOUT = 120.0  # longer than every outage
 
 @dataclass(frozen=True)
 class WorkerOptions:
-    """``stores``: where each of them is, by its name, which is also that of the lock that guards it. ``folder``: of the
-    control, and of what workers and nemesis tell each other."""
+    """The settings passed to a worker process.
+
+    ``stores`` maps each store's name, which is also its lock's name, to its address. ``folder`` holds the unfenced
+    control stores and the files that coordinate the workers with the fault injector.
+    """
 
     hosts: str
     session_timeout: float
@@ -39,7 +42,7 @@ class WorkerOptions:
 
     @property
     def stop_file(self) -> Path:
-        """Once it is there, every worker finishes what it is at, and begins nothing more."""
+        """The file whose existence signals workers to finish their current job and stop."""
         return Path(self.folder, "stop")
 
     def stopped_file(self, worker: str) -> Path:
@@ -56,7 +59,7 @@ class WorkerOptions:
 
 
 class Place:
-    """A lock, the store that it guards, and beside it the control: the same work without a fence."""
+    """A lock, the store that it guards, and an unfenced control store that receives the same workload."""
 
     def __init__(
         self, name: str, options: WorkerOptions, client: zkfence.Client, recorder: Recorder, ends: ExitStack
@@ -73,7 +76,7 @@ class Place:
         return self._control / page
 
     def pages(self) -> list[str]:
-        """Those that somebody has written, or was about to write."""
+        """Return the names of the pages that a worker has written or was about to write."""
         return [path.name for path in self._control.glob("page-*") if not path.suffix]
 
 
@@ -83,7 +86,7 @@ def _open(address: str, ends: ExitStack) -> Receiver:
     if address.startswith("http:"):
         return HttpReceiver(address, timeout=5.0)
     if address.startswith("mysql:"):
-        from zkfence_receivers import MySQLReceiver  # the oldest checkouts (--mix) lack it
+        from zkfence_receivers import MySQLReceiver  # missing in the oldest checkouts that --mix supports
 
         return MySQLReceiver(address)
     if address.startswith("redis:"):

@@ -1,4 +1,4 @@
-"""The worker processes: they are started, chosen for a fault, and started again."""
+"""Starting and restarting the campaign's worker processes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def packages_of(checkout: Path) -> list[Path]:
 
 
 def link_library(checkout: Path, directory: Path) -> Path:
-    """A directory with only the checkout's two packages: the checkout itself would shadow this campaign."""
+    """Create a directory that links to the checkout's two packages only, so that it does not shadow `campaign`."""
     directory.mkdir()
     for package in packages_of(checkout):
         (directory / package.name).symlink_to(package)
@@ -30,7 +30,7 @@ def link_library(checkout: Path, directory: Path) -> Path:
 
 
 def previous_workers(programs: Sequence[str], directory: Path) -> dict[str, Path]:
-    """The library of each additional worker that runs the last release without temporary locks and floors."""
+    """Return the library path of each extra worker that runs 0.2.0, which has no temporary locks or floors."""
     if "orders" not in programs:
         return {}
     directory.mkdir()
@@ -43,26 +43,26 @@ def previous_workers(programs: Sequence[str], directory: Path) -> dict[str, Path
 
 
 def run_module(process: ServerProcess, module: str, *arguments: str, library: Path = ROOT) -> None:
-    """``python -m module arguments``, wherever its folder is."""
+    """Start ``python -m module arguments``, with a PYTHONPATH that works from any working directory."""
     paths = os.pathsep.join([str(library), str(ROOT), str(ROOT / "receivers")])
     process.start(["env", f"PYTHONPATH={paths}", sys.executable, "-m", module, *arguments])
 
 
 class Workers:
-    """They come back when they are killed, and end with the workspace, however that does."""
+    """A group of restartable worker processes, which are stopped when the workspace closes."""
 
     def __init__(
         self, workspace: Workspace, option_files: Mapping[str, Path], module: str, libraries: Mapping[str, Path]
     ) -> None:
-        """``option_files``: the file with the options of each worker, by its name."""
+        """Create the group. ``option_files`` maps each worker's name to its options file."""
         self._option_files = option_files
         self._module = module
         self._libraries = libraries
         self.processes = {name: ServerProcess(workspace, name) for name in option_files}
-        self.crashes: list[str] = []  # which worker has ended by itself, and the end of its log
+        self.crashes: list[str] = []  # name and log tail of each worker that exited unexpectedly
 
     def start_missing(self) -> None:
-        """Start those that are missing. Nobody but a fault may have ended them, and faults start them again."""
+        """Start all workers that are not running, without recording a crash."""
         for worker in self.processes.values():
             if not worker.running:
                 self.start_one(worker)
@@ -72,7 +72,7 @@ class Workers:
         run_module(worker, self._module, str(self._option_files[name]), name, library=self._libraries[name])
 
     def restart_crashed(self) -> None:
-        """Start workers again that have ended by themselves, and note it."""
+        """Restart the workers that exited unexpectedly, and record each crash."""
         for worker in self.processes.values():
             if not worker.running:
                 self.crashes.append(f"{worker.name} exited unexpectedly:\n{worker.log_tail()}")

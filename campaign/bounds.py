@@ -33,12 +33,12 @@ from ._bounds_servers import (
     wait_for_loss,
 )
 
-_FILE_WIDTH: Final = 120  # columns, where no terminal tells
+_FILE_WIDTH: Final = 120  # columns, when stdout is not a terminal
 
 
 @dataclass(frozen=True)
 class Bound:
-    """``seconds``: of each try; below 0, the second thing came before the first."""
+    """A time limit and the duration of each trial, in seconds. Durations are negative if the end event came first."""
 
     what: str
     until: str
@@ -83,7 +83,7 @@ def _terminated_holder(servers: BoundsServers, tries: int) -> Iterator[Bound]:
     for number in _shares(tries):
         for holder in servers.holders(number):
             next_grant = servers.next_grant(holder.name)
-            _some_time(0.2)  # it waits
+            _some_time(0.2)  # let the waiter join the queue
             began = _lease.now()
             holder.stop()
             seconds.append(next_grant.result() - began)
@@ -91,7 +91,7 @@ def _terminated_holder(servers: BoundsServers, tries: int) -> Iterator[Bound]:
 
 
 def _cut_off_holder(servers: BoundsServers, tries: int) -> Iterator[Bound]:
-    """From all servers."""
+    """Measure how quickly a holder detects a lost lock when it cannot reach any server."""
     let_through: list[float] = []
     after_grant: list[float] = []
     for cut_off in (half_open_links, refused_links, paused_servers):
@@ -120,23 +120,23 @@ def _shares(tries: int) -> Iterator[int]:
 
 
 def _some_time(most: float) -> None:
-    """Sessions end on a grid of ticks: no moment of it is preferred."""
+    """Sleep for a random time, to avoid aligning with the ticks at which ZooKeeper expires sessions."""
     threading.Event().wait(random.uniform(most / 2, most))  # noqa: S311
 
 
 def measure(tries: int) -> Iterator[Bound]:
-    """One thing after the other; nothing else is broken."""
+    """Measure each bound in turn, with only one fault active at a time."""
     with start_servers() as servers:
         for each in (_terminated_holder, _killed_holder, _cut_off_holder, _killed_leader):
             yield from each(servers, tries)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns the exit status: 1 where a bound is not kept."""
+    """Print the measurements. Return 1 if a bound was exceeded."""
     parser = argparse.ArgumentParser(prog="python -m campaign.bounds", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--tries", type=count, default=15, metavar="N", help="trials per fault (default: %(default)s)")
     tries = parser.parse_args(arguments).tries
-    logging.disable(logging.WARNING)  # lost connections are what this is about
+    logging.disable(logging.WARNING)  # connection loss warnings are expected here
     screen, notes = Console(width=None if sys.stdout.isatty() else _FILE_WIDTH), Console(stderr=True)
     for name, value in _machine.describe().items():
         screen.print(f"[bold]{name}[/bold]: {value}", highlight=False)

@@ -1,7 +1,7 @@
-"""A holder of a lock, for the bounds: ``python -m campaign.holder HOSTS LOCK SESSION_TIMEOUT listens|calls``.
+"""Lock holder for `campaign.bounds`: ``python -m campaign.holder HOSTS LOCK SESSION_TIMEOUT listens|calls``.
 
-It prints ``holding``. When it has lost the lock, it prints how many seconds after its deadline it was told, or was let
-through by the last guarded call; and the moment of that.
+Prints ``holding`` after acquiring the lock. After losing it, prints the time of the notification (``listens``) or of
+the last successful check (``calls``), both as a timestamp and in seconds after the lease deadline.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _EVERY = 0.002
 
 
 def listens(grant: Grant) -> tuple[float, float]:
-    """The deadline, and when it was told that it has lost the lock."""
+    """Wait for the lock to be lost. Return the lease deadline and the time of the notification."""
     deadline = 0.0
     while not grant.lost.wait(0.05):
         deadline = _deadline(grant) or deadline
@@ -27,7 +27,7 @@ def listens(grant: Grant) -> tuple[float, float]:
 
 
 def calls(grant: Grant) -> tuple[float, float]:
-    """The deadline, and when `check` let it through for the last time."""
+    """Call `Grant.check` until it fails. Return the lease deadline and the time of the last successful call."""
     deadline = passed = 0.0
     while True:
         deadline = _deadline(grant) or deadline

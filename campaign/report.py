@@ -27,7 +27,7 @@ from ._tables import print_tables
 
 VIOLATED: Final = 1
 VOID: Final = 3
-_FILE_WIDTH: Final = 120  # columns, where no terminal tells
+_FILE_WIDTH: Final = 120  # columns, when stdout is not a terminal
 
 
 def open_screen() -> Console:
@@ -35,18 +35,17 @@ def open_screen() -> Console:
 
 
 def report(folder: Path, screen: Console) -> int:
-    """Check what a campaign has left in its folder, and tell it.
+    """Verify a saved run, print the results and write the report files.
 
-    Returns the exit status: 0; 1 after a violation; 3 where the run is void: the control has lost nothing, or it was
-    interrupted.
+    Return the exit status: 0 on success, 1 if a violation was found, 3 if the run was inconclusive or interrupted.
     """
     notes = Notes.load(folder)
     history = read_history(folder / "history")
     if not history.operations:
         raise HistoryError(f"the history in {folder} is empty")
-    servers = sorted(folder.glob("node-*"))  # none where the campaign was interrupted
+    servers = sorted(folder.glob("node-*"))  # empty if the campaign was interrupted
     checked = check(history, Nodes.read(*servers) if servers else None)
-    for lost in folder.glob(LOST):  # each has the log of a time of its own
+    for lost in folder.glob(LOST):  # each directory has the transaction logs from before one restore
         of_that_time = check(history, Nodes.read(*sorted(lost.iterdir()))).violations
         checked.violations.extend(each for each in of_that_time if each not in checked.violations)
     results = Results(notes, Metrics.of(history.operations, checked), audit(folder), Tally.load(folder))

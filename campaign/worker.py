@@ -1,6 +1,6 @@
-"""A worker: appends lines to pages in several stores, under their locks: ``python -m campaign.worker OPTIONS NAME``.
+"""Campaign worker that appends lines to pages in several stores: ``python -m campaign.worker OPTIONS NAME``.
 
-It knows nothing of the faults around it, and goes on whatever happens, until it is told to stop or to end.
+The worker is unaware of the injected faults. It continues after errors until it is stopped.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from zkfence_receivers import OutcomeUnknown, Stamp, ZkfenceError
 from ._stale_write import Breakpoint
 from ._worker_options import Place, WorkerOptions
 
-PAGE_SIZE: Final = 16_000  # bytes; whoever finds a page full goes on to the next one
+PAGE_SIZE: Final = 16_000  # bytes; a worker that finds a page full moves to the next one
 
 
 class Worker:
@@ -33,14 +33,14 @@ class Worker:
         self._numbers = itertools.count(1)
 
     def work(self) -> None:
-        """One turn with one lock."""
+        """Acquire a random store's lock, then read or append to its current page."""
         place = self._choose.choice(self._places)
         try:
             if self._choose.random() < 0.1:
                 self._look(place)
             else:
                 self._append(place)
-        except ZkfenceError:  # lost, refused, timed out, store down: all of that is recorded
+        except ZkfenceError:  # lock and store errors are already recorded in the history
             time.sleep(self._choose.uniform(0.0, 0.1))
 
     def _look(self, place: Place) -> None:
@@ -57,7 +57,7 @@ class Worker:
             plain = place.control.claim(page, grant).read() or b""
             if self._choose.random() < 0.5:
                 grant.check()
-            stamp = grant.stamp(page)  # From here on the requests are on their way, whatever becomes of the grant.
+            stamp = grant.stamp(page)  # Requests with this stamp are sent even if the lock is lost in the meantime.
             time.sleep(self._choose.uniform(0.0, 0.01))
             self._breakpoint.reach(self._name, str(place.control_file(page)))
             line = self._line()
@@ -70,7 +70,7 @@ class Worker:
                 report.read()
 
     def _patience(self) -> float | None:
-        """Most give up soon, or else all of them would wait for a lock whose holder is paused."""
+        """Return a timeout that is usually short, so that workers do not all queue behind a paused holder."""
         return None if self._choose.random() < 0.05 else 0.3
 
     def _page(self, place: Place) -> str:
@@ -81,7 +81,7 @@ class Worker:
 
 
 def _deliver(place: Place, page: str, payload: bytes, stamp: Stamp) -> None:
-    """Where there is no answer, the same request once more."""
+    """Send the write, and retry once with the same stamp if its outcome is unknown."""
     try:
         place.store.apply_stamped(page, payload, stamp)
     except OutcomeUnknown as error:

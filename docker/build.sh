@@ -1,18 +1,18 @@
 #!/bin/sh
-# Builds images, also where no registry and no package index can be reached; elsewhere `docker compose up` does it by
-# itself. Prints their ids.
+# Builds the images and prints their IDs. Works without a registry or package index; if both are reachable,
+# `docker compose up` builds the images automatically.
 #
 #     build.sh [zookeeper] [zookeeper-3.8] [redis] [postgres] [worker] [prometheus]
 #
-# Without arguments: those of the playground. The worker's packages come from .venv, which `make setup` has made.
+# By default, builds the playground's images. The worker's packages come from .venv, which `make setup` creates.
 set -eu
 
-docker version >/dev/null # or its error
-export DOCKER_BUILDKIT=0 # BuildKit asks a registry for base images, and would not find those that were made here
+docker version >/dev/null # fail early if no engine is running
+export DOCKER_BUILDKIT=0 # BuildKit resolves base images in a registry and would miss locally built ones
 cd "$(dirname "$0")/.."
 mkdir -p build
 
-# lock NAME: whoever comes second waits, and finds it done. Gives back the lock before it.
+# lock NAME: serialize concurrent builds of NAME. Releases the previously held lock.
 lock() {
     if command -v flock >/dev/null; then
         exec 9>"build/$1.lock"

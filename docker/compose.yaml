@@ -1,4 +1,4 @@
-# A playground: an ensemble of three, two stores, and workers that share them. What to do with it: README.md
+# A playground with a three-node ZooKeeper ensemble, two stores and three workers. See README.md for usage.
 name: zkfence
 
 x-zookeeper: &zookeeper
@@ -38,7 +38,7 @@ services:
     build:
       context: ..
       dockerfile: docker/worker/Dockerfile
-      args: [PIP_NO_INDEX, PIP_FIND_LINKS] # as the environment has them
+      args: [PIP_NO_INDEX, PIP_FIND_LINKS] # passed through from the environment
     environment:
       ZOOKEEPER: zk1:2181,zk2:2181,zk3:2181
       REDIS: redis://redis

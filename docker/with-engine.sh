@@ -1,6 +1,6 @@
 #!/bin/sh
-# Runs a command with a Docker engine: with the one that answers, or else with one that is started here, as root, and ends
-# with the command; Debian's packages are installed for it. Where that fails it says so, and runs the command all the same.
+# Runs a command with a Docker engine available. If none is running, installs Debian's packages and starts one for the
+# duration of the command, which requires root. If that fails, prints a warning and runs the command anyway.
 #
 #     docker/with-engine.sh make test
 set -eu
@@ -21,7 +21,7 @@ install_engine() {
     export DEBIAN_FRONTEND=noninteractive
     apt-get update
     apt-get -o DPkg::Lock::Timeout=300 install --yes --no-install-recommends docker.io debootstrap iptables &&
-        { have docker || apt-get install --yes --no-install-recommends docker-cli; } # Debian 13 has it apart
+        { have docker || apt-get install --yes --no-install-recommends docker-cli; } # a separate package in Debian 13
 }
 
 start_engine() {
@@ -34,7 +34,7 @@ start_engine() {
         install_engine >>"$log" 2>&1 || return
     fi
     if ! pidof dockerd >/dev/null; then # the installation may have started the service
-        # What a killed one has left: these pids may be others' now, and stand in the way.
+        # Remove stale pid files of a killed engine. They block startup if the pids have been reused.
         rm -f /var/run/docker.pid /var/run/docker/containerd/containerd.pid
         dockerd >>"$log" 2>&1 &
         engine=$!

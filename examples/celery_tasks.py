@@ -1,6 +1,6 @@
-"""Celery: a task that never runs twice at once, and whose late twin changes nothing.
+"""Celery tasks that never run concurrently and whose stale duplicates cannot write.
 
-The broker delivers a task again when its worker dies or takes too long. The first worker may only be paused.
+The broker redelivers a task when its worker dies or takes too long, but the first worker may only be paused.
 """
 
 import functools
@@ -17,20 +17,20 @@ from zkfence_receivers import RedisReceiver, StaleToken, Stamp
 app = Celery("tasks", broker=os.environ["REDIS_URL"])
 
 
-@functools.cache  # each worker process has clients of its own, since it makes them after the fork
+@functools.cache  # called after the fork, so each worker process gets separate clients
 def connect() -> tuple[zkfence.Client, RedisReceiver]:
     zk = zkfence.connect(os.environ["ZKFENCE_ZK"])
-    worker_process_shutdown.connect(lambda **_: zk.stop(), weak=False)  # gives the locks back
+    worker_process_shutdown.connect(lambda **_: zk.stop(), weak=False)  # releases the locks
     return zk, RedisReceiver(redis.Redis.from_url(os.environ["REDIS_URL"]))
 
 
 @app.task(
-    acks_late=True,  # if the worker dies, another one gets the task
+    acks_late=True,  # redeliver the task if the worker dies
     reject_on_worker_lost=True,
     time_limit=1800,  # less than the broker's visibility timeout, after which it delivers the task again
-    autoretry_for=(zkfence.LockTimeout, zkfence.NotConnected),  # another worker is at it, or ZooKeeper is away
+    autoretry_for=(zkfence.LockTimeout, zkfence.NotConnected),  # the lock is busy, or ZooKeeper is unreachable
     max_retries=None,
-    throws=(zkfence.LockLost, StaleToken),  # another worker has taken over, which is no failure
+    throws=(zkfence.LockLost, StaleToken),  # expected errors: another worker has taken over
 )
 def import_catalog(feed: str) -> None:
     zk, store = connect()
@@ -41,7 +41,7 @@ def import_catalog(feed: str) -> None:
 
 @app.task(acks_late=True, throws=(StaleToken,))  # idempotent, so it may be delivered twice
 def import_part(delegate: str, part: str, feed: str) -> None:
-    """Writes under the sender's lock: ``import_part.delay(grant.delegate().to_json(), "toys", feed)``."""
+    """Write one part under the caller's lock: ``import_part.delay(grant.delegate().to_json(), "toys", feed)``."""
     _, store = connect()
     catalog = store.claim("catalog", Stamp.from_json(delegate))
     with catalog.pipeline() as pipe:

@@ -1,6 +1,7 @@
-"""A lock on etcd, and a file that refuses who comes late.
+"""An etcd lock with a file store that rejects stale writers.
 
-Stop this program with Ctrl-Z while it asks, run another one to its end, and go on with `fg`: its line is refused.
+Suspend this program with Ctrl-Z at the prompt, run a second instance to completion, and resume the first with `fg`. Its
+write is rejected.
 """
 
 import os
@@ -12,7 +13,7 @@ from zkfence_receivers import FileReceiver
 
 def add_line(etcd: EtcdClient, store: FileReceiver, write: Callable[[], str]) -> None:
     with EtcdLock(etcd, "diary") as grant:
-        diary = store.claim("diary", grant)  # from here on, no earlier holder can write
+        diary = store.claim("diary", grant)  # earlier holders can no longer write
         before = diary.read() or b""
         diary.write(before + write().encode() + b"\n")
 

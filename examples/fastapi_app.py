@@ -1,4 +1,4 @@
-"""FastAPI: an endpoint that reads, changes and writes a document under a lock."""
+"""A FastAPI endpoint that updates a document under a lock."""
 
 import json
 import os
@@ -48,9 +48,9 @@ async def busy(*_: object) -> JSONResponse:
 
 @app.exception_handler(StaleToken)  # another worker has taken over
 @app.exception_handler(zkfence.LockLost)
-@app.exception_handler(zkfence.NotConnected)  # ZooKeeper is away
+@app.exception_handler(zkfence.NotConnected)  # ZooKeeper is unreachable
 @app.exception_handler(zkfence.NoAnswer)
-@app.exception_handler(StoreFailed)  # Redis is away
-@app.exception_handler(OutcomeUnknown)  # the same, and the prices may be changed: to set them again does no harm
+@app.exception_handler(StoreFailed)  # Redis is unreachable
+@app.exception_handler(OutcomeUnknown)  # the write may have been applied, but retrying it is safe
 async def not_done(*_: object) -> JSONResponse:
     return JSONResponse({"detail": "the prices could not be changed: try again"}, 503)

@@ -1,4 +1,4 @@
-"""A table of jobs that workers share. Whoever was replaced while he was working on a job cannot finish it."""
+"""A job table shared by several workers. A worker that loses its lock during a job cannot store the result."""
 
 import os
 from collections.abc import Callable
@@ -15,18 +15,18 @@ OPEN = "SELECT id FROM jobs WHERE result IS NULL ORDER BY id LIMIT 1000"
 def work_off(
     zk: zkfence.Client, store: PostgresReceiver, database: psycopg.Connection, work: Callable[[str], str]
 ) -> None:
-    """Do the jobs that are open, and that no other worker is at."""
+    """Run the pending jobs that no other worker has locked."""
     for (job,) in database.execute(OPEN).fetchall():
         name = f"job-{job}"  # schedule `zkfence receiver retire STORE job-` to remove the marks
         grant = zkfence.FencedLock(zk, name, temporary=True).try_acquire()
         if grant is None:
             continue
         with grant:
-            claimed = store.claim(name, grant)  # from here on, no earlier holder can finish it
+            claimed = store.claim(name, grant)  # earlier holders can no longer store a result
             task = database.execute("SELECT task FROM jobs WHERE id = %s AND result IS NULL", [job]).fetchone()
             if task is None:
-                continue  # it has been finished since
-            result = work(task[0])  # takes hours, and keeps no transaction open
+                continue  # another worker has finished the job
+            result = work(task[0])  # may take hours; no transaction is open
             with claimed.transaction() as connection:
                 connection.execute("UPDATE jobs SET result = %s WHERE id = %s", [result, job])
 
@@ -39,5 +39,5 @@ if __name__ == "__main__":
         psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as database,
     ):
         while not stopping.wait(1.0):
-            with suppress(zkfence.LockLost, StaleToken):  # another worker has taken over: on to the next job
+            with suppress(zkfence.LockLost, StaleToken):  # another worker has taken over; continue with other jobs
                 work_off(zk, store, database, str.upper)

@@ -1,4 +1,4 @@
-"""From kazoo's Lock to zkfence, while workers of both kinds are running. docs/leaving-kazoo.md has the steps."""
+"""Migration from kazoo's Lock to zkfence while old and new workers are running. See docs/leaving-kazoo.md."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,21 +10,21 @@ OURS = "zkfence"
 
 @contextmanager
 def both_locks(zk: zkfence.Client, name: str) -> Iterator[zkfence.Grant]:
-    """Step 1, as long as there are old workers: the old lock first, everywhere, or two workers wait for each other."""
+    """Acquire both locks (step 1, while old workers remain). Always take the old lock first to avoid deadlock."""
     with zk.Lock(f"/locks/{name}", OURS), zkfence.FencedLock(zk, name) as grant:
         yield grant
 
 
 def new_lock(zk: zkfence.Client, name: str) -> zkfence.FencedLock:
-    """Step 2, when there are none."""
+    """Return the zkfence lock alone (step 2, once no old workers remain)."""
     return zkfence.FencedLock(zk, name)
 
 
 def old_workers(zk: zkfence.Client, name: str) -> list[str]:
-    """Who holds the old lock, or waits for it, and knows no other."""
+    """Return the unmigrated workers that hold or wait for the old lock."""
     return [worker for worker in zk.Lock(f"/locks/{name}").contenders() if worker != OURS]
 
 
 def close_old_lock(zk: zkfence.Client, name: str) -> None:
-    """Hold it for ever, beyond the end of this program: an old worker that was forgotten waits, and does no harm."""
+    """Hold the old lock permanently, even after this program exits, to block any overlooked old worker."""
     zk.Lock(f"/locks/{name}", OURS).acquire(ephemeral=False)

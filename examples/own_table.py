@@ -1,4 +1,4 @@
-"""Your own table in PostgreSQL: read, calculate for as long as it takes, and write if nobody has taken over since."""
+"""Fenced update of a PostgreSQL table: read, run a long calculation, and write unless another holder took over."""
 
 import os
 from collections.abc import Callable
@@ -12,11 +12,11 @@ Prices = dict[int, Decimal]
 
 def reprice(zk: zkfence.Client, store: PostgresReceiver, calculate: Callable[[Prices], Prices]) -> None:
     with zkfence.FencedLock(zk, "prices") as grant:
-        prices = store.claim("prices", grant)  # from here on, no earlier holder can write
+        prices = store.claim("prices", grant)  # earlier holders can no longer write
         with prices.transaction() as connection:
             old = dict(connection.execute("SELECT item, price FROM prices").fetchall())
 
-        new = calculate(old)  # takes minutes, and keeps no transaction open
+        new = calculate(old)  # may take minutes; no transaction is open
 
         with prices.transaction() as connection, connection.cursor() as cursor:
             cursor.executemany("UPDATE prices SET price = %s WHERE item = %s", [(new[item], item) for item in new])
@@ -32,5 +32,5 @@ if __name__ == "__main__":
         zkfence.connect(os.environ["ZKFENCE_ZK"]) as zk,
         PostgresReceiver(os.environ["DATABASE_URL"]) as store,
     ):
-        store.migrate()  # makes the table of marks, if it is missing
+        store.migrate()  # creates the marks table if it is missing
         reprice(zk, store, a_tenth_off)

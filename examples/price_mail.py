@@ -1,4 +1,4 @@
-"""A mail that is sent if the change is committed, and only then: it goes through an outbox in the same transaction."""
+"""Sending an email only if a change commits, by adding it to an outbox in the same transaction."""
 
 import os
 import smtplib
@@ -16,7 +16,7 @@ def set_price(zk: zkfence.Client, store: PostgresReceiver, item: int, price: int
 
 def send(entry: OutboxEntry) -> None:
     mail = EmailMessage()
-    mail["Message-ID"] = f"<{entry.key}@shop.example>"  # the same at each try: a copy can be recognised
+    mail["Message-ID"] = f"<{entry.key}@shop.example>"  # stable across retries, so duplicates can be detected
     mail["From"], mail["To"], mail["Subject"] = "shop@shop.example", "ann@shop.example", "A new price"
     mail.set_content(entry.body.decode())
     with smtplib.SMTP(os.environ["SMTP_SERVER"], timeout=30) as server:
@@ -25,10 +25,10 @@ def send(entry: OutboxEntry) -> None:
 
 if __name__ == "__main__":
     with (
-        zkfence.exit_on_signals(interrupt=False) as stopping,  # a mail that is being sent is finished
+        zkfence.exit_on_signals(interrupt=False) as stopping,  # finish sending the current email before exiting
         zkfence.connect(os.environ["ZKFENCE_ZK"]) as zk,
         PostgresReceiver(os.environ["DATABASE_URL"]) as store,
     ):
         set_price(zk, store, item=7, price=90)
-        # In a process of its own, on as many machines as you like: one of them sends.
+        # Run the relay in a separate process on any number of machines. Only the leader sends.
         Outbox(store).relay(zkfence.Leadership(zkfence.FencedLock(zk, "outbox"), until=stopping), send)

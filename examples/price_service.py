@@ -1,4 +1,4 @@
-"""FastAPI: a service that changes your table for workers that have the lock, and refuses those that come late."""
+"""A FastAPI service that updates a table on behalf of lock holders and rejects stale ones."""
 
 import os
 from decimal import Decimal
@@ -9,7 +9,7 @@ from zkfence_receivers import PostgresReceiver, ZkfenceError
 from zkfence_receivers.endpoints import answer_refusal, caller
 
 app = FastAPI()
-app.add_exception_handler(ZkfenceError, answer_refusal)  # 412 for who comes late
+app.add_exception_handler(ZkfenceError, answer_refusal)  # stale holders get HTTP 412
 store = PostgresReceiver(os.environ["DATABASE_URL"])
 
 

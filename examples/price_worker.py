@@ -9,9 +9,10 @@ import zkfence
 
 def set_price(zk: zkfence.Client, service: str, item: int, price: int) -> None:
     with zkfence.FencedLock(zk, "prices") as grant:
-        stamp = grant.stamp("prices").to_headers()  # a new one for each call
+        stamp = grant.stamp("prices").to_headers()  # use a new stamp for each request
         url = f"{service}/prices/{item}?price={price}"
-        answer = urllib3.request("PUT", url, headers=stamp, retries=False)  # no answer? Run all of it again
+        # If there is no response, rerun the whole function.
+        answer = urllib3.request("PUT", url, headers=stamp, retries=False)
         if answer.status != 200:
             raise RuntimeError(answer.json()["detail"])
 

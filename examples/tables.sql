@@ -1,4 +1,4 @@
--- What the examples find in PostgreSQL, beside the tables of `zkfence receiver postgres migration`.
+-- PostgreSQL tables for the examples, in addition to those from `zkfence receiver postgres migration`.
 CREATE TABLE prices (item integer PRIMARY KEY, price numeric NOT NULL);
 INSERT INTO prices VALUES (7, 100);
 

@@ -1,9 +1,9 @@
 #!/bin/sh
-# Installs the servers of `make test-current` in a directory of their own, and prints the variables that select them:
+# Installs the servers for `make test-current` in a separate directory, and prints the variables that select them:
 #
 #     eval "$(scripts/current-servers.sh)"
 #
-# The system's packages are not changed, and root is not needed. A second run needs no network.
+# System packages are not changed, and root is not needed. A second run needs no network.
 set -eu
 
 # tests/current checks that these versions are the ones under test, and that docs/deploy.md lists them.
@@ -14,7 +14,7 @@ mysql=9.6.0
 zookeeper=3.9.3
 zookeeper_suite=trixie # Debian 13
 
-# Not in the clone: PostgreSQL and MySQL do not run as root, and their user may not be able to enter root's home.
+# Install outside the checkout: PostgreSQL and MySQL run as a non-root user, who may have no access to root's home.
 servers=${ZKFENCE_CURRENT_SERVERS:-/var/tmp/zkfence-servers-$(id -u)}
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 
@@ -32,13 +32,13 @@ require() {
     command -v "$1" >/dev/null || die "make test-current needs $1, which is not on the PATH. $2"
 }
 
-# install NAME COMMAND...: runs COMMAND, which fills $target, unless an earlier run has finished that.
+# install NAME COMMAND...: run COMMAND to populate $target, unless an earlier run already completed it.
 install() {
     target=$servers/$1
     [ ! -e "$target/installed" ] || return 0
     say "installing $target"
     shift
-    for _ in 1 2 3; do # downloads fail now and then
+    for _ in 1 2 3; do # retry transient download failures
         rm -rf "$target"
         if ("$@") >"$servers/log" 2>&1 </dev/null; then
             : >"$target/installed"
@@ -49,7 +49,7 @@ install() {
     die "this step failed; the full output is in $servers/log"
 }
 
-# Each has an environment of its own, since Valkey also installs a program named redis-server.
+# Each server gets a separate environment, because Valkey also installs a program named redis-server.
 from_conda_forge() {
     require micromamba 'Install it as described in the Mamba documentation, then run this command again'
     micromamba create --quiet --yes --prefix "$target" --override-channels --channel conda-forge "$1"
@@ -79,7 +79,7 @@ END
     packages=$(apt-get -c apt.conf install --simulate --no-install-recommends "libzookeeper-java=$zookeeper-*" |
         awk '$1 == "Inst" && $2 ~ /^lib.*-java$/ { print $2 }')
     [ -n "$packages" ] || die "Debian $zookeeper_suite no longer has ZooKeeper $zookeeper; update the version in $0"
-    # shellcheck disable=SC2086  # a list of words
+    # shellcheck disable=SC2086  # word splitting is intended
     apt-get -c apt.conf download $packages || return
     for package in *.deb; do
         dpkg-deb --extract "$package" "$target" || return
@@ -90,7 +90,7 @@ END
 umask 022
 mkdir -p "$servers"
 [ -O "$servers" ] && [ ! -L "$servers" ] || die "$servers is not your directory; set ZKFENCE_CURRENT_SERVERS to another one"
-if command -v flock >/dev/null; then # clones share the directory
+if command -v flock >/dev/null; then # several checkouts may share the directory
     exec 9>"$servers/lock"
     flock 9
 fi
@@ -101,7 +101,7 @@ install "postgres-$postgres" from_conda_forge "postgresql==$postgres"
 install "mysql-$mysql" from_conda_forge "mysql-server==$mysql"
 install "zookeeper-$zookeeper" from_debian
 
-# The manifest of zookeeper.jar names the system's jars, which may belong to another ZooKeeper, so it comes last.
+# Put zookeeper.jar last, because its manifest refers to system jars that may belong to another ZooKeeper version.
 jars=$servers/zookeeper-$zookeeper/usr/share/java
 classpath=
 for name in zookeeper-jute slf4j-api slf4j-simple commons-cli commons-io metrics-core snappy-java servlet-api \

@@ -1,12 +1,12 @@
 #!/bin/sh
-# Writes constraints.txt: the version and the sha256 of every file of every package that pyproject.toml asks for (run
-# time, all extras, groups dev and docs), for Python 3.11 and later on every platform. Pins stay as they are where they can:
-# `make constraints` with ARGS=--upgrade or ARGS="--upgrade-package NAME" moves them. Needs the network.
+# Writes constraints.txt with the versions and SHA-256 hashes of all dependencies in pyproject.toml (runtime, extras,
+# and the dev and docs groups), for Python 3.11 and later on all platforms. Existing pins are kept where possible. To
+# update them, run `make constraints` with ARGS=--upgrade or ARGS="--upgrade-package NAME". Needs the network.
 set -eu
 
 cd "$(dirname "$0")/.."
 
-# The file must not depend on, or tell of, the machine that it was made on: no mirror, no folder of wheels.
+# Keep machine-specific settings, such as mirrors and wheel directories, out of the output.
 unset UV_INDEX UV_DEFAULT_INDEX UV_INDEX_URL UV_EXTRA_INDEX_URL UV_FIND_LINKS UV_NO_INDEX UV_EXCLUDE_NEWER \
     UV_INDEX_STRATEGY UV_OVERRIDE UV_CONSTRAINT UV_BUILD_CONSTRAINT
 build/uv/bin/uv pip compile pyproject.toml --all-extras --group dev --group docs --output-file constraints.txt \

@@ -1,12 +1,12 @@
-"""Power loss under load: do acknowledged tokens and changes survive it?  python scripts/power_loss.py [ROUNDS]
+"""Test that acknowledged tokens and writes survive a power loss: ``python scripts/power_loss.py [ROUNDS]``.
 
-For root, on Linux, on a machine where you may mount: each store gets an ext4 file system of its own on a loop device,
-and what is acknowledged is logged outside of it. Then the file system is shut down (EXT4_IOC_SHUTDOWN without a flush
-of its journal: what has not been fsynced is lost, as xfstests does it), unmounted, mounted again (the journal is
-replayed) and looked at. The round is repeated with stores that do not fsync; unless each of them loses something, the
-run is void. Mounts, loop devices and images are removed at the end.
+Each store runs under load on a separate ext4 file system on a loop device, and acknowledgements are logged elsewhere.
+The file system is shut down with EXT4_IOC_SHUTDOWN without flushing its journal, as in xfstests, so data that was not
+fsynced is lost. It is then remounted, which replays the journal, and checked. Control stores that do not fsync get the
+same treatment; the run is inconclusive unless each of them loses data. Mounts, loop devices and images are removed at
+the end.
 
-Needs redis-server, mkfs.ext4, losetup. Ends with status 0 where nothing was lost and the controls lost something.
+Requires Linux, root, redis-server, mkfs.ext4 and losetup. Exits with 0 if only the control stores lost data.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class Disk:
     def unmount(self) -> None:
         deadline = time.monotonic() + 30
         while self._mounted:
-            gc.collect()  # what an attempt to open a damaged store has left open
+            gc.collect()  # close files leaked by a failed attempt to open a damaged store
             try:
                 run("umount", self.place)
                 self._mounted = False
@@ -86,7 +86,7 @@ class Disk:
                 if time.monotonic() > deadline:
                     raise
                 time.sleep(0.1)
-        # As long as anybody has it, mounting it again would only bring back what was shut down.
+        # Wait until the kernel releases the file system. Remounting earlier would reuse the shut-down instance.
         while Path("/sys/fs/ext4", Path(self._device).name).exists():
             if time.monotonic() > deadline:
                 raise TimeoutError(f"{self._device} is still mounted somewhere else")
@@ -99,7 +99,7 @@ class Disk:
 
 
 class Subject:
-    """A store on a disk of its own, with its writers."""
+    """A store on a dedicated disk, with its writer processes."""
 
     def __init__(self, name: str, make: Callable[[Path], Store], folder: Path, *, control: bool = False) -> None:
         self._control = control
@@ -113,7 +113,7 @@ class Subject:
             self._ends.callback(self._store.close)
             self._store.start()
             self._load = self._store.load()
-            with closing(self._load.open()):  # makes what has to be made
+            with closing(self._load.open()):  # opening the store initializes it
                 pass
             self._history = History(folder / "logs")
             self._writers = Writers(self._load, self._history.folder)
@@ -125,8 +125,8 @@ class Subject:
         self._writers.wait_for_work(self._history)
 
     def lose_power(self) -> None:
-        # Frozen first, as the real thing does it: an fdatasync that is under way during the shutdown may return 0 for
-        # what is lost (seen with strace, Linux 6.18), and nobody is to acknowledge that.
+        # Freeze the writers first, as a real power loss would. An fdatasync in progress during the shutdown may return
+        # 0 for lost data (observed with strace on Linux 6.18), and no writer may acknowledge that.
         self._writers.freeze()
         self._disk.lose_power()
         self._writers.kill()
@@ -135,14 +135,14 @@ class Subject:
         self._disk.mount()
 
     def look(self) -> None:
-        """Start again, and note what is wrong."""
+        """Restart the store and record any violations."""
         outcome, history = self.outcome, self._history
         outcome.kills += 1
         try:
             self._store.restart()
             with closing(self._load.open()) as receiver:
                 found = check(receiver, history, self._store.journal, patience=2.0)
-        except Exception as error:  # of any kind: a store that does not come back is the worst of all losses
+        except Exception as error:  # any failure to reopen the store counts as data loss
             found = [f"it cannot be opened any more: {error!r}"]
         outcome.violations += found
         if not self._control:
@@ -156,7 +156,7 @@ class Subject:
 
 
 def slug(name: str, number: int) -> str:
-    """A folder's name without blanks, which redis.conf would take for the end of it."""
+    """Return a directory name without spaces, which redis.conf would treat as separators."""
     return f"{name.replace(',', '').replace(' ', '-')}-{number}"
 
 
@@ -166,13 +166,13 @@ def run(*command: str | Path) -> str:
 
 def lose_power_once(subject: Subject, seconds: float) -> None:
     subject.load()
-    time.sleep(seconds)  # any moment will do
+    time.sleep(seconds)  # cut the power at a random time
     subject.lose_power()
     subject.look()
 
 
 def interrupt(signum: int, frame: object) -> None:
-    """Once: the cleaning up is not to be interrupted, in this process and in those that it starts for it."""
+    """Raise `KeyboardInterrupt` once and ignore later signals, so that cleanup and its subprocesses can finish."""
     for each in (signal.SIGINT, signal.SIGTERM):
         signal.signal(each, signal.SIG_IGN)
     raise KeyboardInterrupt
@@ -183,13 +183,14 @@ def main(rounds: int) -> int:
         say("This mounts file systems on loop devices and shuts them down: it needs Linux, and root.")
         return 2
     if IN_OWN_NAMESPACE not in os.environ:
-        # Or else whoever makes himself a mount namespace meanwhile would get copies of our mounts, and keep them.
+        # Use a private namespace. Otherwise, any mount namespace created during the run would keep copies of our
+        # mounts.
         command = ["unshare", "--mount", "--propagation", "private", sys.executable, __file__, str(rounds)]
         os.execvpe(command[0], command, {**os.environ, IN_OWN_NAMESPACE: "yes"})  # noqa: S606
     for each in (signal.SIGINT, signal.SIGTERM):
         signal.signal(each, interrupt)
     say(f"POWER LOSS: {rounds} rounds on {len(SUBJECTS) + len(CONTROLS)} ext4 file systems on loop devices.")
-    choose = random.Random(rounds)  # noqa: S311  # moments, not secrets
+    choose = random.Random(rounds)  # noqa: S311  # not used for security
     folder = Path(tempfile.mkdtemp(prefix="zkfence-power-"))
     controls = {name: Outcome(name) for name in CONTROLS}
     try:
@@ -203,7 +204,7 @@ def main(rounds: int) -> int:
                 for subject in opened:
                     lose_power_once(subject, choose.uniform(0.0, 0.5))
                 for name, make in CONTROLS.items():
-                    # Anew each time: what a control has lost, it does not find again.
+                    # Recreate the control store in each round, because its earlier losses are permanent.
                     with closing(Subject(name, make, folder / slug(name, number), control=True)) as control:
                         lose_power_once(control, choose.uniform(0.0, 0.5))
                         controls[name].add(control.outcome)

@@ -1,12 +1,12 @@
 #!/bin/sh
-# Sets up everything that the Makefile's targets need: system packages that are missing, and .venv with exactly the
-# packages of constraints.txt. A second run finds all of it in place, changes nothing and needs no network.
+# Installs everything that the Makefile targets need: missing system packages, and .venv with exactly the packages in
+# constraints.txt. The script is idempotent, and a second run needs no network.
 #
-# `setup.sh test` adds what only the tests need: PostgreSQL, PgBouncer, MariaDB with Galera, etcd and $test_only; for the
-# campaign's faults a C compiler and nftables; for the documents' examples curl and openssl.
-# `setup.sh bench` adds these and what the benchmarks alone need: a Java compiler and Curator.
+# `setup.sh test` adds the test dependencies: PostgreSQL, PgBouncer, MariaDB with Galera, etcd and $test_only; a C
+# compiler and nftables for fault injection; curl and openssl for the documentation examples.
+# `setup.sh bench` also adds the benchmark dependencies: a Java compiler and Curator.
 #
-# PYTHON selects the interpreter. .venv is recreated if it has a different one.
+# PYTHON selects the interpreter. .venv is recreated if it uses a different one.
 set -eu
 
 # Large downloads that the demo does not need.
@@ -27,7 +27,7 @@ die() {
     exit 1
 }
 
-# quietly WHAT COMMAND...: one line of progress; the command's own output is shown only when it fails.
+# quietly MESSAGE COMMAND...: print one progress line, and show the command's output only if it fails.
 quietly() {
     say "$1"
     shift
@@ -42,16 +42,16 @@ have() {
     command -v "$1" >/dev/null 2>&1
 }
 
-# --- what the system has ---------------------------------------------------------------------------------------------
+# --- System packages --------------------------------------------------------------------------------------------------
 
-# Prints the first Python that is new enough and can make a virtual environment with pip in it. (Debian's python3 cannot
-# until python3-venv is there; a pyenv shim may stand for a version that is not selected.)
+# Prints the first Python that is new enough and can create a virtual environment with pip. Debian's python3 needs
+# python3-venv for that, and a pyenv shim may refer to a version that is not selected.
 find_python() {
     set -- python3.14 python3.13 python3.12 python3.11 python3
     [ -z "${PYTHON:-}" ] || set -- "$PYTHON"
     for candidate; do
         if "$candidate" -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then
-            # With .venv activated it is that one's own Python, which goes with the old .venv.
+            # Print the base interpreter, because the candidate may be in a .venv that is about to be deleted.
             "$candidate" -c 'import sys; print(sys._base_executable)'
             return
         fi
@@ -67,7 +67,7 @@ is_at_least() {
     [ "${major:-0}" -gt "$1" ] || { [ "${major:-0}" -eq "$1" ] && [ "${minor:-0}" -ge "$2" ]; }
 }
 
-# These three look where zkfence.testing looks. (On macOS `java` exists, and fails, where there is no Java.)
+# These three checks search the same locations as zkfence.testing. On macOS, `java` exists but fails without a JDK.
 have_java() {
     java=java
     if [ -n "${JAVA_HOME:-}" ] && have "$JAVA_HOME/bin/java"; then
@@ -80,7 +80,7 @@ have_zookeeper() {
     if [ -n "${ZKFENCE_ZOOKEEPER_CLASSPATH:-}" ] || [ -n "${ZOOKEEPER_HOME:-}" ]; then
         return
     fi
-    # Packages come with 3.4 (Ubuntu 22.04), which is too old and has no jar for jute yet, or with 3.8 and later.
+    # Distributions ship either 3.8 or later, or 3.4 (Ubuntu 22.04), which is too old and has no separate jute jar.
     [ -e /usr/share/java/zookeeper.jar ] && [ -e /usr/share/java/zookeeper-jute.jar ]
 }
 
@@ -89,7 +89,7 @@ have_redis() {
     [ -n "$redis" ] && is_at_least 6 2 "$("$redis" --version 2>/dev/null | sed -n 's/.* v=\([0-9.]*\).*/\1/p')"
 }
 
-# Debian keeps the server's programs out of PATH.
+# Debian installs the PostgreSQL server binaries outside PATH.
 have_postgres() {
     for folder in "${ZKFENCE_POSTGRES_BIN:-}" /usr/lib/postgresql/*/bin "$(dirname "$(command -v initdb || echo /nowhere/-)")"; do
         if [ -x "$folder/initdb" ] && [ -x "$folder/postgres" ]; then
@@ -100,14 +100,14 @@ have_postgres() {
 }
 
 have_pgbouncer() {
-    have "${ZKFENCE_PGBOUNCER:-pgbouncer}" || [ -x /usr/sbin/pgbouncer ] # an ordinary user's PATH is without sbin
+    have "${ZKFENCE_PGBOUNCER:-pgbouncer}" || [ -x /usr/sbin/pgbouncer ] # sbin is not on a regular user's PATH
 }
 
 have_etcd() {
     have "${ZKFENCE_ETCD:-etcd}"
 }
 
-# The server without the service, which is a package of its own in Debian.
+# Only the server binaries are needed. Debian packages the service separately.
 have_mariadb() {
     { have "${ZKFENCE_MARIADB_BIN:-mariadbd}" || [ -x /usr/sbin/mariadbd ]; } &&
         have mariadb-install-db && have my_print_defaults
@@ -133,7 +133,7 @@ if not os.path.exists(sysconfig.get_path("include") + "/Python.h"):
     print(f"libpython{sysconfig.get_python_version()}-dev", end=" ")'
 }
 
-# With the headers, which are a package of their own.
+# Also checks for the libc headers, which are a separate package.
 have_cc() {
     echo '#include <dlfcn.h>' | cc -E - >/dev/null 2>&1
 }
@@ -150,10 +150,10 @@ have_curator() {
     [ -e /usr/share/java/curator-recipes.jar ]
 }
 
-# Prints the Debian packages for what is missing.
+# Prints the names of the Debian packages that need to be installed.
 missing_packages() {
     if ! is_venv_whole && ! find_python >/dev/null; then
-        # Ubuntu 22.04 and what is made from it: python3 is 3.10, and 3.11 has a name of its own.
+        # On Ubuntu 22.04 and its derivatives, python3 is 3.10, so install python3.11.
         # shellcheck source=/dev/null
         codename=$(. /etc/os-release 2>/dev/null && printf %s "${UBUNTU_CODENAME:-}") || codename=
         python=python3
@@ -208,13 +208,13 @@ install_packages() {
     quietly "installing Debian packages: $*" $sudo sh scripts/install-debian-packages.sh "$@"
 }
 
-# --- the virtual environment -----------------------------------------------------------------------------------------
+# --- Virtual environment ----------------------------------------------------------------------------------------------
 
-# .venv carries copies of what it was made from, each put there when that step was finished:
-#   made-from/place             its own path and Python's version: a copied, moved or half-made .venv is of no use
-#   made-from/constraints.txt   the packages
-#   made-from/pyproject.toml    zkfence itself, installed editable: version, entry points, extras
-#   made-from/test-packages     (empty) $test_only and mysqlclient
+# Each setup step records its inputs in .venv when it completes:
+#   made-from/place             the path and Python version, to detect a copied, moved or incomplete .venv
+#   made-from/constraints.txt   the installed packages
+#   made-from/pyproject.toml    the editable install of zkfence: version, entry points, extras
+#   made-from/test-packages     an empty marker for $test_only and mysqlclient
 
 venv_place() {
     "$venv/bin/python" -c 'import sys; print(sys.prefix, *sys.version_info[:2])'
@@ -238,7 +238,7 @@ needs_test_packages() {
     [ "$purpose" ] && [ ! -e "$venv/made-from/test-packages" ]
 }
 
-# pins only|except PATTERN: prints these entries of constraints.txt, with their hashes.
+# pins only|except PATTERN: print the matching (or all other) entries of constraints.txt, with their hashes.
 pins() {
     awk -F == -v mode="$1" -v name="$2" '/^[a-z0-9]/ { wanted = ($1 ~ "^(" name ")$") == (mode == "only") } wanted' constraints.txt
 }
@@ -260,9 +260,9 @@ install_wheels() {
 make_venv() {
     python=$(find_python)
     rm -rf build/old-venv
-    [ ! -e "$venv" ] || mv "$venv" build/old-venv # in one step: a removal may be interrupted
+    [ ! -e "$venv" ] || mv "$venv" build/old-venv # rename atomically, because a removal may be interrupted
     rm -rf build/old-venv
-    mkdir -p "$venv/made-from" # first: so the next run knows that it is ours
+    mkdir -p "$venv/made-from" # create this first, so that the next run recognizes .venv as ours
     quietly "creating .venv with $("$python" -V)" "$python" -m venv "$venv"
     install_wheels 'the packages of constraints.txt' except "$test_only|mysqlclient"
     venv_place >"$venv/made-from/place"
@@ -284,7 +284,7 @@ install_project() {
     cp pyproject.toml "$venv/made-from/"
 }
 
-# --- the run ---------------------------------------------------------------------------------------------------------
+# --- Main -------------------------------------------------------------------------------------------------------------
 
 if [ -e "$venv" ] && [ ! -d "$venv/made-from" ]; then
     say '.venv exists but was not created by this script, which would overwrite it.'
@@ -299,7 +299,7 @@ if [ -z "$missing" ] && is_venv_whole && is_project_installed && ! needs_test_pa
 fi
 
 mkdir -p build
-if have flock; then # two set-ups of one clone at a time would pull .venv from under each other
+if have flock; then # concurrent runs in one checkout would delete each other's .venv
     exec 9>build/setup.lock
     flock 9
 fi
@@ -307,7 +307,7 @@ fi
 
 missing=$(missing_packages)
 if [ -n "$missing" ]; then
-    # shellcheck disable=SC2086  # a list of words
+    # shellcheck disable=SC2086  # word splitting is intended
     install_packages $missing
     missing=$(missing_packages)
     if [ -n "$missing" ]; then

@@ -1,4 +1,4 @@
-"""Kinds of arguments, for argparse."""
+"""Argument types for argparse."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The machine that a run is made on, and the tree that is measured."""
+"""Information about the machine and the source revision being benchmarked."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _ROOT: Final = Path(__file__).parents[2]
 
 
 def describe() -> dict[str, str]:
-    """Facts, by what they are called."""
+    """Return descriptions of the processor, operating system, Python version and zkfence version."""
     return {
         "processor": f"{os.cpu_count()} cores, {_processor()}",
         "system": f"{platform.system()} {platform.release()}, load {os.getloadavg()[0]:.2f} at the start",
@@ -32,7 +32,7 @@ def _processor() -> str:
 
 
 def _commit() -> str:
-    """Of the tree that is measured; a tree without git has none."""
+    """Return the git commit of the source tree, or "no commit" if it is unavailable."""
     try:
         told = subprocess.run(
             ["git", "describe", "--always", "--dirty"], cwd=_ROOT, capture_output=True, text=True, check=True

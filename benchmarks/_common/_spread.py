@@ -1,4 +1,4 @@
-"""Spread: one figure over the rounds."""
+"""Summary statistics across benchmark rounds."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Spread:
-    """Of one figure over the rounds."""
+    """The median, minimum and maximum of a measurement."""
 
     median: float
     least: float

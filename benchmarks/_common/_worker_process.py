@@ -1,4 +1,4 @@
-"""WorkerProcess: a contender's worker, seen from the benchmark."""
+"""Control of benchmark worker subprocesses over stdin and stdout."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ _TAIL_LINES: Final = 15
 
 
 class WorkerFailed(Exception):
-    """A worker has ended, or has not answered, or something went wrong in it: its cell is void."""
+    """A worker exited, timed out or produced a wrong result, so its measurement is invalid."""
 
 
 class WorkerProcess:
-    """Started when it is first asked for something, and again where it has ended in between."""
+    """A worker subprocess that starts on the first request, and restarts if it is used after being closed."""
 
     def __init__(self, command: Sequence[str], log: Path) -> None:
-        """``log``: where its standard error goes."""
+        """Prepare the worker. Its stderr is written to ``log``."""
         self._command = command
         self._log = log
         self._process: subprocess.Popen[bytes] | None = None
@@ -40,7 +40,7 @@ class WorkerProcess:
         self.end()
 
     def ask(self, command: str, *, timeout: float) -> dict[str, Any]:
-        """Its answer. Raises `WorkerFailed` where there is none within ``timeout`` seconds."""
+        """Send a command and return the response. Raise `WorkerFailed` if none arrives within ``timeout`` seconds."""
         process = self._process or self._start()
         assert process.stdin is not None
         try:
@@ -51,7 +51,7 @@ class WorkerProcess:
         return answer
 
     def end(self) -> None:
-        """Its standard input ends, and so does it; one that does not is killed."""
+        """Close the worker's stdin and wait for it to exit. Kill it on timeout."""
         process, self._process = self._process, None
         if process is None:
             return
@@ -66,7 +66,7 @@ class WorkerProcess:
         process.stdout.close()
 
     def kill(self) -> None:
-        """End it without asking."""
+        """Kill the worker immediately."""
         if self._process is not None:
             self._process.kill()
         self.end()
@@ -82,7 +82,7 @@ class WorkerProcess:
                 stdout=subprocess.PIPE,
                 stderr=log,
                 env={**os.environ, "PYTHONPATH": os.pathsep.join(paths)},
-                start_new_session=True,  # a terminal's Ctrl-C is for the benchmark, which ends its workers
+                start_new_session=True,  # only the benchmark receives Ctrl-C; it then stops its workers
             )
         return self._process
 

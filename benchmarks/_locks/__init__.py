@@ -1,5 +1,5 @@
-"""The parts of `benchmarks.locks`.
+"""Implementation of `benchmarks.locks`.
 
-Each `_contender` has a `_team` of workers that take commands on standard input. A cell is what one team did in one
-`_row` and one round of the `_run`. The `_results` become a `_table`, a `_plot` and a `_page`.
+Each lock implementation (`_contender`) has a group of workers (`_worker_group`) that read commands from stdin. A cell
+is one group's measurement for one scenario (`_row`) in one round. `_table`, `_plot` and `_page` render the results.
 """

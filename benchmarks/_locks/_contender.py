@@ -1,4 +1,4 @@
-"""Contender: one lock implementation."""
+"""The lock implementations being compared."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class Contender:
 
 ZKFENCE: Final = Contender("zkfence", "zkfence")
 STOCK: Final = Contender("zkfence-stock", "zkfence on KazooClient")
-TEMPORARY: Final = Contender("zkfence-temporary", "zkfence, temporary")  # only in `benchmarks.orders`
+TEMPORARY: Final = Contender("zkfence-temporary", "zkfence, temporary")  # used only by `benchmarks.orders`
 KAZOO: Final = Contender("kazoo", "kazoo")
 CURATOR: Final = Contender("curator", "Curator", skips=REDIS)
 RAW: Final = Contender("raw", "floor", skips=IDLE)

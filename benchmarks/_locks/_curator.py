@@ -1,4 +1,4 @@
-"""Curator's worker: a small Java program on Debian's jars."""
+"""Building and launching the Java worker for Curator, using Debian's jars."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from ._row import POOL
 
 _CLASSES: Final = BUILD / "classes"
 _SOURCE: Final = Path(__file__).with_name("CuratorWorker.java")
-_RECIPES: Final = DEBIAN_JARS / "curator-recipes.jar"  # its manifest names all others but the one that writes the log
+_RECIPES: Final = DEBIAN_JARS / "curator-recipes.jar"  # its manifest lists all dependencies except the logging backend
 _NO_LOG: Final = DEBIAN_JARS / "slf4j-nop.jar"
 
 
 def missing() -> str | None:
-    """What this machine lacks for it."""
+    """Return a description of the missing prerequisite, or ``None`` if Curator can run."""
     if _javac() is None:
         return "javac was not found (Debian: default-jdk-headless)"
     if not _RECIPES.exists():
@@ -30,7 +30,7 @@ def missing() -> str | None:
 
 
 def compile_worker() -> None:
-    """Raises `subprocess.CalledProcessError`."""
+    """Compile the Java worker. Raise `subprocess.CalledProcessError` on failure."""
     javac = _javac()
     assert javac is not None
     _CLASSES.mkdir(parents=True, exist_ok=True)
@@ -38,13 +38,13 @@ def compile_worker() -> None:
 
 
 def command(hosts: str, session_timeout: float) -> Sequence[str]:
-    """Starts it, with the JVM's defaults except for the size of the heap."""
+    """Return the worker's command line, which uses JVM defaults except for the heap size."""
     java = [find_installation().java, "-Xmx512m", "-cp", f"{_CLASSES}{os.pathsep}{_classpath()}"]
     return [*java, "CuratorWorker", hosts, str(session_timeout), str(POOL)]
 
 
 def version() -> str:
-    """Debian names a link to each jar after its version."""
+    """Return Curator's version, taken from the name of Debian's versioned jar symlink."""
     links = sorted(_RECIPES.parent.glob("curator-recipes-*.jar"))
     return links[-1].stem.removeprefix("curator-recipes-") if links else "?"
 

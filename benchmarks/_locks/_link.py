@@ -11,7 +11,7 @@ from functools import partial
 
 @contextmanager
 def slow_link(port: int, round_trip: float) -> Iterator[str]:
-    """Yields the address that leads to ``port``. ``round_trip`` is in seconds."""
+    """Yield the address of a proxy to ``port`` that adds ``round_trip`` seconds to each round trip."""
     with asyncio.Runner() as runner:
         loop = runner.get_loop()
         with closing(

@@ -1,4 +1,4 @@
-"""The machine that a run was made on, and the versions of what it compares."""
+"""Information about the machine and the versions of the compared libraries."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from . import _curator
 
 
 def describe() -> dict[str, str]:
-    """Facts, by what they are called."""
+    """Return the machine description, plus the Java, kazoo and Curator versions."""
     return {
         **_machine.describe(),
         "Java": _java(),

@@ -1,4 +1,4 @@
-"""Options: what the command line asks for."""
+"""Command-line options of the lock benchmark."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _LINK: Final = 40.0  # milliseconds
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """``rounds`` and ``seconds`` are ``None`` where the setting's default applies."""
+    """Parsed options. If ``rounds`` or ``seconds`` is ``None``, the default depends on the server setting."""
 
     rounds: int | None
     seconds: float | None
@@ -33,7 +33,7 @@ class Options:
     plot: Path
 
     def rounds_in(self, setting: Setting) -> int:
-        """Round trips vary less than rates, but take longer to count."""
+        """Return the number of rounds. Runs with simulated latency vary less and take longer, so they use fewer."""
         return self.rounds or (3 if setting.link else 5)
 
     def seconds_in(self, setting: Setting) -> float:
@@ -41,7 +41,7 @@ class Options:
 
     @classmethod
     def parse(cls, arguments: Sequence[str] | None) -> Options:
-        """Exits with advice if the arguments are wrong."""
+        """Parse the arguments. Exit with a usage message if they are invalid."""
         parser = _parser()
         given = parser.parse_args(arguments)
         if (given.check or given.save) and (given.only or given.servers or given.link or not given.fsync):

@@ -1,4 +1,4 @@
-"""The figures that the documentation shows."""
+"""Updating the lock benchmark results in the documentation."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _FIGURES: Final = re.compile(r"(?<=<!-- figures of the locks, by --save -->\n).*
 
 
 def renew(measured: Sequence[Results], facts: Mapping[str, str], root: Path = ROOT) -> None:
-    """Write them between the markers in the benchmark page."""
+    """Write the results between the markers in the benchmark page."""
     command = f'`make bench-locks ARGS="--save"`, {time.strftime("%Y-%m-%d")}.'
     _replace(root / PAGE, f"{command}\n{report(measured, facts)}")
 

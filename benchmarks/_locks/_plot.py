@@ -1,4 +1,4 @@
-"""The plot of the results: an HTML file that needs nothing else."""
+"""Self-contained HTML plot of the results."""
 
 from __future__ import annotations
 
@@ -14,24 +14,25 @@ from plotly.subplots import make_subplots
 from ._contender import CONTENDERS, Contender
 from ._results import Results
 
-# Those of Okabe and Ito, which colour-blind people can tell apart.
+# The Okabe-Ito palette, which is colour-blind safe.
 _PALETTE: Final = ("#0072b2", "#56b4e9", "#009e73", "#d55e00", "#e69f00")
 _COLOURS: Final = dict(zip(CONTENDERS, _PALETTE, strict=True))
 _LINE, _HEAD, _FOOT = 400, 80, 110  # pixels
-_CAPTION: Final = 180  # characters in a line
+_CAPTION: Final = 180  # characters per caption line
 
 
 def save(path: Path, all_results: Sequence[Results], caption: str) -> None:
-    """Medians as bars, from least to most as lines; a panel for each setting."""
+    """Write a bar chart of the medians, with min-max error bars and one panel per server setting."""
     titles = [f"cycles per second, {results.setting.title}" for results in all_results]
     height = _LINE * len(all_results)
     figure = make_subplots(len(all_results), 1, subplot_titles=titles, vertical_spacing=90 / height)
     for line, results in enumerate(all_results, 1):
         for contender in results.contenders:
             bars = _bars(results, contender)
-            bars.update(legendgroup=contender.name, showlegend=line == 1)  # one entry switches it in all panels
+            # one legend entry toggles the bars in all panels
+            bars.update(legendgroup=contender.name, showlegend=line == 1)
             figure.add_trace(bars, line, 1)
-    figure.update_yaxes(type="log", dtick="D2")  # 1, 2, 5, 10, …
+    figure.update_yaxes(type="log", dtick="D2")  # ticks at 1, 2, 5, 10, …
     figure.update_layout(
         template="plotly_white",
         height=_HEAD + height + _FOOT,

@@ -1,4 +1,4 @@
-"""The floor: the requests that any queueing lock needs, on a bare socket. It has no tokens and survives no fault."""
+"""Baseline lock that sends only the minimum requests over a raw socket. It has no tokens or fault tolerance."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from ._wire import Connection
 
 
 class RawLock:
-    """Two round trips per cycle and one per handoff. Only a contended lock waits for its predecessor."""
+    """A minimal lock that needs two round trips per cycle and one per handoff. It waits only if ``is_contended``."""
 
     def __init__(self, connection: Connection, name: str, *, is_new: bool, is_contended: bool) -> None:
         self._connection = connection

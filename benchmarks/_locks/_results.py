@@ -1,4 +1,4 @@
-"""Results: the cells of a run, and what follows from them."""
+"""Measurements of the lock benchmark and the statistics derived from them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ._servers import Setting
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """``rate``: cycles of acquire and release per second, of all workers. ``waits``: seconds of each acquire."""
+    """One measurement: total acquire/release cycles per second, and the duration of each acquire in seconds."""
 
     rate: float
     waits: Sequence[float]
@@ -23,7 +23,7 @@ class Cell:
 
 @dataclass(slots=True)
 class Series:
-    """One contender in one row: a cell for each round, ``None`` where the round failed."""
+    """The measurements of one implementation in one scenario, one per round. A failed round is ``None``."""
 
     cells: list[Cell | None] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
@@ -34,7 +34,7 @@ class Series:
         return Spread.of(rates) if rates else None
 
     def wait(self, percentile: int) -> float | None:
-        """Seconds, by nearest rank among the acquires of all rounds."""
+        """Return a nearest-rank percentile of the acquire times of all rounds, in seconds."""
         waits = sorted(wait for cell in self.cells if cell for wait in cell.waits)
         return waits[math.ceil(len(waits) * percentile / 100) - 1] if waits else None
 
@@ -48,7 +48,7 @@ class Series:
 
 
 class Results:
-    """What was measured in one setting. A series that was not measured is empty."""
+    """The measurements for one server setting. Series that were not measured are empty."""
 
     def __init__(self, setting: Setting, contenders: Sequence[Contender], rows: Sequence[Row]) -> None:
         self.setting = setting
@@ -58,7 +58,10 @@ class Results:
         self.series = {(row, contender): Series() for row in self.rows for contender in contenders}
 
     def ratio(self, row: Row, subject: Contender, rival: Contender) -> Spread | None:
-        """Of the rates within each round, so that a disturbance affects both. ``None`` without a common round."""
+        """Return the ratio of the rates, or ``None`` if there is no round in which both succeeded.
+
+        Rates are compared within each round, so that background load affects both equally.
+        """
         ours, theirs = (self.series.get((row, each), Series()).cells for each in (subject, rival))
         ratios = [our.rate / their.rate for our, their in zip(ours, theirs, strict=False) if our and their]
         return Spread.of(ratios) if ratios else None

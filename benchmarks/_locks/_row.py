@@ -1,16 +1,16 @@
-"""Row: one way in which workers use locks."""
+"""The lock usage scenarios, one per row of the results table."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Final
 
-POOL: Final = 500  # names
+POOL: Final = 500  # number of lock names in the shared pool
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """``names``, ``use``: see `_worker`. ``target``: the rate that zkfence should reach, as a multiple of kazoo's."""
+    """A scenario. ``target`` is zkfence's target rate relative to kazoo. See `_worker` for ``names`` and ``use``."""
 
     name: str
     title: str
@@ -21,7 +21,7 @@ class Row:
 
     @property
     def lanes(self) -> int:
-        """How many cycles can be in progress independently."""
+        """The number of acquire/release cycles that can run in parallel."""
         return 1 if self.names == "one" else self.workers
 
 

@@ -1,4 +1,4 @@
-"""The run in one setting: every contender in every row, in rounds whose order rotates."""
+"""Benchmark loop that measures every implementation in every scenario, rotating their order between rounds."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from ._team import SESSION_TIMEOUT, Team
 
 _FILL: Final = Row("fill", "", 1, "fill")
 _WARM_UP: Final = (Row("warm-up", "", 8, "own"), Row("warm-up", "", 8, "one"))
-_IDLE_SECONDS: Final = 0.8 * SESSION_TIMEOUT  # no earlier write is recent enough for a grant
-_AFTER_IDLE_SECONDS: Final = 0.35 * SESSION_TIMEOUT  # until the new writes prove each other
+_IDLE_SECONDS: Final = 0.8 * SESSION_TIMEOUT  # so long that no earlier write can provide the lease for a new grant
+_AFTER_IDLE_SECONDS: Final = 0.35 * SESSION_TIMEOUT  # time until new writes extend the lease again
 
 
 def run(options: Options, servers: Servers, results: Results, progress: Callable[[str], object]) -> None:
@@ -32,7 +32,7 @@ def run(options: Options, servers: Servers, results: Results, progress: Callable
         teams = {each: stack.enter_context(closing(Team(each, hosts, redis_port))) for each in results.contenders}
         for contender, team in teams.items():
             progress(f"{setting.title}: preparing {contender.title}")
-            with suppress(WorkerFailed):  # the rows will report it
+            with suppress(WorkerFailed):  # the measurements below will report the failure
                 if any(row.names == "pool" for row in results.rows):
                     with closing(Team(contender, servers.hosts, redis_port)) as other:
                         other.measure(_FILL, 0, POOL)

@@ -1,4 +1,4 @@
-"""Servers: the ensemble that the contenders use, one after another."""
+"""The ZooKeeper ensemble shared by all benchmarked implementations."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from typing import Final, Self
 
 from zkfence.testing import LocalEnsemble, LocalNode
 
-# A server of the tests is made to start quickly, and would never get warm: the last of two options counts.
+# Test servers limit JIT compilation to start quickly. This option overrides that, because the last one wins.
 _JVM_OPTIONS: Final = ("-XX:TieredStopAtLevel=4",)
 _UNLIMITED_REMOVAL: Final = "-Dznode.container.maxPerMinute=1000000"  # the default allows 83 temporary locks a second
 _HEAP: Final = "512m"
 _TICK: Final = 2.0  # seconds; ZooKeeper's own default
-_SNAPSHOT_EVERY: Final = 10_000_000  # transactions: none during a run, where it would hit one contender of many
+_SNAPSHOT_EVERY: Final = 10_000_000  # transactions; avoids a snapshot during a run, which would skew one measurement
 _PROBE_TIMEOUT: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """``link``: seconds that are added to each round trip between workers and ZooKeeper."""
+    """A server configuration. ``link`` is the latency added to each round trip to ZooKeeper, in seconds."""
 
     servers: int
     fsync: bool
@@ -34,8 +34,10 @@ class Setting:
 
 
 class Servers:
-    """One server, or a replicated ensemble. Every contender talks to the same server, in an ensemble to a follower:
-    chance must not decide who is closer to the leader."""
+    """A single server or a replicated ensemble.
+
+    For fairness, all implementations connect to the same server. In an ensemble, that server is a follower.
+    """
 
     def __init__(self, count: int, *, fsync: bool) -> None:
         self.count = count

@@ -1,4 +1,4 @@
-"""The results as Markdown, for the terminal and the documentation alike."""
+"""Markdown rendering of the results, for both the terminal and the documentation."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def report(measured: Sequence[Results], facts: Mapping[str, str]) -> str:
 
 
 def headline(measured: Sequence[Results]) -> str:
-    """zkfence's rate as a multiple of its rivals'."""
+    """Return a table of zkfence's rate relative to kazoo and Curator."""
     columns = [(results, rival) for rival in (KAZOO, CURATOR) for results in measured if rival in results.contenders]
     return _table(
         ["zkfence's rate as a multiple of", *(f"{rival.title}, {results.setting.title}" for results, rival in columns)],

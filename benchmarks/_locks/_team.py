@@ -1,4 +1,4 @@
-"""Team: the workers of one contender. They start on first use, and keep their sessions from row to row."""
+"""The workers of one lock implementation. They start on first use and keep their sessions across scenarios."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ class Team:
             if contender is CURATOR
             else [*python, hosts, str(SESSION_TIMEOUT), str(redis_port)]
         )
-        self._logs = tempfile.TemporaryDirectory()  # a failure quotes its log
+        self._logs = tempfile.TemporaryDirectory()  # worker logs, quoted in failure messages
         self._processes: list[WorkerProcess] = []
 
     def measure(self, row: Row, seconds: float, cycles: int = 1) -> Cell:
-        """Each worker runs for at least ``seconds`` and ``cycles``. Raises `WorkerFailed`."""
+        """Run each worker for at least ``seconds`` and ``cycles``. Raise `WorkerFailed` if one fails."""
         count = 1 if self._is_one_process else row.workers
         for number in range(len(self._processes), count):
             self._processes.append(WorkerProcess(self._command, Path(self._logs.name, str(number))))

@@ -1,4 +1,4 @@
-"""Connection: ZooKeeper's protocol on a blocking socket, as much of it as the floor needs (see zookeeper.jute)."""
+"""Minimal blocking ZooKeeper client for the baseline lock. See zookeeper.jute for the wire format."""
 
 from __future__ import annotations
 
@@ -24,11 +24,12 @@ def _text(text: bytes) -> bytes:
     return _LENGTH.pack(len(text)) + text
 
 
-_ANYONE: Final = struct.pack(">ii", 1, 31) + _text(b"world") + _text(b"anyone")  # one entry, all permissions
+# ACL that grants all permissions to everyone
+_ANYONE: Final = struct.pack(">ii", 1, 31) + _text(b"world") + _text(b"anyone")
 
 
 class Connection:
-    """One session. It sends no pings: it is for those who are never silent."""
+    """A ZooKeeper session. It sends no pings, so it expires if left idle."""
 
     def __init__(self, host: str, port: int, session_timeout: float) -> None:
         self._socket = socket.create_connection((host, port))
@@ -45,12 +46,12 @@ class Connection:
         self._socket.close()
 
     def enqueue(self, parent: bytes, *, create_parent: bool) -> bytes:
-        """Create a contender and read its parent, in one round trip. Returns the contender's path."""
+        """Create a contender node and read its parent in one round trip. Return the new node's path."""
         first = self._create(_CREATE, parent, _PERSISTENT) if create_parent else b""
         create = self._create(_CREATE2, parent + b"/x-", _EPHEMERAL_SEQUENTIAL)
         self._socket.sendall(first + create + self._request(_GET_DATA, _text(parent) + b"\0"))  # no watch
         if create_parent:
-            self._reply()  # it may exist; any other error fails the next request, too
+            self._reply()  # the parent may already exist; any other error also fails the next request
         created = self._result()
         self._result()
         (length,) = _LENGTH.unpack_from(created)
@@ -60,7 +61,7 @@ class Connection:
         self._socket.sendall(self._request(_GET_DATA, _text(path) + b"\1"))
         error, _ = self._reply()
         if not error:
-            self._receive()  # the watch event
+            self._receive()  # wait for the watch event
 
     def delete(self, path: bytes) -> None:
         self._socket.sendall(self._request(_DELETE, _text(path) + _LENGTH.pack(-1)))

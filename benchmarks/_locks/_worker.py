@@ -42,7 +42,7 @@ _NAMES: Final[dict[str, Callable[[int], str]]] = {
     "own": lambda cycle: _OWN,
     "one": lambda cycle: "one",
     "new": lambda cycle: uuid.uuid4().hex,
-    "pool": lambda cycle: f"order-{random.randrange(POOL)}",  # noqa: S311  # no secret
+    "pool": lambda cycle: f"order-{random.randrange(POOL)}",  # noqa: S311  # not used for security
     "fill": lambda cycle: f"order-{cycle}",
 }
 
@@ -67,7 +67,7 @@ class Worker:
 
     @contextmanager
     def _locks(self, names: str) -> Iterator[MakeLock]:
-        if self._contender == RAW.name:  # it sends no pings, so its session cannot be kept between commands
+        if self._contender == RAW.name:  # the raw client sends no pings, so it needs a new session for each command
             host, _, port = self._hosts.partition(":")
             is_new = names in ("new", "fill") or names not in self._seen
             self._seen.add(names)
@@ -107,7 +107,7 @@ def main() -> None:
     for line in sys.stdin:
         names, use, seconds, cycles, _ = line.split()
         result = worker.run(names, use, float(seconds), int(cycles))
-        print(json.dumps({"workers": [result]}), flush=True)  # noqa: T201  # standard output is the channel
+        print(json.dumps({"workers": [result]}), flush=True)  # noqa: T201  # responses are sent on stdout
 
 
 if __name__ == "__main__":

@@ -1,1 +1,1 @@
-"""The parts of `benchmarks.orders`: a `_worker` process, the `_shop` that it works in, and the measured `_growth`."""
+"""Implementation of `benchmarks.orders`."""

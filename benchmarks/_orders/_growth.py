@@ -1,4 +1,4 @@
-"""Compares what was stored after a tenth of the orders and after all of them."""
+"""Comparison of storage and memory use after 10% of the orders and after all of them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Sample(NamedTuple):
 
 
 class Growth(NamedTuple):
-    """The values of one size in the two windows. Medians are compared, because clean-up makes sizes oscillate."""
+    """Samples of one metric in the early and late windows. Medians are compared, because cleanup causes oscillation."""
 
     early: Sequence[int]
     late: Sequence[int]
@@ -26,7 +26,10 @@ class Growth(NamedTuple):
 
 
 def growth_of(samples: Sequence[Sample], orders: int) -> dict[str, Growth]:
-    """Each window covers the last 5% of ``orders`` before its end. Empty if a window has no sample."""
+    """Return the growth of each metric, or an empty dict if a window has no samples.
+
+    The windows end at 10% and 100% of ``orders``, and each spans 5%.
+    """
     early, late = (
         [each.sizes for each in samples if end - orders / 20 < each.orders <= end] for end in (orders / 10, orders)
     )

@@ -1,4 +1,4 @@
-"""Shop: the stores, the workers that process orders, and the clean-up."""
+"""A simulated shop with stores, order-processing workers and background cleanup."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ from .._locks._contender import TEMPORARY
 from .._locks._servers import Servers
 from ._growth import Sample
 
-_NAMESPACE: Final = f"/bench-{TEMPORARY.name}"  # the lock benchmark's, so that its locks meet the clean-up
+# shared with the lock benchmark, so that its locks compete with the cleanup
+_NAMESPACE: Final = f"/bench-{TEMPORARY.name}"
 _BATCH: Final = 25  # orders per command
 _TIMEOUT: Final = 120.0
 _SAMPLE_INTERVAL: Final = 0.2
@@ -55,7 +56,7 @@ class Shop:
 
     @contextmanager
     def retiring(self, interval: float) -> Iterator[None]:
-        """Retire marks in the background. A failure is raised at the end."""
+        """Retire marks in a background thread. Any failure is raised when the context exits."""
         stop = threading.Event()
 
         def retire() -> None:
@@ -72,7 +73,7 @@ class Shop:
             running.result()
 
     def process(self, orders: int, progress: Callable[[int], object]) -> list[Sample]:
-        """Process the orders from 1, and sample the sizes meanwhile. Raises `WorkerFailed`."""
+        """Process orders 1 to ``orders`` while sampling storage and memory use. Raise `WorkerFailed` on failure."""
         starts, done, stop = iter(range(1, orders + 1, _BATCH)), dict.fromkeys(self._workers, 0), threading.Event()
 
         def work(worker: WorkerProcess) -> None:

@@ -28,7 +28,7 @@ def main(hosts: str, namespace: str, dsn: str, url: str) -> None:
                     with cache.claim(name, grant).pipeline() as pipe:
                         pipe.incr("orders")
             memory = int(re.findall(r"VmRSS:\s*(\d+)", Path("/proc/self/status").read_text())[0])
-            print(json.dumps({"memory": memory}), flush=True)  # noqa: T201  # standard output is the channel
+            print(json.dumps({"memory": memory}), flush=True)  # noqa: T201  # responses are sent on stdout
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Cell: one side of a pair in one row of one round."""
+"""Measurement of the fenced or unfenced side of a store, for one scenario and round."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from ._flushes import Flushes
 from ._pair import Pair, Place, Side
 from ._row import Row
 
-_PATIENCE: Final = 60.0  # seconds over the time that a client was told to write for
+_PATIENCE: Final = 60.0  # seconds allowed for a response beyond the measurement duration
 _WARM_UP: Final = 0.2
 
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """``cpu`` in seconds, of the clients; ``flushes``: of the disk, ``None`` where they cannot be counted."""
+    """One measurement. ``cpu`` is client CPU time in seconds. ``flushes`` counts disk flushes, if available."""
 
     writes: int
     seconds: float
@@ -46,7 +46,7 @@ class Cell:
 
 
 class Clients:
-    """The clients of one side in one row: processes that are started once and write when they are told to."""
+    """The client processes for one side of one scenario. They start once and write on command."""
 
     def __init__(self, pair: Pair, side: Side, place: Place, row: Row, logs: Path) -> None:
         self._row = row
@@ -67,7 +67,7 @@ class Clients:
         self._write(_WARM_UP)
 
     def measure(self, seconds: float, flushes: Flushes) -> Cell:
-        """Raises `WorkerFailed`."""
+        """Write for ``seconds`` and return the measurement. Raise `WorkerFailed` if a client fails."""
         before = flushes.now()
         told = self._write(seconds)
         after = flushes.now()

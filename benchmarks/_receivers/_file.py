@@ -1,4 +1,4 @@
-"""Files: `FileReceiver` beside a careful durable write."""
+"""Benchmark of `FileReceiver` against a plain atomic write with fsync."""
 
 from __future__ import annotations
 
@@ -38,13 +38,14 @@ class FilePair(Pair):
         root = Path(place["folder"], "unfenced")
         root.mkdir(exist_ok=True)
         folder = os.open(root, os.O_RDONLY | os.O_DIRECTORY)
-        temp = f"{resource}.{os.getpid()}"  # four writers of one file need four of them
+        temp = f"{resource}.{os.getpid()}"  # concurrent writers of one file need separate temporary files
 
         def write(payload: bytes) -> None:
             fd = os.open(temp, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600, dir_fd=folder)
             try:
                 written = os.write(fd, payload)
-                while written < len(payload):  # on a disk that gets full, less may be written, and no error is told
+                # os.write() may write only part of the data, for example on a nearly full disk
+                while written < len(payload):
                     written += os.write(fd, payload[written:])
                 os.fsync(fd)
             finally:

@@ -1,4 +1,4 @@
-"""How often disks were told to make everything durable: the kernel's count, whoever asked for it."""
+"""Disk flush counts from the Linux kernel's block device statistics."""
 
 from __future__ import annotations
 
@@ -6,18 +6,20 @@ import os
 from pathlib import Path
 from typing import Final
 
-_FLUSHES: Final = 15  # the field of /sys/dev/block/*/stat, since Linux 5.5
+_FLUSHES: Final = 15  # field index in /sys/dev/block/*/stat (Linux 5.5 and later)
 
 
 class Flushes:
-    """Counts the flush requests that the disks of ``folders`` completed, whoever sent them: take a quiet machine."""
+    """Counter of completed flushes on the disks of ``folders``. It includes all processes, so use an idle machine."""
 
     def __init__(self, *folders: Path) -> None:
         devices = {folder.stat().st_dev for folder in folders}
         self._stats = [Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat") for device in devices]
 
     def now(self) -> int | None:
-        """``None`` where the system does not tell: no Linux, or no file system that has a disk of its own."""
+        """Return the current count, or ``None`` if the platform is not Linux or no block device backs the
+        directories.
+        """
         counts = [count for stat in self._stats if (count := _count(stat)) is not None]
         return sum(counts) if counts else None
 

@@ -1,4 +1,4 @@
-"""MariaDB: `MySQLReceiver` beside the best plain upsert."""
+"""Benchmark of `MySQLReceiver` against the fastest plain upsert, on MariaDB."""
 
 from __future__ import annotations
 

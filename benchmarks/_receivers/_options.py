@@ -1,4 +1,4 @@
-"""Options: what the command line asks for."""
+"""Command-line options of the receiver benchmark."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ._row import SHAPES, SIZES, Row, rows
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """``seconds`` for one side in one round."""
+    """Parsed options. ``seconds`` is the duration of one measurement."""
 
     rounds: int
     seconds: float
@@ -25,7 +25,7 @@ class Options:
 
     @classmethod
     def parse(cls, arguments: Sequence[str] | None) -> Options:
-        """Ends the process with advice where the arguments are wrong."""
+        """Parse the arguments. Exit with a usage message if they are invalid."""
         given = _parser().parse_args(arguments)
         wanted = rows(tuple(given.sizes or (SIZES[:1] if given.quick else SIZES)))
         if given.clients or given.quick:

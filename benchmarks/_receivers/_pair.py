@@ -1,4 +1,4 @@
-"""Pair: one store, written to through its receiver and past it, with the same durability."""
+"""Base class for comparing fenced and unfenced writes to the same store at equal durability."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from typing import ClassVar, Final, TypeAlias
 
 from zkfence_receivers import Receiver, Stamp, Token
 
-FOLDER: Final = Path("build/bench-receivers")  # not /tmp, which is often in memory, where nothing is durable
+FOLDER: Final = Path("build/bench-receivers")  # not /tmp, which is often a tmpfs where fsync does nothing
 
-Place: TypeAlias = Mapping[str, str]  # where a store is, as a worker process is told
+Place: TypeAlias = Mapping[str, str]  # a store's address, as passed to worker processes
 Write: TypeAlias = Callable[[bytes], object]
 
 
@@ -25,46 +25,50 @@ class Side(StrEnum):
 
 
 class Pair(ABC):
-    """``per_write``: how many of the store's own writes one call makes. ``unfenced`` and ``fenced`` are used in worker
-    processes, ``serve`` in the benchmark's."""
+    """A fenced and an unfenced way to write to one store. ``per_write`` is the number of store writes per call.
+
+    `fenced` and `unfenced` run in worker processes, and `serve` runs in the main process.
+    """
 
     name: ClassVar[str]
     title: ClassVar[str]
-    rival: ClassVar[str]  # what the unfenced side does, for people
+    rival: ClassVar[str]  # human-readable description of the unfenced side
     per_write: ClassVar[int] = 1
-    alone: ClassVar[bool] = False  # only with one client
-    sized: ClassVar[bool] = True  # otherwise it writes 8 bytes per row, and runs only with the first size
+    alone: ClassVar[bool] = False  # if true, run only the single-client scenarios
+    sized: ClassVar[bool] = True  # if false, write 8 bytes per row and run only with the first payload size
 
     @abstractmethod
     def missing(self) -> str:
-        """Why it cannot run here; empty where it can."""
+        """Return the reason why this benchmark cannot run here, or an empty string if it can."""
 
     @abstractmethod
     def serve(self) -> AbstractContextManager[Place]:
-        """The store, for both sides of all rounds."""
+        """Start the store for all rounds and yield its location."""
 
     @abstractmethod
     def fenced(self, place: Place, resource: str, *, shared: bool) -> AbstractContextManager[Write]:
-        """Through the receiver. ``shared``: other clients write to the resource at the same time, under one grant."""
+        """Yield a function that writes through the receiver. If ``shared``, clients share the resource and a grant."""
 
     @abstractmethod
     def unfenced(self, place: Place, resource: str) -> AbstractContextManager[Write]:
-        """As a careful user without zkfence does it."""
+        """Yield a function that writes durably without zkfence."""
 
 
 def claim_stamp() -> Stamp:
-    """Of a holder who is newer than all before."""
+    """Return a stamp whose token is higher than all previous ones."""
     return Stamp(Token(time.time_ns()), "bench/lock", uuid.uuid4().hex, op=1)
 
 
 def whole_job(receiver: Receiver, resource: str) -> Write:
-    """A fresh grant's claim, and its write."""
+    """Return a function that claims the resource with a new token and then writes to it."""
     return lambda payload: receiver.claim(resource, claim_stamp()).write(payload)
 
 
 def claimed_write(receiver: Receiver, resource: str, *, shared: bool) -> Write:
-    """A claimed resource's write; for a shared one, raw requests of one grant that do not count themselves: the only
-    ones that many clients can send at a time and have all of them accepted."""
+    """Claim the resource and return a function that writes to it.
+
+    If ``shared``, all clients use one stamp without an op number, so that their concurrent requests are all accepted.
+    """
     if not shared:
         return receiver.claim(resource, claim_stamp()).write
     stamp = Stamp(Token(2**62), "bench/lock", "all")

@@ -1,4 +1,4 @@
-"""All pairs."""
+"""Registry of all receiver benchmarks."""
 
 from __future__ import annotations
 
@@ -36,5 +36,5 @@ PAIRS: Final[tuple[Pair, ...]] = (
 
 
 def pair_of(name: str) -> Pair:
-    """Raises KeyError."""
+    """Return the benchmark with the given name. Raise `KeyError` if there is none."""
     return {pair.name: pair for pair in PAIRS}[name]

@@ -1,4 +1,4 @@
-"""PostgreSQL: `PostgresReceiver` beside the best plain upsert."""
+"""Benchmark of `PostgresReceiver` against the fastest plain upsert."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Redis: `RedisReceiver` beside redis-py's own commands, on a server with ``appendfsync always``."""
+"""Benchmark of `RedisReceiver` against plain redis-py commands, with ``appendfsync always``."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class RedisBatchPair(RedisPair):
     title = "Redis, 10 SETs in one step"
     rival = "MULTI, 10 SETs, EXEC"
     per_write = _BATCH
-    alone = True  # pipeline() is for whoever has claimed the resource
+    alone = True  # pipeline() is only available to the client that claimed the resource
 
     @contextmanager
     def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
@@ -97,8 +97,10 @@ class RedisBatchPair(RedisPair):
 
 
 class RedisPipelinedPair(RedisPair):
-    """As a service does it that has many requests at a time: the calls as other languages make them, each for a
-    resource of its own. They are counted, because redis-py sends a pipeline again when the connection breaks."""
+    """Pipelined raw FCALL requests to separate resources, as a busy service in another language would send them.
+
+    The requests carry op numbers, because redis-py resends a pipeline after a connection error.
+    """
 
     name = "redis-pipelined"
     title = "Redis, 100 requests at a time"
@@ -137,7 +139,7 @@ class RedisPipelinedPair(RedisPair):
 
 
 class RedisSaturatedPair(RedisPair):
-    """The server alone: what it can do at most, asked by redis-benchmark."""
+    """Maximum server throughput, measured with redis-benchmark."""
 
     name = "redis-saturated"
     title = "Redis, saturated (redis-benchmark -P 100)"
@@ -164,8 +166,10 @@ def _client(place: Place) -> redis.Redis:
 
 
 def _claimed_call(client: redis.Redis, resource: str) -> list[str]:
-    """A claimed resource's write, as core.lua describes the call, but for the payload. It is not counted, so that the
-    same one can be sent again and again."""
+    """Claim the resource and return the FCALL arguments for a write (see core.lua), without the payload.
+
+    The call has no op number, so it can be sent repeatedly.
+    """
     first = claim_stamp()
     stamp = Stamp(first.token, first.lock, first.holder)
     RedisReceiver(client).claim(resource, stamp)

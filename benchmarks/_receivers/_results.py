@@ -1,4 +1,4 @@
-"""Results: the cells of a run, and what follows from them."""
+"""Measurements of the receiver benchmark and the statistics derived from them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Quantity: TypeAlias = Callable[[Cell], float | None]
 
 @dataclass(slots=True)
 class Series:
-    """A cell of each side for each round, ``None`` where it failed."""
+    """The fenced and unfenced measurements of each round. A failed measurement is ``None``."""
 
     cells: dict[Side, list[Cell | None]] = field(default_factory=lambda: {side: [] for side in Side})
     failures: list[str] = field(default_factory=list)
@@ -26,7 +26,7 @@ class Series:
         return Spread.of(values) if values else None
 
     def ratio(self) -> Spread | None:
-        """Fenced to unfenced. Rates of the same round are compared: what disturbed the machine has met both."""
+        """Return the ratio of fenced to unfenced rates, compared per round so that background load affects both."""
         rounds = zip(self.cells[Side.FENCED], self.cells[Side.UNFENCED], strict=False)
         ratios = [ours.rate / theirs.rate for ours, theirs in rounds if ours and theirs and theirs.writes]
         return Spread.of(ratios) if ratios else None

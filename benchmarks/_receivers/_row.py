@@ -1,4 +1,4 @@
-"""Row: how many clients write to how many resources, and how much at a time."""
+"""The benchmark scenarios: number of clients, resource sharing and payload size."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """``shared``: all clients write to one resource; otherwise each to its own. ``size`` in bytes."""
+    """A scenario. If ``shared``, all clients write to the same resource. ``size`` is the payload size in bytes."""
 
     clients: int
     shared: bool

@@ -1,4 +1,4 @@
-"""The run: both sides of every pair in every row, in rounds that begin with one side and the other in turns."""
+"""Benchmark loop that measures fenced and unfenced writes in every scenario, alternating which goes first."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Plan:
 
 
 def run(plan: Plan, results: Results, flushes: Flushes, progress: Callable[[str], object]) -> None:
-    """Fill in the results, so that what was measured is there when the run is interrupted."""
+    """Fill in ``results`` incrementally, so that an interrupted run still has partial results."""
     for pair in results.pairs:
         with pair.serve() as place:
             for (of, row), series in results.series.items():

@@ -1,4 +1,4 @@
-"""S3: `S3Receiver` beside a plain PUT, on SeaweedFS."""
+"""Benchmark of `S3Receiver` against a plain PUT, on SeaweedFS."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class S3Pair(Pair):
     name = "s3"
     title = "S3 (SeaweedFS)"
     rival = "PUT"
-    alone = True  # this server lets writers of one object wait for each other in steps of a second
+    alone = True  # SeaweedFS delays concurrent writers of one object in one-second steps
 
     def missing(self) -> str:
         try:
@@ -49,7 +49,7 @@ class S3Pair(Pair):
 
 
 def _client(place: Place) -> S3Client:
-    anyone = "anyone"  # the server asks for no key, boto3 does
+    anyone = "anyone"  # boto3 requires credentials, but the server does not check them
     client: S3Client = boto3.client(
         "s3",
         endpoint_url=place["url"],

@@ -1,4 +1,4 @@
-"""Jobs on any SQL store: a fresh grant and one UPDATE in ``store.transaction(resource, grant)``."""
+"""Whole-job benchmarks for SQL stores: a new grant and one UPDATE in ``store.transaction(resource, grant)``."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ BULK: Final = 10_000  # rows
 
 
 class SqlJobPair(Pair):
-    """Each side has its own table, and updates all ``per_write`` rows of it."""
+    """Base class for SQL job benchmarks. Each side updates all ``per_write`` rows of a separate table."""
 
     rival = "a transaction with the same UPDATE"
     alone = True
@@ -25,7 +25,7 @@ class SqlJobPair(Pair):
 
     @abstractmethod
     def connect(self, place: Place) -> Any:
-        """A durable DB-API connection to the receiver's database, without autocommit."""
+        """Return a durable DB-API connection to the receiver's database, with autocommit disabled."""
 
     @contextmanager
     def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
@@ -57,7 +57,7 @@ class SqlJobPair(Pair):
             yield write
 
     def _create_table(self, place: Place, table: str, account: str) -> str:
-        """Returns the UPDATE."""
+        """Create and populate the table. Return the UPDATE statement to benchmark."""
         with closing(self.connect(place)) as connection:
             cursor, value = connection.cursor(), self.placeholder
             cursor.execute(f"DROP TABLE IF EXISTS {table}")
@@ -69,7 +69,7 @@ class SqlJobPair(Pair):
 
 
 class ProtectedPair(SqlJobPair):
-    """Both sides run fenced jobs, so the ratio is the cost of the trigger alone."""
+    """Benchmark of a protected table's trigger overhead. Both sides run fenced jobs."""
 
     rival = "the same job on an unprotected table"
 

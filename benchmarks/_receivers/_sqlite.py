@@ -1,4 +1,4 @@
-"""SQLite: `SqliteReceiver` beside an upsert in a transaction of its own, both in WAL mode with ``synchronous=FULL``."""
+"""Benchmark of `SqliteReceiver` against an autocommit upsert, both in WAL mode with ``synchronous=FULL``."""
 
 from __future__ import annotations
 
@@ -54,7 +54,8 @@ class SqliteJobPair(SqlJobPair, SqlitePair):
     def serve(self) -> Iterator[Place]:
         with super().serve() as place:
             with closing(self.connect(place)) as connection:
-                connection.execute("PRAGMA journal_mode = WAL")  # here, because two workers would race
+                # set it up front, because two workers would race to do so
+                connection.execute("PRAGMA journal_mode = WAL")
             yield place
 
     def receiver(self, place: Place) -> SqliteReceiver:

@@ -1,4 +1,4 @@
-"""The table of the results."""
+"""Console table of the receiver benchmark results."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _NOTHING = "–"
 
 
 def ratios(results: Results) -> Table:
-    """A line for each pair in each row."""
+    """Return a table with one line per store and scenario."""
     table = Table(title="Fenced writes compared with unfenced writes of the same durability", title_justify="left")
     table.add_column("store", no_wrap=True)
     table.add_column("row", no_wrap=True)
@@ -42,7 +42,7 @@ def ratios(results: Results) -> Table:
 
 
 def failures(results: Results) -> Iterator[str]:
-    """What went wrong, for people."""
+    """Yield a message for each failed measurement."""
     for (pair, row), series in results.series.items():
         for failure in series.failures:
             yield f"{pair.title}, {row.title}: {failure}"

@@ -1,4 +1,4 @@
-"""Target: a ratio of fenced to unfenced that is asked for."""
+"""Target ratios of fenced to unfenced throughput."""
 
 from __future__ import annotations
 

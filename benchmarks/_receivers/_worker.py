@@ -1,7 +1,7 @@
-"""One client of a benchmark, in a process of its own: ``python -m benchmarks._receivers._worker``.
+"""Client process of the receiver benchmark: ``python -m benchmarks._receivers._worker``.
 
-It is told its pair, side and place on the command line, and obeys lines on its standard input, each with one line of
-JSON as the answer: ``run SECONDS SIZE`` writes for so long, a payload of that size which is a new one each time.
+The arguments select the benchmark class, the side and the store's location. Each input line ``run SECONDS SIZE`` writes
+distinct payloads of that size for that long. The response is one line of JSON.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from ._pair import Pair, Side, Write
 
 
 def main(module: str, name: str, side: str, place: str, resource: str, shared: str) -> None:
-    pair: Pair = getattr(import_module(module), name)()  # and no other store's driver: that would take a second
+    pair: Pair = getattr(import_module(module), name)()  # importing the other stores' drivers would add a second
     where = json.loads(place)
     if side == Side.FENCED:
         opened = pair.fenced(where, resource, shared=shared == "shared")
@@ -36,7 +36,7 @@ def _run(write: Write, each: int, seconds: float, size: int) -> dict[str, float]
     until = started + seconds
     while (now := time.perf_counter()) < until:
         number += 1
-        body[:8] = number.to_bytes(8, "big")  # equal bytes are written by nobody twice
+        body[:8] = number.to_bytes(8, "big")  # vary the payload, because a database may skip identical writes
         write(bytes(body))
     return {"writes": number * each, "seconds": now - started, "cpu": time.process_time() - cpu}
 

@@ -1,6 +1,7 @@
-"""Faults: each is a generator that strikes, yields when the others could go on, and tidies up behind it.
+"""The faults that the campaign injects.
 
-A fault may last, and ends early when the campaign is over. It leaves everything as it was.
+Each fault is a generator. It injects the fault, yields once the workers are able to recover, and then restores the
+original state. Long faults end early when the campaign finishes.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ Fault: TypeAlias = Callable[[Environment, random.Random], Iterator[None]]
 
 
 class Lane(NamedTuple):
-    """What one thread has to do with. ``calm``: seconds at most between two faults, so that work gets done, too."""
+    """The faults injected by one thread, with a random pause of up to ``max_gap`` seconds before each."""
 
     calm: float
     faults: tuple[Fault, ...]
@@ -28,7 +29,7 @@ LANES: Final[Mapping[str, Lane]] = {
         (
             _workers.stale_writers,
             _workers.killed_worker,
-            _workers.stale_writers,  # again and again: this is what fences are for
+            _workers.stale_writers,  # listed several times because it is the main test of fencing
             _workers.brief_pause,
             _workers.stale_writers,
             _workers.terminated_worker,
@@ -100,7 +101,7 @@ LANES: Final[Mapping[str, Lane]] = {
         ),
     ),
 }
-"""They run side by side, so that faults of different lanes meet."""
+"""Lanes run concurrently, so faults from different lanes overlap."""
 
 
 def name_of(fault: Fault) -> str:
@@ -108,7 +109,7 @@ def name_of(fault: Fault) -> str:
 
 
 def missing(fault: Fault, env: Environment) -> str | None:
-    """What a fault needs and the environment does not have."""
+    """Return the reason why the environment cannot run ``fault``, or ``None`` if it can."""
     redis, postgres = (env.redis, "no such store"), (env.postgres, "no such store")
     mariadb, gateway = (env.mariadb, "no such store"), (env.gateway, "no such store")
     programs = env.programs or None, "no programs"

@@ -1,4 +1,4 @@
-"""What happens to clocks: they are set an hour forward or back, and later right again."""
+"""Clock faults, which temporarily set wall clocks one hour forward or back."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from .._environment import SESSION, Environment
 
 
 def wrong_worker_clocks(env: Environment, choose: random.Random) -> Iterator[None]:
-    """Of half of them."""
+    """Skew the clocks of half of the workers."""
     yield from _wrong(env, choose, choose.sample(names := list(env.workers.processes), (len(names) + 1) // 2))
 
 
 def wrong_server_clocks(env: Environment, choose: random.Random) -> Iterator[None]:
-    """Of some or all of ZooKeeper's servers."""
+    """Skew the clocks of one or more ZooKeeper servers."""
     nodes = env.ensemble.nodes
     yield from _wrong(env, choose, [node.name for node in choose.sample(nodes, choose.randint(1, len(nodes)))])
 

@@ -1,4 +1,4 @@
-"""What happens to ZooKeeper."""
+"""Faults that target the ZooKeeper servers."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def killed_follower(env: Environment, choose: random.Random) -> Iterator[None]:
 
 
 def paused_leader(env: Environment, choose: random.Random) -> Iterator[None]:
-    """Until long after another one was elected."""
+    """Pause the leader until well after a new leader has been elected."""
     yield from _paused(env, env.ensemble.leader(), choose.uniform(1.5, 3.0) * SESSION)
 
 
@@ -47,17 +47,17 @@ def paused_ensemble(env: Environment, choose: random.Random) -> Iterator[None]:
 
 
 def killed_ensemble(env: Environment, choose: random.Random) -> Iterator[None]:
-    """All at once, and started again at once."""
+    """Kill all servers and restart them immediately."""
     yield from _outage(env, 0.0)
 
 
 def long_outage(env: Environment, choose: random.Random) -> Iterator[None]:
-    """All are gone for three sessions."""
+    """Kill all servers and restart them after three session timeouts."""
     yield from _outage(env, 3 * SESSION)
 
 
 def rolling_restart(env: Environment, choose: random.Random) -> Iterator[None]:
-    """One after another in good order, as an administrator does it."""
+    """Restart the servers gracefully, one at a time."""
     for node in choose.sample(env.ensemble.nodes, len(env.ensemble.nodes)):
         node.restart()
         _wait_until_serving(node)
@@ -65,7 +65,7 @@ def rolling_restart(env: Environment, choose: random.Random) -> Iterator[None]:
 
 
 def isolated_follower(env: Environment, choose: random.Random) -> Iterator[None]:
-    """Cut off from its leader, it goes on answering reads until it notices. Workers are on it."""
+    """Disconnect a follower from the leader. It serves stale reads to workers until it detects the partition."""
     leader, follower = env.ensemble.leader(), _follower(env, choose)
     link = Proxy(f"127.0.0.1:{quorum_port(leader)}", PlainLink)
     with link, detour(follower, leader, link.port):
@@ -77,7 +77,7 @@ def isolated_follower(env: Environment, choose: random.Random) -> Iterator[None]
 
 
 def lagging_follower(env: Environment, choose: random.Random) -> Iterator[None]:
-    """It hears of no change, and confirms sessions all the same. Workers are on it."""
+    """Delay replication to a follower while it continues to keep its workers' sessions alive."""
     with lagging(env.ensemble) as (_, lag):
         _spread(env)
         lag.begin()
@@ -87,7 +87,7 @@ def lagging_follower(env: Environment, choose: random.Random) -> Iterator[None]:
 
 
 def cut_off_server(env: Environment, choose: random.Random) -> Iterator[None]:
-    """No packet gets through between it, which may lead, and the others. Workers are on both sides."""
+    """Partition one server, possibly the leader, from the others. Workers stay connected on both sides."""
     node = choose.choice(env.ensemble.nodes)
     _spread(env)
     with _network.cut_off(group_of(node.name), (quorum_port(node), election_port(node)), node.port):
@@ -97,7 +97,7 @@ def cut_off_server(env: Environment, choose: random.Random) -> Iterator[None]:
 
 
 def vanished_server(env: Environment, choose: random.Random) -> Iterator[None]:
-    """Its machine is gone: who wants to connect hears nothing at all, and workers have it among their hosts."""
+    """Simulate a failed host by dropping all packets to and from one server, including connection attempts."""
     number = choose.randrange(len(env.ensemble.nodes))
     node, links = env.ensemble.nodes[number], [rack[number] for rack in env.racks]
     ports = [quorum_port(node), election_port(node), node.port, *(link.port for link in links)]
@@ -110,8 +110,10 @@ def vanished_server(env: Environment, choose: random.Random) -> Iterator[None]:
 
 
 def restored_ensemble(env: Environment, choose: random.Random) -> Iterator[None]:
-    """All servers are given an older copy of their data while the workers run: locks and sessions are there again that
-    had gone, and the last ones are forgotten."""
+    """Restore all servers from an older backup while the workers are running.
+
+    Released locks and expired sessions reappear, and the most recent ones are lost.
+    """
     follower = _follower(env, choose)
     with TemporaryDirectory() as folder:
         copy = Path(folder) / "copy"
@@ -120,7 +122,7 @@ def restored_ensemble(env: Environment, choose: random.Random) -> Iterator[None]
         follower.restart()
         _wait_until_serving(follower)
         env.wait(choose.uniform(0.5, 3.0) * SESSION)
-        # Temporary locks keep using epochs until the servers are down.
+        # Leave a margin, because temporary locks keep consuming epochs until the servers are down.
         above = Token.of(_restore.last_epoch(env.ensemble) + 10_000, 0)
         for node in env.ensemble.nodes:
             node.kill()
@@ -135,7 +137,7 @@ def _follower(env: Environment, choose: random.Random) -> LocalNode:
 
 
 def _spread(env: Environment) -> None:
-    """Workers that lose their server choose another one by chance: a server that was restarted gets its share."""
+    """Drop all connections, so that workers reconnect to random servers, including recently restarted ones."""
     for rack in env.racks:
         for link in rack:
             link.cut()
@@ -179,7 +181,7 @@ def _wait_until_all_serve(env: Environment) -> None:
 
 
 def _wait_until_serving(node: LocalNode) -> None:
-    """One that hangs is killed and started again, as an administrator does it."""
+    """Wait until the server accepts requests. If it hangs, kill and restart it once."""
     try:
         node.wait_until_serving()
     except ServerFailed:

@@ -1,4 +1,4 @@
-"""What happens between workers and ZooKeeper. A rack of workers has it at a time."""
+"""Network faults between workers and ZooKeeper. Each affects one group of workers."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from .._environment import SESSION, Environment, Rack
 
 
 def cut_links(env: Environment, choose: random.Random) -> Iterator[None]:
-    """They break, and may be made again at once."""
+    """Close the connections and allow immediate reconnection."""
     for link in choose.choice(env.racks):
         link.cut()
     yield
 
 
 def refused_links(env: Environment, choose: random.Random) -> Iterator[None]:
-    """They break, and cannot be made again for a while."""
+    """Close the connections and temporarily refuse new ones."""
     rack = choose.choice(env.racks)
     for link in rack:
         link.refuse()
@@ -27,7 +27,7 @@ def refused_links(env: Environment, choose: random.Random) -> Iterator[None]:
 
 
 def half_open_links(env: Environment, choose: random.Random) -> Iterator[None]:
-    """They stay, and nothing comes through."""
+    """Keep the connections open but stop forwarding data."""
     rack = choose.choice(env.racks)
     for link in rack:
         link.go_deaf()
@@ -35,7 +35,7 @@ def half_open_links(env: Environment, choose: random.Random) -> Iterator[None]:
 
 
 def lost_requests(env: Environment, choose: random.Random) -> Iterator[None]:
-    """One way: servers hear nothing, and what they say arrives. Later they hear it all."""
+    """Hold back requests and deliver them later. Responses are not affected."""
     rack = choose.choice(env.racks)
     for link in rack:
         link.to_server.hold()
@@ -43,7 +43,7 @@ def lost_requests(env: Environment, choose: random.Random) -> Iterator[None]:
 
 
 def late_replies(env: Environment, choose: random.Random) -> Iterator[None]:
-    """One way: what workers ask for is done, and they hear of it later."""
+    """Hold back responses and deliver them later. Requests are not affected."""
     rack = choose.choice(env.racks)
     for link in rack:
         link.to_client.hold()
@@ -51,7 +51,7 @@ def late_replies(env: Environment, choose: random.Random) -> Iterator[None]:
 
 
 def lost_reply(env: Environment, choose: random.Random) -> Iterator[None]:
-    """A node is made or deleted, and who has asked for it loses the connection before it knows."""
+    """Close the connection after a create, delete or multi request was applied but before its response arrives."""
     chosen = of(choose.choice((CREATE2, DELETE, MULTI)))
     strikes = [link.lose_reply(chosen) for link in choose.choice(env.racks)]
     env.wait_for(lambda: any(strike.done.is_set() for strike in strikes), SESSION)
@@ -59,7 +59,7 @@ def lost_reply(env: Environment, choose: random.Random) -> Iterator[None]:
 
 
 def lossy_links(env: Environment, choose: random.Random) -> Iterator[None]:
-    """Nearly every third packet is lost, whichever way it goes. TCP sends it again, later each time."""
+    """Drop 30% of the packets in both directions, causing TCP retransmissions with backoff."""
     ports = _ports(choose.choice(env.racks))
     sometimes = "numgen random mod 100 < 30"
     with _network.lost(f"tcp dport {ports} {sometimes}", f"tcp sport {ports} {sometimes}"):
@@ -68,7 +68,7 @@ def lossy_links(env: Environment, choose: random.Random) -> Iterator[None]:
 
 
 def silent_links(env: Environment, choose: random.Random) -> Iterator[None]:
-    """One way, every packet is lost, also those that open and end connections. What TCP still has arrives later."""
+    """Drop all packets in one direction, including SYN and FIN. TCP retransmits pending data afterwards."""
     ports = _ports(choose.choice(env.racks))
     with _network.lost(f"tcp {choose.choice(('dport', 'sport'))} {ports}"):
         env.wait(choose.uniform(0.2, 2.0) * SESSION)

@@ -1,4 +1,4 @@
-"""Faults for the workers that run users' programs."""
+"""Faults that target the workers running the application workloads."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _TIMEOUT: Final = 60.0  # seconds; longer than any outage
 
 
 def overtaken_programs(env: Environment, choose: random.Random) -> Iterator[None]:
-    """Each program's holder is held back in the middle of a job until its successor has written."""
+    """Stop each program's lock holder in the middle of a job until the next holder has written."""
     with ThreadPoolExecutor(len(env.programs)) as threads:
         list(threads.map(partial(_overtake, env), env.programs))
     yield
@@ -30,17 +30,17 @@ def _overtake(env: Environment, program: str) -> None:
     if stopped is None:
         return
     worker = env.program_workers.processes[stopped.worker]
-    if program != UNFENCED:  # that one cuts its links to ZooKeeper instead
+    if program != UNFENCED:  # the unfenced program is disconnected from ZooKeeper instead
         worker.pause()
     env.wait_for(Journal(env.folder, program).expect_success(above=int(stopped.detail)), _TIMEOUT)
-    # Depending on this delay, the worker has or has not noticed the loss when it continues.
+    # Depending on the random delay, the worker may or may not have detected the lost lock when it continues.
     worker.resume()
     env.wait(random.choice((0.0, 0.2)))  # noqa: S311
     breakpoint.release()
 
 
 def paused_programs(env: Environment, choose: random.Random) -> Iterator[None]:
-    """Half of the workers, at any moment, for less or more than a session timeout."""
+    """Pause half of the workers for a random time, which may exceed the session timeout."""
     env.program_workers.restart_crashed()
     workers = [each for name, each in env.program_workers.processes.items() if program_of(name) != UNFENCED]
     paused = choose.sample(workers, len(workers) // 2)
@@ -53,7 +53,7 @@ def paused_programs(env: Environment, choose: random.Random) -> Iterator[None]:
 
 
 def killed_program(env: Environment, choose: random.Random) -> Iterator[None]:
-    """SIGKILL for a worker and its direct children."""
+    """Send SIGKILL to a worker and its direct children, then restart it."""
     worker = env.program_workers.choose_one(choose)
     worker.kill()
     yield

@@ -1,4 +1,4 @@
-"""What happens to stores."""
+"""Faults that target the stores."""
 
 from __future__ import annotations
 

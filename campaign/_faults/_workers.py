@@ -1,4 +1,4 @@
-"""What happens to workers."""
+"""Faults that target the worker processes."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Final
 
 from .._environment import SESSION, Environment
 
-_PATIENCE: Final = 60.0  # seconds, until somebody else has written, however bad the times are
+_PATIENCE: Final = 60.0  # seconds; long enough for another worker to write despite concurrent faults
 
 
 def stale_writers(env: Environment, choose: random.Random) -> Iterator[None]:
-    """Some are paused between their read and their write, until somebody else has written."""
+    """Pause two or three workers between their read and their write, until another worker has written."""
     sleepers = []
     for _ in range(choose.randint(2, 3)):
         stopped = env.breakpoint.stop_somebody(lambda hit: env.wait_for(hit, _PATIENCE))
@@ -31,17 +31,17 @@ def stale_writers(env: Environment, choose: random.Random) -> Iterator[None]:
 
 
 def _version(file: Path) -> int:
-    """The control's files are replaced with each write."""
+    """Return the inode number, which identifies a version because each write replaces the file."""
     return file.stat().st_ino if file.exists() else 0
 
 
 def brief_pause(env: Environment, choose: random.Random) -> Iterator[None]:
-    """Below the session's timeout, at any moment."""
+    """Pause a worker for less than the session timeout."""
     yield from _pause(env, choose, choose.uniform(0.1, 0.6) * SESSION)
 
 
 def long_pause(env: Environment, choose: random.Random) -> Iterator[None]:
-    """Above the session's timeout, at any moment."""
+    """Pause a worker for longer than the session timeout."""
     yield from _pause(env, choose, choose.uniform(1.1, 2.0) * SESSION)
 
 
@@ -54,7 +54,7 @@ def _pause(env: Environment, choose: random.Random, seconds: float) -> Iterator[
 
 
 def killed_worker(env: Environment, choose: random.Random) -> Iterator[None]:
-    """SIGKILL: its locks are free when its session has timed out."""
+    """Send SIGKILL to a worker. Its locks are released when its session expires."""
     worker = env.workers.choose_one(choose)
     worker.kill()
     yield
@@ -62,7 +62,7 @@ def killed_worker(env: Environment, choose: random.Random) -> Iterator[None]:
 
 
 def terminated_worker(env: Environment, choose: random.Random) -> Iterator[None]:
-    """SIGTERM: it gives its locks back."""
+    """Send SIGTERM to a worker, which releases its locks before exiting."""
     worker = env.workers.choose_one(choose)
     worker.stop()
     yield

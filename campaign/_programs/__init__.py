@@ -1,6 +1,6 @@
-"""Programs as users write them. Each has its own lock and two workers, which append entries to a ledger.
+"""Realistic application workloads, called programs. Each has a lock and two workers that append to a ledger.
 
-A module ``_NAME`` has a context manager ``jobs(context)`` that yields the function for one job.
+Each program module ``_NAME`` defines a context manager ``jobs(context)``, which yields a function that runs one job.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ PROGRAMS: Final[Mapping[str, str | None]] = {
     "dataset": "files",
     "run": None,
 }
-"""The store that each program needs."""
+"""Maps each program to the store that it requires."""
 
 BANKING: Final = ("transfer", "psycopg2", "rogue", "mariadb")
-"""These programs use the protected tables of `_bank`."""
+"""The programs that use the protected tables in `_bank`."""
 
 UNFENCED: Final = "run"
-"""Its command is protected only by being terminated in time, which a paused machine cannot do: never pause it."""
+"""The program that must never be paused: its writes are unfenced, so it relies on terminating its command in time."""
 
 
 def workers_of(program: str) -> list[str]:

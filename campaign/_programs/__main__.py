@@ -1,4 +1,4 @@
-"""One worker of a program: ``python -m campaign._programs OPTIONS NAME``."""
+"""Worker process for an application workload: ``python -m campaign._programs OPTIONS NAME``."""
 
 from __future__ import annotations
 

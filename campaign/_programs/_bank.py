@@ -29,7 +29,7 @@ _TABLES: Final = {
 
 
 class Posting(NamedTuple):
-    """``token``: of the account's lock."""
+    """A row of the postings table. ``token`` is the token of the account's lock."""
 
     account: str
     job: str
@@ -38,7 +38,7 @@ class Posting(NamedTuple):
 
 
 class Books(NamedTuple):
-    """``postings`` are in the order in which they were stored."""
+    """The balances and postings of one database, with postings in insertion order."""
 
     balances: Mapping[str, int]
     postings: list[Posting]
@@ -53,7 +53,7 @@ def account_of(program: str) -> str:
 
 
 def random_amount() -> int:
-    """From a wide range, so that two errors do not cancel out."""
+    """Return an amount from a wide range, so that two errors are unlikely to cancel out."""
     return random.randint(1, 10**6)  # noqa: S311
 
 

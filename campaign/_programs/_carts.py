@@ -1,4 +1,4 @@
-"""One temporary lock per shopping cart in Redis."""
+"""Workload with one temporary lock per shopping cart, stored in Redis."""
 
 from __future__ import annotations
 

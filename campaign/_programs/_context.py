@@ -1,4 +1,4 @@
-"""What a program gets from the campaign: addresses, a lock, a journal and a breakpoint."""
+"""The context passed to each workload: addresses, a lock, a journal and a breakpoint."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from ._journal import Journal
 
 @dataclass(frozen=True)
 class Context:
-    """Picklable, so that a pool's tasks can use it."""
+    """Per-worker context. It is picklable, so it can be passed to process pool tasks."""
 
     options: WorkerOptions
     worker: str
@@ -40,7 +40,7 @@ class Context:
         return f"{self.worker}-{uuid.uuid4().hex[:12]}"
 
     def slow_work(self, token: int, on_stop: Callable[[], None] = lambda: None) -> None:
-        """The point where a fault may hold the worker back until a successor has written."""
+        """Enter the breakpoint, where a fault may block this worker until the next holder has written."""
         Breakpoint(Path(self.options.folder), self.program).reach(self.worker, str(int(token)), on_stop)
 
     @contextmanager
@@ -49,16 +49,16 @@ class Context:
             yield zkfence.FencedLock(client, self.program)
 
     def files(self) -> FileReceiver:
-        """With a short retention, so that sweeps remove versions during the run."""
+        """Return a file receiver with a short retention, so that old versions are removed during the run."""
         return FileReceiver(self.options.stores["files"], retention=2.0)
 
     def postgres(self) -> PostgresReceiver:
-        """With short timeouts, so that a worker paused inside a transaction is replaced quickly."""
+        """Return a receiver with short timeouts, so that a worker paused in a transaction is replaced quickly."""
         return PostgresReceiver(self.options.stores["postgres"], idle_timeout=2.0, lock_timeout=5.0)
 
     def mariadb(self) -> MySQLReceiver:
         return MySQLReceiver(self.options.stores["mariadb"], idle_timeout=2, lock_timeout=5)
 
     def redis(self) -> redis.Redis:
-        """Without retries: an unnumbered FCALL must not be sent twice."""
+        """Return a client with retries disabled, because an FCALL without an op number must not be sent twice."""
         return redis.Redis.from_url(self.options.stores["redis"], socket_timeout=5.0, retry=Retry(NoBackoff(), 0))

@@ -1,4 +1,4 @@
-"""Publishes a dataset with one more entry, spread over two files, while old versions and stages are swept."""
+"""Workload that republishes a two-file dataset with one more entry, while old versions are cleaned up."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from ._context import Context
 def jobs(context: Context) -> Iterator[Callable[[], None]]:
     def job() -> None:
         with lock as grant:
-            dataset = store.claim_dataset(context.program, grant.delegate())  # only the store can stop a delegate
+            # a delegate skips the client-side lock check
+            dataset = store.claim_dataset(context.program, grant.delegate())
             name, token = context.new_job(), int(grant.token)
             with context.journal.attempt(name, token), dataset.stage() as stage:
                 snapshot = store.snapshot(context.program)

@@ -1,4 +1,4 @@
-"""Django with a database router that sends one model through a second connection, past the fence."""
+"""Django workload whose database router sends one model through a second, unfenced connection."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Router:
 
 
 def _set_up(dsn: str) -> tuple[Any, Any, Any]:
-    """Returns the models, which can only be defined once Django is configured."""
+    """Configure Django and return the models, which cannot be defined earlier."""
     options = conninfo_to_dict(dsn)
     database = {
         "ENGINE": "django.db.backends.postgresql",

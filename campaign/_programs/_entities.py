@@ -1,4 +1,4 @@
-"""One temporary lock per entity, with continuous retirement, and replays of old grants after the clean-up."""
+"""Shared workload with one temporary lock per entity. It retires marks continuously and replays old stamps."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from . import _tally
 from ._context import Context
 
 _LOCKS: Final = "/zkfence/locks"
-_NAMES: Final = 30  # so that removed locks are also reopened
+_NAMES: Final = 30  # few enough that removed locks are reopened
 _JOURNAL_BYTES: Final = 600  # per entity: about five jobs
 _CAN_RETIRE: Final = hasattr(zkfence, "retire_marks")
 _LOCK_OPTIONS: Final[dict[str, Any]] = {"temporary": True} if _CAN_RETIRE else {}
@@ -29,12 +29,15 @@ H = TypeVar("H", bound=Handle)
 
 
 def _is_rejection(error: ZkfenceError) -> bool:
-    """The previous release reports a retired mark as corrupt, and the floor's trigger as a failure of the store."""
+    """Return whether the error is a rejection, in this release or the previous one.
+
+    The previous release reports a retired mark as corrupt, and a token below the floor as a store failure.
+    """
     return isinstance(error, Refused | MarkCorrupt) or "below the floor" in str(error)
 
 
 class Entities(Generic[H]):
-    """``append(handle, job, token)`` adds an entry to the ledger of the handle's resource."""
+    """Job runner for per-entity locks. ``append(handle, job, token)`` adds an entry to the resource's ledger."""
 
     def __init__(
         self, context: Context, client: zkfence.Client, store: Receiver, append: Callable[[H, str, int], None]
@@ -59,7 +62,7 @@ class Entities(Generic[H]):
         self._write()
 
     def _write(self) -> None:
-        # The journal is the clock: all workers contend for one entity, and stay with it while its holder is paused.
+        # The journal size selects the entity, so all workers contend for the same one, even while its holder is paused.
         journal = self._context.journal
         entity = f"{self._prefix}{journal.path.stat().st_size // _JOURNAL_BYTES % _NAMES}"
         with zkfence.FencedLock(self._client, entity, **_LOCK_OPTIONS).acquire(timeout=1.0) as grant:
@@ -78,7 +81,7 @@ class Entities(Generic[H]):
             self._saved.append((entity, grant.stamp(entity)))
 
     def _count_and_tidy(self, locks: set[str]) -> None:
-        """Count the locks that ZooKeeper has removed. Those that the previous release opened stay until a tidy."""
+        """Count the locks that ZooKeeper removed, and occasionally tidy those that the previous release left behind."""
         self._report("removed locks", len(self._seen - locks))
         self._seen = locks
         if random.random() < 0.1:  # noqa: S311
@@ -87,7 +90,7 @@ class Entities(Generic[H]):
             _admin.tidy(self._client, idle)
 
     def _replay(self, locks: set[str]) -> None:
-        """Send what was saved, once its lock and its mark are gone. After an outage, send it again."""
+        """Replay saved stamps once their lock and mark have been removed. After an outage, the next call retries."""
         while self._saved:
             entity, stamp = self._saved[0]
             if entity in locks or self._store.mark(entity) is not None:

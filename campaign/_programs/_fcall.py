@@ -1,4 +1,4 @@
-"""Three clients share resources whose names need encoding: `RedisReceiver`, and FCALL with and without encoding."""
+"""Redis workload that accesses the same resources through `RedisReceiver` and FCALL, with and without encoding."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ._journal import Rejected
 from ._ledgers import list_key
 
 _NAMES: Final = ("user:{}", "report {}.csv", "Zähler/{}")
-# An unencoded name works only until the encoded one is used, so new resources are needed all the time.
+# An unencoded name works only until its encoded form is used, so switch to a new resource regularly.
 _GRANTS_PER_RESOURCE: Final = 6
 
 

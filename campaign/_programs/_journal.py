@@ -1,4 +1,4 @@
-"""What a program attempted and which result it saw. Written by the program, not by the library under test."""
+"""Log of a workload's attempts and observed outcomes, written independently of the library under test."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ DIRECTORY: Final = "programs"
 
 
 class Record(NamedTuple):
-    """An attempt that has only its ``started`` record was killed: its outcome is unknown.
+    """A journal record. An attempt with only a ``started`` record was killed, and its outcome is unknown.
 
-    ``unfenced``: a write that had to be rejected was committed.
+    ``unfenced`` means that a write that should have been rejected was committed.
     """
 
     job: str
@@ -26,11 +26,11 @@ class Record(NamedTuple):
 
 
 class Rejected(ZkfenceError):
-    """A rejection that does not arrive as a `ZkfenceError`. Its message is its name in the report."""
+    """Wraps a rejection that is not raised as a `ZkfenceError`. The message labels it in the report."""
 
 
 class Journal:
-    """One append-only file for all processes of a program, so its order is the order in time."""
+    """An append-only file shared by all processes of a program, so that records are in chronological order."""
 
     def __init__(self, folder: Path, program: str) -> None:
         self.path = folder / DIRECTORY / f"{program}.journal"
@@ -45,7 +45,7 @@ class Journal:
 
     @contextmanager
     def attempt(self, job: str, token: int) -> Iterator[None]:
-        """Record the outcome of a block that appends one entry. A driver's error leaves the outcome unknown."""
+        """Record the outcome of a block that appends one entry. Driver errors count as an unknown outcome."""
         self.add(Record(job, "started"))
         try:
             yield
@@ -59,11 +59,14 @@ class Journal:
     def read(self, offset: int = 0) -> list[Record]:
         with self.path.open("rb") as file:
             file.seek(offset)
-            # The first and the last line may be parts of records that were being written.
+            # Skip the first and last lines if they are incomplete because of a concurrent write.
             return [Record(*json.loads(line)) for line in file if line.startswith(b"[") and line.endswith(b"\n")]
 
     def expect_success(self, *, above: int = 0, worker: str = "") -> Callable[[], bool]:
-        """A condition: since this call, a write with a higher token was acknowledged (to ``worker``, if given)."""
+        """Return a predicate for whether a write with a token higher than ``above`` was acknowledged since this call.
+
+        If ``worker`` is given, only its writes count.
+        """
         offset = self.path.stat().st_size
         return lambda: any(
             each.event == "acknowledged" and each.token > above and each.job.startswith(worker)

@@ -1,4 +1,4 @@
-"""What the programs really stored, read with plain drivers."""
+"""The entries that the workloads actually stored, read directly through the database drivers."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CREATE TABLE IF NOT EXISTS entries (id serial PRIMARY KEY, program text, job tex
 
 
 class Entry(NamedTuple):
-    """``total``: the value to which the job incremented the program's counter, if it did."""
+    """A ledger entry. ``total`` is the new value of the program's counter, if the job incremented it."""
 
     resource: str
     job: str
@@ -40,7 +40,7 @@ def ledger_file(options: WorkerOptions, program: str) -> Path:
 
 def create(options: WorkerOptions, program: str) -> None:
     if program in BANKING:
-        return  # they share the tables of `_bank.create`
+        return  # these programs share the tables from `_bank.create`
     if PROGRAMS[program] == "postgres":
         with psycopg.connect(options.stores["postgres"]) as connection:
             connection.execute(_TABLES)
@@ -54,13 +54,13 @@ def save(options: WorkerOptions, program: str, folder: Path) -> None:
 
 
 def load(folder: Path) -> dict[str, list[Entry]]:
-    """By program. An interrupted campaign has none."""
+    """Return the saved entries of each program. The result is empty if the campaign was interrupted."""
     paths = sorted((folder / DIRECTORY).glob("*.ledger"))
     return {path.stem: [Entry(*row) for row in json.loads(path.read_text())] for path in paths}
 
 
 def _read(options: WorkerOptions, program: str) -> Iterator[Entry]:
-    """The entries of each resource in the order in which they were stored."""
+    """Yield the entries of each resource in insertion order."""
     if program in BANKING:
         for account, job, token, _ in _bank.read(options, str(PROGRAMS[program])).postings:
             if account == _bank.account_of(program) and job.startswith(f"{program}-"):
@@ -79,7 +79,7 @@ def _read(options: WorkerOptions, program: str) -> Iterator[Entry]:
         for file in [path] if path.is_file() else sorted(path.glob("*/*")):
             yield from (_parse(program, line) for line in file.read_text().splitlines())
     else:
-        # A command repeats its line while it runs. It has a second entry only if another command wrote in between.
+        # A running command repeats its line. Collapse repeats, so that only interleaved commands add extra entries.
         lines = ledger_file(options, program).read_text().splitlines()
         yield from (_parse(program, line) for line, _ in groupby(lines))
 

@@ -1,4 +1,4 @@
-"""The transfer program, on MariaDB."""
+"""The money transfer workload, run against MariaDB."""
 
 from ._transfer import jobs
 

@@ -1,4 +1,4 @@
-"""Compares the results that a program saw with what its store contains."""
+"""Test oracle that compares the outcomes observed by a workload with the contents of its store."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ._ledgers import Entry
 
 @dataclass(frozen=True)
 class Audit:
-    """Counts of attempts. ``overtaken``: those that finished after a newer holder's write was acknowledged."""
+    """Attempt counts and violations. ``overtaken`` counts attempts that finished after a newer holder's write."""
 
     acknowledged: int
     rejected: int
@@ -53,7 +53,7 @@ def audit(folder: Path) -> dict[str, Audit]:
 
 
 def audit_books(books: Books) -> Iterator[str]:
-    """Violations in the accounts of one database, whichever program caused them."""
+    """Yield the violations in one database's accounts, regardless of which program caused them."""
     total, opening = sum(books.balances.values()), OPENING_BALANCE * len(ACCOUNTS)
     if total != opening:
         yield f"wrong total: the accounts hold {total:,} instead of {opening:,}"
@@ -81,7 +81,7 @@ def _stale_writes(entries: Sequence[Entry]) -> Iterator[str]:
 
 
 def _wrong_outcomes(records: Sequence[Record], entries: Sequence[Entry]) -> Iterator[str]:
-    """By counting, because the attempts of one job may append identical entries."""
+    """Yield lost and extra writes. Compare counts, because attempts of the same job may append identical entries."""
     events = Counter((each.job, each.event) for each in records)
     stored = Counter(each.job for each in entries)
     for job in sorted({each.job for each in records} | set(stored)):

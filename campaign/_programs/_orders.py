@@ -1,4 +1,4 @@
-"""One temporary lock per order in PostgreSQL, beside a worker of the previous release."""
+"""Workload with one temporary lock per order in PostgreSQL. One extra worker runs the previous release."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A holder and the tasks of its process pool make identical changes, which must not be taken for duplicates."""
+"""Workload in which a holder and its process pool make identical changes, which must not be deduplicated."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _task(context: Context, delegate: Stamp, name: str) -> None:
 
 
 def _delegate(grant: zkfence.Grant, resource: str) -> Stamp:
-    # Earlier releases (--library) advised sending a stamp.
+    # Earlier releases (see --library) have no delegate() and pass a stamp instead.
     return grant.delegate() if hasattr(grant, "delegate") else grant.stamp(resource)
 
 

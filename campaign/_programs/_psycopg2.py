@@ -1,4 +1,4 @@
-"""Makes transfers without a receiver: psycopg2 and ``SELECT zkfence.fence(…)``."""
+"""Money transfer workload that uses psycopg2 and ``SELECT zkfence.fence(…)`` instead of a receiver."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def fence(cursor: Any, account: str, stamp: Stamp) -> None:
 
 
 def fenced_transfer(context: Context, connection: Any, grants: Mapping[str, zkfence.Grant]) -> dict[str, Stamp]:
-    """Returns the stamps that the committed transaction used."""
+    """Run one fenced transfer, and return the stamps that the committed transaction used."""
 
     @contextmanager
     def block() -> Iterator[Any]:
@@ -43,7 +43,7 @@ def fenced_transfer(context: Context, connection: Any, grants: Mapping[str, zkfe
 
 @contextmanager
 def reconnecting(context: Context, job: Callable[[zkfence.Client, Any], None]) -> Iterator[Callable[[], None]]:
-    """Runs jobs on one database connection until it fails, so that a job sees any state that earlier ones left."""
+    """Run jobs on the same database connection until it fails, so that each job sees state left by earlier ones."""
     connection: Any = None
 
     def run() -> None:

@@ -1,4 +1,4 @@
-"""Makes fenced transfers, and in between writes straight to the tables. The database must reject each such write."""
+"""Workload that alternates fenced transfers with unfenced writes, all of which the database must reject."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ._psycopg2 import fence, fenced_transfer, reconnecting
 from ._transfer import lock_accounts
 
 _MISTAKES: Final = ("no fence", "stale fence", "other row's fence", "committed fence", "rolled-back fence")
-# Each changes one row: the program's own account has a posting by then.
+# Each statement changes one row, because the program's account already has a posting when it runs.
 _WRITES: Final = (
     "UPDATE accounts SET balance = balance + %(amount)s WHERE account = %(account)s",
     "INSERT INTO postings (account, job, token, amount) VALUES (%(account)s, %(job)s, 1, %(amount)s)",
@@ -28,7 +28,7 @@ _WRITES: Final = (
 
 
 def _make_mistake(connection: Any, mistake: str, account: str, stamps: dict[str, Stamp], stale: Stamp) -> None:
-    """Leaves the connection without a fence for ``account``, and ignores a rejection as careless code would."""
+    """Misuse the fence so that it does not cover ``account``. Ignore any rejection, as careless code would."""
     if mistake == "no fence":
         return
     cursor, (other,) = connection.cursor(), stamps.keys() - {account}
@@ -46,7 +46,7 @@ def _make_mistake(connection: Any, mistake: str, account: str, stamps: dict[str,
 
 def jobs(context: Context) -> AbstractContextManager[Callable[[], None]]:
     account, journal = account_of(context.program), context.journal
-    stale: Stamp | None = None  # of the previous transfer
+    stale: Stamp | None = None  # stamp of the previous transfer
 
     def write_unfenced(connection: Any, stamps: dict[str, Stamp]) -> None:
         if stale is None:

@@ -1,4 +1,4 @@
-"""`zkfence run` with a full output pipe. Its command writes without a fence, so it must be terminated in time."""
+"""Workload for `zkfence run` with a full output pipe. The command is unfenced, so it must be terminated in time."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ._context import Context
 from ._journal import Record
 from ._ledgers import ledger_file
 
-# Arguments: the job and the ledger. It runs until the file named after the job is removed.
+# Arguments: the job name and the ledger path. The script runs until the file named after the job is removed.
 _COMMAND: Final = """
 yes >&2 &
 echo "$1 $ZKFENCE_TOKEN" >> "$2"
@@ -33,7 +33,7 @@ def jobs(context: Context) -> Iterator[Callable[[], None]]:
             link.go_deaf()
 
     def supervise(process: subprocess.Popen[bytes], running: Path) -> int:
-        """Returns the command's token, or 0 if it did not start."""
+        """Let the command run, then stop it. Return its token, or 0 if it did not start."""
         while not running.exists():
             if process.poll() is not None:
                 return 0
@@ -64,6 +64,6 @@ def jobs(context: Context) -> Iterator[Callable[[], None]]:
             context.journal.add(Record(name, "acknowledged", token))
 
     with ExitStack() as stack:
-        # Separate links: cutting off this worker affects no other, and no other fault reconnects it.
+        # Use dedicated proxies, so that disconnecting this worker affects no other and no other fault reconnects it.
         links = [stack.enter_context(Proxy(address)) for address in context.options.hosts.split(",")]
         yield job

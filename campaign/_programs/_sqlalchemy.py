@@ -1,4 +1,4 @@
-"""One SQLAlchemy session for all jobs. After a rejection the worker continues without a rollback."""
+"""Workload that reuses one SQLAlchemy session for all jobs, without a rollback after a rejection."""
 
 from __future__ import annotations
 

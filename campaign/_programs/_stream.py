@@ -1,4 +1,4 @@
-"""Copies a file through two streams and appends an entry."""
+"""Workload that rewrites a file through streams, appending one entry each time."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ._context import Context
 def jobs(context: Context) -> Iterator[Callable[[], None]]:
     def job() -> None:
         with lock as grant:
-            # A delegate never learns that the lock is lost, so only the store can stop it.
+            # A delegate skips the client-side lock check, so only the store can reject a stale write.
             handle, name, token = store.claim(context.program, grant.delegate()), context.new_job(), int(grant.token)
             with context.journal.attempt(name, token), handle.open("w") as new:
                 with suppress(FileNotFoundError), handle.open() as old:

@@ -1,4 +1,4 @@
-"""Counts and violations that programs report themselves, because no ledger shows them."""
+"""Counters and violations that workloads report directly, because they are not visible in a ledger."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _FILE: Final = Path(DIRECTORY, "tally")
 
 
 def add(folder: Path, name: str, value: int | str) -> None:
-    """Add to a count, or report a violation as text. Adding 0 declares a count that the run must raise."""
+    """Increment a counter, or report a violation if ``value`` is text. Adding 0 declares a required counter."""
     with (folder / _FILE).open("ab", buffering=0) as file:
         file.write(json.dumps([name, value]).encode() + b"\n")
 

@@ -1,4 +1,4 @@
-"""Moves money between two accounts with `FencedLocks` and ``store.transaction(grants)``."""
+"""Workload that transfers money between two accounts with `FencedLocks` and ``store.transaction(grants)``."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ from ._context import Context
 
 
 def lock_accounts(context: Context, client: zkfence.Client) -> zkfence.Grants:
-    """The program's own account and a random other one. Without a timeout, all would queue behind a paused holder."""
+    """Lock the program's account and a random other one. The timeout avoids queueing behind a paused holder."""
     own = account_of(context.program)
     other = random.choice([name for name in ACCOUNTS if name != own])  # noqa: S311
     return zkfence.FencedLocks(client, [own, other]).acquire(timeout=0.5)
 
 
 def transfer(context: Context, grants: Mapping[str, zkfence.Grant | Stamp], block: AbstractContextManager[Any]) -> None:
-    """``block`` is a fenced transaction that yields its connection."""
+    """Transfer a random amount inside ``block``, a fenced transaction that yields its connection."""
     name, token, amount = context.new_job(), int(grants[account_of(context.program)].token), random_amount()
     with context.journal.attempt(name, token):
-        # The first breakpoint that a worker reaches stops it, so the second one needs a chance.
+        # A worker stops at the first breakpoint it reaches, so sometimes skip this one to exercise the second.
         if random.random() < 0.5:  # noqa: S311
             context.slow_work(token)
         with block as connection:
             cursor = connection.cursor()
-            cursor.execute("SELECT account, balance FROM accounts")  # no row locks: only the fence protects this
+            cursor.execute("SELECT account, balance FROM accounts")  # no row locks: only fencing prevents a lost update
             balances = dict(cursor.fetchall())
             context.slow_work(token)
             for (account, grant), change in zip(grants.items(), (-amount, amount), strict=True):
@@ -47,7 +47,7 @@ def transfer(context: Context, grants: Mapping[str, zkfence.Grant | Stamp], bloc
 def jobs(context: Context) -> Iterator[Callable[[], None]]:
     def job() -> None:
         with lock_accounts(context, client) as held:
-            # A delegate never learns that the lock is lost, so only the store can stop it.
+            # A delegate skips the client-side lock check, so only the store can reject a stale write.
             delegates = {name: grant.delegate() for name, grant in held.items()}
             grants: Mapping[str, zkfence.Grant | Stamp] = delegates if random.random() < 0.5 else held  # noqa: S311
             try:

@@ -1,13 +1,13 @@
 #!/bin/sh
-# Makes sure that the base images debian:SUITE-slim are there: pulled where a registry can be reached, else made from
-# Debian's packages, for which this needs root and debootstrap. Without arguments: the one that our images are built on.
+# Ensures that the debian:SUITE-slim base images exist. Pulls them if a registry is reachable, and otherwise builds them
+# from Debian packages, which requires root and debootstrap. The default suite is the one that our images use.
 set -eu
 
 say() {
     echo "$*" >&2
 }
 
-# make SUITE IMAGE: small like the official one, without documentation, and quick to install packages in.
+# make SUITE IMAGE: build a minimal image without documentation, like the official one.
 make() {
     say "$2 cannot be pulled; building it from Debian's packages"
     if [ "$(id -u)" != 0 ] || ! command -v debootstrap >/dev/null; then

@@ -1,11 +1,11 @@
-# A machine with nothing on it, to try zkfence without touching your own. From the top of a clone:
+# A minimal image for trying zkfence without changing your machine. From the repository root:
 #
 #     docker build -t zkfence-try -f docker/newcomer/Dockerfile .
 #     docker run --rm -it zkfence-try                                       # make demo
 #     docker run --rm -it zkfence-try make demo ARGS="--receiver redis"
 #     docker run --rm -it zkfence-try make test
 #
-# Each run does the whole set-up inside the container, as on a newcomer's machine, and needs the network for it.
+# Each run performs the full setup inside the container, which needs the network.
 FROM debian:bookworm-slim
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates git make \

@@ -1,4 +1,4 @@
-# Prometheus, which asks the workers and raises the alerts of docs/alerts.yml. Built from the top of the clone.
+# Prometheus, configured to scrape the workers and evaluate docs/alerts.yml. Build from the repository root.
 ARG SUITE=trixie
 FROM debian:${SUITE}-slim
 RUN apt-get update \

@@ -1,4 +1,4 @@
-# Redis as RedisReceiver wants it: each acknowledged write is on disk.
+# Redis with the durability that RedisReceiver requires: every acknowledged write is on disk.
 ARG SUITE=trixie
 FROM debian:${SUITE}-slim
 RUN apt-get update \
@@ -10,6 +10,6 @@ WORKDIR /data
 VOLUME /data
 EXPOSE 6379
 HEALTHCHECK --interval=2s --timeout=2s --start-period=10s --retries=5 CMD ["sh", "-c", "redis-cli ping | grep -q PONG"]
-# No password: whoever starts it decides who reaches it.
+# No password is set, so restrict network access to the container.
 CMD ["redis-server", "--bind", "*", "--protected-mode", "no", "--appendonly", "yes", "--appendfsync", "always", \
     "--no-appendfsync-on-rewrite", "no", "--save", "", "--maxmemory-policy", "noeviction"]

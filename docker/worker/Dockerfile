@@ -1,4 +1,4 @@
-# A worker with zkfence and what its receivers need, in the versions of constraints.txt. Built from the top of the clone.
+# A worker with zkfence and its store drivers, pinned by constraints.txt. Build from the repository root.
 ARG SUITE=trixie
 FROM debian:${SUITE}-slim
 RUN apt-get update \
@@ -12,9 +12,9 @@ COPY pyproject.toml constraints.txt README.md LICENSE ./
 COPY zkfence zkfence
 COPY receivers receivers
 COPY docs docs
-# Wheels, where build.sh has put some there. (COPY fails where it finds nothing at all.)
+# Copy the wheels from build.sh, if any. LICENSE is listed because COPY fails if no source matches.
 COPY LICENSE build/wheel[s] build/wheels/
-# Where a build reaches no package index: PIP_NO_INDEX=1, and PIP_FIND_LINKS=/tmp/clone/… with the wheels
+# For an offline build, set PIP_NO_INDEX=1 and point PIP_FIND_LINKS at the wheels under /tmp/clone.
 ARG PIP_NO_INDEX
 ARG PIP_FIND_LINKS
 RUN sed -n 's/^\([a-z0-9-]*==[^ ]*\).*/\1/p' constraints.txt >/tmp/constraints.txt \

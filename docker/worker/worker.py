@@ -1,6 +1,7 @@
-"""A worker of the playground: adds its lines to a report in Redis and to one in PostgreSQL, and says what becomes of
-them. The environment tells where everything is: ZOOKEEPER, REDIS and, if there is one, POSTGRES; and SECONDS, which a
-line takes."""
+"""Playground worker that appends lines to reports in Redis and PostgreSQL and prints each outcome.
+
+Environment variables: ZOOKEEPER, REDIS, POSTGRES (optional) and SECONDS (the delay before each write).
+"""
 
 import itertools
 import os
@@ -28,8 +29,8 @@ def add_line(lock: FencedLock, store: Receiver, number: int) -> None:
     with lock.acquire(timeout=10.0) as grant:
         report = store.claim("report", grant)
         text = report.read() or b""
-        # The request is made, and takes its time to arrive. (report.write(…) at the end would do as well, and notice by
-        # itself when the lock is gone. A request that is on its way cannot: the store has to refuse it.)
+        # Simulate a delayed request. A plain report.write(…) would detect a lost lock on the client, but a request that
+        # is already in flight can only be rejected by the store.
         stamp = grant.stamp("report")
         time.sleep(SECONDS)
         store.apply_stamped("report", text + f"{NAME} {number}\n".encode(), stamp)
@@ -48,7 +49,8 @@ def main() -> None:
         PostgresReceiver(os.environ.get("POSTGRES", "")) as in_postgres,
     ):
         places: list[tuple[FencedLock, Receiver]] = [
-            (FencedLock(zk, "in-redis", acl=OPEN_ACL_UNSAFE), in_redis),  # everybody may play
+            # open ACL, so that any client can use the playground
+            (FencedLock(zk, "in-redis", acl=OPEN_ACL_UNSAFE), in_redis),
         ]
         if "POSTGRES" in os.environ:
             in_postgres.migrate()

@@ -1,7 +1,7 @@
-# One server of an ensemble: 3.9 from Debian 13 (trixie), 3.8 from Debian 12 (--build-arg SUITE=bookworm).
+# A ZooKeeper server: 3.9 from Debian 13 (trixie), or 3.8 from Debian 12 (--build-arg SUITE=bookworm).
 ARG SUITE=trixie
 FROM debian:${SUITE}-slim
-# Java's packages need the folder for manuals, which slim images lack.
+# The Java packages need the man page directory, which slim images lack.
 RUN mkdir -p /usr/share/man/man1 \
     && apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends default-jre-headless libzookeeper-java \

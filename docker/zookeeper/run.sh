@@ -1,8 +1,8 @@
 #!/bin/sh
-# Becomes the server that the environment describes:
-#   ZOO_MY_ID     its number in the ensemble
-#   ZOO_SERVERS   all of them, with blanks between: server.1=zk1:2888:3888;2181 server.2=…
-#   ZOO_TICK      ZooKeeper's unit of time in milliseconds: sessions last at least two of them
+# Starts a ZooKeeper server, configured by environment variables:
+#   ZOO_MY_ID     this server's ID in the ensemble
+#   ZOO_SERVERS   all servers, separated by spaces: server.1=zk1:2888:3888;2181 server.2=…
+#   ZOO_TICK      tickTime in milliseconds; the minimum session timeout is two ticks
 set -eu
 
 echo "${ZOO_MY_ID:-1}" >/data/myid

@@ -1,4 +1,4 @@
-"""As much of a Django project as the command in management/commands needs."""
+"""Minimal Django settings for the example management command."""
 
 import os
 
@@ -10,7 +10,7 @@ _options = conninfo_to_dict(DATABASE_URL)
 DATABASES = {
     "default": {
         "ENGINE": "django.db.backends.postgresql",
-        "NAME": _options.pop("dbname", "shop"),  # if it was among OPTIONS, Django's tests would empty this database
+        "NAME": _options.pop("dbname", "shop"),  # if left in OPTIONS, Django's tests would empty this database
         "OPTIONS": _options,
     }
 }

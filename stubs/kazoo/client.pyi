@@ -1,4 +1,4 @@
-"""The part of kazoo that zkfence uses; kazoo itself carries no types."""
+"""Type stubs for the parts of kazoo that zkfence uses."""
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Sequence

@@ -1,1 +1,1 @@
-"""The part of pure-sasl that zkfence uses; it carries no types."""
+"""Type stubs for the parts of pure-sasl that zkfence uses."""

@@ -1,4 +1,4 @@
-"""`python -m benchmarks.events` measures what it says."""
+"""Smoke test for `python -m benchmarks.events`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from benchmarks.events import main
 
 
 @pytest.mark.long
-def test_a_round_tells_what_each_kind_of_listener_costs(capsys: pytest.CaptureFixture[str]) -> None:
+def test_reports_cost_of_each_listener_kind(capsys: pytest.CaptureFixture[str]) -> None:
     main(rounds=1)
     _, *rows = capsys.readouterr().out.splitlines()
     assert [row[:12].strip() for row in rows] == ["nobody", "a listener", "telemetry"]

@@ -1,4 +1,4 @@
-"""`make bench-locks` measures what it says, and tells all of it. How fast anything is, no test says."""
+"""Tests for the options, statistics and output of the lock benchmark. Performance is not asserted."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ALONE = ROWS[0]
 
 
 @pytest.mark.long
-def test_a_quick_run_tells_every_figure_of_every_contender(tmp_path: Path) -> None:
+def test_quick_run_reports_all_contenders(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "benchmarks.locks", "--quick", "--seconds", "0.1", "--only", "zkfence,kazoo,raw"]
     command += ["--link", "10"]
     paths = [str(ROOT), *filter(None, [os.environ.get("PYTHONPATH")])]
@@ -64,7 +64,7 @@ def test_percentiles_cover_all_rounds():
 
 
 @pytest.mark.parametrize(("rate", "status"), [(14, 1), (16, 0)])
-def test_check_fails_below_a_target(rate, status, tmp_path, monkeypatch, capsys):
+def test_check_fails_below_target(rate, status, tmp_path, monkeypatch, capsys):
     def made_up(options, servers, results, progress):
         results.series[ALONE, ZKFENCE].cells.append(_cell(rate))
         results.series[ALONE, KAZOO].cells.append(_cell(10))
@@ -84,16 +84,16 @@ def test_check_fails_below_a_target(rate, status, tmp_path, monkeypatch, capsys)
         ("--rows contended-3", "choose from uncontended-1,"),
     ],
 )
-def test_wrong_arguments_are_rejected_with_advice(arguments, advice, capsys):
+def test_invalid_arguments_are_rejected_with_hint(arguments, advice, capsys):
     with pytest.raises(SystemExit):
         Options.parse(arguments.split())
     assert advice in capsys.readouterr().err
 
 
-def test_ratios_compare_rates_of_the_same_round() -> None:
+def test_ratio_is_computed_per_round() -> None:
     results = Results(Setting(1, fsync=True), [ZKFENCE, KAZOO], [ALONE])
     ours, theirs = results.series[ALONE, ZKFENCE], results.series[ALONE, KAZOO]
-    # The machine was ten times slower in the second round, and theirs failed in the third.
+    # The machine was much slower in the second round, and kazoo failed in the third.
     ours.cells += [_cell(200), _cell(30), _cell(900)]
     theirs.cells += [_cell(100), _cell(10), None]
 
@@ -103,7 +103,7 @@ def test_ratios_compare_rates_of_the_same_round() -> None:
     assert (ratio.least, ratio.median, ratio.most) == (2.0, 2.5, 3.0)
 
 
-def test_a_worker_that_ends_is_told_with_its_last_words(tmp_path: Path) -> None:
+def test_worker_exit_error_includes_stderr(tmp_path: Path) -> None:
     command = ["sh", "-c", "echo no session >&2; exit 1"]
 
     with (

@@ -1,4 +1,4 @@
-"""`make bench-locks ARGS="--save"` renews the figures in the documentation. The results are made up."""
+"""Tests for updating the documentation with `make bench-locks ARGS="--save"`, using fake results."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from benchmarks._locks._row import ROWS
 from benchmarks._locks._servers import Setting
 
 
-def test_the_page_gets_the_new_figures_and_keeps_the_rest(tmp_path: Path) -> None:
+def test_save_replaces_figures_and_preserves_other_text(tmp_path: Path) -> None:
     (tmp_path / _page.PAGE).parent.mkdir(parents=True)
     shutil.copy(_page.ROOT / _page.PAGE, tmp_path / _page.PAGE)
     measured = [Results(setting, CONTENDERS, ROWS) for setting in (Setting(3, True), Setting(1, False, 0.04))]

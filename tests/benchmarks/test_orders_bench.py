@@ -1,4 +1,4 @@
-"""`python -m benchmarks.orders` tells growth from oscillation."""
+"""Tests that the orders benchmark distinguishes growth from oscillation."""
 
 import pytest
 
@@ -14,10 +14,10 @@ from benchmarks._orders._growth import LIMIT, Sample, growth_of
     ],
     ids=["sawtooth", "one spike", "leak with a low last sample"],
 )
-def test_growth_is_judged_by_whole_windows(size, grows):
+def test_growth_compares_window_medians(size, grows):
     samples = [Sample(orders, {"marks": size(orders)}) for orders in range(1001)]
     assert (growth_of(samples, 1000)["marks"].factor > LIMIT) == grows
 
 
-def test_a_window_without_samples_gives_no_result():
+def test_empty_window_returns_no_result():
     assert growth_of([Sample(1000, {"marks": 1})], 1000) == {}

@@ -1,4 +1,4 @@
-"""`make bench-receivers` measures what it says, and tells all of it. How fast anything is, no test says."""
+"""Tests for the statistics and output of the receiver benchmark. Performance is not asserted."""
 
 from __future__ import annotations
 
@@ -24,13 +24,14 @@ ALONE = Row(1, False, 100)
 
 
 @pytest.mark.long
-def test_a_quick_run_tells_every_figure_of_every_pair(tmp_path: Path) -> None:
+def test_quick_run_reports_all_pairs(tmp_path: Path) -> None:
     paths = [str(ROOT), *filter(None, [os.environ.get("PYTHONPATH")])]
 
     ran = subprocess.run(
         [sys.executable, "-m", "benchmarks.receivers", "--quick", "--seconds", "0.1", "--json", "out/results.json"],
         cwd=tmp_path,
-        env={**os.environ, "PYTHONPATH": os.pathsep.join(paths), "TMPDIR": tempfile.gettempdir()},  # for its servers
+        # TMPDIR is for the benchmark's servers
+        env={**os.environ, "PYTHONPATH": os.pathsep.join(paths), "TMPDIR": tempfile.gettempdir()},
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
@@ -51,11 +52,11 @@ def test_a_quick_run_tells_every_figure_of_every_pair(tmp_path: Path) -> None:
             assert cell["cpu"] > 0
 
 
-def test_ratios_compare_rates_of_the_same_round() -> None:
+def test_ratio_is_computed_per_round() -> None:
     pair = FilePair()
     results = Results.empty([pair], [ALONE])
     series = results.series[pair, ALONE]
-    # The machine was ten times slower in the second round, and one side failed in the third.
+    # The machine was much slower in the second round, and the unfenced side failed in the third.
     series.cells[Side.FENCED] += [_cell(50), _cell(10), _cell(900)]
     series.cells[Side.UNFENCED] += [_cell(100), _cell(10), None]
 
@@ -65,7 +66,7 @@ def test_ratios_compare_rates_of_the_same_round() -> None:
     assert (ratio.least, ratio.median, ratio.most) == (0.5, 0.75, 1.0)
 
 
-def test_clients_that_share_a_resource_all_write(tmp_path: Path) -> None:
+def test_all_clients_can_write_shared_resource(tmp_path: Path) -> None:
     place = {"folder": str(tmp_path)}
     pair = FilePair()
 
@@ -76,7 +77,7 @@ def test_clients_that_share_a_resource_all_write(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(Flushes(Path.cwd()).now() is None, reason="this system does not count its disk's flushes")
-def test_the_disks_flushes_are_counted() -> None:
+def test_disk_flushes_are_counted() -> None:
     counter = Flushes(Path.cwd())
     before = counter.now()
     Path("build").mkdir(exist_ok=True)

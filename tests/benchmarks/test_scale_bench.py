@@ -1,4 +1,4 @@
-"""`make bench-scale` measures what it says. How anything grows, no test says."""
+"""Tests for the output of the scaling benchmark. Actual growth rates are not asserted."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from benchmarks.scale import Cost, main
 
 
 @pytest.mark.long
-def test_a_quick_run_tells_time_and_memory_for_both_sizes_and_how_they_grow(capsys: pytest.CaptureFixture[str]) -> None:
+def test_quick_run_reports_time_memory_and_exponents(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--quick", "--only", "data"]) == 0
     told = capsys.readouterr().out
     assert told.count("exponent") == 2
@@ -23,7 +23,7 @@ def test_a_quick_run_tells_time_and_memory_for_both_sizes_and_how_they_grow(caps
     assert [figure.partition(" ")[2] for figure in figures] == ["s", "s", "", "MiB", "MiB", ""]
 
 
-def test_the_exponents_are_those_of_ten_times_the_work(
+def test_exponents_are_computed_from_tenfold_workload(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(scale, "LocalEnsemble", lambda **_: nullcontext(SimpleNamespace(hosts="")))
@@ -34,7 +34,7 @@ def test_the_exponents_are_those_of_ten_times_the_work(
     assert [cell.strip() for cell in row] == ["names", "10", "10 s", "100 s", "1.00", "100 MiB", "1e+04 MiB", "2.00"]
 
 
-def test_a_subject_that_is_none_is_told_with_those_there_are(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_benchmark_error_lists_choices(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main(["--only", "date"])
     assert "contenders, names" in capsys.readouterr().err

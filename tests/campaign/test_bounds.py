@@ -1,4 +1,4 @@
-"""Each bound is measured; whether it is kept depends on how busy the machine is."""
+"""Tests for the failover measurements. The time limits are not asserted, because they depend on machine load."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def test_each_bound_is_measured() -> None:
     assert all(bound.seconds for bound in bounds)
 
 
-def test_who_still_waits_for_a_lock_does_not_hold_up_the_end() -> None:
+def test_pending_acquisition_does_not_block_shutdown() -> None:
     with start_servers(1) as servers:
         (holder,) = servers.holders(1)
         next_grant = servers.next_grant(holder.name)

@@ -1,4 +1,4 @@
-"""A small campaign: the fence holds, and its control loses what was written while a worker slept."""
+"""End-to-end tests that run short fault-injection campaigns."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def campaign(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.long
-def test_the_fence_holds_and_its_control_does_not(tmp_path: Path) -> None:
+def test_only_unfenced_control_loses_writes(tmp_path: Path) -> None:
     faults = ["stale-writers", "killed-worker", "killed-leader", "killed-gateway", "wrong-worker-clocks"]
     faults += ["cut-off-server"]
     folder, stores = tmp_path / "campaign", "files,redis,gateway"
@@ -39,7 +39,7 @@ def test_the_fence_holds_and_its_control_does_not(tmp_path: Path) -> None:
     results = json.loads((folder / "results.json").read_text())
     left_out = re.findall(
         "(?:left out: |; )([a-z ]+) [(]", ended.stderr
-    )  # where there is no compiler, or this is not root
+    )  # faults that need root or a C compiler may be skipped
     assert {name: each["number"] for name, each in results["faults"].items()} == {
         name.replace("-", " "): 1 for name in faults if name.replace("-", " ") not in left_out
     }
@@ -50,7 +50,7 @@ def test_the_fence_holds_and_its_control_does_not(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_every_program_works_and_is_overtaken_without_a_violation(tmp_path):
+def test_all_programs_survive_lock_takeover_without_violations(tmp_path):
     faults = "stale-writers,overtaken-programs,paused-programs,killed-program"
     ended = campaign(tmp_path, "--once", "--workers", "4", "--faults", faults)
     assert ended.returncode == 0, ended.stdout + ended.stderr
@@ -61,7 +61,7 @@ def test_every_program_works_and_is_overtaken_without_a_violation(tmp_path):
 
 
 @pytest.mark.long
-def test_the_rogue_writer_fails_the_campaign_if_the_triggers_are_dropped(tmp_path):
+def test_unfenced_writer_fails_campaign_without_triggers(tmp_path):
     options = ["--stores", "postgres", "--programs", "rogue", "--faults", "overtaken-programs", "--drop-triggers"]
     ended = campaign(tmp_path, "--minutes", "0.25", "--workers", "1", *options)
     assert ended.returncode == 1, ended.stdout + ended.stderr
@@ -70,7 +70,7 @@ def test_the_rogue_writer_fails_the_campaign_if_the_triggers_are_dropped(tmp_pat
     assert any(each.startswith("postgres: lost update") for each in results["complaints"])
 
 
-def test_two_campaigns_do_not_share_a_folder(tmp_path: Path) -> None:
+def test_output_directory_in_use_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "history").mkdir()
     with (tmp_path / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

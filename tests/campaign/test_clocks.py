@@ -1,4 +1,4 @@
-"""The wall clock of a process can be set; its monotonic clock, its waits and everybody else's clocks stay right."""
+"""Tests that a wall clock offset applies to one process and does not affect its monotonic clock or its sleeps."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ for _ in range(2):
 """
 
 
-def test_a_wall_clock_is_set_while_its_process_runs(tmp_path: Path) -> None:
+def test_wall_clock_offset_applies_to_running_process(tmp_path: Path) -> None:
     folder = tmp_path / "somebody"
     folder.mkdir()
     with open_clocks(["somebody"]) as clocks:

@@ -1,4 +1,4 @@
-"""What the tables of a campaign are told from."""
+"""Tests for the statistics computed from a campaign's history."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def metrics(story: Story) -> Metrics:
 
 
 def overwritten(story: Story) -> None:
-    """An old holder writes what it had read before a newer one wrote."""
+    """Record a stale holder overwriting a newer holder's write in the unfenced control store."""
     story.grant(1)
     story.grant(2)
     story.request("claim", 2)
@@ -26,7 +26,7 @@ def overwritten(story: Story) -> None:
     story.request("read", 2, resource=CONTROL, ending={"value": "1:a"})
 
 
-def test_a_write_is_stale_once_a_newer_claim_was_acknowledged() -> None:
+def test_write_after_newer_claim_counts_as_stale() -> None:
     story = Story()
     overwritten(story)
     seen = metrics(story)
@@ -35,7 +35,7 @@ def test_a_write_is_stale_once_a_newer_claim_was_acknowledged() -> None:
     assert len(metrics(story).stale) == 1
 
 
-def test_what_the_control_does_is_no_violation_and_what_it_loses_is_counted() -> None:
+def test_control_store_loss_is_counted_but_not_violation() -> None:
     story = Story()
     assert metrics(story).void
     overwritten(story)
@@ -43,14 +43,16 @@ def test_what_the_control_does_is_no_violation_and_what_it_loses_is_counted() ->
     assert (len(seen.lost), seen.violations, seen.void) == (1, [], False)
 
 
-def test_all_has_recovered_when_each_lock_has_a_new_holder_who_has_written() -> None:
+def test_recovery_ends_at_first_write_of_new_holder() -> None:
     story = Story()
     story.grant(1, during=(0, 1_000_000))
     story.request("write", 1, op=1, value="1:a", during=(1_100_000, 1_200_000))
     story.happens("nemesis", FAULT, resource="killed leader", during=(1_300_000, 1_500_000))
-    story.request("write", 1, op=2, value="1:b", during=(1_600_000, 1_700_000))  # needs no lock any more
+    # the old holder's write does not count as recovery
+    story.request("write", 1, op=2, value="1:b", during=(1_600_000, 1_700_000))
     story.grant(2, during=(1_800_000, 2_000_000))
     story.request("write", 2, op=1, value="1:c", during=(2_100_000, 2_250_000))
-    story.happens("nemesis", FAULT, resource="killed leader", during=(3_000_000, 3_000_001))  # nobody came after it
+    # no grant follows, so this fault has no recovery time
+    story.happens("nemesis", FAULT, resource="killed leader", during=(3_000_000, 3_000_001))
     recovery = metrics(story).recoveries["killed leader"]
     assert (recovery.faults, recovery.median, recovery.worst) == (2, 0.75, 0.75)

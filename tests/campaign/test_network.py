@@ -1,4 +1,4 @@
-"""Packets get lost in a network of the campaign's own, and no rule stays."""
+"""Tests for packet loss rules and their cleanup, in a private network namespace."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ if can_lose_packets():
 """
 
 
-def test_packets_are_lost_while_a_fault_lasts() -> None:
+def test_packets_are_dropped_only_during_fault() -> None:
     if not _namespace.may_be_made():
         pytest.skip("needs root, and a network of its own")
     ran = subprocess.run([*_namespace.UNSHARE, sys.executable, "-c", LOSES], capture_output=True, text=True, check=True)

@@ -1,4 +1,4 @@
-"""The page that a campaign leaves."""
+"""Tests for the campaign's HTML report."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from zkfence.verify import check
 
 
 class Page(HTMLParser):
-    """``text``: what a reader sees; plots are left out."""
+    """A parsed report. ``text`` is the visible text, excluding plots."""
 
     def __init__(self, path: Path) -> None:
         super().__init__()
@@ -47,7 +47,7 @@ def told(story: Story) -> None:
     story.request("write", 1, "fail", op=1, value="1:a", ending={"error": "StaleToken"})
 
 
-def test_it_has_the_verdict_with_its_numbers_and_every_fault(tmp_path: Path) -> None:
+def test_report_shows_verdict_counts_and_faults(tmp_path: Path) -> None:
     story = Story()
     told(story)
     text = page(story, tmp_path).text
@@ -59,7 +59,7 @@ def test_it_has_the_verdict_with_its_numbers_and_every_fault(tmp_path: Path) -> 
     assert "a fault of an older version" in text
 
 
-def test_it_shows_violations_with_what_proves_them(tmp_path: Path) -> None:
+def test_report_shows_violations_with_evidence(tmp_path: Path) -> None:
     story = Story()
     told(story)
     story.grant(2, holder="somebody else")
@@ -70,24 +70,24 @@ def test_it_shows_violations_with_what_proves_them(tmp_path: Path) -> None:
     assert "worker-3 has ended by itself" in text
 
 
-def test_names_that_look_like_html_are_text(tmp_path: Path) -> None:
+def test_html_in_names_is_escaped(tmp_path: Path) -> None:
     name = "<img src=x>&amp;"
     story = Story()
     told(story)
     story.happens("nemesis", FAULT, resource=name)
-    story.request("write", 9, resource=f"{name}:page", op=1, value="1:x")  # with a token that nobody was granted
+    story.request("write", 9, resource=f"{name}:page", op=1, value="1:x")  # token 9 was never granted
     seen = page(story, tmp_path, name)
     assert seen.text.count(name) >= 4  # fault, store, violation, complaint
     assert "img" not in seen.tags
 
 
-def test_it_needs_no_network(tmp_path: Path) -> None:
+def test_report_has_no_external_resources(tmp_path: Path) -> None:
     story = Story()
     told(story)
     assert page(story, tmp_path).addresses == []
 
 
-def test_an_interrupted_campaign_has_broken_no_promise_and_proves_nothing() -> None:
+def test_interrupted_campaign_is_inconclusive_without_violations() -> None:
     story = Story()
     told(story)
     results = Results(Notes({}, finished=False), Metrics.of(story.history.operations, check(story.history)))

@@ -1,4 +1,4 @@
-"""The oracle for users' programs finds each kind of violation and accepts what is allowed."""
+"""Tests that the workload oracle detects each kind of violation and accepts valid outcomes."""
 
 from contextlib import suppress
 
@@ -27,7 +27,7 @@ def kinds(records, entries):
         (SystemExit(), {1, 2}),
     ],
 )
-def test_the_outcome_of_a_second_attempt_decides_how_many_entries_may_be_stored(tmp_path, error, allowed):
+def test_attempt_outcome_determines_allowed_entry_count(tmp_path, error, allowed):
     journal = Journal(tmp_path, "pool")
     journal.create()
     for failure in (None, error):
@@ -48,11 +48,11 @@ def test_the_outcome_of_a_second_attempt_decides_how_many_entries_may_be_stored(
         (Entry("r", "b", 8, 1), ["lost update"]),
     ],
 )
-def test_tokens_and_counters_only_rise(second, expected):
+def test_tokens_and_counters_must_be_monotonic(second, expected):
     assert kinds([Record("a", "started"), Record("b", "started")], [Entry("r", "a", 7, 1), second]) == expected
 
 
-def test_an_unfenced_write_that_commits_is_a_violation():
+def test_committed_unfenced_write_is_violation():
     assert kinds([Record("a", "started"), Record("a", "unfenced")], []) == ["unfenced write"]
 
 
@@ -65,7 +65,7 @@ def test_an_unfenced_write_that_commits_is_a_violation():
         ((-3, 3), 6, ["stale write"]),
     ],
 )
-def test_balances_must_match_the_total_and_the_postings(changes, token, expected):
+def test_balances_must_match_total_and_postings(changes, token, expected):
     one, other = ACCOUNTS[:2]
     postings = [Posting(one, "a", 7, -5), Posting(other, "a", 1, 5), Posting(one, "b", token, 2)]
     postings.append(Posting(other, "b", 2, -2))
@@ -75,7 +75,7 @@ def test_balances_must_match_the_total_and_the_postings(changes, token, expected
     assert [violation.partition(":")[0] for violation in audit_books(Books(balances, postings))] == expected
 
 
-def test_an_attempt_is_overtaken_only_by_an_earlier_success():
+def test_attempt_is_overtaken_only_after_newer_write():
     late, newer = Record("a", "rejected", 7), Record("b", "acknowledged", 8)
     assert Audit.of([newer, late], []).overtaken == 1
     assert Audit.of([late, newer], []).overtaken == 0
@@ -89,7 +89,7 @@ def test_an_attempt_is_overtaken_only_by_an_earlier_success():
         (["--library", __file__], "not a checkout"),
     ],
 )
-def test_impossible_options_are_rejected(arguments, message, capsys):
+def test_invalid_options_are_rejected(arguments, message, capsys):
     with pytest.raises(SystemExit):
         Options.parse(arguments)
     assert message in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""``python -m campaign.report``, on folders that are no campaign's."""
+"""Tests for ``python -m campaign.report`` with invalid input."""
 
 from __future__ import annotations
 
@@ -10,9 +10,7 @@ from campaign.report import main
 
 
 @pytest.mark.parametrize("results", ["", '{"facts": ', "[1]", "{}"])
-def test_a_folder_with_other_results_is_refused_with_a_reason(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], results: str
-) -> None:
+def test_invalid_results_file_is_rejected(tmp_path: Path, capsys: pytest.CaptureFixture[str], results: str) -> None:
     (tmp_path / "results.json").write_text(results)
     with pytest.raises(SystemExit):
         main([str(tmp_path)])

@@ -1,4 +1,4 @@
-"""The order of the faults depends on the seed, and on nothing else."""
+"""Tests that the order of faults depends only on the seed."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ def first(number: int, seed: str) -> list[tuple[str, float]]:
     return [(kind, choose.random()) for kind, choose in islice(schedule(KINDS, seed), number)]
 
 
-def test_a_seed_brings_the_same_faults_again() -> None:
+def test_same_seed_gives_same_schedule() -> None:
     assert first(40, "a") == first(40, "a")
     assert first(40, "a") != first(40, "b")
 
 
-def test_what_a_fault_takes_from_chance_changes_nothing_for_the_next_ones() -> None:
+def test_extra_random_draws_do_not_affect_later_faults() -> None:
     greedy = []
     for kind, choose in islice(schedule(KINDS, "a"), 40):
         greedy.append((kind, choose.random()))
@@ -27,7 +27,7 @@ def test_what_a_fault_takes_from_chance_changes_nothing_for_the_next_ones() -> N
     assert greedy == first(40, "a")
 
 
-def test_every_kind_comes_in_every_round_as_often_as_it_is_named() -> None:
+def test_each_round_is_permutation_of_fault_list() -> None:
     kinds = [kind for kind, _ in first(40, "a")]
     for start in range(0, 40, len(KINDS)):
         assert Counter(kinds[start : start + len(KINDS)]) == Counter(KINDS)

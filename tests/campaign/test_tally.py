@@ -1,4 +1,4 @@
-"""A campaign succeeds only if locks were removed, marks were retired and replays were rejected."""
+"""Tests that a campaign succeeds only if all required counters are nonzero."""
 
 from types import SimpleNamespace
 
@@ -11,11 +11,11 @@ def results(folder):
     return Results(Notes({}), SimpleNamespace(void=False, violations=[]), tally=_tally.Tally.load(folder))
 
 
-def test_a_count_that_stays_zero_makes_the_run_void(tmp_path):
+def test_zero_counter_makes_run_inconclusive(tmp_path):
     Journal(tmp_path, "orders").create()
     _tally.add(tmp_path, "retired marks", 0)
     assert results(tmp_path).void
     assert "retired marks" in results(tmp_path).verdict
     _tally.add(tmp_path, "retired marks", 3)
-    _tally.add(tmp_path, "retired marks", 0)  # a worker has restarted
+    _tally.add(tmp_path, "retired marks", 0)  # a restarted worker declares the counter again
     assert not results(tmp_path).void

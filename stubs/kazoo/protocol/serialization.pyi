@@ -11,7 +11,7 @@ class Auth(NamedTuple):
     auth_type: int
     scheme: str
     auth: str
-    type: int = ...  # of the class, in truth
+    type: int = ...  # actually a class attribute
 
 class Close: ...
 

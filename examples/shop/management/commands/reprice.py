@@ -1,4 +1,4 @@
-"""A Django command that runs once at a time, on however many machines it is started."""
+"""A Django management command that runs on at most one machine at a time."""
 
 from decimal import Decimal
 
@@ -20,7 +20,7 @@ class Command(BaseCommand):
         with (
             zkfence.exit_on_signals(),
             zkfence.connect(settings.ZOOKEEPER) as zk,
-            # The database that Django has: in its tests, that is another one.
+            # Use Django's current database name, which is different during tests.
             PostgresReceiver(make_conninfo(settings.DATABASE_URL, dbname=connection.settings_dict["NAME"])) as store,
         ):
             grant = zkfence.FencedLock(zk, "prices").try_acquire()
