@@ -1,4 +1,7 @@
-"""These tests flush thousands of small files, in memory. On a disk, `test_file_systems` and tests/kill_stores do so."""
+"""Fixtures that keep file stores in memory, because these tests fsync thousands of small files.
+
+`test_file_systems` and tests/kill_stores cover real disks.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +17,8 @@ from zkfence_receivers._files._root import Keeping
 
 @pytest.fixture(scope="session")
 def memory() -> Path | None:
-    """A folder in memory, where such files have extended attributes too."""
-    folder = Path(tempfile.gettempdir())  # see `servers_in_memory`
+    """Return an in-memory directory that supports extended attributes, or None."""
+    folder = Path(tempfile.gettempdir())  # the `servers_in_memory` fixture points this at tmpfs
     try:
         with tempfile.NamedTemporaryFile(dir=folder) as file:
             os.setxattr(file.fileno(), "user.zkfence", b"")

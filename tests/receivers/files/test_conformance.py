@@ -1,4 +1,4 @@
-"""The kit over FileReceiver, with extended attributes and without, and over its folders."""
+"""Conformance tests for FileReceiver: with extended attributes, with sidecar files, and with folder resources."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class FileHarness(Harness):
     @contextlib.contextmanager
     def failing(self, resource: str) -> Iterator[None]:
         before = limits.getrlimit(limits.RLIMIT_FSIZE)
-        limits.setrlimit(limits.RLIMIT_FSIZE, (100_000, before[1]))  # a real error in the middle of a write
+        limits.setrlimit(limits.RLIMIT_FSIZE, (100_000, before[1]))  # makes a large write fail midway
         try:
             yield
         finally:
@@ -74,7 +74,7 @@ class FileHarness(Harness):
 
 
 class OneFileFolders(Receiver):
-    """Each resource is a folder with one file, which is the resource's data."""
+    """Adapter that stores each resource's data as the only file of a folder resource."""
 
     def __init__(self, store: FileReceiver) -> None:
         self._store = store
@@ -139,7 +139,7 @@ class TestFilesWithSidecars(Variant):
 class TestFolders(Variant):
     stops = 24
     required = HOOKS.keys() - FolderHarness.lacks.keys()
-    # These two compare whole marks, and a mark has the digest of a batch here. What they prove is the same rule's.
+    # These tests compare entire marks, but here a mark holds the digest of a batch. TestFiles covers the same rule.
     test_the_shared_table = None  # type: ignore[assignment]
     test_random_requests_of_several_holders_are_judged_by_the_rule = None  # type: ignore[assignment]
 

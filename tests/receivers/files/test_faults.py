@@ -1,4 +1,4 @@
-"""FileReceiver and what goes wrong in the middle: kill -9, errors of each call, full disks, an fsync that fails."""
+"""FileReceiver under faults: SIGKILL, failing system calls, full disks and fsync errors."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def files_of(store: FileReceiver) -> set[str]:
 @pytest.mark.parametrize(
     "how", ["kill", "fail", *(pytest.param(how, marks=pytest.mark.long) for how in ("kill-warm", "fail-warm"))]
 )
-def test_interrupted_at_any_system_call_a_request_is_done_or_not_done(keeping: Keeping, how: str) -> None:
+def test_request_is_atomic_if_interrupted_at_any_syscall(keeping: Keeping, how: str) -> None:
     sweep = subprocess.run(
         [sys.executable, str(STEPS), how, keeping], capture_output=True, text=True, timeout=200, check=False
     )
@@ -53,8 +53,8 @@ def file_size_limit(size: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
-def test_a_write_that_finds_no_room_changes_nothing_and_may_be_sent_again(store: FileReceiver) -> None:
-    """A real refusal by the kernel in the middle of the data: the limit of the size of a file."""
+def test_oversized_write_changes_nothing_and_can_be_retried(store: FileReceiver) -> None:
+    """RLIMIT_FSIZE makes the kernel reject the write partway through the data."""
     report = store.claim("report", stamp(7))
     report.write(b"one")
     mark, large, again = store.mark("report"), b"x" * 1_000_000, stamp(7, 5)
@@ -71,9 +71,7 @@ def test_a_write_that_finds_no_room_changes_nothing_and_may_be_sent_again(store:
     assert report.read() == large
 
 
-def test_a_full_disk_changes_nothing_and_a_deletion_makes_room(
-    store: FileReceiver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_full_disk_rejects_writes_but_allows_delete(store: FileReceiver, monkeypatch: pytest.MonkeyPatch) -> None:
     report = store.claim("report", stamp(7))
     report.write(b"one")
     write = os.write
@@ -85,12 +83,12 @@ def test_a_full_disk_changes_nothing_and_a_deletion_makes_room(
         return write(fd, content)
 
     monkeypatch.setattr(os, "write", full)
-    for sent in (stamp(7, 3), stamp(8, 1)):  # by the holder, and by a newer one that has not claimed
+    for sent in (stamp(7, 3), stamp(8, 1)):  # the current holder, then a newer one that has not claimed
         with pytest.raises(StoreFailed, match="No space left"):
             store.apply_stamped("report", b"two" * 10_000, sent)
         mark = store.mark("report")
         assert mark is not None
-        assert (mark.token, mark.op) < (sent.token, sent.op)  # nothing is recorded that was not done
+        assert (mark.token, mark.op) < (sent.token, sent.op)  # the failed write is not recorded in the mark
     newest = store.claim("report", stamp(9))
     assert newest.read() == b"one"
     assert newest.delete()
@@ -102,7 +100,7 @@ def test_a_full_disk_changes_nothing_and_a_deletion_makes_room(
 def count_of_fsyncs(
     store: FileReceiver, monkeypatch: pytest.MonkeyPatch, request: Callable[[], object]
 ) -> tuple[int, int]:
-    """How many of files, how many of folders."""
+    """Run the request and return the number of file fsyncs and of directory fsyncs."""
     synced: list[int] = []
     fsync = os.fsync
     with monkeypatch.context() as patch:
@@ -112,7 +110,7 @@ def count_of_fsyncs(
     return len(synced) - folders, folders
 
 
-def test_a_request_costs_what_the_documentation_says(
+def test_fsync_counts_match_documentation(
     store: FileReceiver, keeping: Keeping, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def cost(request: Callable[[], object]) -> tuple[int, int]:
@@ -127,9 +125,7 @@ def test_a_request_costs_what_the_documentation_says(
     assert cost(lambda: store.claim("report", stamp(8, None, mode=Mode.READ))) == (0, 0)
 
 
-def test_what_a_receiver_has_written_itself_it_does_not_read_again(
-    store: FileReceiver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_receiver_caches_its_own_writes(store: FileReceiver, monkeypatch: pytest.MonkeyPatch) -> None:
     report = store.claim("report", stamp(7))
     report.write(b"one")
     with monkeypatch.context() as patch:
@@ -137,15 +133,15 @@ def test_what_a_receiver_has_written_itself_it_does_not_read_again(
             patch.setattr(os, name, lambda *_: pytest.fail("it reads a record"))
         report.write(b"two")
         report.write(b"three")
-    (Path(store._root.data.path) / "report").unlink()  # somebody else: now it has to look
+    (Path(store._root.data.path) / "report").unlink()  # an external change invalidates the cache
     assert report.read() is None
 
 
 @pytest.mark.parametrize("action", ["claim", "write", "delete"])
-def test_a_folder_whose_fsync_failed_is_never_taken_as_durable(
+def test_change_is_redone_after_directory_fsync_failure(
     store: FileReceiver, monkeypatch: pytest.MonkeyPatch, action: str
 ) -> None:
-    """After a failed fsync the next one may succeed although the change is lost: the change is made again."""
+    """After a failed fsync, a later one can succeed although the change was lost, so the change must be redone."""
     store.claim("report", stamp(7)).write(b"one")
     fsync, rename = os.fsync, os.rename
     folders = {store._root.data.fd, store._root.ours.fd}
@@ -171,7 +167,7 @@ def test_a_folder_whose_fsync_failed_is_never_taken_as_durable(
     with pytest.raises(OutcomeUnknown) as unknown:
         requests[action]()
     assert unknown.value.stamp in (stamp(8), stamp(7, 3))
-    # As long as it fails nothing is answered, not even a duplicate or a mark.
+    # While fsync keeps failing, even a retry and a mark lookup raise.
     for request in (requests[action], lambda: store.mark("report")):
         with pytest.raises(StoreFailed):
             request()
@@ -185,7 +181,7 @@ def test_a_folder_whose_fsync_failed_is_never_taken_as_durable(
     assert claimed.read() == {"claim": b"one", "write": b"two", "delete": None}[action]
 
 
-def test_a_file_whose_fsync_failed_is_not_put_in_place(store: FileReceiver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_fsync_failure_changes_nothing(store: FileReceiver, monkeypatch: pytest.MonkeyPatch) -> None:
     report = store.claim("report", stamp(7))
     report.write(b"one")
     mark, fsync = store.mark("report"), os.fsync
@@ -211,10 +207,8 @@ def test_a_file_whose_fsync_failed_is_not_put_in_place(store: FileReceiver, monk
     assert not store.apply_stamped("report", b"two", stamp(7, 3)).duplicate
 
 
-def test_a_rename_that_finds_no_room_leaves_nothing_behind(
-    store: FileReceiver, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The large file that was to be put in place would keep the disk full."""
+def test_failed_rename_removes_temp_file(store: FileReceiver, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A large leftover temporary file would keep the disk full."""
     report = store.claim("report", stamp(7))
     report.write(b"one")
     mark = store.mark("report")

@@ -1,4 +1,4 @@
-"""FileReceiver on file systems that are mounted for it: tmpfs, ramfs (no attributes), ext4, overlay; and full disks."""
+"""FileReceiver on freshly mounted tmpfs, ramfs (no extended attributes), ext4 and overlayfs, including full disks."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SKIP = 77
 
 
 @pytest.mark.parametrize("kind", ["tmpfs", "ramfs", "ext4", "overlay"])
-def test_it_keeps_its_promises_on_each_file_system(kind: str, tmp_path: Path) -> None:
+def test_receiver_works_on_each_file_system(kind: str, tmp_path: Path) -> None:
     mapped = [] if os.geteuid() == 0 else ["--map-root-user"]
     command = ["unshare", *mapped, "--mount", sys.executable, str(SCRIPT), kind, str(tmp_path)]
     try:

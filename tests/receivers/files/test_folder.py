@@ -1,4 +1,4 @@
-"""Folders of FileReceiver: several files of one directory under one mark, changed together in one step."""
+"""Folder resources of FileReceiver: several files that share one mark and are changed atomically."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def victim(tmp_path: Path) -> Path:
 
 
 def in_a_batch(job: Folder, changes: dict[str, Any], error: Exception | None = None) -> None:
-    """Make the changes in a batch; raise ``error`` at its end."""
+    """Apply the changes in one batch. If ``error`` is given, raise it before the batch commits."""
     with job.batch() as files:
         for name, content in changes.items():
             if content is None:
@@ -61,7 +61,7 @@ def in_a_batch(job: Folder, changes: dict[str, Any], error: Exception | None = N
             raise error
 
 
-def test_files_are_read_written_listed_and_deleted(store: FileReceiver, root: Path) -> None:
+def test_read_write_list_and_delete(store: FileReceiver, root: Path) -> None:
     job = store.claim_folder("jobs/7", stamp(7))
     assert (job.names(), job.read("a.csv"), job.delete("a.csv")) == ([], None, False)
     job.write("b.csv", b"b")
@@ -75,21 +75,21 @@ def test_files_are_read_written_listed_and_deleted(store: FileReceiver, root: Pa
     assert (mark.token, mark.written, mark.op) == (7, 7, 5)
 
 
-def test_a_folder_works_though_nobody_keeps_its_receiver(root: Path) -> None:
+def test_folder_handle_keeps_receiver_alive(root: Path) -> None:
     with FileReceiver(root).claim_folder("job", stamp(7)).batch() as files:
         files.write("a.csv", b"a")
     job = FileReceiver(root).adopt_folder("job", stamp(8))
     assert job.read("a.csv") == b"a"
 
 
-def test_the_size_of_a_folder_is_that_of_all_its_files(store: FileReceiver) -> None:
+def test_folder_size_is_sum_of_file_sizes(store: FileReceiver) -> None:
     job = store.claim_folder("jobs/7", stamp(7))
     assert store.size("jobs/7") is None
     in_a_batch(job, {"a.csv": b"12345", "b.csv": b"123"})
     assert store.size("jobs/7") == 8
 
 
-def test_a_batch_is_one_step_and_one_request(store: FileReceiver) -> None:
+def test_batch_is_one_atomic_request(store: FileReceiver) -> None:
     job = store.claim_folder("job", stamp(7))
     job.write("c", b"old")
     with job.batch() as files:
@@ -97,14 +97,14 @@ def test_a_batch_is_one_step_and_one_request(store: FileReceiver) -> None:
         files.write("a", b"a")
         files.write("b", b"b")
         files.delete("c")
-        assert job.names() == ["c"]  # nothing was sent yet
+        assert job.names() == ["c"]  # the batch has not been sent yet
     assert {name: job.read(name) for name in job.names()} == {"a": b"a", "b": b"b"}
     mark = store.mark("job")
     assert mark is not None
     assert mark.op == 3
 
 
-def test_an_exception_in_the_block_discards_the_batch(store: FileReceiver) -> None:
+def test_exception_discards_batch(store: FileReceiver) -> None:
     job = store.claim_folder("job", stamp(7))
     job.write("a", b"old")
     mark = store.mark("job")
@@ -117,7 +117,7 @@ def test_an_exception_in_the_block_discards_the_batch(store: FileReceiver) -> No
     assert (job.names(), job.read("a"), store.mark("job")) == (["a"], b"old", mark)
 
 
-def test_a_batch_is_for_one_block(store: FileReceiver) -> None:
+def test_batch_requires_single_with_block(store: FileReceiver) -> None:
     job = store.claim_folder("job", stamp(7))
     batch = job.batch()
     with pytest.raises(RuntimeError):
@@ -129,7 +129,7 @@ def test_a_batch_is_for_one_block(store: FileReceiver) -> None:
     assert job.read("a") == b"x"
 
 
-def test_an_older_holder_is_refused(store: FileReceiver) -> None:
+def test_stale_holder_is_rejected(store: FileReceiver) -> None:
     old = store.claim_folder("job", stamp(7))
     old.write("a", b"old")
     new = store.claim_folder("job", stamp(8))
@@ -147,7 +147,7 @@ def test_an_older_holder_is_refused(store: FileReceiver) -> None:
         store.apply_stamped_files("job", {"a": b"x"}, stamp(9, mode=Mode.READ))
 
 
-def test_the_same_changes_are_applied_once(store: FileReceiver) -> None:
+def test_duplicate_batch_is_applied_once(store: FileReceiver) -> None:
     store.claim_folder("job", stamp(7))
     first = stamp(7, 2)
     assert not store.apply_stamped_files("job", {"a": b"1", "b": b"2"}, first).duplicate
@@ -167,7 +167,7 @@ NAMES = [
 NAMES = list(dict.fromkeys(NAMES))
 
 
-def test_every_name_is_a_file_of_its_own_within_the_folder(store: FileReceiver, root: Path, tmp_path: Path) -> None:
+def test_names_map_to_distinct_files_inside_folder(store: FileReceiver, root: Path, tmp_path: Path) -> None:
     job = store.claim_folder("job", stamp(7))
     with job.batch() as files:
         for number, name in enumerate(NAMES):
@@ -182,7 +182,7 @@ def test_every_name_is_a_file_of_its_own_within_the_folder(store: FileReceiver, 
 
 
 @pytest.mark.parametrize("wrong", ["", "n" * 256, "\0" * 86, "\ud800", None, 7])
-def test_what_is_no_file_name_is_refused(store: FileReceiver, wrong: Any) -> None:
+def test_invalid_file_name_is_rejected(store: FileReceiver, wrong: Any) -> None:
     job = store.claim_folder("job", stamp(7))
     mark = store.mark("job")
     for refused in (lambda: job.read(wrong), lambda: job.write(wrong, b"x"), lambda: job.delete(wrong)):
@@ -193,7 +193,7 @@ def test_what_is_no_file_name_is_refused(store: FileReceiver, wrong: Any) -> Non
     assert (store.mark("job"), job.names()) == (mark, [])
 
 
-def test_a_resource_is_a_file_or_a_folder(store: FileReceiver) -> None:
+def test_file_and_folder_resources_cannot_be_mixed(store: FileReceiver) -> None:
     job, report = store.claim_folder("job", stamp(7)), store.claim("report", stamp(7))
     report.write(b"one")
     job.write("a", b"one")
@@ -218,7 +218,7 @@ def test_a_resource_is_a_file_or_a_folder(store: FileReceiver) -> None:
     report.write(b"two")
 
 
-def test_what_was_there_before_is_not_touched_until_it_is_adopted(store: FileReceiver, root: Path) -> None:
+def test_existing_directory_requires_adoption(store: FileReceiver, root: Path) -> None:
     (root / "job").mkdir()
     (root / "job" / "a").write_bytes(b"before")
     for refused in (
@@ -234,16 +234,14 @@ def test_what_was_there_before_is_not_touched_until_it_is_adopted(store: FileRec
     assert job.read("a") == b"after"
 
 
-def test_a_file_where_a_folder_belongs_is_refused_and_left_alone(store: FileReceiver, root: Path) -> None:
+def test_claim_folder_rejects_existing_file(store: FileReceiver, root: Path) -> None:
     (root / "job").write_bytes(b"before")
     with pytest.raises(UnsafeStore):
         store.claim_folder("job", stamp(7))
     assert (root / "job").read_bytes() == b"before"
 
 
-def test_files_that_others_put_there_are_not_listed_under_names_that_no_receiver_gives(
-    store: FileReceiver, root: Path
-) -> None:
+def test_listing_skips_foreign_file_names(store: FileReceiver, root: Path) -> None:
     job = store.claim_folder("job", stamp(7))
     job.write("a", b"x")
     for name in (".hidden", "with space", "100%"):
@@ -253,7 +251,7 @@ def test_files_that_others_put_there_are_not_listed_under_names_that_no_receiver
 
 
 @pytest.mark.parametrize("which", ["file", "folder", "next", "staged"])
-def test_links_are_refused_and_the_victim_left_alone(
+def test_symlinks_are_rejected_and_target_is_unchanged(
     store: FileReceiver, root: Path, victim: Path, tmp_path: Path, which: str
 ) -> None:
     job = store.claim_folder("job", stamp(7))
@@ -282,7 +280,7 @@ def test_links_are_refused_and_the_victim_left_alone(
     assert job.read("a") == b"two"
 
 
-def test_a_folder_that_somebody_took_away_is_not_made_anew(store: FileReceiver, root: Path) -> None:
+def test_missing_directory_is_not_recreated(store: FileReceiver, root: Path) -> None:
     job = store.claim_folder("job", stamp(7))
     job.write("a", b"one")
     (root / "job").rename(root / "aside")
@@ -294,7 +292,7 @@ def test_a_folder_that_somebody_took_away_is_not_made_anew(store: FileReceiver, 
 
 
 @pytest.mark.parametrize("change", ['"moves":["../x"]', '"removes":[7]', '"moves":7', '"reset":7', '"revision":0'])
-def test_a_journal_that_cannot_be_is_not_carried_out(store: FileReceiver, root: Path, change: str) -> None:
+def test_invalid_journal_is_not_replayed(store: FileReceiver, root: Path, change: str) -> None:
     job = store.claim_folder("job", stamp(7))
     job.write("a", b"one")
     sidecar = root / ".zkfence" / "job.mark"
@@ -307,7 +305,7 @@ def test_a_journal_that_cannot_be_is_not_carried_out(store: FileReceiver, root: 
     assert (root / "job" / "a").read_bytes() == b"one"
 
 
-def test_a_full_disk_changes_nothing(store: FileReceiver, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_changes_nothing(store: FileReceiver, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     job = store.claim_folder("job", stamp(7))
     job.write("a", b"one")
     mark, write = store.mark("job"), os.write
@@ -326,10 +324,10 @@ def test_a_full_disk_changes_nothing(store: FileReceiver, root: Path, monkeypatc
     assert list((root / ".zkfence" / "job.next").iterdir()) == []
 
 
-def test_a_folder_whose_fsync_failed_is_filled_again(
+def test_files_are_rewritten_after_directory_fsync_failure(
     store: FileReceiver, root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After a failed fsync the next one may succeed although the change is lost: the files are written anew."""
+    """After a failed fsync, a later one can succeed although the change was lost, so the files must be rewritten."""
     job = store.claim_folder("job", stamp(7))
     job.write("a", b"old")
     fsync, folder, inode = os.fsync, (root / "job").stat().st_ino, 0
@@ -353,14 +351,14 @@ def test_a_folder_whose_fsync_failed_is_filled_again(
     assert {name: job.read(name) for name in job.names()} == changes
 
 
-def test_what_a_killed_change_left_is_cleared_away_by_the_next_one(store: FileReceiver, root: Path) -> None:
+def test_next_change_removes_leftover_staged_files(store: FileReceiver, root: Path) -> None:
     job, staging = store.claim_folder("job", stamp(7)), root / ".zkfence" / "job.next"
     (staging / "large").write_bytes(b"half")
     job.write("a", b"one")
     assert (job.names(), list(staging.iterdir())) == (["a"], [])
 
 
-def test_a_reset_of_a_folder_lowers_its_mark(store: FileReceiver) -> None:
+def test_reset_lowers_folder_mark(store: FileReceiver) -> None:
     job = store.claim_folder("job", stamp(2**62))
     job.write("a", b"one")
     store.reset_mark("job", expect=Token(2**62), to=Token(7), reason="a forged token")
@@ -370,7 +368,7 @@ def test_a_reset_of_a_folder_lowers_its_mark(store: FileReceiver) -> None:
 
 
 @pytest.mark.parametrize("how", ["kill", "fail", *(pytest.param(how, marks=pytest.mark.long) for how in WARM)])
-def test_interrupted_at_any_system_call_a_change_is_done_or_not_done(how: str) -> None:
+def test_change_is_atomic_if_interrupted_at_any_syscall(how: str) -> None:
     sweep = subprocess.run(
         [sys.executable, str(STEPS), how, Keeping.XATTR], capture_output=True, text=True, timeout=200, check=False
     )
@@ -378,7 +376,7 @@ def test_interrupted_at_any_system_call_a_change_is_done_or_not_done(how: str) -
     assert int(sweep.stdout) > 150
 
 
-def test_every_receiver_sees_what_the_others_did(root: Path, store: FileReceiver, keeping: Keeping) -> None:
+def test_changes_are_visible_across_receivers(root: Path, store: FileReceiver, keeping: Keeping) -> None:
     grant = stamp(7)
     job = store.claim_folder("job", grant)
     with FileReceiver(root, _xattrs=keeping is Keeping.XATTR) as other:

@@ -1,4 +1,4 @@
-"""A folder of FileReceiver through a power loss at any moment, on the model of a disk of `disk`."""
+"""Power loss at every step of a change to a folder resource, simulated with the disk model in `tools.disk`."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ HISTORIES: Final = {
         change(2, 1, {"a": b"third a", "c": b"first c"}),
     ],
 }
-INTERRUPTED: Final = {"interruptions": {2}}  # ends before the fsync that makes it certain; others go on from there
+INTERRUPTED: Final = {"interruptions": {2}}  # indexes of the requests to interrupt before their directory fsync
 
 
 @dataclass
@@ -85,7 +85,7 @@ class Trial:
         self.events = recorder.events
 
     def _interrupt(self, sent: Request, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Between the moves and the fsync of the folder they went to."""
+        """Interrupt the request after its renames and before the fsync of the target directory."""
         fsync = os.fsync
         folder = (self.root / RESOURCE).stat().st_ino
 
@@ -166,22 +166,22 @@ class Trial:
 
 @pytest.fixture(params=list(HISTORIES))
 def trial(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Trial]:
-    monkeypatch.setattr(os, "fsync", lambda fd: None)  # it is recorded; the real disk has no part in this
+    monkeypatch.setattr(os, "fsync", lambda fd: None)  # fsync calls only need to be recorded, so skip the real ones
     trial = Trial(tmp_path, HISTORIES[request.param], INTERRUPTED.get(request.param, set()))
     trial.run(monkeypatch)
     yield trial
     trial.store.close()
 
 
-def test_what_was_answered_survives_a_power_loss_at_any_moment(trial: Trial) -> None:
+def test_acknowledged_changes_survive_power_loss(trial: Trial) -> None:
     broken = next(trial.broken(trial.events), None)
     assert broken is None, broken
 
 
 @pytest.mark.parametrize("trial", ["writes"], indirect=True)
 def test_every_fsync_is_needed(trial: Trial) -> None:
-    """The model's own test, too: with any one fsync left out, some power loss breaks a promise."""
+    """Omitting any one fsync must violate a guarantee. This also validates the disk model."""
     fsyncs = fsyncs_of(trial.events)
-    for number in fsyncs[:-1]:  # the last one prepares for the next change, and there is none
+    for number in fsyncs[:-1]:  # the last fsync matters only to a subsequent change
         without = trial.events[:number] + trial.events[number + 1 :]
         assert next(trial.broken(without, since=number), None) is not None, f"{trial.events[number]} is not needed"

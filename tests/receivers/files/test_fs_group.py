@@ -20,7 +20,7 @@ def apply_fs_group(volume: Path) -> None:
 
 
 @pytest.mark.parametrize(("file_mode", "private_mode"), [(0o600, 0o700), (0o640, 0o710)])
-def test_a_new_pod_revokes_the_groups_write_access_while_the_old_one_runs(root, file_mode, private_mode):
+def test_new_pod_revokes_group_write_while_old_pod_runs(root, file_mode, private_mode):
     with FileReceiver(root, file_mode=file_mode) as old:
         report = old.claim("report", Grant(1))
         report.write(b"one")

@@ -1,4 +1,4 @@
-"""Links, folders and pipes planted where FileReceiver's files go: refused, and the victim stays as it was."""
+"""FileReceiver rejects links, directories and FIFOs in place of its files, and never modifies a link's target."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ FILES.append((Keeping.SIDECAR, "next"))
 
 @pytest.mark.parametrize("plant", PLANTS)
 @pytest.mark.parametrize(("keeping", "which"), FILES, indirect=["keeping"])
-def test_what_is_planted_is_refused_and_left_alone(
+def test_non_regular_file_is_rejected_and_left_unchanged(
     store: FileReceiver,
     victim: Path,
     which: str,
@@ -73,7 +73,7 @@ def test_what_is_planted_is_refused_and_left_alone(
     assert victim.read_bytes() == VICTIM
     assert sorted(path.name for path in victim.parent.iterdir()) == ["store", "victim"]
     assert place.is_symlink() or place.is_dir() or place.is_fifo()
-    # Nothing was half done: with the plant gone, everything is as it was.
+    # Once the planted entry is removed, the resource must be unchanged.
     if place.is_dir() and not place.is_symlink():
         place.rmdir()
     else:
@@ -87,10 +87,10 @@ def test_what_is_planted_is_refused_and_left_alone(
 
 
 @pytest.mark.parametrize("plant", PLANTS)
-def test_a_first_claim_does_not_follow_what_is_planted(
+def test_first_claim_rejects_non_regular_file(
     store: FileReceiver, victim: Path, plant: Callable[[Path, Path], None]
 ) -> None:
-    for which in ("lock", "data", "mark", "temp"):  # the lock first: it is there after the first attempt
+    for which in ("lock", "data", "mark", "temp"):  # lock first, because any attempt creates the lock file
         place = place_of(store, which)
         plant(place, victim)
         with pytest.raises(UnsafeStore):
@@ -104,13 +104,13 @@ def test_a_first_claim_does_not_follow_what_is_planted(
 
 
 @pytest.mark.parametrize(("keeping", "which"), FILES, indirect=["keeping"])
-def test_a_second_name_of_the_victim_does_it_no_harm(store: FileReceiver, victim: Path, which: str) -> None:
+def test_hard_linked_file_is_not_modified(store: FileReceiver, victim: Path, which: str) -> None:
     report = store.claim("report", Stamp(7, op=1))
     report.write(b"one")
     if which == "lock":
         place_of(store, which).unlink()
         os.link(victim, place_of(store, which))
-        with pytest.raises(UnsafeStore, match="hard link"):  # whoever holds a lock writes into its file
+        with pytest.raises(UnsafeStore, match="hard link"):  # lock files are written in place
             report.write(b"two")
         assert victim.read_bytes() == VICTIM
     elif which in ("temp", "next"):
@@ -131,7 +131,7 @@ def test_a_second_name_of_the_victim_does_it_no_harm(store: FileReceiver, victim
         assert second_name.stat().st_ino == inode
 
 
-def test_a_linked_folder_of_ours_is_refused(tmp_path: Path) -> None:
+def test_symlinked_metadata_directory_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "elsewhere").mkdir()
     (tmp_path / "store").mkdir()
     (tmp_path / "store" / ".zkfence").symlink_to(tmp_path / "elsewhere")
@@ -140,7 +140,7 @@ def test_a_linked_folder_of_ours_is_refused(tmp_path: Path) -> None:
     assert list((tmp_path / "elsewhere").iterdir()) == []
 
 
-def test_links_planted_for_the_stores_own_files_are_refused(tmp_path: Path, victim: Path) -> None:
+def test_symlinked_store_metadata_file_is_rejected(tmp_path: Path, victim: Path) -> None:
     for name in ("+store.lock", "+store.mark", "+store.temp"):
         root = tmp_path / name
         (root / ".zkfence").mkdir(parents=True)

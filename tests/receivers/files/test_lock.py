@@ -1,4 +1,4 @@
-"""FileReceiver's locks: one request at a time per resource, a clear end for those who wait, nothing left behind."""
+"""FileReceiver's per-resource file locks: mutual exclusion, timeouts and cleanup."""
 
 from __future__ import annotations
 
@@ -56,11 +56,11 @@ def wait_until_stopped(child: subprocess.Popen[str]) -> None:
     assert os.WIFSTOPPED(os.waitpid(child.pid, os.WUNTRACED)[1])
 
 
-def test_a_stopped_holder_ends_in_a_timeout_that_names_it(
+def test_lock_timeout_error_names_stopped_process(
     store: FileReceiver, start_child: Callable[..., subprocess.Popen[str]]
 ) -> None:
     store.claim("report", Stamp(7, op=1)).write(b"one")
-    child = start_child("stop-in-a-write", "report", "7")  # stops itself between the decision and the rename
+    child = start_child("stop-in-a-write", "report", "7")  # stops after the token check, before the rename
     wait_until_stopped(child)
     for refused in (
         lambda: store.claim("report", Stamp(8, op=1)),
@@ -78,7 +78,7 @@ def test_a_stopped_holder_ends_in_a_timeout_that_names_it(
         store.claim("report", Stamp(7, op=9))
 
 
-def test_a_stopped_holder_that_is_killed_is_out_of_the_way(
+def test_killing_stopped_process_releases_lock(
     store: FileReceiver, start_child: Callable[..., subprocess.Popen[str]]
 ) -> None:
     store.claim("report", Stamp(7, op=1)).write(b"one")
@@ -89,10 +89,10 @@ def test_a_stopped_holder_that_is_killed_is_out_of_the_way(
     assert store.claim("report", Stamp(8, op=1)).read() == b"one"
 
 
-def test_a_paused_worker_that_wakes_up_late_is_refused(
+def test_paused_worker_is_rejected_after_resuming(
     store: FileReceiver, start_child: Callable[..., subprocess.Popen[str]]
 ) -> None:
-    child = start_child("stop-before-a-write", "report", "7")  # claims, stops without the lock, writes
+    child = start_child("stop-before-a-write", "report", "7")  # claims, then stops without holding the file lock
     wait_until_stopped(child)
     new = store.claim("report", Stamp(8, op=1))
     child.send_signal(signal.SIGCONT)
@@ -101,7 +101,7 @@ def test_a_paused_worker_that_wakes_up_late_is_refused(
     assert new.read() == b"new"
 
 
-def test_waiting_ends_at_one_deadline_for_queue_and_lock_together(tmp_path: Path) -> None:
+def test_lock_timeout_includes_time_queued_behind_threads(tmp_path: Path) -> None:
     with FileReceiver(tmp_path / "store", lock_timeout=2.0) as store, FileReceiver(tmp_path / "store") as other:
         outcomes: list[float] = []
 
@@ -117,11 +117,11 @@ def test_waiting_ends_at_one_deadline_for_queue_and_lock_together(tmp_path: Path
             for thread in waiting:
                 thread.join(60)
         assert len(outcomes) == 4
-        assert all(seconds < 3 for seconds in outcomes)  # not 2, 4, 6, 8
+        assert all(seconds < 3 for seconds in outcomes)  # the 2-second timeouts must not add up
         assert store.claim("report", Stamp(7, op=1)).read() is None
 
 
-def test_no_waiting_at_all_can_be_asked_for(tmp_path: Path) -> None:
+def test_zero_lock_timeout_fails_immediately(tmp_path: Path) -> None:
     with FileReceiver(tmp_path / "store", lock_timeout=0) as store:
         report = store.claim("report", Stamp(7, op=1))
         with (
@@ -134,7 +134,7 @@ def test_no_waiting_at_all_can_be_asked_for(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt, SystemExit, MemoryError, ZeroDivisionError])
-def test_the_lock_is_free_after_any_exception(
+def test_lock_is_released_after_any_exception(
     store: FileReceiver, monkeypatch: pytest.MonkeyPatch, error: type[BaseException]
 ) -> None:
     report = store.claim("report", Stamp(7, op=1))
@@ -151,7 +151,8 @@ def test_the_lock_is_free_after_any_exception(
         with ThreadPoolExecutor(1) as another:
             assert another.submit(report.read).result() == b"one"
     with monkeypatch.context() as patch:
-        patch.setattr(os, "pwrite", interrupted)  # the lock file afterwards: it is done, but does not count as durable
+        # The final lock file update fails: the write is applied, but not recorded as durable.
+        patch.setattr(os, "pwrite", interrupted)
         with pytest.raises(error):
             report.write(b"two")
     with ThreadPoolExecutor(1) as another:
@@ -162,10 +163,10 @@ def test_the_lock_is_free_after_any_exception(
     assert {path.name for path in ours.iterdir()} == {"+store.lock", "+store.mark", "report.lock", "report.mark"}
 
 
-def test_a_forked_child_keeps_no_lock_of_its_parent(
+def test_forked_child_does_not_inherit_lock(
     store: FileReceiver, start_child: Callable[..., subprocess.Popen[str]]
 ) -> None:
-    # A process whose thread holds the lock forks, then is killed; the fork lives on.
+    # The process forks while one of its threads holds the lock. It is then killed, and the forked child survives.
     child = start_child("fork-with-a-lock", "report")
     assert child.stdout is not None
     grandchild = int(child.stdout.readline())
@@ -180,16 +181,14 @@ def test_a_forked_child_keeps_no_lock_of_its_parent(
         os.kill(grandchild, signal.SIGKILL)
 
 
-def test_a_forked_child_can_use_the_receiver_of_its_parent(start_child: Callable[..., subprocess.Popen[str]]) -> None:
-    # At the time of the fork another thread of the parent holds the mutex, which nobody in the child would release.
+def test_forked_child_can_use_parent_receiver(start_child: Callable[..., subprocess.Popen[str]]) -> None:
+    # Another thread holds the mutex during the fork. That thread does not exist in the child, so it cannot release it.
     child = start_child("use-after-fork", "report")
     assert child.communicate(timeout=60)[0] == "the child wrote\n"
 
 
-def test_a_request_in_the_middle_of_another_one_of_the_same_thread_is_refused(
-    store: FileReceiver, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """As a signal handler or a finalizer may send one: the lock of the process does not keep it out."""
+def test_reentrant_request_is_rejected(store: FileReceiver, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A signal handler or finalizer can send such a request, and the process's own file lock would not block it."""
     report, rename, caught = store.claim("report", Stamp(7, op=1)), os.rename, []
 
     def within(*arguments: Any, **options: Any) -> None:
@@ -207,7 +206,7 @@ def test_a_request_in_the_middle_of_another_one_of_the_same_thread_is_refused(
 
 
 @pytest.mark.parametrize("keeping", list(Keeping))
-def test_a_storm_of_signals_leaves_neither_a_lock_nor_a_descriptor_behind(tmp_path: Path, keeping: Keeping) -> None:
+def test_signal_storm_leaks_no_locks_or_descriptors(tmp_path: Path, keeping: Keeping) -> None:
     storm = subprocess.run(
         [sys.executable, str(STORM), str(tmp_path / "store"), keeping, "400"],
         capture_output=True,
@@ -219,7 +218,7 @@ def test_a_storm_of_signals_leaves_neither_a_lock_nor_a_descriptor_behind(tmp_pa
 
 
 @pytest.mark.parametrize("how", ["deleted", "moved"])
-def test_a_lock_file_that_goes_while_others_wait_for_it_divides_nobody(tmp_path: Path, how: str) -> None:
+def test_lock_stays_exclusive_if_lock_file_is_removed(tmp_path: Path, how: str) -> None:
     with FileReceiver(tmp_path / "store") as store:
         lock_file = tmp_path / "store" / ".zkfence" / "report.lock"
         inside: list[str] = []
@@ -247,9 +246,7 @@ def test_a_lock_file_that_goes_while_others_wait_for_it_divides_nobody(tmp_path:
 
 @pytest.mark.parametrize("xattrs", [True, False])
 @pytest.mark.parametrize("what", ["the root", "our folder"])
-def test_a_store_whose_folders_were_exchanged_does_not_go_on_with_the_old_ones(
-    tmp_path: Path, what: str, xattrs: bool
-) -> None:
+def test_receiver_fails_after_store_directory_is_replaced(tmp_path: Path, what: str, xattrs: bool) -> None:
     root = tmp_path / "store"
     with FileReceiver(root, _xattrs=xattrs) as old:
         report, files = old.claim("report", Stamp(7, op=1)), old.claim_folder("folder", Stamp(7, op=1))
@@ -271,10 +268,10 @@ def test_a_store_whose_folders_were_exchanged_does_not_go_on_with_the_old_ones(
         assert (root / "report").read_bytes() == (root / "folder" / "a").read_bytes() == b"one"
 
 
-def test_what_an_interrupted_request_did_is_made_durable_before_it_is_told(
+def test_interrupted_write_is_synced_before_duplicate_reply(
     store: FileReceiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Killed between the rename and the fsync of the folder: the data is to be seen, but might not survive."""
+    """After a crash between the rename and the directory fsync, the data is visible but not yet durable."""
     report = store.claim("report", Stamp(7, op=1))
     second = Stamp(7, op=2)
     fsync, folders = os.fsync, {store._root.data.fd, store._root.ours.fd}
@@ -296,9 +293,7 @@ def test_what_an_interrupted_request_did_is_made_durable_before_it_is_told(
     assert report.read() == b"one"
 
 
-def test_no_other_request_of_a_finished_process_costs_anything(
-    store: FileReceiver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_reads_and_rejections_do_not_fsync(store: FileReceiver, monkeypatch: pytest.MonkeyPatch) -> None:
     report = store.claim("report", Stamp(7, op=1))
     report.write(b"one")
     refuse: Callable[[int], None] = lambda fd: pytest.fail("fsync")  # noqa: E731
@@ -311,10 +306,8 @@ def test_no_other_request_of_a_finished_process_costs_anything(
                 receiver.claim("report", Stamp(6, op=1))
 
 
-def test_what_is_remembered_does_not_rest_on_how_the_files_look(
-    store: FileReceiver, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A new file may have the inode of the one before, and on a coarse clock its time."""
+def test_cache_validity_does_not_depend_on_file_metadata(store: FileReceiver, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A new file can reuse the previous file's inode and, with a coarse clock, its timestamp."""
     monkeypatch.setattr(_directory, "identity_of", lambda _: (1, 1, 1, 1))
     monkeypatch.setattr(_directory.Directory, "identity", _directory.Directory.plain_identity)
 
@@ -327,15 +320,13 @@ def test_what_is_remembered_does_not_rest_on_how_the_files_look(
         with pytest.raises(StaleToken):
             store.apply_stamped("report", b"late", Stamp(7, op=2))
         with monkeypatch.context() as patch:
-            patch.setattr(Writer, "confirm", full)  # it is done, and the lock file does not say so
+            patch.setattr(Writer, "confirm", full)  # the write is applied but not confirmed in the lock file
             other.apply_stamped("report", b"three", Stamp(9, op=1))
         with pytest.raises(StaleToken):
             store.apply_stamped("report", b"late", Stamp(8, op=2))
 
 
-def test_a_request_that_cannot_note_that_it_begins_does_not_begin(
-    store: FileReceiver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_write_aborts_if_lock_file_update_fails(store: FileReceiver, monkeypatch: pytest.MonkeyPatch) -> None:
     report = store.claim("report", Stamp(7, op=1))
     report.write(b"one")
 
@@ -352,7 +343,7 @@ def test_a_request_that_cannot_note_that_it_begins_does_not_begin(
     assert newest.read() == b"two"
 
 
-def test_opening_a_store_waits_no_longer_than_it_may(tmp_path: Path) -> None:
+def test_opening_store_honors_lock_timeout(tmp_path: Path) -> None:
     root = tmp_path / "store"
     with (
         FileReceiver(root) as store,

@@ -1,4 +1,4 @@
-"""FileReceiver answers every sequence of requests as MemoryReceiver does; hypothesis looks for one it does not."""
+"""Property test: FileReceiver behaves like MemoryReceiver for any sequence of requests."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from zkfence_receivers._files._root import Keeping
 from zkfence_receivers._receiver import Reply, Request
 from zkfence_receivers.words import Action, AlreadyApplied, Mode
 
-# Few different values, so that equal, neighbouring and crossing ones are common.
+# Small value ranges make equal, adjacent and out-of-order stamps common.
 stamps = st.builds(
     Stamp,
     token=st.integers(1, 4),
@@ -47,12 +47,12 @@ def answer(receiver: Receiver, request: Request) -> Reply | tuple[type[Exception
 
 
 @given(sequence=st.lists(requests, min_size=1, max_size=12))
-def test_every_sequence_of_requests_is_answered_as_in_memory(
+def test_request_sequences_match_memory_receiver(
     store: FileReceiver, sequence: list[tuple[Action, Stamp, bytes]]
 ) -> None:
     model, resource = MemoryReceiver(), f"resource {next(names)}"
     path = Path(store._root.data.path) / resource.replace(" ", "%20")
-    with mock.patch.object(os, "fsync"):  # hundreds of stores: the rule is tested here, not the disk
+    with mock.patch.object(os, "fsync"):  # skip fsync for speed; durability is not tested here
         for action, sent, payload in sequence:
             request = Request(resource, action, sent, payload if action is Action.WRITE else b"")
             assert answer(store, request) == answer(model, request)

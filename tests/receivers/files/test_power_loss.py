@@ -1,8 +1,7 @@
-"""FileReceiver through a power loss at any moment, on a model of a disk that keeps only what was fsynced.
+"""Power loss at every step of a FileReceiver request, simulated on a disk model where only fsynced data is durable.
 
-A history of requests runs for real, and the system calls that change something are recorded. Then the power goes off
-after each of them (`disk` says what may be there then), and every such disk is laid out for a receiver to go on
-from.
+A sequence of requests runs on a real directory while its modifying system calls are recorded. After each call,
+`tools.disk` enumerates the possible post-crash states. Each state is written out, and a receiver must recover from it.
 """
 
 from __future__ import annotations
@@ -58,17 +57,17 @@ HISTORIES: Final = {
     ],
 }
 
-# Which requests end before they have fsynced the data's folder. Those who look next make good for it, and then rely
-# on what they saw.
+# Indexes of the requests to interrupt before they fsync the data directory. The next request must perform the missing
+# fsync before it relies on the state it finds.
 INTERRUPTED: Final = {"interruptions": {2, 4}}
 
 
-# The test
+# Test harness
 
 
 @dataclass
 class Trial:
-    """A history that ran, and the folder that it began with."""
+    """A sequence of requests with its recorded system calls and intermediate states."""
 
     folder: Path
     keeping: Keeping
@@ -81,7 +80,7 @@ class Trial:
     events: list[Event] = field(init=False)
 
     def run(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        # One receiver for all: it remembers nothing of a resource but what it reads from the files, each time anew.
+        # One receiver is enough for all simulated crashes, because it checks the files on every request.
         self.store = FileReceiver(self.folder, _xattrs=self.keeping is Keeping.XATTR)
         if self.store._root.keeping is not self.keeping:
             pytest.skip("the folder for temporary files has no extended attributes; choose one with --basetemp")
@@ -122,7 +121,7 @@ class Trial:
                 self.store.perform(sent)
 
     def broken(self, events: list[Event], since: int = 0) -> Iterator[str]:
-        """The promises that a power loss in the course of ``events``, from number ``since`` on, would break."""
+        """Yield the guarantees violated by a power loss after any of ``events``, starting at index ``since``."""
         disk, sent, answered = Disk(), 0, 0
         if self.states[0][1] is not None:
             disk.now[0] = disk.safe[0] = File(FOREIGN)
@@ -138,7 +137,7 @@ class Trial:
                 if (sent, answered, layout) in seen:
                     continue
                 seen.add((sent, answered, layout))
-                # What a lock file has to say then may be missing, cut off, or what it said last.
+                # After the crash, the lock file can be missing, truncated or intact.
                 for header in {None, b"*1 host", self.headers[answered]}:
                     try:
                         self._check(layout, sent, answered, header)
@@ -179,7 +178,7 @@ class Trial:
             (ours / f"{RESOURCE}.lock").write_bytes(header)
 
     def _lose_the_tag(self, acknowledged: Mark) -> None:
-        """By a restore that does not know extended attributes, or somebody who puts another file in its place."""
+        """Check that the mark is not lowered if the data file loses its xattr tag, for example in a restore."""
         path = self.folder / RESOURCE
         if TAG not in os.listxattr(path):
             return
@@ -197,8 +196,9 @@ class Trial:
         return [(Mark(stamp.token, None if mark is None else mark.written, stamp.lock, stamp.holder), data)]
 
     def _find_foreign_data(self, layout: Layout, answered: int, header: bytes | None) -> None:
-        """Put there after a deletion was answered, and before the power went off: it is not what was deleted, even if
-        it is a copy of that."""
+        """Check that a file created externally after an acknowledged delete is unfenced, even if it is a copy of the
+        deleted file.
+        """
         deleted = [file for number, file in self.deleted.items() if number < answered]
         for file in (File(FOREIGN), *deleted):
             self._lay_out(layout, header)
@@ -219,21 +219,22 @@ class Trial:
 def trial(
     request: pytest.FixtureRequest, keeping: Keeping, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Trial]:
-    monkeypatch.setattr(os, "fsync", lambda fd: None)  # it is recorded; the real disk has no part in this
+    monkeypatch.setattr(os, "fsync", lambda fd: None)  # fsync calls only need to be recorded, so skip the real ones
     trial = Trial(tmp_path, keeping, HISTORIES[request.param], INTERRUPTED.get(request.param, set()))
     trial.run(monkeypatch)
     yield trial
     trial.store.close()
 
 
-def test_what_was_answered_survives_a_power_loss_at_any_moment(trial: Trial) -> None:
+def test_acknowledged_changes_survive_power_loss(trial: Trial) -> None:
     broken = next(trial.broken(trial.events), None)
     assert broken is None, broken
 
 
-@pytest.mark.parametrize("trial", ["a life"], indirect=True)  # an adoption puts the same content in its own place
+# adoption rewrites identical content, which would hide a missing fsync
+@pytest.mark.parametrize("trial", ["a life"], indirect=True)
 def test_every_fsync_is_needed(trial: Trial) -> None:
-    """The model's own test, too: with any one fsync left out, some power loss breaks a promise."""
+    """Omitting any one fsync must violate a guarantee. This also validates the disk model."""
     fsyncs = fsyncs_of(trial.events)
     assert len(fsyncs) >= 2 * len(trial.requests)
     for number in fsyncs:

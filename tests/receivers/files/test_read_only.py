@@ -1,4 +1,4 @@
-"""Read-only file receivers: they change nothing, and see what a writer would see."""
+"""Read-only file receivers modify nothing and see the same state as a writer."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def view(store: FileReceiver) -> list[object]:
     return seen
 
 
-def test_a_reader_sees_what_recovery_produces_after_a_crash_at_any_step(writer, root, monkeypatch):
+def test_reader_sees_recovered_state_after_any_crash(writer, root, monkeypatch):
     images = []
 
     def crashing_before(call):
@@ -65,7 +65,7 @@ def test_a_reader_sees_what_recovery_produces_after_a_crash_at_any_step(writer, 
             assert seen == view(recovering), image.name
 
 
-def test_a_reader_can_start_before_the_first_writer(root):
+def test_reader_can_start_before_first_writer(root):
     with FileReceiver(root, read_only=True) as reader:
         assert view(reader) == [(None, None)] * 3
         root.mkdir()
@@ -81,7 +81,7 @@ def test_a_reader_can_start_before_the_first_writer(root):
         reader.mark("file")
 
 
-def test_a_snapshot_outlasts_its_version_and_its_receiver(writer, root):
+def test_snapshot_survives_overwrite_and_receiver_close(writer, root):
     file = writer.claim("file", Grant(1))
     file.write(b"old")
     with FileReceiver(root, read_only=True) as reader:
@@ -91,7 +91,7 @@ def test_a_snapshot_outlasts_its_version_and_its_receiver(writer, root):
         assert (first.read(), second.read()) == ("old", "old")
 
 
-def test_a_reader_waits_for_a_request_in_progress_and_needs_no_lock_file(writer, root):
+def test_reader_honors_lock_but_needs_no_lock_file(writer, root):
     writer.claim("file", Grant(1)).write(b"data")
     reader = FileReceiver(root, read_only=True, lock_timeout=0)
     with writer._locks.hold("file.lock", "file"), pytest.raises(StoreBusy):
@@ -100,7 +100,7 @@ def test_a_reader_waits_for_a_request_in_progress_and_needs_no_lock_file(writer,
     assert reader.size("file") == 4
 
 
-def test_a_reader_rejects_every_change(writer, root):
+def test_reader_rejects_all_changes(writer, root):
     writer.claim("file", Grant(2))
     reader, before = FileReceiver(root, read_only=True), listing(root)
     for change in (

@@ -1,4 +1,4 @@
-"""FileReceiver keeps the contract, with marks in extended attributes and in sidecars."""
+"""FileReceiver tests, run with marks in extended attributes and in sidecar files."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ Tree = dict[str, tuple[bytes, int, int]]
 
 @pytest.fixture
 def reopen(tmp_path: Path, keeping: Keeping) -> Iterator[Callable[[], FileReceiver]]:
-    """Opens the test's store, each time anew."""
+    """Yield a factory that opens a new receiver on the test's store."""
     opened: list[FileReceiver] = []
 
     def open_store() -> FileReceiver:
@@ -75,8 +75,7 @@ def stamp(token: int, op: int | None = 1, **changes: Any) -> Stamp:
 
 
 def tree(root: Path) -> Tree:
-    """Every file with what would show a change: content, inode, time; the lock files of requests that were refused
-    do not count."""
+    """Return the content, inode and mtime of every file except lock files, which even rejected requests create."""
     return {
         str(path.relative_to(root)): (path.read_bytes(), path.stat().st_ino, path.stat().st_mtime_ns)
         for path in root.rglob("*")
@@ -84,10 +83,10 @@ def tree(root: Path) -> Tree:
     }
 
 
-# The contract
+# Receiver contract
 
 
-def test_a_claimed_resource_is_read_written_and_deleted(store: FileReceiver, root: Path) -> None:
+def test_read_write_and_delete(store: FileReceiver, root: Path) -> None:
     report = store.claim("report", stamp(7))
     assert report.read() is None
     report.write(b"one")
@@ -101,7 +100,7 @@ def test_a_claimed_resource_is_read_written_and_deleted(store: FileReceiver, roo
     assert report.read() == b""
 
 
-def test_everything_is_there_after_a_restart(reopen: Callable[[], FileReceiver]) -> None:
+def test_mark_and_data_persist_after_reopen(reopen: Callable[[], FileReceiver]) -> None:
     first = reopen()
     first.claim("report", stamp(7)).write(b"one")
     mark = first.mark("report")
@@ -113,7 +112,7 @@ def test_everything_is_there_after_a_restart(reopen: Callable[[], FileReceiver])
     assert second.claim("report", stamp(8)).read() == b"one"
 
 
-def test_an_older_holder_is_refused_after_the_claim_of_a_newer_one(store: FileReceiver) -> None:
+def test_stale_holder_is_rejected_after_newer_claim(store: FileReceiver) -> None:
     old = store.claim("report", stamp(7))
     old.write(b"old")
     new = store.claim("report", stamp(8))
@@ -148,7 +147,7 @@ def test_tokens_are_compared_exactly(store: FileReceiver) -> None:
 @pytest.mark.parametrize(
     "wrong", [0, None, -1, 2**63, True, 1.0, "1_0", " 7", "٣", "5a1f8c9e-0000-4000-8000-000000000000"]
 )
-def test_what_is_no_token_is_refused_before_anything_changes(store: FileReceiver, root: Path, wrong: Any) -> None:
+def test_invalid_token_changes_nothing(store: FileReceiver, root: Path, wrong: Any) -> None:
     store.claim("report", stamp(7)).write(b"one")
     before = tree(root)
     with pytest.raises(InvalidToken):
@@ -161,7 +160,7 @@ def test_what_is_no_token_is_refused_before_anything_changes(store: FileReceiver
     assert {path.name for path in (root / ".zkfence").glob("*.lock")} == {"+store.lock", "report.lock"}
 
 
-def test_a_refused_request_writes_nothing(store: FileReceiver, root: Path) -> None:
+def test_rejected_request_writes_nothing(store: FileReceiver, root: Path) -> None:
     store.claim("report", stamp(7)).write(b"one")
     before = tree(root)
     for error, refused in {
@@ -178,7 +177,7 @@ def test_a_refused_request_writes_nothing(store: FileReceiver, root: Path) -> No
     assert tree(root) == before
 
 
-def test_the_same_request_is_applied_once_and_an_earlier_one_not_at_all(store: FileReceiver) -> None:
+def test_duplicate_is_applied_once_and_earlier_op_is_rejected(store: FileReceiver) -> None:
     store.claim("report", stamp(7))
     first, second, gone = stamp(7, 2), stamp(7, 3), stamp(7, 4)
     assert not store.apply_stamped("report", b"one", first).duplicate
@@ -195,7 +194,7 @@ def test_the_same_request_is_applied_once_and_an_earlier_one_not_at_all(store: F
     assert store.mark("report") == mark_of_8
 
 
-def test_a_deletion_is_answered_alike_each_time(store: FileReceiver) -> None:
+def test_duplicate_delete_returns_same_result(store: FileReceiver) -> None:
     store.claim("report", stamp(7)).write(b"one")
     gone, nothing_there = stamp(7, 3), stamp(7, 4)
     assert store.apply_stamped("report", None, gone).existed
@@ -206,7 +205,7 @@ def test_a_deletion_is_answered_alike_each_time(store: FileReceiver) -> None:
     assert not store.apply_stamped("report", None, nothing_there).existed
 
 
-def test_requests_without_op_are_kept_apart(reopen: Callable[[], FileReceiver], root: Path) -> None:
+def test_unnumbered_requests_are_not_deduplicated(reopen: Callable[[], FileReceiver], root: Path) -> None:
     store = reopen()
     foreign = stamp(7, None)
     for payload in (b"one", None, b"two", b"three", None):
@@ -218,7 +217,7 @@ def test_requests_without_op_are_kept_apart(reopen: Callable[[], FileReceiver], 
 
 
 class Grant:
-    """A grant's counters, as a worker has them."""
+    """Fake grant with one op counter per resource."""
 
     def __init__(self, token: int) -> None:
         self._token = token
@@ -228,7 +227,7 @@ class Grant:
         return self._stamps.setdefault(resource, Stamps(stamp(self._token)))
 
 
-def test_a_second_claim_and_two_handles_of_one_grant_lose_no_write(store: FileReceiver) -> None:
+def test_two_handles_of_one_grant_lose_no_writes(store: FileReceiver) -> None:
     grant = Grant(7)
     first = store.claim("report", grant)
     first.write(b"one")
@@ -241,7 +240,7 @@ def test_a_second_claim_and_two_handles_of_one_grant_lose_no_write(store: FileRe
     assert first.read() == b"one"
 
 
-def test_readers_stop_older_writers_and_not_each_other(store: FileReceiver) -> None:
+def test_readers_fence_older_writers_but_not_other_readers(store: FileReceiver) -> None:
     store.claim("report", stamp(5)).write(b"five")
     young = store.claim("report", stamp(9, None, mode=Mode.READ))
     old = store.claim("report", stamp(6, None, mode=Mode.READ))
@@ -253,7 +252,7 @@ def test_readers_stop_older_writers_and_not_each_other(store: FileReceiver) -> N
         young.read()
 
 
-# Names
+# Resource names
 
 
 NAMES = [
@@ -264,7 +263,7 @@ NAMES = [
 ]  # fmt: skip
 
 
-def test_every_name_is_a_resource_of_its_own_within_the_root(
+def test_names_map_to_distinct_files_inside_root(
     reopen: Callable[[], FileReceiver], root: Path, tmp_path: Path
 ) -> None:
     store = reopen()
@@ -285,7 +284,7 @@ def test_every_name_is_a_resource_of_its_own_within_the_root(
 
 
 @pytest.mark.parametrize("wrong", ["", "n" * 256, "\ud800", None, 7, b"x"])
-def test_what_is_no_name_is_refused(store: FileReceiver, root: Path, wrong: Any) -> None:
+def test_invalid_resource_name_is_rejected(store: FileReceiver, root: Path, wrong: Any) -> None:
     before = tree(root)
     for refused in (
         lambda: store.claim(wrong, stamp(1)),
@@ -298,7 +297,7 @@ def test_what_is_no_name_is_refused(store: FileReceiver, root: Path, wrong: Any)
     assert tree(root) == before
 
 
-def test_a_mark_that_belongs_to_another_resource_is_not_used(store: FileReceiver, root: Path) -> None:
+def test_mark_of_another_resource_is_rejected(store: FileReceiver, root: Path) -> None:
     store.claim("one", stamp(7)).write(b"one")
     ours = root / ".zkfence"
     (ours / "one.mark").rename(ours / "two.mark")
@@ -306,14 +305,14 @@ def test_a_mark_that_belongs_to_another_resource_is_not_used(store: FileReceiver
         store.claim("two", stamp(9))
 
 
-def test_the_longest_names_fit(store: FileReceiver) -> None:
+def test_maximum_length_names_are_supported(store: FileReceiver) -> None:
     long = stamp(7, lock="0f3c9a1e-5a1f-4c9e-8f00-000000000000/" + "\1" * 255)
     store.claim("\0" * 255, long).write(b"one")
     assert store.claim("\0" * 255, stamp(8, lock=long.lock)).read() == b"one"
 
 
-def test_a_stamp_too_large_for_the_file_system_changes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_stamp, "_MOST_BYTES", 10**6)  # some file systems take less than what a stamp may have
+def test_oversized_stamp_changes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_stamp, "_MOST_BYTES", 10**6)  # allow a stamp larger than the file system's xattr limit
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
         report = store.claim("report", stamp(7))
@@ -324,10 +323,10 @@ def test_a_stamp_too_large_for_the_file_system_changes_nothing(tmp_path: Path, m
         assert store.adopt("foreign", stamp(9)).read() == b"two"
 
 
-# Data and marks that are not as they should be
+# Unfenced data and damaged marks
 
 
-def test_data_that_was_there_before_is_not_touched_until_it_is_adopted(store: FileReceiver, root: Path) -> None:
+def test_existing_data_requires_adoption(store: FileReceiver, root: Path) -> None:
     (root / "report").write_bytes(b"before")
     for refused in (
         lambda: store.claim("report", stamp(7)),
@@ -352,13 +351,13 @@ def test_data_that_was_there_before_is_not_touched_until_it_is_adopted(store: Fi
         store.adopt("report", stamp(6))
 
 
-def test_data_that_comes_past_the_receiver_where_there_was_none_is_foreign(store: FileReceiver, root: Path) -> None:
+def test_file_created_externally_after_delete_is_unfenced(store: FileReceiver, root: Path) -> None:
     report = store.claim("report", Grant(7))
     for appears in (report, store.claim("deleted", Grant(7))):
         appears.write(b"ours")
         appears.delete()
         (root / appears.resource).write_bytes(b"foreign")
-        for refused in (appears.read, lambda: appears.write(b"x"), appears.delete):  # noqa: B023  # called at once
+        for refused in (appears.read, lambda: appears.write(b"x"), appears.delete):  # noqa: B023  # used in the loop
             with pytest.raises(Unfenced):
                 refused()
         with pytest.raises(StaleToken):
@@ -367,10 +366,10 @@ def test_data_that_comes_past_the_receiver_where_there_was_none_is_foreign(store
         assert store.adopt(appears.resource, stamp(8)).read() == b"foreign"
 
 
-def test_deleted_data_that_somebody_brings_back_is_foreign(store: FileReceiver, root: Path, tmp_path: Path) -> None:
+def test_restored_copy_of_deleted_data_is_unfenced(store: FileReceiver, root: Path, tmp_path: Path) -> None:
     report = store.claim("report", stamp(7))
     report.write(b"one")
-    shutil.copy2(root / "report", tmp_path / "backup")  # with its attributes
+    shutil.copy2(root / "report", tmp_path / "backup")  # copy2 preserves extended attributes
     report.delete()
     for restored in (report, store.claim("report", stamp(8))):
         shutil.copy2(tmp_path / "backup", root / "report")
@@ -382,10 +381,10 @@ def test_deleted_data_that_somebody_brings_back_is_foreign(store: FileReceiver, 
     assert store.adopt("report", stamp(9)).read() == b"one"
 
 
-def test_data_that_lost_its_tag_does_not_lower_the_mark(tmp_path: Path) -> None:
+def test_missing_tag_does_not_lower_mark(tmp_path: Path) -> None:
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
-        store.apply_stamped("report", b"one", stamp(7))  # no claim went before
+        store.apply_stamped("report", b"one", stamp(7))  # write without a prior claim
         os.removexattr(tmp_path / "store" / "report", "user.zkfence")
         with pytest.raises(StaleToken):
             store.claim("report", stamp(6))
@@ -397,8 +396,8 @@ def test_data_that_lost_its_tag_does_not_lower_the_mark(tmp_path: Path) -> None:
         assert store.adopt("report", stamp(7, 3)).read() == b"one"
 
 
-def test_data_whose_sidecar_is_gone_is_kept_until_it_is_adopted_under_a_newer_token(tmp_path: Path) -> None:
-    """The short tag tells the token, and not whose it is."""
+def test_missing_sidecar_requires_adoption_with_newer_token(tmp_path: Path) -> None:
+    """The short xattr tag stores the token but not its holder."""
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
         report = store.claim("report", stamp(7))
@@ -421,7 +420,7 @@ def test_data_whose_sidecar_is_gone_is_kept_until_it_is_adopted_under_a_newer_to
             report.write(b"two")
 
 
-def test_a_sidecar_from_an_older_backup_does_not_lower_the_mark(tmp_path: Path) -> None:
+def test_outdated_sidecar_does_not_lower_mark(tmp_path: Path) -> None:
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
         sidecar = tmp_path / "store" / ".zkfence" / "report.mark"
@@ -434,12 +433,12 @@ def test_a_sidecar_from_an_older_backup_does_not_lower_the_mark(tmp_path: Path) 
         assert (mark.token, mark.written, mark.lock) == (8, 8, LOCK)
         with pytest.raises(StaleToken):
             store.claim("report", stamp(7, 9))
-        with pytest.raises(TokenCollision):  # nothing tells whose token 8 is any more
+        with pytest.raises(TokenCollision):  # the holder of token 8 is no longer recorded
             store.claim("report", stamp(8, 9))
         assert store.claim("report", stamp(9)).read() == b"two"
 
 
-def test_the_tag_of_a_write_fits_into_an_inode(tmp_path: Path) -> None:
+def test_write_tag_fits_in_inode(tmp_path: Path) -> None:
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
         path = tmp_path / "store" / "report"
@@ -451,7 +450,7 @@ def test_the_tag_of_a_write_fits_into_an_inode(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("tag", [b"\x03" + bytes(63), b"\x02" + bytes(62), b"\x02" + bytes(64), b"\x02" + b"\xff" * 56])
-def test_a_tag_of_another_format_stops_everything(tmp_path: Path, tag: bytes) -> None:
+def test_unknown_tag_format_raises_mark_corrupt(tmp_path: Path, tag: bytes) -> None:
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
         report = store.claim("report", stamp(7))
@@ -464,8 +463,8 @@ def test_a_tag_of_another_format_stops_everything(tmp_path: Path, tag: bytes) ->
                 refused()
 
 
-def test_a_write_without_a_claim_raises_the_mark_beside_the_data_too(tmp_path: Path) -> None:
-    """So data that is removed past the receiver takes no mark with it."""
+def test_write_without_claim_also_updates_sidecar(tmp_path: Path) -> None:
+    """Deleting the data file externally must not lower the mark."""
     with FileReceiver(tmp_path / "store") as store:
         store.claim("report", Stamp(7, op=1)).write(b"one")
         store.apply_stamped("report", b"two", Stamp(9, op=1))
@@ -477,7 +476,7 @@ def test_a_write_without_a_claim_raises_the_mark_beside_the_data_too(tmp_path: P
             store.apply_stamped("report", b"late", Stamp(8, op=1))
 
 
-def test_another_resources_data_is_foreign_even_with_its_tag(tmp_path: Path) -> None:
+def test_tagged_copy_of_another_resource_is_unfenced(tmp_path: Path) -> None:
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
         store.claim("one", stamp(7)).write(b"one")
@@ -492,7 +491,7 @@ def test_another_resources_data_is_foreign_even_with_its_tag(tmp_path: Path) -> 
     [b"", b"{", b"[]", b"null", b"7", b'{"v":1}', b"\xff\xfe", b"[" * 100_000, b'{"v":3,"resource":"report"}'],
     ids=["empty", "half", "list", "null", "number", "incomplete", "binary", "deep", "newer"],
 )
-def test_an_unreadable_mark_stops_everything(store: FileReceiver, root: Path, raw: bytes) -> None:
+def test_unreadable_sidecar_raises_mark_corrupt(store: FileReceiver, root: Path, raw: bytes) -> None:
     report = store.claim("report", stamp(7))
     report.write(b"one")
     (root / ".zkfence" / "report.mark").write_bytes(raw)
@@ -517,9 +516,7 @@ def test_an_unreadable_mark_stops_everything(store: FileReceiver, root: Path, ra
     ],
     ids=str,
 )  # fmt: skip
-def test_a_mark_with_a_field_that_cannot_be_is_unreadable(
-    store: FileReceiver, root: Path, change: dict[str, object]
-) -> None:
+def test_invalid_sidecar_field_raises_mark_corrupt(store: FileReceiver, root: Path, change: dict[str, object]) -> None:
     store.claim("report", stamp(7))
     sidecar = root / ".zkfence" / "report.mark"
     own, mark = sidecar.read_text().splitlines()
@@ -528,7 +525,7 @@ def test_a_mark_with_a_field_that_cannot_be_is_unreadable(
         store.claim("report", stamp(9))
 
 
-def test_an_unreadable_tag_stops_everything(tmp_path: Path) -> None:
+def test_unreadable_tag_raises_mark_corrupt(tmp_path: Path) -> None:
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
         store.claim("report", stamp(7)).write(b"one")
@@ -537,16 +534,16 @@ def test_an_unreadable_tag_stops_everything(tmp_path: Path) -> None:
             store.claim("report", stamp(9))
 
 
-# The store
+# Store directory
 
 
-def test_asking_for_a_mark_or_a_size_leaves_nothing_behind(store: FileReceiver, root: Path) -> None:
+def test_mark_and_size_create_no_files(store: FileReceiver, root: Path) -> None:
     before = sorted(root.rglob("*"))
     assert (store.mark("unknown"), store.size("unknown")) == (None, None)
     assert sorted(root.rglob("*")) == before
 
 
-def test_everything_is_private_unless_the_data_is_to_be_seen(tmp_path: Path, keeping: Keeping) -> None:
+def test_file_mode_applies_to_data_and_metadata_stays_private(tmp_path: Path, keeping: Keeping) -> None:
     def modes(root: Path) -> dict[str, int]:
         return {str(path.relative_to(root)): stat.S_IMODE(path.stat().st_mode) for path in [root, *root.rglob("*")]}
 
@@ -562,7 +559,7 @@ def test_everything_is_private_unless_the_data_is_to_be_seen(tmp_path: Path, kee
         os.umask(umask)
 
 
-def test_a_store_keeps_to_what_it_was_made_with(tmp_path: Path) -> None:
+def test_store_keeps_sidecar_mode_when_reopened(tmp_path: Path) -> None:
     with FileReceiver(tmp_path / "sidecars", _xattrs=False) as store:
         store.claim("report", stamp(7)).write(b"one")
     with FileReceiver(tmp_path / "sidecars") as store:
@@ -570,7 +567,7 @@ def test_a_store_keeps_to_what_it_was_made_with(tmp_path: Path) -> None:
         assert store._root.keeping is Keeping.SIDECAR
 
 
-def test_a_store_that_lost_its_attributes_in_a_copy_is_refused(tmp_path: Path) -> None:
+def test_store_copied_without_xattrs_is_rejected(tmp_path: Path) -> None:
     with FileReceiver(tmp_path / "store") as store:
         skip_without_attributes(store)
         store.claim("report", stamp(7)).write(b"one")
@@ -584,7 +581,7 @@ def test_a_store_that_lost_its_attributes_in_a_copy_is_refused(tmp_path: Path) -
         FileReceiver(tmp_path / "store", _xattrs=False)
 
 
-def test_folders_that_cannot_be_a_store_are_refused(tmp_path: Path) -> None:
+def test_unusable_root_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(UnsafeStore, match="no/such does not exist"):
         FileReceiver(tmp_path / "no" / "such" / "folder")
     assert list(tmp_path.iterdir()) == []
@@ -595,27 +592,25 @@ def test_folders_that_cannot_be_a_store_are_refused(tmp_path: Path) -> None:
         FileReceiver("/proc/self/fd")
 
 
-def test_a_tilde_is_the_users_folder_and_an_empty_path_is_no_folder(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_tilde_is_expanded_and_empty_path_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "home").mkdir()
     (tmp_path / "work").mkdir()
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.chdir(tmp_path / "work")
     FileReceiver("~/store").close()
     SqliteReceiver("~/store.db").close()
-    assert sorted(os.listdir("../home"))[:2] == ["store", "store.db"]  # noqa: PTH208  # the names will do
+    assert sorted(os.listdir("../home"))[:2] == ["store", "store.db"]  # noqa: PTH208  # only names are needed
     for path, said in (("", "empty"), ("~nobody-of-this-name/store", "nobody-of-this-name")):
         with pytest.raises(ValueError, match=said):
             FileReceiver(path)
     assert not any(Path().iterdir())
-    Path("~").mkdir()  # as an earlier release has advised
+    Path("~").mkdir()  # an earlier release advised creating a literal "~" directory
     Path("~", "store").mkdir()
     FileReceiver("~/store").close()
     assert Path("~", "store", ".zkfence").is_dir()
 
 
-def test_a_store_others_can_write_into_is_refused(tmp_path: Path) -> None:
+def test_world_writable_store_is_rejected(tmp_path: Path) -> None:
     FileReceiver(tmp_path).close()
     (tmp_path / ".zkfence").chmod(0o777)
     with pytest.raises(UnsafeStore, match="writable"):
@@ -626,15 +621,15 @@ def test_a_store_others_can_write_into_is_refused(tmp_path: Path) -> None:
     "content",
     [b"", b"{", b'{"v":3,"keeping":"xattr"}', b'{"v":1,"keeping":"xattr"}', b'{"v":2,"keeping":"else"}', b"[]"],
 )
-def test_a_store_of_another_format_is_refused(tmp_path: Path, content: bytes) -> None:
+def test_unknown_store_format_is_rejected(tmp_path: Path, content: bytes) -> None:
     FileReceiver(tmp_path).close()
     (tmp_path / ".zkfence" / "+store.mark").write_bytes(content)
     with pytest.raises(UnsafeStore):
         FileReceiver(tmp_path)
 
 
-def test_a_file_system_without_what_is_needed_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The probes, each against a file system that lacks one thing; the calls are real but for that."""
+def test_unsupported_file_system_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Patch one system call at a time to simulate a file system that lacks one required feature."""
     root = tmp_path / "store"
     FileReceiver(root).close()
     status = os.stat
@@ -659,7 +654,7 @@ def test_a_file_system_without_what_is_needed_is_refused(tmp_path: Path, monkeyp
     FileReceiver(root).close()
 
 
-def test_sidecars_are_used_where_there_are_no_attributes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_falls_back_to_sidecars_without_xattr_support(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: Any) -> None:
         raise OSError(95, "Operation not supported")
 
@@ -670,7 +665,7 @@ def test_sidecars_are_used_where_there_are_no_attributes(tmp_path: Path, monkeyp
     assert {path.name for path in (tmp_path / "store" / ".zkfence").glob("+*")} == {"+store.lock", "+store.mark"}
 
 
-def test_a_root_behind_a_link_is_resolved_once(tmp_path: Path) -> None:
+def test_symlinked_root_is_resolved_once(tmp_path: Path) -> None:
     (tmp_path / "one").mkdir()
     (tmp_path / "two").mkdir()
     (tmp_path / "link").symlink_to("one")
@@ -685,21 +680,21 @@ def test_a_root_behind_a_link_is_resolved_once(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "options", [{"lock_timeout": -1}, {"lock_timeout": float("nan")}, {"file_mode": 0o4600}, {"file_mode": 0}]
 )
-def test_options_that_make_no_sense_are_refused(tmp_path: Path, options: dict[str, Any]) -> None:
+def test_invalid_options_are_rejected(tmp_path: Path, options: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=r"lock_timeout|file_mode"):
         FileReceiver(tmp_path, **options)
 
 
 def open_files(folder: Path) -> list[str]:
-    """What this process has open there. Elsewhere, others may close what they had left open."""
+    """Return the paths under ``folder`` that this process has open."""
     found = []
-    for descriptor in os.listdir("/proc/self/fd"):  # noqa: PTH208  # the names will do
-        with suppress(FileNotFoundError):  # that of the list itself
-            found.append(os.readlink(f"/proc/self/fd/{descriptor}"))  # noqa: PTH115  # as text
+    for descriptor in os.listdir("/proc/self/fd"):  # noqa: PTH208  # only names are needed
+        with suppress(FileNotFoundError):  # the descriptor used by listdir is already closed
+            found.append(os.readlink(f"/proc/self/fd/{descriptor}"))  # noqa: PTH115  # need str, not Path
     return sorted(path for path in found if path.startswith(str(folder)))
 
 
-def test_only_folders_and_some_lock_files_stay_open(reopen: Callable[[], FileReceiver], root: Path) -> None:
+def test_only_directories_and_lock_files_stay_open(reopen: Callable[[], FileReceiver], root: Path) -> None:
     store = reopen()
     lock_files = [str(root / ".zkfence" / "+store.lock")]
     folders = [str(root), str(root / ".zkfence")]
@@ -733,7 +728,7 @@ def test_only_folders_and_some_lock_files_stay_open(reopen: Callable[[], FileRec
     assert open_files(root) == []
 
 
-def test_a_closed_receiver_says_so(store: FileReceiver) -> None:
+def test_closed_receiver_raises(store: FileReceiver) -> None:
     report = store.claim("report", stamp(7))
     store.close()
     for refused in (
@@ -747,9 +742,7 @@ def test_a_closed_receiver_says_so(store: FileReceiver) -> None:
             refused()
 
 
-def test_all_stores_together_leave_the_process_most_of_its_files(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_open_lock_files_are_limited_across_stores(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_lock, "getrlimit", lambda _: (40, 40))
     with ExitStack() as stack:
         stores = [stack.enter_context(FileReceiver(tmp_path / str(number))) for number in range(3)]
@@ -760,7 +753,9 @@ def test_all_stores_together_leave_the_process_most_of_its_files(
         assert all(handle.read() == handle.resource.encode() for handle in handles)
 
 
-def test_many_resources_keep_few_files_open(store: FileReceiver, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_open_lock_files_are_limited_per_store(
+    store: FileReceiver, root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(_lock, "MAX_OPEN", 4)
     before = len(open_files(root))
     handles = [store.claim(f"report {number}", stamp(7)) for number in range(12)]

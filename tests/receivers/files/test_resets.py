@@ -1,4 +1,4 @@
-"""FileReceiver: a mark that is lowered on purpose, and the list of it; a store of another user; asyncio."""
+"""FileReceiver: mark resets and the reset log, stores owned by another user, and asyncio."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def records(root: Path) -> list[dict[str, object]]:
     return [json.loads(line) for line in (root / ".zkfence" / "+resets").read_text().splitlines()]
 
 
-def test_a_reset_lowers_the_mark_for_good_and_is_on_record(store: FileReceiver, root: Path) -> None:
+def test_reset_is_persistent_and_logged(store: FileReceiver, root: Path) -> None:
     store.claim("report", stamp(FORGED)).write(b"forged")
     after = store.reset_mark("report", expect=Token(FORGED), to=Token(7), reason="a forged token")
     assert (after.token, after.written, after.holder) == (7, 7, "")
@@ -61,10 +61,10 @@ def test_a_reset_lowers_the_mark_for_good_and_is_on_record(store: FileReceiver, 
     store.claim("report", stamp(FORGED - 1))
     store.reset_mark("report", expect=Token(FORGED - 1), to=Token(9), reason="another one")
     assert [record["reason"] for record in records(root)] == ["a forged token", "another one"]
-    assert not (set(os.listdir(root / ".zkfence")) & {"report.temp", "report.next"})  # noqa: PTH208  # the names will do
+    assert not (set(os.listdir(root / ".zkfence")) & {"report.temp", "report.next"})  # noqa: PTH208  # only names are needed
 
 
-def test_a_reset_of_a_mark_that_has_changed_is_refused(store: FileReceiver, root: Path) -> None:
+def test_reset_fails_if_mark_changed(store: FileReceiver, root: Path) -> None:
     store.claim("report", stamp(9))
     reset = Reset.of("report", store.mark("report"), expect=Token(9), to=Token(7), reason="why")
     store.claim("report", stamp(10))
@@ -78,10 +78,10 @@ def test_a_reset_of_a_mark_that_has_changed_is_refused(store: FileReceiver, root
     assert not (root / ".zkfence" / "+resets").exists()
 
 
-def test_what_was_deleted_before_a_reset_stays_deleted(store: FileReceiver, root: Path, tmp_path: Path) -> None:
+def test_deleted_data_stays_deleted_after_reset(store: FileReceiver, root: Path, tmp_path: Path) -> None:
     report = store.claim("report", stamp(FORGED))
     report.write(b"forged")
-    shutil.copy2(root / "report", tmp_path / "backup")  # with its attributes
+    shutil.copy2(root / "report", tmp_path / "backup")  # copy2 preserves extended attributes
     report.delete()
     store.reset_mark("report", expect=Token(FORGED), to=Token(7), reason="why")
     assert store.claim("report", stamp(8)).read() is None
@@ -90,7 +90,7 @@ def test_what_was_deleted_before_a_reset_stays_deleted(store: FileReceiver, root
         store.claim("report", stamp(9))
 
 
-def test_a_record_that_was_cut_off_does_not_spoil_the_next_one(store: FileReceiver, root: Path) -> None:
+def test_truncated_log_record_does_not_corrupt_next_record(store: FileReceiver, root: Path) -> None:
     store.claim("report", stamp(9))
     (root / ".zkfence" / "+resets").write_bytes(b'{"v":1,"half')
     store.reset_mark("report", expect=Token(9), to=Token(7), reason="why")
@@ -99,7 +99,7 @@ def test_a_record_that_was_cut_off_does_not_spoil_the_next_one(store: FileReceiv
 
 
 @pytest.mark.parametrize("how", ["kill", "fail"])
-def test_interrupted_at_any_system_call_a_reset_is_done_or_not_done(keeping: Keeping, how: str) -> None:
+def test_reset_is_atomic_if_interrupted_at_any_syscall(keeping: Keeping, how: str) -> None:
     sweep = subprocess.run(
         [sys.executable, str(STEPS), how, keeping], capture_output=True, text=True, timeout=200, check=False
     )
@@ -120,7 +120,7 @@ except UnsafeStore as error:
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
 @pytest.mark.parametrize("mode", [0o700, 0o777])
-def test_a_store_that_another_user_made_is_refused_with_what_to_do(tmp_path: Path, mode: int) -> None:
+def test_store_of_another_user_is_rejected_with_chown_hint(tmp_path: Path, mode: int) -> None:
     root = tmp_path / "store"
     FileReceiver(root).close()
     for folder in (tmp_path.parent.parent, tmp_path.parent, tmp_path):
@@ -135,8 +135,8 @@ def test_a_store_that_another_user_made_is_refused_with_what_to_do(tmp_path: Pat
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
-def test_root_does_not_take_part_in_the_store_of_another_user(tmp_path: Path) -> None:
-    """The files that it makes would be closed to that user."""
+def test_root_cannot_open_store_of_another_user(tmp_path: Path) -> None:
+    """Files created by root would be inaccessible to the store's owner."""
     root = tmp_path / "store"
     FileReceiver(root).close()
     os.chown(root / ".zkfence", 65534, 65534)
@@ -144,7 +144,7 @@ def test_root_does_not_take_part_in_the_store_of_another_user(tmp_path: Path) ->
         FileReceiver(root)
 
 
-def test_it_works_under_asyncio_in_threads(store: FileReceiver) -> None:
+def test_asyncio_via_in_threads(store: FileReceiver) -> None:
     async def main() -> None:
         async with in_threads(store) as receiver:
             reports = [await receiver.claim(f"report {number}", stamp(7)) for number in range(5)]

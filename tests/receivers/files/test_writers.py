@@ -1,4 +1,4 @@
-"""Many writers of one resource of FileReceiver, as threads and as processes, and writers that are killed."""
+"""Concurrent writers (threads and processes) on one FileReceiver resource, including writers killed mid-request."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ Answers = list[tuple[int, str, bool, float, float]]
 
 @pytest.fixture(scope="module")
 def writers() -> ModuleType:
-    """The script as a module: its writers run as threads, too."""
+    """Import the writers script as a module, so that its writers can also run in threads."""
     spec = importlib.util.spec_from_file_location("file_writers", SCRIPT)
     assert spec is not None
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)
-    sys.modules["file_writers"] = module  # dataclasses look their module up
+    sys.modules["file_writers"] = module  # dataclasses need the module to be in sys.modules
     spec.loader.exec_module(module)
     return module
 
 
 def check_order(answers: Answers) -> None:
-    """No request was accepted that was sent after one with a higher token had been accepted."""
+    """Assert that no request was accepted if it started after an accepted request with a higher token had returned."""
     accepted = [answer for answer in answers if answer[2]]
     by_return = sorted(accepted, key=lambda answer: answer[4])
     highest = returned = 0
@@ -55,16 +55,16 @@ def check_outcome(store: FileReceiver, answers: Answers) -> None:
     assert 20 < len(accepted) < len(answers) - 20, "too few of one kind to tell anything"
 
 
-def test_the_check_finds_what_it_is_there_for() -> None:
+def test_check_order_detects_violation() -> None:
     first = (2, "write", True, 0.0, 1.0)
-    check_order([first, (1, "write", True, 0.5, 2.0)])  # sent before the other one had returned: either order is right
+    check_order([first, (1, "write", True, 0.5, 2.0)])  # the requests overlap, so either order is valid
     check_order([first, (1, "write", False, 1.5, 2.0)])
     with pytest.raises(AssertionError):
         check_order([first, (1, "write", True, 1.5, 2.0)])
 
 
-@pytest.mark.long  # a few processes: test_conformance.py
-def test_fifty_processes_never_get_an_older_token_accepted(keeping: Keeping, tmp_path: Path) -> None:
+@pytest.mark.long  # test_conformance.py has a shorter version with fewer processes
+def test_fifty_processes_never_get_stale_token_accepted(keeping: Keeping, tmp_path: Path) -> None:
     root = str(tmp_path / "store")
     run = subprocess.run(
         [sys.executable, str(SCRIPT), "race", root, keeping],
@@ -78,7 +78,7 @@ def test_fifty_processes_never_get_an_older_token_accepted(keeping: Keeping, tmp
         check_outcome(store, [tuple(answer) for answer in json.loads(run.stdout)])  # type: ignore[misc]
 
 
-def test_fifty_threads_never_get_an_older_token_accepted(keeping: Keeping, tmp_path: Path, writers: ModuleType) -> None:
+def test_fifty_threads_never_get_stale_token_accepted(keeping: Keeping, tmp_path: Path, writers: ModuleType) -> None:
     with writers.open_store(str(tmp_path / "store"), keeping) as store:
         answers: Answers = []
         start = threading.Barrier(writers.WRITERS)
@@ -97,8 +97,8 @@ def test_fifty_threads_never_get_an_older_token_accepted(keeping: Keeping, tmp_p
         assert not any(file.held for file in store._locks._files.values())
 
 
-@pytest.mark.long  # a few kills: test_conformance.py; at every system call: test_faults.py
-def test_no_kill_loses_what_was_acknowledged(keeping: Keeping, tmp_path: Path) -> None:
+@pytest.mark.long  # test_conformance.py and test_faults.py cover SIGKILL in the default run
+def test_acknowledged_writes_survive_sigkill(keeping: Keeping, tmp_path: Path) -> None:
     run = subprocess.run(
         [sys.executable, str(SCRIPT), "kill", str(tmp_path / "store"), keeping],
         capture_output=True,

@@ -1,4 +1,4 @@
-"""The kit over HttpReceiver: a folder of files behind a gateway."""
+"""Conformance tests for HttpReceiver, with a file store behind the gateway."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class GatewayHarness(FileHarness):
     def failing(self, resource: str) -> Iterator[None]:
         pid = self._server.pid
         before = limits.prlimit(pid, limits.RLIMIT_FSIZE)
-        limits.prlimit(pid, limits.RLIMIT_FSIZE, (100_000, before[1]))  # a real error in the middle of a write
+        limits.prlimit(pid, limits.RLIMIT_FSIZE, (100_000, before[1]))  # makes a large write fail midway
         try:
             yield
         finally:

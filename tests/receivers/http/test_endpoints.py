@@ -1,4 +1,4 @@
-"""Services of one's own, in the frameworks that people have, and workers that call them."""
+"""Fencing in custom FastAPI and Django endpoints."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ def store(tmp_path: Path) -> Iterator[SqliteReceiver]:
 
 
 def is_current(_: Stamp) -> bool:
-    """In the place of ZooKeeper's answer, for tests that change it."""
+    """Stub for the ZooKeeper lease check. Some tests patch it."""
     return True
 
 
 def add(store: SqliteReceiver, headers: Any) -> str:
-    """What an endpoint does: not idempotent by itself."""
+    """Increment a counter. This is the endpoint's body, which is not idempotent without fencing."""
     hits = store.claim("hits", caller(headers, is_current=is_current))
     count = int(hits.read() or b"0") + 1
     hits.write(b"%d" % count)
@@ -99,14 +99,14 @@ def stamp(token: int, op: int | None = 1) -> dict[str, str]:
     return Stamp(Token(token), op=op).to_headers()
 
 
-def test_each_call_of_a_holder_is_served(call: Call, store: SqliteReceiver) -> None:
+def test_current_holder_calls_succeed(call: Call, store: SqliteReceiver) -> None:
     for op in (1, 2, 3):
         assert call("/hits", stamp(7, op)).status_code == 200
     assert store.size("hits") == 1
     assert store.claim("hits", Stamp(Token(8), op=1)).read() == b"3"
 
 
-def test_a_late_holder_is_refused_as_by_a_gateway(call: Call) -> None:
+def test_stale_holder_gets_412_problem_response(call: Call) -> None:
     assert call("/hits", stamp(8)).status_code == 200
     refused = call("/hits", stamp(7))
     assert refused.status_code == 412
@@ -115,7 +115,7 @@ def test_a_late_holder_is_refused_as_by_a_gateway(call: Call) -> None:
     assert refused.json()["mark"]["token"] == "8"
 
 
-def test_a_repeated_call_changes_nothing_a_second_time(call: Call, store: SqliteReceiver) -> None:
+def test_repeated_call_is_not_applied_twice(call: Call, store: SqliteReceiver) -> None:
     assert call("/hits", stamp(7)).status_code == 200
     repeated = call("/hits", stamp(7))
     assert repeated.status_code == 412
@@ -123,13 +123,13 @@ def test_a_repeated_call_changes_nothing_a_second_time(call: Call, store: Sqlite
     assert store.claim("hits", Stamp(Token(8), op=1)).read() == b"1"
 
 
-def test_a_call_without_a_stamp_or_with_a_wrong_one_is_told_what_is_missing(call: Call) -> None:
+def test_missing_or_invalid_stamp_is_rejected(call: Call) -> None:
     assert call("/hits").status_code == 428
     assert call("/hits", {"Fencing-Token": "seven"}).status_code == 400
     assert call("/hits", {"X-Fencing-Token": "7"}).status_code == 200
 
 
-def test_who_has_lost_the_lock_is_refused_and_while_nobody_can_tell_everybody(
+def test_lost_lease_returns_412_and_failed_check_503(
     call: Call, store: SqliteReceiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(globals(), "is_current", lambda _: False)
@@ -141,12 +141,12 @@ def test_who_has_lost_the_lock_is_refused_and_while_nobody_can_tell_everybody(
     assert store.claim("hits", Stamp(Token(8), op=1)).read() == b"0"
 
 
-def test_a_request_in_place_of_its_headers_is_no_fault_of_the_worker() -> None:
+def test_passing_request_instead_of_headers_raises_type_error() -> None:
     with pytest.raises(TypeError, match=r"request\.headers, got Request"):
         caller(Request({"type": "http", "headers": []}))
 
 
-def test_other_errors_are_the_frameworks(call: Call) -> None:
+def test_other_errors_propagate_to_framework(call: Call) -> None:
     answer = call("/bug")
     assert answer.status_code == 500
     assert answer.headers["Content-Type"] != "application/problem+json"

@@ -1,4 +1,4 @@
-"""The gateway, as clients of any language see it."""
+"""The gateway's HTTP API, tested with a plain HTTP client."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Answer:
 
 def sender(url: str) -> Send:
     def send(method: str, target: str, body: bytes | None = None, **headers: str) -> Answer:
-        """``headers`` come on top of a stamp's; an empty one takes it away."""
+        """Send a request. ``headers`` override the default stamp headers, and an empty value removes one."""
         connection = http.client.HTTPConnection(urlsplit(url).netloc, timeout=30)
         given = {name: value for name, value in {**STAMP, **_named(headers)}.items() if value}
         try:
@@ -78,7 +78,7 @@ def send(store: MemoryReceiver) -> Iterator[Send]:
         yield sender(url)
 
 
-def test_an_older_token_is_refused_and_told_what_the_store_knows(send: Send) -> None:
+def test_stale_token_response_includes_mark(send: Send) -> None:
     assert send("POST", "/claim?resource=report-7").status == 204
     assert send("PUT", "/data?resource=report-7", b"new").status == 204
     assert send("GET", "/data?resource=report-7", Fencing_Mode="read").body == b"new"
@@ -89,7 +89,7 @@ def test_an_older_token_is_refused_and_told_what_the_store_knows(send: Send) -> 
     assert send("GET", "/data?resource=report-7").body == b"new"
 
 
-def test_what_is_not_there_is_told_from_what_is_empty(send: Send) -> None:
+def test_missing_data_is_distinct_from_empty_data(send: Send) -> None:
     assert send("GET", "/mark?resource=r").status == 404
     send("POST", "/claim?resource=r")
     assert send("GET", "/data?resource=r").status == 404
@@ -102,12 +102,12 @@ def test_what_is_not_there_is_told_from_what_is_empty(send: Send) -> None:
     assert json.loads(send("GET", "/mark?resource=r").body)["written"] == "7"
 
 
-def test_a_token_may_have_an_x_in_front_of_its_name(send: Send) -> None:
+def test_x_fencing_token_header_is_enforced(send: Send) -> None:
     assert send("PUT", "/data?resource=r", b"one", Fencing_Token="", X_Fencing_Token="7").status == 204
     assert send("PUT", "/data?resource=r", b"old", Fencing_Token="", X_Fencing_Token="6").status == 412
 
 
-def test_a_numbered_request_is_applied_once(send: Send) -> None:
+def test_numbered_request_is_applied_once(send: Send) -> None:
     for existed, duplicate in (("no", "no"), ("no", "yes")):
         answer = send("PUT", "/data?resource=r", b"one", Fencing_Op="1")
         assert (answer.status, answer.headers["Fencing-Duplicate"]) == (204, duplicate)
@@ -140,7 +140,7 @@ def test_a_numbered_request_is_applied_once(send: Send) -> None:
         (413, "PUT", "/data?resource=r", b"x" * 1001, {}),
     ],
 )
-def test_what_is_wrong_is_refused_before_anything_is_changed(
+def test_invalid_request_changes_nothing(
     send: Send, store: MemoryReceiver, status: int, method: str, target: str, body: bytes | None, headers: Any
 ) -> None:
     answer = send(method, target, body, **headers)
@@ -149,8 +149,8 @@ def test_what_is_wrong_is_refused_before_anything_is_changed(
     assert store.__dict__["_marks"] == {}
 
 
-def test_a_write_without_a_body_is_no_empty_write(send: Send, store: MemoryReceiver) -> None:
-    """``curl -X PUT`` sends this when the data was forgotten."""
+def test_put_without_content_length_returns_411(send: Send, store: MemoryReceiver) -> None:
+    """``curl -X PUT`` sends such a request if the data argument is omitted."""
     assert send("GET", "/health").status == 204
     with serving(gateway(store)) as url, socket.create_connection(("127.0.0.1", urlsplit(url).port or 0)) as client:
         client.sendall(b"PUT /data?resource=r HTTP/1.1\r\nHost: x\r\nFencing-Token: 7\r\n\r\n")
@@ -169,7 +169,7 @@ def test_a_write_without_a_body_is_no_empty_write(send: Send, store: MemoryRecei
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_the_status_tells_whether_anything_may_have_changed(
+def test_store_errors_map_to_status_codes(
     send: Send, store: MemoryReceiver, monkeypatch: pytest.MonkeyPatch, error: ReceiverError, status: int
 ) -> None:
     def fail(_: object) -> Reply:
@@ -182,12 +182,12 @@ def test_the_status_tells_whether_anything_may_have_changed(
     assert (health.status, type(error).__name__ in health.problem["detail"]) == (503, True)
 
 
-def test_a_look_at_the_head_is_judged_as_a_read_and_fetches_no_data(
+def test_head_is_fenced_and_does_not_read_data(
     send: Send, store: MemoryReceiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert send("HEAD", "/data?resource=r").status == 404
     send("PUT", "/data?resource=r", b"data")
-    monkeypatch.setattr(store, "size", {"r": 4}.get)  # as every store has it that need not read the data for it
+    monkeypatch.setattr(store, "size", {"r": 4}.get)  # like a real store, report the size without reading the data
     monkeypatch.setattr(store, "perform", None)
     head = send("HEAD", "/data?resource=r")
     assert (head.status, head.headers["Content-Length"], head.body) == (200, "4", b"")
@@ -195,12 +195,12 @@ def test_a_look_at_the_head_is_judged_as_a_read_and_fetches_no_data(
     assert send("HEAD", "/data?resource=r", Fencing_Token="").status == 428
 
 
-def test_the_token_may_have_the_name_that_others_give_it(send: Send) -> None:
+def test_x_fencing_token_header_is_accepted(send: Send) -> None:
     assert send("PUT", "/data?resource=r", b"data", Fencing_Token="", X_Fencing_Token="7").status == 204
 
 
 @pytest.mark.parametrize("length", ["Content-Length: 1000", "Transfer-Encoding: chunked"])
-def test_half_of_the_data_is_never_written(store: MemoryReceiver, length: str) -> None:
+def test_truncated_upload_is_not_written(store: MemoryReceiver, length: str) -> None:
     begun = []
 
     class Watched(MemoryReceiver):
@@ -217,7 +217,7 @@ def test_half_of_the_data_is_never_written(store: MemoryReceiver, length: str) -
     assert begun == [b"whole"]
 
 
-def test_who_has_no_key_is_refused_and_learns_only_that_the_store_answers(store: MemoryReceiver) -> None:
+def test_key_is_required_except_for_health(store: MemoryReceiver) -> None:
     with serving(gateway(store, key="s3cret")) as url:
         send = sender(url)
         for authorization in ("", "Bearer", "Bearer s3cre", "Basic s3cret", "Bearer s3cret\xe9"):
@@ -229,12 +229,12 @@ def test_who_has_no_key_is_refused_and_learns_only_that_the_store_answers(store:
 
 
 @pytest.mark.parametrize("key", ["", "two words", "schlüssel", "line\nbreak"])
-def test_a_key_that_no_header_can_carry_is_refused(store: MemoryReceiver, key: str) -> None:
+def test_key_with_invalid_characters_is_rejected(store: MemoryReceiver, key: str) -> None:
     with pytest.raises(ValueError, match="printable ASCII"):
         gateway(store, key=key)
 
 
-def test_a_stamp_that_lacks_what_the_others_had_is_told_so(send: Send) -> None:
+def test_incomplete_stamp_error_explains_cause(send: Send) -> None:
     send("POST", "/claim?resource=r")
     for missing in ("Fencing_Lock", "Fencing_Holder"):
         refused = send("PUT", "/data?resource=r", b"x", **{missing: ""})
@@ -243,7 +243,7 @@ def test_a_stamp_that_lacks_what_the_others_had_is_told_so(send: Send) -> None:
         assert "zkfence namespace" not in refused.problem["detail"]
 
 
-def test_every_encoding_of_a_name_has_the_same_mark(send, store):
+def test_all_encodings_of_name_share_one_mark(send, store):
     spellings = {
         "user:42": ["user:42", "user%3A42", "%75ser%3a42"],
         "a//b/../": ["a//b/../", "a%2F%2fb%2F%2E%2E%2F"],

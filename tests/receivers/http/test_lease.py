@@ -1,4 +1,4 @@
-"""Asking ZooKeeper, in addition to the mark, whether the sender of a request still has its lock."""
+"""Lease checks: the gateway verifies with ZooKeeper that the sender still holds its lock."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def zk(zkfence_ensemble: LocalEnsemble) -> Iterator[zkfence.Client]:
 
 @pytest.fixture
 def is_current(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> Iterator[IsCurrent]:
-    """By a client that is not the worker's."""
+    """Yield a lease check that uses a separate ZooKeeper client from the worker's."""
     with zkfence.connect(zkfence_ensemble.hosts, session_timeout=30.0) as client:
         yield functools.partial(zkfence.is_current, client, namespace=zkfence_namespace)
 
@@ -47,7 +47,7 @@ def gated(is_current: Any, store: MemoryReceiver | None = None) -> Iterator[Http
 
 
 @pytest.mark.parametrize("ending", ["release", "end of the session"])
-def test_who_has_lost_the_lock_is_refused_though_nobody_else_has_claimed(
+def test_lost_lease_is_rejected_without_newer_claim(
     ending: str, zk: zkfence.Client, is_current: IsCurrent, zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
 ) -> None:
     store = MemoryReceiver()
@@ -69,11 +69,11 @@ def test_who_has_lost_the_lock_is_refused_though_nobody_else_has_claimed(
             caller(late.to_headers(), is_current=is_current)
         assert receiver.size("r") == len(b"in time"), "reads are not asked about"
         assert store.mark("another") is None
-        store.apply_stamped("r", b"late", late)  # which is what the mark alone lets through
+        store.apply_stamped("r", b"late", late)  # without the lease check, the store accepts the late write
         grant.release()
 
 
-def test_while_zookeeper_is_away_changes_are_told_to_come_back_and_reads_go_on(
+def test_zookeeper_outage_fails_writes_but_not_reads(
     zk: zkfence.Client, zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
 ) -> None:
     with (
@@ -94,7 +94,7 @@ def test_while_zookeeper_is_away_changes_are_told_to_come_back_and_reads_go_on(
         assert handle.read() == b"data"
 
 
-def test_a_check_that_takes_long_keeps_nobody_else_waiting() -> None:
+def test_slow_lease_check_does_not_block_other_requests() -> None:
     asked, answer = threading.Event(), threading.Event()
 
     def is_current(_: Stamp) -> bool:
@@ -111,9 +111,7 @@ def test_a_check_that_takes_long_keeps_nobody_else_waiting() -> None:
         claiming.result().write(b"data")
 
 
-def test_a_forked_child_is_told_that_the_client_is_its_parents(
-    is_current: IsCurrent, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_lease_check_in_forked_child_raises(is_current: IsCurrent, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "getpid", lambda: 0)
     with pytest.raises(StoreFailed, match="this ZooKeeper client belongs to the parent process; connect"):
         caller(stamp(7).to_headers(), is_current=is_current)
@@ -124,12 +122,12 @@ async def an_async_function(_: Stamp) -> bool:
     return True
 
 
-def test_what_gives_no_answer_lets_nobody_through() -> None:
+def test_broken_lease_check_fails_closed() -> None:
     def fails(_: Stamp) -> bool:
         raise OSError("no route")
 
     coroutine = an_async_function(stamp(7))
-    coroutine.close()  # or its warning would reach whichever test collects it
+    coroutine.close()  # avoid a "never awaited" warning in an unrelated test
     for is_current, said in ((fails, "OSError: no route"), (lambda _: coroutine, "must be synchronous")):
         with serving(gateway(MemoryReceiver(), is_current=is_current)) as url:
             answer = urllib3.request("POST", f"{url}/claim?resource=r", headers=stamp(7).to_headers(), retries=False)
@@ -137,9 +135,7 @@ def test_what_gives_no_answer_lets_nobody_through() -> None:
         assert said in answer.json()["detail"]
 
 
-def test_a_stamp_that_names_no_lock_of_this_zookeeper_is_told_so(
-    is_current: IsCurrent, zk: zkfence.Client, zkfence_namespace: str
-) -> None:
+def test_stamp_for_unknown_lock_is_rejected(is_current: IsCurrent, zk: zkfence.Client, zkfence_namespace: str) -> None:
     with FencedLock(zk, "r", namespace=zkfence_namespace) as grant:
         namespace_id = grant.stamp("r").lock.partition("/")[0]
     with gated(is_current) as receiver:

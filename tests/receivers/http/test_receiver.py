@@ -1,4 +1,4 @@
-"""HttpReceiver: what the conformance kit does not ask."""
+"""HttpReceiver behavior that the conformance tests do not cover."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def receiver(url: str) -> Iterator[HttpReceiver]:
         yield receiver
 
 
-def test_every_name_is_a_resource_of_its_own(receiver: HttpReceiver, store: MemoryReceiver) -> None:
+def test_names_map_to_distinct_resources(receiver: HttpReceiver, store: MemoryReceiver) -> None:
     names = ["a/b", "a//b", "a/./b", "/a/b", "a/b/", "a%2Fb", "..", "../a", "a b", "a+b", "a%20b", "a&b", "a=b", "a?b"]
     names += ["a#b", "a;b", "é", "e\u0301", "\x00", "\n", "resource=a", "x" * 255]
     for name in names:
@@ -105,7 +105,7 @@ def test_every_name_is_a_resource_of_its_own(receiver: HttpReceiver, store: Memo
     ],
     ids=lambda error: type(error).__name__,
 )
-def test_an_error_comes_through_as_it_was(error: ZkfenceError) -> None:
+def test_errors_round_trip_through_gateway(error: ZkfenceError) -> None:
     class Failing(MemoryReceiver):
         def perform(self, request: Request) -> Reply:
             raise error
@@ -116,7 +116,7 @@ def test_an_error_comes_through_as_it_was(error: ZkfenceError) -> None:
     assert vars(caught.value) == vars(error)
 
 
-def test_a_mark_that_cannot_be_read_is_told(receiver: HttpReceiver, store: MemoryReceiver) -> None:
+def test_mark_lookup_propagates_mark_corrupt(receiver: HttpReceiver, store: MemoryReceiver) -> None:
     def torn(_: str) -> Mark:
         raise MarkCorrupt("r", "it is torn")
 
@@ -126,7 +126,7 @@ def test_a_mark_that_cannot_be_read_is_told(receiver: HttpReceiver, store: Memor
 
 
 class TestLostAnswers:
-    """A write is known by its data: what stands before it is sent apart, and its answer comes after both."""
+    """Lost responses. The proxy matches a write by its body, because the headers are sent in a separate packet."""
 
     @pytest.fixture
     def proxy(self, url: str) -> Iterator[Proxy]:
@@ -138,7 +138,7 @@ class TestLostAnswers:
         with HttpReceiver(f"http://127.0.0.1:{proxy.port}") as receiver:
             yield receiver.claim("r", Grant(7))
 
-    def test_a_numbered_change_is_sent_again_and_applied_once(self, handle: Handle, proxy: Proxy) -> None:
+    def test_numbered_request_is_retried_and_applied_once(self, handle: Handle, proxy: Proxy) -> None:
         handle.write(b"one")
         proxy.lose_reply("DELETE /data")
         assert handle.delete()
@@ -148,36 +148,34 @@ class TestLostAnswers:
         assert handle.read() == b"two"
         assert proxy.lost == 3
 
-    def test_a_mark_is_asked_for_again(self, proxy: Proxy) -> None:
+    def test_mark_lookup_is_retried(self, proxy: Proxy) -> None:
         with HttpReceiver(f"http://127.0.0.1:{proxy.port}") as receiver:
             proxy.lose_reply("GET /mark")
             assert receiver.mark("r") is None
         assert proxy.lost == 1
 
-    def test_who_was_overtaken_in_between_does_not_know(
+    def test_newer_claim_before_retry_raises_outcome_unknown(
         self, handle: Handle, proxy: Proxy, store: MemoryReceiver
     ) -> None:
-        """The second copy is refused, but the first one was applied."""
+        """The retry is rejected although the first attempt was applied."""
         proxy.lose_reply("mine", then=lambda: store.claim("r", Grant(8)))
         with pytest.raises(OutcomeUnknown, match="sent twice"):
             handle.write(b"mine")
         assert store.claim("r", Grant(9)).read() == b"mine"
 
-    def test_what_is_not_numbered_is_not_sent_again(self, proxy: Proxy, store: MemoryReceiver) -> None:
+    def test_unnumbered_write_is_not_retried(self, proxy: Proxy, store: MemoryReceiver) -> None:
         proxy.lose_reply("one")
         with HttpReceiver(f"http://127.0.0.1:{proxy.port}") as receiver, pytest.raises(OutcomeUnknown) as caught:
             receiver.apply_stamped("r", b"one", Stamp(Token(7)))
         assert "do not send it again" in str(caught.value)
         assert proxy.lost == 1
 
-    def test_a_claim_that_is_refused_the_second_time_is_stale(
-        self, handle: Handle, proxy: Proxy, store: MemoryReceiver
-    ) -> None:
+    def test_rejected_claim_retry_raises_stale_token(self, handle: Handle, proxy: Proxy, store: MemoryReceiver) -> None:
         proxy.lose_reply("POST /claim", then=lambda: store.claim("r", Grant(9)))
         with HttpReceiver(f"http://127.0.0.1:{proxy.port}") as receiver, pytest.raises(StaleToken):
             receiver.claim("r", Grant(8))
 
-    def test_an_adoption_whose_second_copy_finds_nobody_is_unknown(
+    def test_failed_adopt_retry_raises_outcome_unknown(
         self, store: MemoryReceiver, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         store.__dict__["_data"]["old"] = b"data"
@@ -196,8 +194,8 @@ class TestLostAnswers:
         assert store.mark("old") is not None
 
 
-def test_silence_is_not_asked_again(store: MemoryReceiver) -> None:
-    """Who waits for a minute does not want to wait for two."""
+def test_timeout_is_not_retried(store: MemoryReceiver) -> None:
+    """A retry would double the caller's timeout."""
     asked, go_on = list[object](), threading.Event()
 
     class Silent(MemoryReceiver):
@@ -220,14 +218,14 @@ def test_silence_is_not_asked_again(store: MemoryReceiver) -> None:
     assert len(asked) == 2
 
 
-def test_idle_connections_are_kept_without_a_lock(receiver: HttpReceiver, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A signal in the middle of urllib3's own queue would leave its mutex locked for good."""
+def test_connection_pool_is_lock_free(receiver: HttpReceiver, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A signal handler that raises inside urllib3's default queue could leave its mutex locked permanently."""
     for lock in ("mutex", "not_empty", "not_full"):
         monkeypatch.setattr(receiver._connections.pool, lock, None)
     receiver.claim("r", Grant(8)).write(b"data")
 
 
-def test_the_size_of_data_is_told_without_the_data(
+def test_size_does_not_download_data(
     receiver: HttpReceiver, store: MemoryReceiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert receiver.size("r") is None
@@ -235,18 +233,18 @@ def test_the_size_of_data_is_told_without_the_data(
     store._data["from before"] = b"data"
     with pytest.raises(Unfenced):
         receiver.size("from before")
-    monkeypatch.setattr(receiver, "perform", None)  # which reads it
+    monkeypatch.setattr(receiver, "perform", None)  # fail if size() falls back to reading the data
     assert receiver.size("r") == 4
 
 
-def test_a_closed_receiver_sends_nothing(receiver: HttpReceiver) -> None:
+def test_closed_receiver_raises(receiver: HttpReceiver) -> None:
     handle = receiver.claim("r", Grant(7))
     receiver.close()
     with pytest.raises(StoreFailed, match="closed"):
         handle.write(b"data")
 
 
-def test_a_gateway_that_is_not_there_was_sent_nothing(nobody: str) -> None:
+def test_unreachable_gateway_raises_store_failed(nobody: str) -> None:
     with HttpReceiver(f"http://{nobody}") as receiver:
         for attempt in (lambda: receiver.claim("r", Grant(7)), lambda: receiver.mark("r")):
             with pytest.raises(StoreFailed, match="nothing was sent"):
@@ -263,8 +261,8 @@ def test_a_gateway_that_is_not_there_was_sent_nothing(nobody: str) -> None:
         (502, OutcomeUnknown, StoreFailed),
     ],
 )
-def test_an_answer_of_somebody_else_is_none(status: int, change: Any, reading: Any) -> None:
-    """A proxy whose gateway is gone, or a wrong URL."""
+def test_non_gateway_response_raises(status: int, change: Any, reading: Any) -> None:
+    """Such responses come from a wrong URL, or from a proxy whose gateway is down."""
 
     async def answer(_: HttpRequest) -> Response:
         return Response("<html>", status, {"Location": "/"})
@@ -284,19 +282,19 @@ def test_an_answer_of_somebody_else_is_none(status: int, change: Any, reading: A
         *("ftp://user:s3cret@gateway", "https://user:s3/cret@gateway"),
     ],
 )
-def test_a_url_that_is_none_is_refused_and_its_password_not_shown(url: str) -> None:
+def test_invalid_url_error_hides_password(url: str) -> None:
     with pytest.raises(ValueError, match="a gateway's URL") as caught:
         HttpReceiver(url)
     assert "cret" not in str(caught.value)
 
 
-def test_a_key_with_the_end_of_its_line_is_refused_and_not_shown() -> None:
+def test_key_with_trailing_newline_error_hides_key() -> None:
     with pytest.raises(ValueError, match="whitespace") as caught:
         HttpReceiver("http://gateway", key="s3cret\n")
     assert "s3cret" not in str(caught.value)
 
 
-def test_a_forked_child_has_connections_of_its_own(receiver: HttpReceiver) -> None:
+def test_forked_child_uses_separate_connections(receiver: HttpReceiver) -> None:
     receiver.claim("r", Grant(7)).write(b"parent")
     child = os.fork()
     if child == 0:
@@ -307,7 +305,7 @@ def test_a_forked_child_has_connections_of_its_own(receiver: HttpReceiver) -> No
     assert os.waitpid(child, 0)[1] == 0
 
 
-def test_only_a_gateway_with_a_known_certificate_is_sent_anything(store: Receiver, tmp_path: Path) -> None:
+def test_tls_certificate_is_verified(store: Receiver, tmp_path: Path) -> None:
     authority = trustme.CA()
     certificate = tmp_path / "gateway.pem"
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(certificate)
@@ -320,8 +318,8 @@ def test_only_a_gateway_with_a_known_certificate_is_sent_anything(store: Receive
             receiver.claim("r", Grant(8))
 
 
-def test_a_connection_that_breaks_after_the_handshake_is_no_failed_handshake(tmp_path: Path) -> None:
-    """The request has arrived, and a proxy answers with something that is no TLS."""
+def test_tls_error_after_handshake_raises_outcome_unknown(tmp_path: Path) -> None:
+    """The server receives the request, then responds in plaintext, as a faulty proxy might."""
     authority, certificate, trusting = trustme.CA(), tmp_path / "gateway.pem", ssl.create_default_context()
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(certificate)
     authority.configure_trust(trusting)
@@ -331,7 +329,7 @@ def test_a_connection_that_breaks_after_the_handshake_is_no_failed_handshake(tmp
     def answer(listener: socket.socket) -> None:
         with server.wrap_socket(listener.accept()[0], server_side=True) as client:
             assert client.recv(1 << 16).startswith(b"DELETE ")
-            os.write(client.fileno(), b"HTTP/1.1 502 Bad Gateway\r\n\r\n")  # past TLS
+            os.write(client.fileno(), b"HTTP/1.1 502 Bad Gateway\r\n\r\n")  # write to the raw socket, bypassing TLS
 
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as threads:
         answering = threads.submit(answer, listener)
@@ -343,7 +341,7 @@ def test_a_connection_that_breaks_after_the_handshake_is_no_failed_handshake(tmp
         HttpReceiver("http://gateway", tls=trusting)
 
 
-def test_a_gateway_without_tls_is_sent_nothing_by_who_wants_it(url: str) -> None:
+def test_https_url_for_plain_gateway_fails_handshake(url: str) -> None:
     with (
         HttpReceiver(url.replace("http:", "https:")) as receiver,
         pytest.raises(StoreFailed, match="TLS handshake"),

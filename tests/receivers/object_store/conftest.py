@@ -1,4 +1,4 @@
-"""Azurite, for who asks for it."""
+"""Fixture for the Azurite emulator."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(scope="package")
 def azurite() -> Iterator[Azurite]:
-    """Skipped without it, since it needs Node.js, which is no package of ours."""
+    """Start Azurite, or skip the test if it is not installed (it requires Node.js)."""
     from .tools.azurite import Azurite
 
     server = Azurite()

@@ -1,4 +1,4 @@
-"""The kit over ObjectStoreReceiver: in obstore's memory, on Azurite, and on our stand-in for Google."""
+"""Conformance tests for ObjectStoreReceiver on obstore's MemoryStore, Azurite and a fake Google Cloud Storage."""
 
 from __future__ import annotations
 
@@ -49,14 +49,14 @@ class GoogleHarness(ObstoreHarness):
 
 
 class TestMemoryStore(ReceiverConformance):
-    required = REQUIRED - {"opener"}  # the memory is that of one process
+    required = REQUIRED - {"opener"}  # a MemoryStore cannot be shared between processes
 
     @pytest.fixture
     def harness(self) -> Harness:
         return ObstoreHarness(MemoryStore())
 
 
-@pytest.mark.long  # minutes, as on S3
+@pytest.mark.long  # takes several minutes
 class TestAzurite(ReceiverConformance):
     required = REQUIRED
     seconds = 6.0

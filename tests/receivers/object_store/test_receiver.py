@@ -1,4 +1,4 @@
-"""ObjectStoreReceiver: Azure and Google, what is tried first, and answers that do not come."""
+"""ObjectStoreReceiver on Azure and Google Cloud Storage: basic operations, store verification and lost responses."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def store(request: pytest.FixtureRequest) -> Any:
     return azurite.store()
 
 
-def test_an_older_holder_is_refused_though_the_new_one_changed_no_byte(store: Any) -> None:
+def test_newer_claim_alone_fences_stale_holder(store: Any) -> None:
     receiver = ObjectStoreReceiver(store)
     assert (receiver.durability, receiver.check()) == ("unverified", "verified")
     old = receiver.claim("r", stamp(7))
@@ -61,7 +61,7 @@ def test_an_older_holder_is_refused_though_the_new_one_changed_no_byte(store: An
     ]
 
 
-def test_data_from_before_is_adopted(store: Any) -> None:
+def test_existing_data_requires_adoption(store: Any) -> None:
     receiver = ObjectStoreReceiver(store, prefix="old", durability="asserted")
     obstore.put(store, "old/a%2Fb", b"from before")
     with pytest.raises(Unfenced):
@@ -75,13 +75,13 @@ def test_data_from_before_is_adopted(store: Any) -> None:
 
 
 @pytest.mark.parametrize("name", ["..", "a//b", "a\0b", "\U0001f512", "%7B", "x" * 255])
-def test_any_name_is_a_resource(cloud: Google, name: str) -> None:
+def test_unusual_resource_names_are_supported(cloud: Google, name: str) -> None:
     receiver = ObjectStoreReceiver(cloud.store(), durability="asserted")
     receiver.claim(name, stamp(7)).write(name.encode())
     assert receiver.claim(name, stamp(8)).read() == name.encode()
 
 
-def test_a_store_that_ignores_conditions_is_refused(cloud: Google) -> None:
+def test_store_ignoring_preconditions_is_rejected(cloud: Google) -> None:
     def ignore(request: Request) -> None:
         del request.headers["x-goog-if-generation-match"]
 
@@ -91,7 +91,7 @@ def test_a_store_that_ignores_conditions_is_refused(cloud: Google) -> None:
     assert cloud.objects == {}
 
 
-def test_a_store_that_takes_few_writes_of_an_object_is_verified_and_used(cloud: Google) -> None:
+def test_rate_limited_store_is_verified_and_usable(cloud: Google) -> None:
     written = set[str]()
 
     def every_other(request: Request) -> int | None:
@@ -108,13 +108,13 @@ def test_a_store_that_takes_few_writes_of_an_object_is_verified_and_used(cloud: 
 
 
 @pytest.mark.parametrize("retries", [0, 3])
-def test_a_change_whose_answer_was_lost_is_found_to_be_made(cloud: Google, retries: int) -> None:
+def test_lost_write_response_is_resolved(cloud: Google, retries: int) -> None:
     receiver = ObjectStoreReceiver(cloud.store(max_retries=retries), durability="asserted")
     handle = receiver.claim("r", stamp(7))
     deaf = list[str]()
 
     def first_is_lost(request: Request) -> None:
-        to_repeat = request.key.endswith("pointer.json") or retries > 0  # a body is for obstore to repeat
+        to_repeat = request.key.endswith("pointer.json") or retries > 0  # only obstore retries body uploads
         if request.command == "PUT" and to_repeat and request.key not in deaf:
             deaf.append(request.key)
             request.deaf = True
@@ -125,16 +125,16 @@ def test_a_change_whose_answer_was_lost_is_found_to_be_made(cloud: Google, retri
     assert handle.read() == b"data"
 
 
-def test_a_refusal_of_a_later_copy_does_not_make_an_earlier_one_clear(cloud: Google) -> None:
+def test_rejected_retry_raises_outcome_unknown(cloud: Google) -> None:
     receiver = ObjectStoreReceiver(cloud.store(max_retries=1), durability="asserted")
     handle = receiver.claim("r", stamp(7))
-    statuses = [500, 403]  # obstore sends it again after the first one, and only tells of the second
+    statuses = [500, 403]  # obstore retries after the 500 and reports only the 403
     cloud.meddler = lambda request: statuses.pop(0) if request.command == "PUT" and "pointer" in request.key else None
     with pytest.raises(OutcomeUnknown):
         handle.write(b"data")
 
 
-def test_a_store_that_falls_silent_in_the_middle_leaves_the_outcome_unknown(cloud: Google) -> None:
+def test_store_outage_during_write_raises_outcome_unknown(cloud: Google) -> None:
     receiver = ObjectStoreReceiver(cloud.store(), durability="asserted", timeout=0)
     handle = receiver.claim("r", stamp(7))
     silent = False
@@ -153,26 +153,26 @@ def test_a_store_that_falls_silent_in_the_middle_leaves_the_outcome_unknown(clou
     ("status", "said"),
     [(401, "credentials"), (403, "denied"), (500, "failed")],
 )
-def test_refusals_say_what_to_do(cloud: Google, status: int, said: str) -> None:
+def test_http_errors_have_actionable_messages(cloud: Google, status: int, said: str) -> None:
     cloud.meddler = lambda request: status if request.command == "PUT" else None
     with pytest.raises(StoreFailed, match=f"{said}.*nothing was changed") as caught:
         ObjectStoreReceiver(cloud.store(), timeout=0).claim("r", stamp(7))
     assert "Debug source" not in str(caught.value)
 
 
-def test_a_bucket_that_is_not_there_is_named(cloud: Google) -> None:
+def test_missing_bucket_is_reported(cloud: Google) -> None:
     with pytest.raises(StoreFailed, match="the bucket does not exist"):
         ObjectStoreReceiver(cloud.store("other")).claim("r", stamp(7))
 
 
-def test_a_container_that_is_not_there_is_named(azurite: Azurite) -> None:
+def test_missing_container_is_reported(azurite: Azurite) -> None:
     store = ObjectStoreReceiver(azure_store(azurite.port, "other"))
     for attempt in (lambda: store.claim("r", stamp(7)), lambda: store.mark("r")):
         with pytest.raises(StoreFailed, match="the bucket does not exist"):
             attempt()
 
 
-def test_a_forked_child_is_told_instead_of_waiting_for_ever() -> None:
+def test_forked_child_raises_instead_of_hanging() -> None:
     code = """
 import os
 from obstore.store import MemoryStore
@@ -194,14 +194,14 @@ use(7)
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
-def test_other_stores_are_refused(tmp_path: Any) -> None:
+def test_unsupported_store_types_are_rejected(tmp_path: Any) -> None:
     wrong: list[Any] = [None, "az://container", LocalStore(tmp_path), HTTPStore.from_url("http://127.0.0.1:9"), S3Store]
     for store in wrong:
         with pytest.raises(TypeError, match="AzureStore or a GCSStore"):
             ObjectStoreReceiver(store)
 
 
-def test_without_obstore_it_says_what_to_install() -> None:
+def test_missing_obstore_error_names_extra() -> None:
     code = """
 import sys
 sys.modules["obstore"] = None

@@ -1,4 +1,4 @@
-"""A server for each file: its tests change the server's settings and its library, and kill it."""
+"""Redis fixtures. Each module gets its own server, because tests reconfigure it, replace its library and kill it."""
 
 from __future__ import annotations
 

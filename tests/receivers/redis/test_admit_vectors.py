@@ -1,4 +1,4 @@
-"""The rule on the server against the shared table, and against `admit`, as a stranger's client would call it."""
+"""The Lua admission rule, called directly and compared with the shared test vectors and with `admit`."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def read_mark(fields: Fields | None) -> Mark | None:
 
 
 @pytest.mark.parametrize("action", CALLS)
-def test_the_server_answers_as_the_table_says(wire: Wire, action: str) -> None:
+def test_server_matches_test_vectors(wire: Wire, action: str) -> None:
     base = wire.prefix
     for index, vector in enumerate(vector for vector in VECTORS if vector["action"] == action):
         fresh = Wire(wire.client, f"{base}-{index}", scripts=wire.scripts)
@@ -85,8 +85,8 @@ def judge_vector(wire: Wire, vector: Fields) -> None:
     assert wire.store.mark(RESOURCE) == read_mark(expected), name
 
 
-def test_the_server_judges_as_admit_does_whatever_comes(wire: Wire) -> None:
-    """Random requests around one mark: the server's answers and marks are those of the pure rule, all the way."""
+def test_server_matches_admit_for_random_requests(wire: Wire) -> None:
+    """After each random request, the server's verdict, mark and data must match the Python implementation."""
     chance = random.Random(7)
     tokens = [1, 9, 10, 99, 2**53, 2**53 + 1, 9_999_999_999, 10**10, 10**18, 2**63 - 2, 2**63 - 1]
     for _ in range(25):
@@ -129,7 +129,7 @@ def test_the_server_judges_as_admit_does_whatever_comes(wire: Wire) -> None:
 
 
 @pytest.mark.parametrize("action", ["claim", "adopt", "read", "write", "delete"])
-def test_what_is_no_token_is_refused_by_the_server_before_anything_changes(wire: Wire, action: str) -> None:
+def test_invalid_token_changes_nothing(wire: Wire, action: str) -> None:
     assert wire.call() == [b"admitted"]
     before = wire.contents()
     for text in [*TABLE["invalid_tokens"], b"7\xff", b"\x00"]:
@@ -168,9 +168,7 @@ def test_what_is_no_token_is_refused_by_the_server_before_anything_changes(wire:
         ({"sender": "7 3 6 n/l guid-a 1"}, b"invalid-stamp"),
     ],
 )
-def test_a_malformed_request_is_refused_by_the_server_before_anything_changes(
-    wire: Wire, changes: dict[str, str], word: bytes
-) -> None:
+def test_malformed_request_changes_nothing(wire: Wire, changes: dict[str, str], word: bytes) -> None:
     assert wire.call() == [b"admitted"]
     before = wire.contents()
     for action in ("write", "claim"):
@@ -179,7 +177,7 @@ def test_a_malformed_request_is_refused_by_the_server_before_anything_changes(
 
 
 @pytest.mark.parametrize("marked", [False, True], ids=["without a mark", "with the sender's mark"])
-def test_the_server_refuses_keys_that_do_not_belong_together(wire: Wire, marked: bool) -> None:
+def test_mismatched_keys_are_rejected(wire: Wire, marked: bool) -> None:
     mark, data = wire.mark_key, wire.data_key
     if marked:
         assert wire.call() == [b"admitted"]
@@ -191,7 +189,7 @@ def test_the_server_refuses_keys_that_do_not_belong_together(wire: Wire, marked:
     assert (sorted(wire.client.keys(f"{wire.prefix}*")), wire.contents()) == before
 
 
-def test_the_server_refuses_too_few_arguments(wire: Wire) -> None:
+def test_too_few_arguments_are_rejected(wire: Wire) -> None:
     words: list[str | bytes] = ["write", sender("7"), f"1 {DIGEST}"]
     for count in range(4):
         assert wire.raw("write", [wire.mark_key, wire.data_key], *words[:count])[0] == b"invalid-request"
@@ -234,18 +232,18 @@ def refuses_everything(wire: Wire, reason: bytes) -> None:
         (f"2 7 3 6 n/l guid-a 1 {DIGEST} - -1", b"reply"),
     ],
 )
-def test_a_mark_that_cannot_be_read_refuses_everything(wire: Wire, text: str, reason: bytes) -> None:
+def test_corrupt_mark_rejects_all_requests(wire: Wire, text: str, reason: bytes) -> None:
     wire.client.set(wire.mark_key, text)
     refuses_everything(wire, reason)
 
 
-def test_a_key_of_another_kind_in_the_marks_place_refuses_everything(wire: Wire) -> None:
+def test_mark_key_of_wrong_type_rejects_all_requests(wire: Wire) -> None:
     wire.client.rpush(wire.mark_key, "7")
     refuses_everything(wire, b"not hold a string")
     assert wire.client.get(wire.data_key) is None
 
 
-def test_a_reply_is_kept_up_to_256_bytes_and_told_to_duplicates(wire: Wire) -> None:
+def test_replies_up_to_256_bytes_are_stored_for_duplicates(wire: Wire) -> None:
     for op, reply in ((1, "x" * 256), (2, "x" * 257), (3, ""), (4, " = +\n")):
         request = {"number": f"{op} {DIGEST}", "payload": reply}
         assert wire.call("own", **request) == [b"admitted"]
@@ -258,20 +256,20 @@ def test_a_reply_is_kept_up_to_256_bytes_and_told_to_duplicates(wire: Wire) -> N
         assert known.reply == (None if len(reply) > 256 else reply.encode())
 
 
-def test_an_older_mark_within_a_newer_one_is_none(wire: Wire) -> None:
+def test_mark_text_inside_reply_is_ignored(wire: Wire) -> None:
     older = f"2 {sender('7').decode()} 1 {DIGEST} = +"
     assert wire.call("own", sender=sender("8"), payload=older) == [b"admitted"]
     assert wire.call(sender=sender("7"), number=f"2 {DIGEST}")[0] == b"stale-token"
 
 
-def test_the_library_remembers_senders_and_not_for_ever(wire: Wire) -> None:
+def test_fencing_works_after_sender_cache_overflows(wire: Wire) -> None:
     for token in range(1, 2203):
         assert wire.call("claim", sender=sender(str(token)), number="") == [b"admitted"]
     assert wire.call(sender=sender("2202")) == [b"admitted"]
     assert wire.call(sender=sender("1"))[0] == b"stale-token"
 
 
-def test_a_stranger_and_the_receiver_know_each_others_requests(wire: Wire) -> None:
+def test_receiver_detects_duplicate_of_raw_call(wire: Wire) -> None:
     digest = hashlib.sha256(b"write\0new").hexdigest()
     assert wire.call(number=f"1 {digest}") == [b"admitted"]
     store = RedisReceiver(wire.client, prefix=wire.prefix)

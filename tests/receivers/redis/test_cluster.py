@@ -1,4 +1,4 @@
-"""RedisReceiver on a real cluster and behind a real Sentinel: where requests go, and what happens when that changes."""
+"""RedisReceiver on Redis Cluster and behind Sentinel: routing, slot migration and failover."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def node_of(cluster: LocalRedisCluster, client: RedisCluster, key: str) -> Local
     return next(node for node in cluster.nodes if node.port == port)
 
 
-def test_a_cluster_refuses_to_retire_marks(cluster: LocalRedisCluster, client: RedisCluster) -> None:
+def test_retirement_is_rejected_on_cluster(cluster: LocalRedisCluster, client: RedisCluster) -> None:
     with cluster.nodes[0].client() as node:
         for each in (client, node):
             with pytest.raises(ReceiverError, match="another hash slot"):
@@ -53,7 +53,7 @@ def test_a_cluster_refuses_to_retire_marks(cluster: LocalRedisCluster, client: R
     assert RedisReceiver(client)._floors() == {}
 
 
-def test_resources_are_on_every_node_and_each_has_its_keys_in_one_slot(
+def test_resources_span_nodes_and_each_uses_one_slot(
     cluster: LocalRedisCluster, client: RedisCluster, prefix: str
 ) -> None:
     store = RedisReceiver(client, prefix=prefix)
@@ -76,12 +76,12 @@ def test_resources_are_on_every_node_and_each_has_its_keys_in_one_slot(
         store.claim("r{3", stamp(6))
 
 
-def test_a_mark_under_an_unencoded_name_blocks_the_resource_until_it_is_moved(cluster, client, prefix):
+def test_unencoded_mark_blocks_resource_until_moved(cluster, client, prefix):
     store = RedisReceiver(client, prefix=prefix)
     store.check()
     store.claim("template", stamp(7))
     old, new = f"{prefix}:{{user:42}}:", f"{prefix}:{{user%3A42}}:"
-    for _ in range(2):  # the second call finds the cluster remembered
+    for _ in range(2):  # the second call uses the cached cluster detection
         response = client.fcall("zkfence_1_claim", 2, old + "mark", old + "data", "write", "7 4 1 ns/r a", "")
         assert response[0] == b"invalid-request"
     client.set(old + "mark", client.get(f"{prefix}:{{template}}:mark"))
@@ -105,7 +105,7 @@ def test_a_mark_under_an_unencoded_name_blocks_the_resource_until_it_is_moved(cl
         assert node.info("errorstats") == errors
 
 
-def test_a_slot_that_moves_is_followed(cluster: LocalRedisCluster, client: RedisCluster, prefix: str) -> None:
+def test_requests_follow_slot_migration(cluster: LocalRedisCluster, client: RedisCluster, prefix: str) -> None:
     store = RedisReceiver(client, prefix=prefix)
     handle = store.claim("r", stamp(7))
     handle.write(b"one")
@@ -113,14 +113,14 @@ def test_a_slot_that_moves_is_followed(cluster: LocalRedisCluster, client: Redis
     slot, source = key_slot(key.encode()), node_of(cluster, client, key)
     target = next(node for node in cluster.nodes if node is not source)
     move(cluster, slot, source, target, steps=1)
-    handle.write(b"two")  # the keys are still there
+    handle.write(b"two")  # the keys are still on the source node
     move(cluster, slot, source, target, steps=2)
-    handle.write(b"three")  # ASK
+    handle.write(b"three")  # redirected with ASK
     assert handle.read() == b"three"
     with pytest.raises(StaleToken):
         store.claim("r", stamp(6))
     move(cluster, slot, source, target, steps=3)
-    handle.write(b"four")  # MOVED
+    handle.write(b"four")  # redirected with MOVED
     assert handle.read() == b"four"
     with target.client() as at_target:
         assert at_target.get(key) == b"four"
@@ -128,7 +128,7 @@ def test_a_slot_that_moves_is_followed(cluster: LocalRedisCluster, client: Redis
     assert handle.read() == b"four"
 
 
-def test_a_script_follows_its_slot_and_stays_in_it(
+def test_script_follows_migration_and_rejects_other_slots(
     cluster: LocalRedisCluster, client: RedisCluster, prefix: str
 ) -> None:
     handle = RedisReceiver(client, prefix=prefix).claim("r", stamp(7))
@@ -145,7 +145,7 @@ def test_a_script_follows_its_slot_and_stays_in_it(
     move(cluster, key_slot(b"r"), target, source)
 
 
-def test_the_documented_user_is_enough_on_a_cluster(cluster: LocalRedisCluster, client: RedisCluster) -> None:
+def test_documented_acl_user_works_on_cluster(cluster: LocalRedisCluster, client: RedisCluster) -> None:
     for node in cluster.nodes:
         with node.client() as direct:
             make_worker(direct)
@@ -161,14 +161,14 @@ def test_the_documented_user_is_enough_on_a_cluster(cluster: LocalRedisCluster, 
         move(cluster, key_slot(b"r"), target, source)
 
 
-def test_a_slot_on_the_move_is_waited_for(
+def test_write_waits_for_slot_migration(
     cluster: LocalRedisCluster, client: RedisCluster, prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = RedisReceiver(client, prefix=prefix)
-    claimed = store.claim("r", stamp(7))  # it has a mark and no data yet: no node has both keys while they move
+    claimed = store.claim("r", stamp(7))  # the data key does not exist, so requests fail during the migration
     slot, source = key_slot(f"{prefix}:{{r}}:mark".encode()), node_of(cluster, client, f"{prefix}:{{r}}:mark")
     target = next(node for node in cluster.nodes if node is not source)
-    left = 1.0  # seconds until it has moved
+    left = 1.0  # simulated seconds until the migration completes
 
     def pause(seconds: float) -> None:
         nonlocal left
@@ -184,12 +184,12 @@ def test_a_slot_on_the_move_is_waited_for(
     move(cluster, slot, target, source)
 
 
-def test_a_cluster_that_is_down_for_a_moment_is_waited_for(
+def test_write_waits_while_cluster_is_down(
     cluster: LocalRedisCluster, client: RedisCluster, prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As while a new master is chosen: its nodes refuse everything."""
+    """The node rejects all requests, as it does during the election of a new master."""
     claimed = RedisReceiver(client, prefix=prefix).claim("r", stamp(7))
-    unserved, left = key_slot(b"r") + 1, 1.0  # seconds until all slots are served again
+    unserved, left = key_slot(b"r") + 1, 1.0  # `left`: simulated seconds until all slots are served again
     with node_of(cluster, client, f"{prefix}:{{r}}:mark").client() as node:
 
         def pause(seconds: float) -> None:
@@ -210,7 +210,7 @@ def test_a_cluster_that_is_down_for_a_moment_is_waited_for(
     assert claimed.read() == b"one"
 
 
-def test_a_resource_whose_keys_are_on_two_nodes_is_a_failure_and_unchanged(
+def test_keys_split_across_nodes_raise_store_failed(
     cluster: LocalRedisCluster, client: RedisCluster, prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_connections, "PAUSES", (0.0,))
@@ -231,7 +231,7 @@ def test_a_resource_whose_keys_are_on_two_nodes_is_a_failure_and_unchanged(
     move(cluster, slot, target, source)
 
 
-def test_a_plain_client_of_a_clusters_node_is_told_what_to_use(
+def test_plain_client_error_suggests_redis_cluster(
     cluster: LocalRedisCluster, client: RedisCluster, prefix: str
 ) -> None:
     key = f"{prefix}:{{r}}:data"
@@ -241,7 +241,7 @@ def test_a_plain_client_of_a_clusters_node_is_told_what_to_use(
 
 
 @pytest.mark.parametrize("op", [None, 2])
-def test_only_a_counted_change_is_sent_to_a_node_again(
+def test_only_numbered_writes_are_retried(
     cluster: LocalRedisCluster, client: RedisCluster, prefix: str, op: int | None
 ) -> None:
     store = RedisReceiver(client, prefix=prefix)
@@ -271,14 +271,14 @@ def test_only_a_counted_change_is_sent_to_a_node_again(
         assert stats["cmdstat_mset"]["calls"] == 1
 
 
-def test_a_node_that_is_restarted_is_met_anew(cluster: LocalRedisCluster, client: RedisCluster, prefix: str) -> None:
+def test_receiver_reconnects_after_node_restart(cluster: LocalRedisCluster, client: RedisCluster, prefix: str) -> None:
     store = RedisReceiver(client, prefix=prefix)
     handle = store.claim("r", stamp(7))
     handle.write(b"one")
     node = node_of(cluster, client, f"{prefix}:{{r}}:data")
     with node.client() as direct:
         direct.config_set("appendfsync", "everysec")
-        handle.write(b"not noticed")  # a running server is not asked again over a connection that it has
+        handle.write(b"not noticed")  # settings are not rechecked on an existing connection
         direct.config_set("appendfsync", "always")
         direct.execute_command("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
     node.kill()
@@ -295,7 +295,7 @@ def watched() -> Iterator[LocalRedisSentinel]:
 
 
 @pytest.mark.filterwarnings("ignore:this Redis master has replicas")
-def test_a_failover_is_followed_and_the_new_master_is_looked_at(watched: LocalRedisSentinel) -> None:
+def test_failover_is_followed_and_new_master_is_verified(watched: LocalRedisSentinel) -> None:
     with watched.client(socket_timeout=5, retry=Retry(NoBackoff(), 3)) as client:
         store = RedisReceiver(client, replicas=1, replicas_timeout=5)
         handle = store.claim("r", stamp(7))
@@ -314,6 +314,6 @@ def test_a_failover_is_followed_and_the_new_master_is_looked_at(watched: LocalRe
             assert master.get("zkfence:{r}:data") == b"three"
 
 
-def test_a_sentinel_itself_is_no_store(watched: LocalRedisSentinel) -> None:
+def test_direct_sentinel_connection_is_rejected(watched: LocalRedisSentinel) -> None:
     with redis.Redis(port=watched.port) as client, pytest.raises(UnsafeStore, match="is a Sentinel"):
         RedisReceiver(client).claim("r", stamp(7))

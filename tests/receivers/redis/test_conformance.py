@@ -1,4 +1,4 @@
-"""The kit over RedisReceiver: by functions and by scripts, on Redis and on Valkey, blocking and for asyncio."""
+"""Conformance tests for RedisReceiver: functions and scripts, Redis and Valkey, sync and async."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ NOT_THERE = {"plant_older_mark": "there has been no earlier format"}
 
 
 class OwnClient(RedisReceiver):
-    """Closes its client, too."""
+    """Receiver that creates its own client and closes it."""
 
     def __init__(self, port: int, prefix: str) -> None:
         self._own = redis.Redis(port=port)
@@ -36,7 +36,7 @@ class OwnClient(RedisReceiver):
 
 
 class OwnAsyncClient(aio.RedisReceiver):
-    """Closes its client, too."""
+    """Async receiver that creates its own client and closes it."""
 
     def __init__(self, port: int, prefix: str) -> None:
         self._own = redis.asyncio.Redis(port=port)
@@ -97,7 +97,7 @@ class RedisHarness(Harness):
         return [record.decode() for record in self._client.lrange(self._key(resource, "resets"), 0, -1)]
 
     def change(self, receiver: Any, resource: str, stamp: Stamp, payload: bytes) -> Reply | None:
-        del receiver  # a client more makes no difference to the server
+        del receiver  # use a new sync client, so that this also works for the async receiver
         with OwnClient(self._server.port, self._prefix) as store:
             pipe = store._handle(resource, Stamps(stamp)).pipeline()
             pipe._begin()
@@ -119,7 +119,7 @@ class AsyncHarness(RedisHarness):
         return functools.partial(OwnAsyncClient, self._server.port, self._prefix)
 
 
-# Servers of their own: they are killed.
+# Dedicated servers, because the tests kill them.
 SERVERS: dict[str, Callable[[], LocalRedis]] = {
     "Redis without functions": lambda: LocalRedis(config={"rename-command": 'FCALL ""'}),
     "Valkey": lambda: LocalRedis(executable=valkey()),

@@ -1,4 +1,4 @@
-"""What RedisReceiver says when an answer does not come, and when the server answers with an error of its own."""
+"""RedisReceiver's handling of lost responses and server errors."""
 
 from __future__ import annotations
 
@@ -59,9 +59,7 @@ def calls(client: redis.Redis, command: str) -> int:
     return int(client.info("commandstats").get(f"cmdstat_{command}", {}).get("calls", 0))
 
 
-def test_a_lost_answer_is_an_unknown_outcome_and_the_same_stamp_may_be_sent_again(
-    proxy: Proxy, direct: redis.Redis
-) -> None:
+def test_lost_response_raises_outcome_unknown_and_retry_is_safe(proxy: Proxy, direct: redis.Redis) -> None:
     with through(proxy, retries=0) as store:
         handle = store.claim("r", stamp(7))
         proxy.lose_reply("FCALL\r\n")
@@ -77,7 +75,7 @@ def test_a_lost_answer_is_an_unknown_outcome_and_the_same_stamp_may_be_sent_agai
         assert handle.read() == b"next"
 
 
-def test_a_claim_without_an_answer_may_be_repeated(proxy: Proxy, direct: redis.Redis) -> None:
+def test_claim_can_be_retried_after_lost_response(proxy: Proxy, direct: redis.Redis) -> None:
     with through(proxy, retries=0) as store:
         proxy.lose_reply(CLAIM_CALL)
         with pytest.raises(OutcomeUnknown):
@@ -86,7 +84,7 @@ def test_a_claim_without_an_answer_may_be_repeated(proxy: Proxy, direct: redis.R
         assert direct.get("zkfence:{r}:data") == b"data"
 
 
-def test_a_request_that_redis_py_sends_again_is_applied_once(proxy: Proxy, direct: redis.Redis) -> None:
+def test_redis_py_retry_is_applied_once(proxy: Proxy, direct: redis.Redis) -> None:
     with through(proxy, retries=1) as store:
         handle = store.claim("r", stamp(7))
         handle.write(b"one")
@@ -95,12 +93,12 @@ def test_a_request_that_redis_py_sends_again_is_applied_once(proxy: Proxy, direc
         handle.write(b"two")
         assert (proxy.lost, calls(direct, "fcall") - before, calls(direct, "mset")) == (1, 2, 2)
         proxy.lose_reply("zkfence_1_delete\r\n")
-        assert handle.delete() is True  # the first copy's reply, not the second one's
+        assert handle.delete() is True  # the retry returns the result of the first attempt
         assert proxy.lost == 2
         assert calls(direct, "del") == 1
 
 
-def test_a_refusal_of_the_second_copy_is_no_refusal_of_the_first(proxy: Proxy, direct: redis.Redis) -> None:
+def test_rejected_retry_raises_outcome_unknown(proxy: Proxy, direct: redis.Redis) -> None:
     newer = RedisReceiver(direct)
     with through(proxy, retries=1) as store:
         handle = store.claim("r", stamp(7))
@@ -108,20 +106,20 @@ def test_a_refusal_of_the_second_copy_is_no_refusal_of_the_first(proxy: Proxy, d
         proxy.lose_reply("FCALL\r\n", then=lambda: seen.append(newer.claim("r", stamp(8, holder="guid-b")).read()))
         with pytest.raises(OutcomeUnknown, match="sent twice") as caught:
             handle.write(b"data")
-        assert seen == [b"data"]  # it was applied: 'refused, nothing was changed' would have been a lie
+        assert seen == [b"data"]  # the first attempt was applied, so StaleToken would be wrong
         assert isinstance(caught.value.__cause__, StaleToken)
         with pytest.raises(StaleToken):
             handle.write(b"more")
 
 
-def test_a_claim_that_was_overtaken_is_refused(proxy: Proxy, direct: redis.Redis) -> None:
+def test_rejected_claim_retry_raises_stale_token(proxy: Proxy, direct: redis.Redis) -> None:
     with through(proxy, retries=1) as store:
         proxy.lose_reply(CLAIM_CALL, then=lambda: RedisReceiver(direct).claim("r", stamp(8, holder="guid-b")))
         with pytest.raises(StaleToken):
             store.claim("r", stamp(7))
 
 
-def test_a_change_without_op_is_never_sent_twice(proxy: Proxy, direct: redis.Redis) -> None:
+def test_unnumbered_change_is_never_retried(proxy: Proxy, direct: redis.Redis) -> None:
     with through(proxy, retries=3) as store:
         handle = store.claim("r", stamp(7, None))
         handle.write(b"zero")
@@ -133,7 +131,7 @@ def test_a_change_without_op_is_never_sent_twice(proxy: Proxy, direct: redis.Red
         assert calls(direct, "fcall") - before == 2
 
 
-def test_a_read_without_an_answer_has_changed_nothing(proxy: Proxy) -> None:
+def test_lost_read_response_raises_store_failed(proxy: Proxy) -> None:
     with through(proxy, retries=0) as store:
         handle = store.claim("r", stamp(7))
         handle.write(b"data")
@@ -146,7 +144,7 @@ def test_a_read_without_an_answer_has_changed_nothing(proxy: Proxy) -> None:
         assert handle.read() == b"data"
 
 
-def test_a_read_is_sent_again_as_the_client_is_told(proxy: Proxy) -> None:
+def test_read_follows_client_retry_policy(proxy: Proxy) -> None:
     with through(proxy, retries=1) as store:
         handle = store.claim("r", stamp(7))
         handle.write(b"data")
@@ -155,7 +153,7 @@ def test_a_read_is_sent_again_as_the_client_is_told(proxy: Proxy) -> None:
         assert proxy.lost == 1
 
 
-def test_a_server_that_hangs_is_an_unknown_outcome_for_changes_only(server: LocalRedis, direct: redis.Redis) -> None:
+def test_timeout_raises_outcome_unknown_only_for_writes(server: LocalRedis, direct: redis.Redis) -> None:
     with server.client(**PATIENT, retry=Retry(NoBackoff(), 0)) as client:
         store = RedisReceiver(client)
         handle = store.claim("r", stamp(7))
@@ -169,7 +167,7 @@ def test_a_server_that_hangs_is_an_unknown_outcome_for_changes_only(server: Loca
         assert calls(direct, "mset") == 1
 
 
-def test_a_server_that_hangs_is_tried_as_often_as_the_client_is_told(server: LocalRedis) -> None:
+def test_timeout_retries_are_limited_by_client_policy(server: LocalRedis) -> None:
     pauses: list[int] = []
 
     class Counted(NoBackoff):
@@ -182,10 +180,10 @@ def test_a_server_that_hangs_is_tried_as_often_as_the_client_is_told(server: Loc
         pauses.clear()
         with hanging(server, client), pytest.raises(OutcomeUnknown):
             handle.write(b"data")
-    assert len(pauses) <= 5 + 1  # one for the lost request, the others for a new connection
+    assert len(pauses) <= 5 + 1  # one backoff for the lost request, the rest for reconnecting
 
 
-def test_a_hanging_preflight_is_no_unknown_outcome(server: LocalRedis, direct: redis.Redis) -> None:
+def test_preflight_timeout_raises_store_failed(server: LocalRedis, direct: redis.Redis) -> None:
     with server.client(**PATIENT, retry=Retry(NoBackoff(), 0)) as client:
         client.ping()
         with hanging(server, client), pytest.raises(StoreFailed, match="nothing was sent"):
@@ -193,7 +191,7 @@ def test_a_hanging_preflight_is_no_unknown_outcome(server: LocalRedis, direct: r
         assert direct.dbsize() == 0
 
 
-def test_a_health_check_that_fails_is_no_unknown_outcome(server: LocalRedis, direct: redis.Redis) -> None:
+def test_failed_health_check_raises_store_failed(server: LocalRedis, direct: redis.Redis) -> None:
     with server.client(**PATIENT, health_check_interval=1, retry=Retry(NoBackoff(), 0)) as client:
         store = RedisReceiver(client)
         handle = store.claim("r", stamp(7))
@@ -205,7 +203,7 @@ def test_a_health_check_that_fails_is_no_unknown_outcome(server: LocalRedis, dir
         assert direct.exists("zkfence:{r}:data") == 0
 
 
-def test_a_server_that_is_not_there_is_a_failure_and_nothing_was_sent(nobody: str) -> None:
+def test_unreachable_server_raises_store_failed(nobody: str) -> None:
     with redis.Redis.from_url(f"redis://{nobody}", retry=Retry(NoBackoff(), 0)) as client:
         store = RedisReceiver(client, durability="asserted")
         for attempt in (
@@ -217,7 +215,7 @@ def test_a_server_that_is_not_there_is_a_failure_and_nothing_was_sent(nobody: st
                 attempt()
 
 
-def test_an_interrupted_request_leaves_no_answer_to_the_next_one(server: LocalRedis, direct: redis.Redis) -> None:
+def test_interrupted_request_leaves_no_unread_response(server: LocalRedis, direct: redis.Redis) -> None:
     class Interrupt(BaseException):
         pass
 
@@ -260,9 +258,7 @@ def refuse(store: RedisReceiver, attempts: list[Attempt], error: type[ZkfenceErr
         assert not isinstance(caught.value, Refused | redis.RedisError | OSError)
 
 
-def test_at_maxmemory_a_write_is_refused_whole_and_a_new_holder_still_claims(
-    server: LocalRedis, direct: redis.Redis
-) -> None:
+def test_maxmemory_rejects_writes_but_allows_claims(server: LocalRedis, direct: redis.Redis) -> None:
     store = RedisReceiver(direct)
     store.claim("r", stamp(7)).write(b"old")
     mark = store.mark("r")
@@ -275,16 +271,14 @@ def test_at_maxmemory_a_write_is_refused_whole_and_a_new_holder_still_claims(
         assert handle.read() == b"old"
         refuse(store, [lambda _: handle.write(b"new")], StoreFailed, "maxmemory")
         refuse(store, [lambda _: store.apply_stamped("r", b"late", stamp(7, op=3))], StoreFailed, "maxmemory")
-        assert handle.delete() is True  # frees memory
+        assert handle.delete() is True  # deletes are allowed because they free memory
     finally:
         direct.config_set("maxmemory", 0)
     handle.write(b"new")
     assert handle.read() == b"new"
 
 
-def test_more_than_the_server_takes_is_a_failure_and_nothing_was_changed(
-    server: LocalRedis, direct: redis.Redis
-) -> None:
+def test_oversized_value_changes_nothing(server: LocalRedis, direct: redis.Redis) -> None:
     direct.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~*", "+@all", "-config")
     limit = direct.config_get("proto-max-bulk-len")["proto-max-bulk-len"]
     direct.config_set("proto-max-bulk-len", 2**20)
@@ -294,9 +288,9 @@ def test_more_than_the_server_takes_is_a_failure_and_nothing_was_changed(
         for size in (2**20 + 1, 5_000_000):
             with pytest.raises(StoreFailed, match="1,048,576"):
                 handle.write(bytes(size))
-        with server.client(username="worker", password="secret") as client:  # it cannot ask beforehand
+        with server.client(username="worker", password="secret") as client:  # this user cannot read the limit
             store = RedisReceiver(client, durability="asserted", replicas=1)
-            # The server hangs up while it is being sent the rest, and its answer may be lost with that.
+            # The server closes the connection during the upload, so its error response may be lost.
             with pytest.raises((StoreFailed, OutcomeUnknown)):
                 store.apply_stamped("r", bytes(2**20 + 1), stamp(7, op=9))
         assert handle.read() == bytes(2**20)
@@ -304,13 +298,13 @@ def test_more_than_the_server_takes_is_a_failure_and_nothing_was_changed(
         direct.config_set("proto-max-bulk-len", limit)
 
 
-def test_what_a_server_says_of_too_large_a_value_is_told_with_its_setting() -> None:
+def test_invalid_bulk_length_error_names_setting() -> None:
     told = translate("r", redis.ResponseError("Protocol error: invalid bulk length"), unclear=False)
     assert isinstance(told, StoreFailed)
     assert "raise proto-max-bulk-len" in str(told)
 
 
-def test_a_server_that_wants_a_password() -> None:
+def test_missing_or_wrong_password_raises_store_failed() -> None:
     with LocalRedis(config={"requirepass": "secret"}) as server:
         for password, match in ((None, "password"), ("wrong", "password")):
             with server.client(password=password, retry=Retry(NoBackoff(), 0)) as client:
@@ -320,7 +314,7 @@ def test_a_server_that_wants_a_password() -> None:
             RedisReceiver(client).claim("r", stamp(7)).write(b"data")
 
 
-def test_a_user_who_may_not_run_scripts(server: LocalRedis, direct: redis.Redis) -> None:
+def test_user_without_scripting_permission_is_rejected(server: LocalRedis, direct: redis.Redis) -> None:
     direct.execute_command(
         "ACL", "SETUSER", "worker", "reset", "on", ">secret", "~*", "+@all", "-eval", "-evalsha", "-fcall"
     )
@@ -330,8 +324,8 @@ def test_a_user_who_may_not_run_scripts(server: LocalRedis, direct: redis.Redis)
 
 
 @pytest.mark.parametrize("left", [("PING",), ("HELLO", 3), ("GET", "nothing")])
-def test_an_answer_that_nobody_has_read_is_not_taken_for_ours(server: LocalRedis, left: tuple[str | int, ...]) -> None:
-    """As after a signal whose handler has raised: redis-py looks for such answers, but not under protocol 3."""
+def test_unread_response_on_pooled_connection_is_discarded(server: LocalRedis, left: tuple[str | int, ...]) -> None:
+    """A signal handler that raises can leave a response unread. redis-py does not check for that under RESP3."""
     with server.client(protocol=3, retry=Retry(NoBackoff(), 1)) as client:  # redis-py 5 does not retry by default
         handle = RedisReceiver(client).claim("r", stamp(7))
         pool = client.connection_pool
@@ -345,7 +339,7 @@ def test_an_answer_that_nobody_has_read_is_not_taken_for_ours(server: LocalRedis
         assert answers == [None, b"new", True, None]
 
 
-def test_the_documented_user_is_enough_with_any_client(server: LocalRedis, direct: redis.Redis) -> None:
+def test_documented_acl_user_works_with_client_options(server: LocalRedis, direct: redis.Redis) -> None:
     make_worker(direct)
     with server.client(**WORKER, db=1, client_name="worker", health_check_interval=1) as client:
         store = RedisReceiver(client)
@@ -361,10 +355,10 @@ COMMANDS = ["get", "set", "mset", "del", "exists", "strlen", "type", "persist", 
 
 @pytest.mark.parametrize("call", [["fcall"], ["fcall", "function|list"], ["evalsha", "eval"]])
 @pytest.mark.parametrize("asked", [["info", "config|get"], []], ids=["verified", "asserted"])
-def test_a_user_with_just_the_permissions_that_the_documentation_names(
+def test_minimal_acl_permissions_are_sufficient(
     server: LocalRedis, direct: redis.Redis, call: list[str], asked: list[str]
 ) -> None:
-    RedisReceiver(direct).check()  # an administrator brings the library
+    RedisReceiver(direct).check()  # load the library as an administrator
     words = [f"+{command}" for command in [*COMMANDS, *call, *asked]]
     direct.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~zkfence:*", *words)
     durability: Literal["verify", "asserted"] = "verify" if asked else "asserted"
@@ -384,7 +378,7 @@ def test_a_user_with_just_the_permissions_that_the_documentation_names(
     assert calls(direct, "evalsha" if used == "fcall" else "fcall") == 0
 
 
-def test_a_user_with_just_the_permissions_that_pipelines_need(server: LocalRedis, direct: redis.Redis) -> None:
+def test_minimal_acl_permissions_for_pipelines(server: LocalRedis, direct: redis.Redis) -> None:
     undoing = ["dump", "restore", "memory|usage", "pexpiretime"]
     words = [f"+{command}" for command in [*COMMANDS, "fcall", "info", "config|get", *undoing, "hincrby"]]
     direct.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~zkfence:*", *words)
@@ -405,15 +399,15 @@ def test_a_user_with_just_the_permissions_that_pipelines_need(server: LocalRedis
         assert client.get(handle.key("text")) == b"first"
 
 
-def test_no_permission_is_enough_for_the_function_and_nothing_else(server: LocalRedis, direct: redis.Redis) -> None:
-    """What keeps a worker with credentials from going past the check: nothing that an ACL can say."""
+def test_fcall_permission_alone_is_insufficient(server: LocalRedis, direct: redis.Redis) -> None:
+    """Workers also need the underlying commands, so an ACL cannot stop them from bypassing the fence."""
     RedisReceiver(direct).check()
     direct.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~zkfence:*", "+fcall")
     with server.client(username="worker", password="secret") as client:
         refuse(RedisReceiver(client, durability="asserted"), [*CHANGES, CLAIM], StoreFailed, "permission")
 
 
-def test_a_change_that_fails_after_it_was_admitted_is_not_recorded(server: LocalRedis, direct: redis.Redis) -> None:
+def test_failed_change_is_not_recorded_in_mark(server: LocalRedis, direct: redis.Redis) -> None:
     store = RedisReceiver(direct)
     store.claim("r", stamp(7)).write(b"old")
     mark = store.mark("r")
@@ -427,9 +421,7 @@ def test_a_change_that_fails_after_it_was_admitted_is_not_recorded(server: Local
     assert direct.get("zkfence:{r}:data") == b"data"
 
 
-def test_a_user_who_may_change_the_data_and_not_the_mark_gets_no_false_promise(
-    server: LocalRedis, direct: redis.Redis
-) -> None:
+def test_failed_mark_update_is_not_reported_as_success(server: LocalRedis, direct: redis.Redis) -> None:
     store = RedisReceiver(direct)
     store.claim("r", stamp(7)).write(b"data")
     mark = store.mark("r")
@@ -438,7 +430,7 @@ def test_a_user_who_may_change_the_data_and_not_the_mark_gets_no_false_promise(
         crippled = RedisReceiver(client)
         refuse(crippled, [CLAIM], StoreFailed, "permission")
         refuse(crippled, CHANGES[1:], OutcomeUnknown, "HALFDONE")
-    assert store.mark("r") == mark  # the op is never recorded where this fails
+    assert store.mark("r") == mark  # the op was not recorded
 
 
 def answers(client: redis.Redis) -> bool:
@@ -448,7 +440,7 @@ def answers(client: redis.Redis) -> bool:
         return False
 
 
-def test_a_busy_server(server: LocalRedis, direct: redis.Redis) -> None:
+def test_busy_server_raises_store_failed(server: LocalRedis, direct: redis.Redis) -> None:
     store = RedisReceiver(direct)
     store.claim("r", stamp(7))
     direct.config_set("lua-time-limit", 1)
@@ -469,8 +461,8 @@ def test_a_busy_server(server: LocalRedis, direct: redis.Redis) -> None:
             direct.config_set("lua-time-limit", 5000)
 
 
-def test_a_server_that_is_loading() -> None:
-    # It looks at its clients after every 2 MB, and takes a second for all of it.
+def test_loading_server_raises_store_failed() -> None:
+    # While loading, Redis serves clients after every 2 MB. Loading this dataset takes about one second.
     with LocalRedis() as server:
         with server.client() as client:
             RedisReceiver(client).claim("r", stamp(7)).write(b"data")
@@ -478,7 +470,7 @@ def test_a_server_that_is_loading() -> None:
                 for number in range(40):
                     pipe.set(f"filler-{number}", os.urandom(500_000))
                 pipe.execute()
-            client.config_set("key-load-delay", 25_000)  # microseconds for each key
+            client.config_set("key-load-delay", 25_000)  # microseconds per key
             client.config_rewrite()
             client.bgrewriteaof()
             eventually(lambda: client.info("persistence")["aof_rewrite_in_progress"] == 0, "no rewrite goes on")
@@ -498,9 +490,7 @@ def test_a_server_that_is_loading() -> None:
             assert store.claim("r", stamp(7, op=4)).read() == b"data"
 
 
-def test_a_replica_that_was_the_master_is_no_unknown_outcome(
-    server: LocalRedis, direct: redis.Redis, nobody: str
-) -> None:
+def test_demoted_master_raises_unsafe_store(server: LocalRedis, direct: redis.Redis, nobody: str) -> None:
     store = RedisReceiver(direct)
     store.claim("r", stamp(7)).write(b"data")
     direct.execute_command("REPLICAOF", *nobody.split(":"))

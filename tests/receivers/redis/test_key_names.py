@@ -1,4 +1,4 @@
-"""A resource has one mark, however a client in another language spells its keys."""
+"""A resource has a single mark, even if clients in other languages encode its key names differently."""
 
 import json
 from pathlib import Path
@@ -38,7 +38,7 @@ def fcall(client, action, name, token, *payload, lock="ns/r"):
 
 @pytest.mark.parametrize("scripts", [False, True])
 @pytest.mark.parametrize("name", ["user:42", "a b/c", "Zähler", ".hidden", "100%", "a}{b", "it's", "a\0b"])
-def test_an_unencoded_mark_is_enforced_and_then_taken_over(server, client, name, scripts):
+def test_unencoded_mark_is_enforced_then_migrated(server, client, name, scripts):
     assert fcall(client, "claim", name, 7) == "admitted"
     upgrade(client)
     if scripts:
@@ -54,7 +54,7 @@ def test_an_unencoded_mark_is_enforced_and_then_taken_over(server, client, name,
     assert client.keys() == [f"zkfence:{{{encode_component(name)}}}:mark".encode()]
 
 
-def test_data_under_an_unencoded_name_stays_usable_and_is_never_overlooked(client):
+def test_data_under_unencoded_name_must_be_renamed(client):
     upgrade(client)
     store = RedisReceiver(client)
     assert fcall(client, "write", "user:42", 7, "one") == "admitted"
@@ -66,7 +66,7 @@ def test_data_under_an_unencoded_name_stays_usable_and_is_never_overlooked(clien
 
 
 @pytest.mark.parametrize(("older", "newer"), [("user:42", "user%3A42"), ("user%3A42", "user:42")])
-def test_two_stored_marks_are_both_enforced(client, older, newer):
+def test_encoded_and_unencoded_marks_are_both_enforced(client, older, newer):
     assert fcall(client, "delete", older, 7) == fcall(client, "claim", newer, 8) == "admitted"
     upgrade(client)
     assert fcall(client, "write", "user%3A42", 7, "late") == "stale-token"
@@ -89,13 +89,13 @@ def test_other_encodings_are_rejected(client, name):
     assert client.keys() == []
 
 
-def test_a_name_that_looks_encoded_is_a_separate_resource(client):
+def test_encoded_looking_name_is_separate_resource(client):
     store = RedisReceiver(client)
     for name, token in (("a/b", 9), ("a%2Fb", 8), ("a%252Fb", 7), ("".join(map(chr, range(160))), 6)):
         store.claim(name, stamp(token))
     assert len(client.keys()) == 4
 
 
-def test_a_worker_that_cannot_upgrade_the_library_warns(server, client):
+def test_warns_if_library_cannot_be_upgraded(server, client):
     with server.client(**WORKER) as worker, pytest.warns(UnverifiedStore, match="redis deploy"):
         RedisReceiver(worker).claim("user:42", stamp(7))

@@ -1,4 +1,4 @@
-"""A pipeline that changes part of a key does not copy it, and is still applied completely or not at all."""
+"""Pipelines that change part of a large key stay atomic without copying the key."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .tools.documented import WORKER, make_worker
 from .tools.places import Place
 
 FAILS = "INCR text"
-FUTURE = 4 * 10**12  # milliseconds
+FUTURE = 4 * 10**12  # Unix time in milliseconds
 # Commands on the keys that FILL creates. Each one changes a few members at most.
 CHANGES = {
     "hash": "HSET h 1 2 new 1; HMSET h 2 x; HSETNX h new 1; HDEL h 1 2 3 4; HINCRBY h 1 5; HINCRBYFLOAT h new 0.5; "
@@ -82,7 +82,7 @@ end
 table.sort(found)
 return found
 """
-# acl_check_cmd as Redis 8.6.2 and later have it, for a server of any version.
+# Emulation of the arity check that acl_check_cmd performs in Redis 8.6.2 and later.
 STRICT_CHECK = b"""
 local function strict_check(...)
   local count, info = select('#', ...), redis.call('COMMAND', 'INFO', (...))[1]
@@ -113,7 +113,7 @@ def run(handle: RedisHandle, *commands: str, **options: int) -> list[Any]:
     return pipe.results
 
 
-def test_no_large_key_is_copied_and_every_change_is_rolled_back(client: redis.Redis, handle: RedisHandle) -> None:
+def test_changes_are_rolled_back_without_copying_large_keys(client: redis.Redis, handle: RedisHandle) -> None:
     client.eval(FILL, 0, 600, FUTURE)
     before = client.eval(CONTENT, 0)
     for command in "; ".join([*CHANGES.values(), UNPREDICTABLE]).split("; "):
@@ -122,7 +122,7 @@ def test_no_large_key_is_copied_and_every_change_is_rolled_back(client: redis.Re
         assert client.eval(CONTENT, 0) == before, command
 
 
-def test_pipelines_work_if_permission_checks_count_the_arguments(server: LocalRedis) -> None:
+def test_pipelines_work_with_strict_acl_arity_check(server: LocalRedis) -> None:
     head, start, body = LIBRARY.replace(b"redis.acl_check_cmd", b"strict_check").partition(b"local ")
     with server.client() as client:
         client.function_load(head + STRICT_CHECK + start + body, replace=True)
@@ -136,7 +136,7 @@ def test_pipelines_work_if_permission_checks_count_the_arguments(server: LocalRe
             run(handle, "GET a b")
 
 
-def test_a_key_that_has_expired_but_is_not_yet_reclaimed_is_rolled_back_as_absent() -> None:
+def test_expired_unreclaimed_key_is_rolled_back_as_absent() -> None:
     commands = [("l", "LMOVE l2 l LEFT RIGHT"), ("l", "RPOPLPUSH l2 l"), ("s", "SMOVE s2 s 2"), ("b", "SET b new")]
     with LocalRedis(config={"enable-debug-command": "yes"}) as server, server.client() as client:
         client.execute_command("DEBUG", "SET-ACTIVE-EXPIRE", 0)
@@ -144,14 +144,14 @@ def test_a_key_that_has_expired_but_is_not_yet_reclaimed_is_rolled_back_as_absen
         for expired, command in commands:
             client.eval(FILL, 0, 4, FUTURE)
             client.pexpire(expired, 1)
-            client.set("clock", "", px=1)  # reading the key itself would reclaim it
+            client.set("clock", "", px=1)  # poll a separate key, because reading the expired key would reclaim it
             eventually(lambda: not client.exists("clock"), "the key expires")
             with pytest.raises(StoreFailed, match="command 2 of 2, INCR, ERR"):
                 run(handle, command, FAILS, undo_limit=0)
             assert (client.exists(expired), client.llen("l2"), client.scard("s2")) == (0, 4, 4), command
 
 
-def test_large_keys_are_not_copied_even_if_the_limit_allows_it(client: redis.Redis, handle: RedisHandle) -> None:
+def test_large_keys_are_not_copied_even_within_undo_limit(client: redis.Redis, handle: RedisHandle) -> None:
     client.eval(FILL, 0, 2000, FUTURE)
     client.config_resetstat()
     commands = [each.split("; ")[0] for each in CHANGES.values()]
@@ -162,7 +162,7 @@ def test_large_keys_are_not_copied_even_if_the_limit_allows_it(client: redis.Red
 
 @pytest.mark.parametrize("kind", CHANGES)
 @pytest.mark.parametrize("rounds", [30, pytest.param(1500, marks=pytest.mark.long)])
-def test_random_pipelines_match_a_transaction_or_change_nothing(
+def test_random_pipelines_match_multi_exec_or_change_nothing(
     client: redis.Redis, handle: RedisHandle, kind: str, rounds: int
 ) -> None:
     """The keys are tiny, so that commands empty them. A low limit makes the server treat them as large."""
@@ -194,7 +194,7 @@ def test_random_pipelines_match_a_transaction_or_change_nothing(
     assert applied > rounds / 5
 
 
-def test_the_expiry_of_a_hash_field_is_rolled_back(client: redis.Redis, handle: RedisHandle) -> None:
+def test_hash_field_expiry_is_rolled_back(client: redis.Redis, handle: RedisHandle) -> None:
     if not client.eval("return redis.call('COMMAND', 'INFO', 'HPEXPIREAT')[1]", 0):
         pytest.skip("needs a server with hash field expiry")
     client.hset("h", mapping={"a": 1, "b": 2})
@@ -206,7 +206,7 @@ def test_the_expiry_of_a_hash_field_is_rolled_back(client: redis.Redis, handle: 
         assert (client.hmget("h", ["a", "b"]), client.hpexpiretime("h", "a", "b")) == ([b"1", b"2"], [FUTURE, -1])
 
 
-def test_a_user_without_the_inverse_command_gets_a_copy_or_learns_what_is_missing(
+def test_denied_inverse_command_falls_back_to_copy_or_fails(
     place: Place, client: redis.Redis, handle: RedisHandle
 ) -> None:
     client.eval(FILL, 0, 600, FUTURE)
@@ -220,7 +220,7 @@ def test_a_user_without_the_inverse_command_gets_a_copy_or_learns_what_is_missin
             assert client.eval(CONTENT, 0) == before
 
 
-def test_the_documented_permissions_are_enough(place: Place, client: redis.Redis) -> None:
+def test_documented_acl_permissions_are_sufficient(place: Place, client: redis.Redis) -> None:
     client.eval(FILL, 0, 600, FUTURE)
     make_worker(client)
     rules = "~z ~text +incr +hget +dump +restore +memory|usage +pexpiretime +pexpireat +time +@sortedset"

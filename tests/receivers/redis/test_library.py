@@ -1,4 +1,4 @@
-"""The library on the server: how it comes there, what stands there already, and who may not bring it."""
+"""Loading and upgrading the Redis function library, the script fallback, replicas and resets."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def works(store: RedisReceiver) -> bool:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_the_library_is_loaded_once_and_then_left_alone(server: LocalRedis, client: redis.Redis, protocol: int) -> None:
+def test_library_is_loaded_once(server: LocalRedis, client: redis.Redis, protocol: int) -> None:
     for _ in range(3):
         with server.client(protocol=protocol, decode_responses=True) as worker:
             assert RedisReceiver(worker).check() == "verified"
@@ -62,7 +62,7 @@ def test_the_library_is_loaded_once_and_then_left_alone(server: LocalRedis, clie
     assert calls(client, "eval") == calls(client, "evalsha") == 0
 
 
-def test_an_older_library_gives_way_to_a_newer_one_and_never_the_other_way(client: redis.Redis) -> None:
+def test_library_is_upgraded_but_never_downgraded(client: redis.Redis) -> None:
     revision = b"-- revision %d\n"
     older = LIBRARY.replace(revision % REVISION, revision % (REVISION - 1))
     newer = LIBRARY.replace(revision % REVISION, revision % (REVISION + 1))
@@ -74,9 +74,7 @@ def test_an_older_library_gives_way_to_a_newer_one_and_never_the_other_way(clien
     assert code(client) == newer
 
 
-def test_functions_of_an_earlier_release_do_where_a_worker_may_not_replace_them(
-    server: LocalRedis, client: redis.Redis
-) -> None:
+def test_older_library_is_used_if_upgrade_is_denied(server: LocalRedis, client: redis.Redis) -> None:
     [earlier] = json.loads((COMPAT / "0.1.0" / "redis.stored").read_text())["functions"]
     client.function_load(earlier)
     client.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~*", "+@all", "-function")
@@ -86,14 +84,14 @@ def test_functions_of_an_earlier_release_do_where_a_worker_may_not_replace_them(
     assert calls(client, "eval") == 0
 
 
-def test_a_library_of_another_protocol_stays_beside_it(client: redis.Redis) -> None:
+def test_library_of_another_protocol_version_is_kept(client: redis.Redis) -> None:
     other = LIBRARY.replace(b"zkfence_1", b"zkfence_2")
     client.function_load(other)
     assert works(RedisReceiver(client))
     assert len(client.function_list()) == 2
 
 
-def test_a_strangers_library_of_that_name_is_told_and_not_replaced(client: redis.Redis) -> None:
+def test_foreign_library_with_same_name_is_not_replaced(client: redis.Redis) -> None:
     strange = "redis.register_function('zkfence_1_claim', function() return 'admitted' end)"
     client.function_load(f"#!lua name=zkfence_1\n{strange}")
     before = code(client)
@@ -103,7 +101,7 @@ def test_a_strangers_library_of_that_name_is_told_and_not_replaced(client: redis
     assert code(client) == before
 
 
-def test_a_library_that_goes_away_is_brought_again(client: redis.Redis) -> None:
+def test_flushed_library_is_reloaded(client: redis.Redis) -> None:
     store = RedisReceiver(client)
     handle = store.claim("r", stamp(7))
     client.function_flush()
@@ -112,7 +110,7 @@ def test_a_library_that_goes_away_is_brought_again(client: redis.Redis) -> None:
     assert code(client) == LIBRARY
 
 
-def test_a_server_without_functions_has_scripts() -> None:
+def test_falls_back_to_scripts_without_function_support() -> None:
     nothing = {"rename-command": 'FCALL ""'}
     with LocalRedis(config={**nothing}) as server, server.client() as client:
         assert works(RedisReceiver(client))
@@ -122,7 +120,7 @@ def test_a_server_without_functions_has_scripts() -> None:
 
 
 @pytest.mark.parametrize("forbidden", [["-fcall"], ["-function"], ["-function", "-config", "-info"]])
-def test_a_user_who_may_not_bring_the_library_has_scripts(
+def test_falls_back_to_scripts_without_function_permission(
     server: LocalRedis, client: redis.Redis, forbidden: list[str]
 ) -> None:
     client.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~*", "+@all", *forbidden)
@@ -131,7 +129,7 @@ def test_a_user_who_may_not_bring_the_library_has_scripts(
     assert calls(client, "eval") > 0
 
 
-def test_scripts_go_through_maxmemory_as_functions_do(server: LocalRedis, client: redis.Redis) -> None:
+def test_scripts_handle_maxmemory_like_functions(server: LocalRedis, client: redis.Redis) -> None:
     client.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~*", "+@all", "-fcall")
     with server.client(username="worker", password="secret") as worker:
         store = RedisReceiver(worker)
@@ -153,7 +151,7 @@ def test_scripts_go_through_maxmemory_as_functions_do(server: LocalRedis, client
         assert handle.read() == b"new"
 
 
-def test_valkey_does_as_redis_does() -> None:
+def test_library_works_on_valkey() -> None:
     with LocalRedis(executable=valkey()) as server, server.client() as client:
         store = RedisReceiver(client)
         assert store.check() == "verified"
@@ -162,7 +160,7 @@ def test_valkey_does_as_redis_does() -> None:
 
 
 @pytest.mark.parametrize("executable", ["redis", "valkey"])
-def test_replicas_are_waited_for_and_their_absence_is_an_unknown_outcome(executable: str) -> None:
+def test_replica_timeout_raises_outcome_unknown(executable: str) -> None:
     binary = valkey() if executable == "valkey" else None
     wait = "waitaof" if binary else "wait"
     with (
@@ -191,7 +189,7 @@ def test_replicas_are_waited_for_and_their_absence_is_an_unknown_outcome(executa
         try:
             with pytest.raises(OutcomeUnknown, match="only 0 of 1 replicas") as caught:
                 impatient.apply_stamped("r", b"two", stamp(7, op=3))
-            # The duplicate too, over whichever connection: it was not applied again, and is still in one place only.
+            # A retry on another connection must also wait, because the write is still not replicated.
             with pytest.raises(OutcomeUnknown, match="only 0 of 1 replicas"):
                 again.apply_stamped("r", b"two", caught.value.stamp)
             for each in (impatient, again):
@@ -203,8 +201,8 @@ def test_replicas_are_waited_for_and_their_absence_is_an_unknown_outcome(executa
         assert replica.get("zkfence:{r}:data") == b"three"
 
 
-def test_replicas_of_a_master_without_an_append_only_file_are_waited_for() -> None:
-    """As managed services have them."""
+def test_waits_for_replicas_without_append_only_file() -> None:
+    """Managed Redis services often run with this configuration."""
     binary, without = valkey(), {"appendonly": "no", "repl-diskless-sync-delay": 0}
     with (
         LocalRedis(executable=binary, config=without) as master,
@@ -223,14 +221,14 @@ def test_replicas_of_a_master_without_an_append_only_file_are_waited_for() -> No
             store.claim("r", stamp(8))
 
 
-def test_replicas_that_cannot_be_waited_for_are_told_at_once() -> None:
+def test_invalid_replica_options_are_rejected() -> None:
     with redis.Redis(port=1) as nowhere:
         for wrong in ({"replicas": -1}, {"replicas": True}, {"replicas": 1.0}, {"replicas": 1, "replicas_timeout": 0}):
             with pytest.raises(ValueError, match="replicas"):
                 RedisReceiver(nowhere, **wrong)  # type: ignore[arg-type]
 
 
-def test_a_reset_is_one_step_with_its_record(client: redis.Redis) -> None:
+def test_reset_and_log_record_are_atomic(client: redis.Redis) -> None:
     store = RedisReceiver(client)
     store.claim("r", stamp(2**63 - 1)).write(b"forged")
     before = store.mark("r")
@@ -249,7 +247,7 @@ def test_a_reset_is_one_step_with_its_record(client: redis.Redis) -> None:
     assert store.mark("r") == mark
 
 
-def test_a_reset_of_a_mark_that_has_just_changed_changes_nothing(client: redis.Redis) -> None:
+def test_reset_fails_if_mark_changed_concurrently(client: redis.Redis) -> None:
     class Overtaken(RedisReceiver):
         def mark(self, resource: str):
             found = super().mark(resource)
@@ -266,8 +264,8 @@ def test_a_reset_of_a_mark_that_has_just_changed_changes_nothing(client: redis.R
 
 
 @pytest.mark.parametrize("rules", [["+@all"], ["+@all", "-fcall", "-function"]], ids=["function", "script"])
-def test_a_replica_gives_no_reads(server: LocalRedis, client: redis.Redis, rules: list[str], nobody: str) -> None:
-    """It may be behind: what a holder reads must be what nobody can have changed."""
+def test_read_from_replica_is_rejected(server: LocalRedis, client: redis.Redis, rules: list[str], nobody: str) -> None:
+    """A replica can lag behind the master, so it could return stale data."""
     client.execute_command("ACL", "SETUSER", "worker", "reset", "on", "nopass", "~*", *rules)
     with server.client(username="worker", password="-") as worker:
         handle = RedisReceiver(worker, durability="asserted").claim("r", stamp(7))

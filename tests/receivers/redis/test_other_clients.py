@@ -37,7 +37,7 @@ def foreign(server, client):
         yield partial(ForeignClient, stream, NAME)
 
 
-def test_both_clients_share_data_numbering_and_the_fence(client, foreign):
+def test_python_and_foreign_clients_share_data_and_mark(client, foreign):
     store, token = RedisReceiver(client), 2**63 - 3
     earlier = store.claim(NAME, Stamp(Token(token), "ns/bücher", "python", op=1))
     earlier.write(b"first")
@@ -56,7 +56,7 @@ def test_both_clients_share_data_numbering_and_the_fence(client, foreign):
     assert other.call("write", 6, b"late")[0] == b"stale-token"
 
 
-def test_every_documented_rejection(client, foreign):
+def test_all_documented_rejections_are_returned(client, foreign):
     client.rpush(keys_of(NAME)[1], "not a string")
     replies = {"unfenced": foreign(7).call("claim", mode="write"), "wrong-type": foreign(7).call("adopt", mode="write")}
     client.set(keys_of(NAME)[1], "existing")
@@ -80,13 +80,13 @@ def test_every_documented_rejection(client, foreign):
     assert client.mget(keys_of(NAME)) == before
 
 
-def test_a_change_to_large_keys_is_all_or_nothing(client, foreign):
+def test_change_to_large_keys_is_atomic(client, foreign):
     items = [b"second", *(b"%d" % number for number in range(2000))]
     for key in ("first", "second"):
         client.rpush(key, *items)
     other, keys = foreign(7), ["first", "second", "n"]
     other.call("claim", mode="write")
-    commands = [["LREM", "first", "1", "second"], ["GET", "n"], ["INCR", "n"]]  # a value that is also a key's name
+    commands = [["LREM", "first", "1", "second"], ["GET", "n"], ["INCR", "n"]]  # "second" is also a key name
     failing = msgpack([0, [*commands, ["LSET", "second", "9999", "x"]]])
     assert other.call("change", 1, failing, keys=keys)[:2] == [b"not-done", b"4"]
     assert (client.lrange("first", 0, -1), client.lrange("second", 0, -1), client.get("n")) == (items, items, None)
@@ -94,7 +94,7 @@ def test_a_change_to_large_keys_is_all_or_nothing(client, foreign):
 
 
 @pytest.mark.skipif(not shutil.which("node"), reason="needs Node.js")
-def test_the_javascript_encoder():
+def test_documented_javascript_encoder_matches():
     [expression] = re.findall(r"^encodeURIComponent.*", PAGE, re.MULTILINE)
     name = subprocess.check_output(["node", "-p", f"const name = {json.dumps(NAME)}; {expression}"], text=True).strip()
     assert f"zkfence:{{{name}}}:mark" == keys_of(NAME)[0]
@@ -111,7 +111,7 @@ print(pipe.results)
 """
 
 
-def test_a_worker_of_the_previous_release_uses_this_library(server, client, tmp_path):
+def test_previous_release_works_with_current_library(server, client, tmp_path):
     client.set("text", "text")
     client.zadd("board", {str(number): number for number in range(500)})
     environment = {**os.environ, "PYTHONPATH": str(sources_of("071ce48", tmp_path) / "receivers")}
@@ -119,12 +119,12 @@ def test_a_worker_of_the_previous_release_uses_this_library(server, client, tmp_
     assert subprocess.check_output(command, cwd=tmp_path, env=environment) == b"[1.0, 1.0, 1]\n"
 
 
-def test_this_release_works_with_the_previous_library(client):
+def test_current_release_works_with_previous_library(client):
     handle = RedisReceiver(client).claim("r", stamp(7))
     [previous] = json.loads((ROOT / "tests/compat/071ce48/redis.stored").read_text())["functions"]
     client.function_load(previous, replace=True)
     with pytest.raises(StoreFailed, match="RENAME"), handle.pipeline() as pipe:
         pipe.append("n", "1").rename("absent", "other")
-    with handle.pipeline() as pipe:  # that library's INCR fails on Redis 8.6.2 and later
+    with handle.pipeline() as pipe:  # uses APPEND: the previous library's INCR fails on Redis 8.6.2 and later
         pipe.append("n", "1").append("n", "2")
     assert handle.run_script("return redis.call('INCR', KEYS[1])", ["n"]) == 13

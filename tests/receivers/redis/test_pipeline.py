@@ -1,4 +1,4 @@
-"""The fenced pipeline: redis-py's own commands, all of them or none, under one check of the mark."""
+"""Fenced pipelines: redis-py commands applied atomically after a single token check."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def handle(store: RedisReceiver) -> RedisHandle:
 
 
 def contents(client: redis.Redis) -> dict[bytes, object]:
-    """Every key with its content and expiry, marks included."""
+    """Return the dump and expiry of every key, including marks."""
     return {key: (client.dump(key), client.pexpiretime(key)) for key in client.scan_iter()}
 
 
@@ -127,7 +127,7 @@ ALL_KINDS: list[Step] = [
 
 
 @pytest.mark.parametrize("options", [{}, {"protocol": 2}, {"protocol": 3}, {"decode_responses": True}], ids=str)
-def test_results_and_effects_are_those_of_redis_py_s_own_pipeline(
+def test_results_and_effects_match_redis_py_pipeline(
     place: Place, prefix: str, client: redis.Redis, options: dict[str, Any]
 ) -> None:
     with place.client(**{**options, "protocol": 2}) as plain, plain.pipeline() as theirs:
@@ -146,13 +146,13 @@ def test_results_and_effects_are_those_of_redis_py_s_own_pipeline(
     assert client.ttl("m1") > 0 > client.ttl("z2")
 
 
-def test_the_resource_s_own_data_can_be_part_of_it(handle: RedisHandle, prefix: str) -> None:
+def test_pipeline_can_write_resource_data_key(handle: RedisHandle, prefix: str) -> None:
     with handle.pipeline() as pipe:
         pipe.set(f"{prefix}:{{r}}:data", "text").set(handle.key("more"), 1)
     assert handle.read() == b"text"
 
 
-# What fails where "s" is a string and "h" a hash, and what the error says of it.
+# Commands that fail when "s" is a string and "h" is a hash, each with its expected error message.
 FAILING: dict[str, tuple[Step, str]] = {
     "wrong type, seen beforehand": (lambda p: p.lpush("text", "x"), "LPUSH.*holds a string, not a list"),
     "wrong type, seen late": (lambda p: p.set("a", "x").lpush("a", "y"), "LPUSH.*WRONGTYPE"),
@@ -171,7 +171,7 @@ def prepare(client: redis.Redis) -> None:
     client.set("text", "text")
     client.hset("h", mapping={"f": 1, "n": 1})
     client.rpush("l", 1, 2, 3)
-    client.sadd("set", *range(50))  # an integer set: its dump has an order
+    client.sadd("set", *range(50))  # integer sets have a deterministic DUMP order
     client.zadd("z", {"m": 1})
     client.xadd("x", {"f": 1}, id="1-1")
     client.xgroup_create("x", "g", id="0")
@@ -185,7 +185,7 @@ def change_everything(pipe: Pipeline) -> None:
 
 
 @pytest.mark.parametrize("failing", FAILING)
-def test_a_command_that_fails_undoes_everything_before_it_and_is_named(
+def test_failing_command_rolls_back_and_is_named_in_error(
     client: redis.Redis, handle: RedisHandle, failing: str
 ) -> None:
     step, message = FAILING[failing]
@@ -221,7 +221,7 @@ TWO_KEYS: list[Step] = [
 ]
 
 
-def test_commands_of_several_keys_are_undone_in_all_that_they_change(client: redis.Redis, handle: RedisHandle) -> None:
+def test_multi_key_commands_are_rolled_back(client: redis.Redis, handle: RedisHandle) -> None:
     prepare(client)
     client.mset({"t": "target", "u": "text"})
     client.rpush("l2", "target")
@@ -236,8 +236,8 @@ def test_commands_of_several_keys_are_undone_in_all_that_they_change(client: red
         assert contents(client) == before
 
 
-def test_a_reply_that_redis_py_cannot_parse_is_given_as_it_is(client: redis.Redis, handle: RedisHandle) -> None:
-    """The pipeline is applied by then: an error would say otherwise."""
+def test_unparsable_reply_is_returned_raw(client: redis.Redis, handle: RedisHandle) -> None:
+    """The pipeline has already been applied, so raising an error would be misleading."""
     client.xadd("x", {"f": 1}, id="1-1")
     client.xgroup_create("x", "g", "0")
     client.xreadgroup("g", "c", {"x": ">"})
@@ -247,7 +247,7 @@ def test_a_reply_that_redis_py_cannot_parse_is_given_as_it_is(client: redis.Redi
     assert (done, entry, consumer, times) == (True, b"1-1", b"c", 1)
 
 
-def test_every_command_of_the_table_may_be_in_it(handle: RedisHandle) -> None:
+def test_all_supported_commands_can_be_queued(handle: RedisHandle) -> None:
     with contextlib.suppress(StoreFailed), handle.pipeline() as pipe:
         for name in COMMANDS:
             pipe.execute_command(name, "1", "1", "1")
@@ -257,7 +257,7 @@ def test_every_command_of_the_table_may_be_in_it(handle: RedisHandle) -> None:
     assert pipe.results == [[0]]
 
 
-def test_a_count_that_the_server_stores_is_undone(client: redis.Redis, handle: RedisHandle) -> None:
+def test_pfcount_cache_update_is_rolled_back(client: redis.Redis, handle: RedisHandle) -> None:
     client.pfadd("hll", "a", "b")
     client.set("text", "x")
     before = client.get("hll")
@@ -266,9 +266,7 @@ def test_a_count_that_the_server_stores_is_undone(client: redis.Redis, handle: R
     assert client.get("hll") == before
 
 
-def test_what_failed_was_not_applied_so_the_same_request_again_is_no_duplicate(
-    client: redis.Redis, handle: RedisHandle
-) -> None:
+def test_failed_pipeline_can_be_resent(client: redis.Redis, handle: RedisHandle) -> None:
     client.set("a", "text")
     pipe = handle.pipeline()
     with pytest.raises(StoreFailed), pipe:
@@ -281,7 +279,7 @@ def test_what_failed_was_not_applied_so_the_same_request_again_is_no_duplicate(
 
 
 class Chance:
-    """Random commands over a few keys: the kinds of errors are found by chance."""
+    """Generator of random commands on a few keys, some of which fail."""
 
     KEYS = ("k1", "k2", "k3")
 
@@ -319,7 +317,7 @@ class Chance:
         )()
 
 
-def test_it_does_what_a_transaction_does_where_that_has_no_error_and_nothing_where_it_has(
+def test_random_pipelines_match_multi_exec_or_change_nothing(
     place: Place, client: redis.Redis, handle: RedisHandle
 ) -> None:
     outcomes = {True: 0, False: 0}
@@ -360,7 +358,7 @@ def used(client: redis.Redis, command: str) -> int:
     return int(stats["calls"]) if stats else 0
 
 
-def test_nothing_is_kept_where_nothing_can_fail(client: redis.Redis, handle: RedisHandle) -> None:
+def test_no_undo_copy_if_no_command_can_fail(client: redis.Redis, handle: RedisHandle) -> None:
     prepare(client)
     dumps = used(client, "dump")
     with handle.pipeline() as pipe:
@@ -400,7 +398,7 @@ REFUSED: dict[str, Step] = {
 
 
 @pytest.mark.parametrize("refused", REFUSED)
-def test_what_cannot_be_fenced_is_refused_at_the_call(client: redis.Redis, handle: RedisHandle, refused: str) -> None:
+def test_unsupported_command_is_rejected_before_sending(client: redis.Redis, handle: RedisHandle, refused: str) -> None:
     before = contents(client)
     with pytest.raises(ReceiverError, match="Nothing was sent"):
         carry_out(handle, lambda pipe: pipe.set("a", 1), REFUSED[refused])
@@ -408,7 +406,7 @@ def test_what_cannot_be_fenced_is_refused_at_the_call(client: redis.Redis, handl
 
 
 @pytest.mark.parametrize("name", ["multi", "execute", "pubsub", "lock"])
-def test_what_redis_py_s_pipeline_has_beside_commands_says_why_it_is_missing(handle: RedisHandle, name: str) -> None:
+def test_unsupported_pipeline_method_error_gives_reason(handle: RedisHandle, name: str) -> None:
     with pytest.raises(AttributeError, match=rf"no '{name}': \w"):
         getattr(handle.pipeline(), name)
 
@@ -433,11 +431,11 @@ RESERVED: dict[str, Step] = {
 
 
 @pytest.mark.parametrize("key", ["{r}:mark", "{r}:resets", "{other}:mark", "{other}:data"])
-def test_no_mark_can_be_touched_nor_what_another_mark_guards(
+def test_reserved_and_foreign_keys_are_rejected(
     client: redis.Redis, handle: RedisHandle, prefix: str, key: str
 ) -> None:
     class Elsewhere:
-        """The pipeline, with the key in the place of MARK."""
+        """Pipeline wrapper that replaces the placeholder "MARK" with the key under test."""
 
         def __init__(self, pipe: Pipeline) -> None:
             self._pipe = pipe
@@ -463,7 +461,7 @@ def test_no_mark_can_be_touched_nor_what_another_mark_guards(
     assert contents(client) == before
 
 
-def test_an_exception_discards_it(client: redis.Redis, handle: RedisHandle) -> None:
+def test_exception_discards_pipeline(client: redis.Redis, handle: RedisHandle) -> None:
     pipe = handle.pipeline()
     with pytest.raises(KeyError), pipe:
         _ = pipe.set("a", 1), {}["nothing"]
@@ -474,7 +472,7 @@ def test_an_exception_discards_it(client: redis.Redis, handle: RedisHandle) -> N
         pipe.resend()
 
 
-def test_it_takes_commands_in_its_block_only_and_is_sent_once(client: redis.Redis, handle: RedisHandle) -> None:
+def test_commands_are_queued_only_inside_with_block(client: redis.Redis, handle: RedisHandle) -> None:
     pipe = handle.pipeline()
     with pytest.raises(ReceiverError, match="inside its `with` block"):
         pipe.set("a", 1)
@@ -489,7 +487,7 @@ def test_it_takes_commands_in_its_block_only_and_is_sent_once(client: redis.Redi
     assert empty.results == []
 
 
-def test_blocks_may_be_nested_and_the_handle_be_used_inside(handle: RedisHandle) -> None:
+def test_nested_pipelines_and_handle_calls_are_allowed(handle: RedisHandle) -> None:
     handle.write(b"1")
     with handle.pipeline() as outer:
         outer.set("a", handle.read() or b"")
@@ -499,7 +497,7 @@ def test_blocks_may_be_nested_and_the_handle_be_used_inside(handle: RedisHandle)
     assert (outer.results, inner.results) == ([True], [True])
 
 
-def test_a_stale_holder_changes_nothing(client: redis.Redis, store: RedisReceiver, handle: RedisHandle) -> None:
+def test_stale_holder_changes_nothing(client: redis.Redis, store: RedisReceiver, handle: RedisHandle) -> None:
     pipe = handle.pipeline()
     with pytest.raises(StaleToken) as caught, pipe:
         _ = pipe.set("a", 1), store.claim("r", stamp(8))
@@ -507,14 +505,14 @@ def test_a_stale_holder_changes_nothing(client: redis.Redis, store: RedisReceive
     assert not client.exists("a")
 
 
-def test_a_server_that_has_forgotten_the_claim_is_noticed(client: redis.Redis, handle: RedisHandle) -> None:
+def test_lost_mark_raises_mark_corrupt(client: redis.Redis, handle: RedisHandle) -> None:
     client.flushdb()
     with pytest.raises(MarkCorrupt, match="forgotten"):
         carry_out(handle, lambda pipe: pipe.set("a", 1))
     assert not client.exists("a")
 
 
-def test_a_copy_of_the_request_is_not_applied_again_and_has_the_same_results(
+def test_resend_is_idempotent_and_returns_same_results(
     client: redis.Redis, store: RedisReceiver, handle: RedisHandle
 ) -> None:
     with handle.pipeline() as pipe:
@@ -530,9 +528,7 @@ def test_a_copy_of_the_request_is_not_applied_again_and_has_the_same_results(
         pipe.resend()
 
 
-def test_a_copy_whose_results_were_too_large_to_keep_says_that_it_was_applied(
-    client: redis.Redis, handle: RedisHandle
-) -> None:
+def test_resend_with_large_results_raises_already_applied(client: redis.Redis, handle: RedisHandle) -> None:
     client.set("long", "x" * 300)
     with handle.pipeline() as pipe:
         pipe.incr("n").get("long")
@@ -549,9 +545,7 @@ def test_integers_are_exact(handle: RedisHandle, number: int) -> None:
     assert pipe.results == [number, str(number).encode()] * 2
 
 
-def test_an_integer_that_would_be_rounded_and_cannot_be_read_back_fails_the_pipeline(
-    client: redis.Redis, handle: RedisHandle
-) -> None:
+def test_inexact_integer_result_fails_pipeline(client: redis.Redis, handle: RedisHandle) -> None:
     client.set("s", 1, pxat=2**53 + 1)
     before = contents(client)
     with pytest.raises(StoreFailed, match=r"PEXPIRETIME.*2\^53"), handle.pipeline() as pipe:
@@ -559,9 +553,7 @@ def test_an_integer_that_would_be_rounded_and_cannot_be_read_back_fails_the_pipe
     assert contents(client) == before
 
 
-def test_as_many_arguments_as_a_function_can_pass_on_and_any_number_of_commands(
-    client: redis.Redis, handle: RedisHandle
-) -> None:
+def test_maximum_arguments_and_many_commands_are_supported(client: redis.Redis, handle: RedisHandle) -> None:
     keys = [f"k{number}" for number in range(MOST_ARGUMENTS // 2)]
     with handle.pipeline() as pipe:
         pipe.mset(dict.fromkeys(keys, "x")).sadd("set", *range(MOST_ARGUMENTS - 1))
@@ -571,9 +563,7 @@ def test_as_many_arguments_as_a_function_can_pass_on_and_any_number_of_commands(
     assert client.mget(keys) == [b"x"] * len(keys)
 
 
-def test_what_would_take_too_much_to_undo_is_refused_and_says_the_key_and_the_limit(
-    client: redis.Redis, handle: RedisHandle
-) -> None:
+def test_undo_limit_error_names_key_and_limit(client: redis.Redis, handle: RedisHandle) -> None:
     client.set("large", os.urandom(200_000))
     before = contents(client)
     with (
@@ -591,16 +581,14 @@ def test_what_would_take_too_much_to_undo_is_refused_and_says_the_key_and_the_li
 
 
 @pytest.mark.parametrize("first", [lambda p: p.set("a", "x"), lambda p: p.get("a"), lambda p: p.delete("a")])
-def test_at_maxmemory_it_is_refused_whole_or_applied_whole(
-    client: redis.Redis, handle: RedisHandle, first: Step
-) -> None:
+def test_pipeline_is_atomic_at_maxmemory(client: redis.Redis, handle: RedisHandle, first: Step) -> None:
     client.set("a", "old")
     before = contents(client)
     client.config_set("maxmemory", 1)
     try:
         carry_out(handle, first, lambda pipe: pipe.lpush("l", 1).incr("n"))
     except StoreFailed as error:
-        assert "maxmemory" in str(error)  # noqa: PT017  # either is right: it depends on the server
+        assert "maxmemory" in str(error)  # noqa: PT017  # the outcome depends on the server version
         assert contents(client) == before
     else:
         assert (client.llen("l"), client.get("n")) == (1, b"1")
@@ -617,10 +605,10 @@ def test_at_maxmemory_it_is_refused_whole_or_applied_whole(
     ids=["read only", "read first"],
 )
 @pytest.mark.parametrize("trouble", ["maxmemory", "replica"])
-def test_a_server_that_takes_no_writes_leaves_no_outcome_unknown(
+def test_server_rejecting_writes_fails_with_known_outcome(
     client: redis.Redis, handle: RedisHandle, steps: list[Step], trouble: str, nobody: str
 ) -> None:
-    """A function is not even begun there; a script is, and its first write is refused."""
+    """The server does not start a function at all. It starts a script, but rejects the script's first write."""
     carry_out(handle, *steps)  # caches the script: a cache miss would stop at the settings check instead
     client.mset({"a": "old", "b": "old"})
     before = contents(client)
@@ -639,9 +627,7 @@ def test_a_server_that_takes_no_writes_leaves_no_outcome_unknown(
 
 
 @pytest.mark.parametrize("denied", ["-hset", "-lpush", "-restore"])
-def test_what_the_user_may_not_do_is_told_before_anything_is_done(
-    place: Place, client: redis.Redis, prefix: str, denied: str
-) -> None:
+def test_missing_permission_changes_nothing(place: Place, client: redis.Redis, prefix: str, denied: str) -> None:
     rules = WITHOUT_FUNCTIONS if place.user == "scripts" else WITHOUT_FUNCTIONS[:5]
     client.execute_command("ACL", "SETUSER", "poor", "reset", *rules, denied)
     client.set("s", "old")
@@ -653,9 +639,7 @@ def test_what_the_user_may_not_do_is_told_before_anything_is_done(
     assert contents(client) == before
 
 
-def test_a_client_without_a_plan_and_a_server_that_cannot_foretell_permissions_have_all_keys_kept(
-    client: redis.Redis, handle: RedisHandle, prefix: str
-) -> None:
+def test_rollback_works_without_plan_or_acl_check_cmd(client: redis.Redis, handle: RedisHandle, prefix: str) -> None:
     prepare(client)
     source = SCRIPTS["change"].source.replace(b"redis.acl_check_cmd", b"redis.no_such_thing")
     assert source != SCRIPTS["change"].source
@@ -678,7 +662,7 @@ def test_a_client_without_a_plan_and_a_server_that_cannot_foretell_permissions_h
     assert (word, unpack(replies)) == (b"admitted", [b"OK", 0, 1, b"OK", b"x"])
 
 
-def test_nothing_but_messagepack_is_a_payload(client: redis.Redis, handle: RedisHandle, prefix: str) -> None:
+def test_invalid_msgpack_payload_is_rejected(client: redis.Redis, handle: RedisHandle, prefix: str) -> None:
     keys = [f"{prefix}:{{r}}:mark", f"{prefix}:{{r}}:data"]
     before = contents(client)
     for payload in (b"", b"\xff", b"\x01", b"\x90", b"\x92\x01\x01", b"\x92\x01\x91\x01", b"\x92\xa1x\x90"):
@@ -688,7 +672,7 @@ def test_nothing_but_messagepack_is_a_payload(client: redis.Redis, handle: Redis
     assert RULE.encode() in SCRIPTS["change"].source
 
 
-def test_on_a_cluster_every_key_must_be_in_the_slot_of_the_mark() -> None:
+def test_cluster_keys_must_share_mark_slot() -> None:
     with LocalRedis(config={"cluster-enabled": "yes"}) as server, server.client() as node:
         node.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
         wait_until(lambda: node.cluster("info")["cluster_state"] == "ok", 20)
@@ -703,15 +687,15 @@ def test_on_a_cluster_every_key_must_be_in_the_slot_of_the_mark() -> None:
                 handle.pipeline() as pipe,
             ):
                 pipe.set("stats", 1)
-            # A client that knows nothing of the cluster hears it from the server.
+            # With a non-cluster client, the server rejects the cross-slot request instead.
             plain = RedisReceiver(node).claim("r", stamp(8))
             with pytest.raises(StoreFailed), plain.pipeline() as pipe:
                 pipe.set("stats", 1)
             assert not node.exists("{r}")
 
 
-def test_random_bytes_are_no_replies(client: redis.Redis) -> None:
-    """Whatever is accepted is exactly one value, and the server's MessagePack decoder reads the same one."""
+def test_unpack_matches_server_on_random_bytes(client: redis.Redis) -> None:
+    """Any accepted input is exactly one value, and the server's MessagePack decoder returns the same value."""
     chance, accepted = random.Random(7), 0
     for size in [*range(1, 6), 29] * 100:
         packed = chance.randbytes(size)
@@ -730,7 +714,7 @@ def test_random_bytes_are_no_replies(client: redis.Redis) -> None:
             unpack(unsupported)
 
 
-def test_a_listener_hears_of_pipelines(store: RedisReceiver, handle: RedisHandle) -> None:
+def test_listener_receives_pipeline_events(store: RedisReceiver, handle: RedisHandle) -> None:
     with hearing() as heard:
         with handle.pipeline() as pipe:
             pipe.set(handle.key("a"), 1)

@@ -1,4 +1,4 @@
-"""The fenced pipeline for asyncio. What it records and how it is carried out is tested with the blocking one."""
+"""Async fenced pipelines. Command recording and execution are covered by the sync tests."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def with_store(server: LocalRedis, test: Callable[[redis.asyncio.Redis, RedisRec
     asyncio.run(run())
 
 
-def test_it_executes_once_at_the_end_of_its_block(server: LocalRedis) -> None:
+def test_pipeline_executes_once_on_exit(server: LocalRedis) -> None:
     async def test(client: redis.asyncio.Redis, store: RedisReceiver) -> None:
         handle = await store.claim("r", stamp(7))
         async with handle.pipeline() as pipe:
@@ -46,7 +46,7 @@ def test_it_executes_once_at_the_end_of_its_block(server: LocalRedis) -> None:
     with_store(server, test)
 
 
-def test_it_changes_nothing_where_it_is_discarded_stale_or_fails(server: LocalRedis) -> None:
+def test_discarded_stale_or_failed_pipeline_changes_nothing(server: LocalRedis) -> None:
     async def test(client: redis.asyncio.Redis, store: RedisReceiver) -> None:
         handle = await store.claim("r", stamp(7))
         await client.set("s", "text")
@@ -67,7 +67,7 @@ def test_it_changes_nothing_where_it_is_discarded_stale_or_fails(server: LocalRe
     with_store(server, test)
 
 
-def test_blocks_of_many_tasks_take_turns(server: LocalRedis) -> None:
+def test_concurrent_pipelines_are_serialized(server: LocalRedis) -> None:
     async def test(client: redis.asyncio.Redis, store: RedisReceiver) -> None:
         handle = await store.claim("r", stamp(7))
 
@@ -82,7 +82,7 @@ def test_blocks_of_many_tasks_take_turns(server: LocalRedis) -> None:
     with_store(server, test)
 
 
-def test_a_block_whose_end_is_cancelled_can_be_sent_again(server: LocalRedis) -> None:
+def test_cancelled_pipeline_can_be_resent(server: LocalRedis) -> None:
     async def test(client: redis.asyncio.Redis, store: RedisReceiver) -> None:
         handle = await store.claim("r", stamp(7))
         pipe = handle.pipeline()
@@ -94,7 +94,7 @@ def test_a_block_whose_end_is_cancelled_can_be_sent_again(server: LocalRedis) ->
         server.pause()
         try:
             task = asyncio.create_task(work())
-            await asyncio.wait([task], timeout=0.3)  # it has been sent, and waits for the answer
+            await asyncio.wait([task], timeout=0.3)  # let the task send the request and block on the response
             task.cancel()
             await asyncio.wait([task], timeout=20)
             assert task.cancelled()
@@ -106,7 +106,7 @@ def test_a_block_whose_end_is_cancelled_can_be_sent_again(server: LocalRedis) ->
     with_store(server, test)
 
 
-def test_on_a_cluster_every_key_must_be_in_the_slot_of_the_mark() -> None:
+def test_cluster_keys_must_share_mark_slot() -> None:
     async def test(cluster: LocalRedisCluster) -> None:
         node = cluster.nodes[0]
         async with redis.asyncio.RedisCluster(host=node.host, port=node.port) as client:

@@ -1,4 +1,4 @@
-"""RedisReceiver: keys and names, clients of every kind, marks that stay, data that is not ours, no redis-py."""
+"""RedisReceiver: key names, client options, mark persistence and foreign data."""
 
 from __future__ import annotations
 
@@ -63,9 +63,7 @@ NAMES = [
 
 
 @pytest.mark.parametrize("resource", NAMES)
-def test_a_resource_has_its_two_keys_in_one_slot_whatever_its_name(
-    client: redis.Redis, store: RedisReceiver, prefix: str, resource: str
-) -> None:
+def test_mark_and_data_keys_share_slot(client: redis.Redis, store: RedisReceiver, prefix: str, resource: str) -> None:
     handle = store.claim(resource, stamp(7))
     handle.write(b"data")
     assert handle.read() == b"data"
@@ -77,7 +75,7 @@ def test_a_resource_has_its_two_keys_in_one_slot_whatever_its_name(
     assert decode_component(tag) == resource
 
 
-def test_different_names_are_different_resources(store: RedisReceiver) -> None:
+def test_names_map_to_distinct_resources(store: RedisReceiver) -> None:
     for number, resource in enumerate(NAMES, start=1):
         store.claim(resource, stamp(number)).write(resource.encode())
     for number, resource in enumerate(NAMES, start=1):
@@ -87,7 +85,7 @@ def test_different_names_are_different_resources(store: RedisReceiver) -> None:
 
 
 @pytest.mark.parametrize("resource", ["", "x" * 256, "x" * 10_000, b"bytes", None, 7, "\ud800"])
-def test_what_is_no_name_is_refused_before_anything_is_sent(resource: Any) -> None:
+def test_invalid_name_is_rejected_before_sending(resource: Any) -> None:
     with redis.Redis(port=1) as nowhere:
         store = RedisReceiver(nowhere)
         for call in (store.mark, lambda name: store.claim(name, stamp(7)), lambda name: store.adopt(name, stamp(7))):
@@ -98,12 +96,12 @@ def test_what_is_no_name_is_refused_before_anything_is_sent(resource: Any) -> No
 
 
 @pytest.mark.parametrize("bad", ["", "{", "a}", "a{b}", "é", "a\n", b"bytes", None])
-def test_what_is_no_prefix_is_refused(client: redis.Redis, bad: Any) -> None:
+def test_invalid_prefix_is_rejected(client: redis.Redis, bad: Any) -> None:
     with pytest.raises(InvalidName):
         RedisReceiver(client, prefix=bad)
 
 
-def test_prefixes_keep_receivers_apart(client: redis.Redis, store: RedisReceiver, prefix: str) -> None:
+def test_prefixes_isolate_receivers(client: redis.Redis, store: RedisReceiver, prefix: str) -> None:
     store.claim("r", stamp(7)).write(b"here")
     other = RedisReceiver(client, prefix=f"{prefix}-b")
     assert other.mark("r") is None
@@ -112,7 +110,9 @@ def test_prefixes_keep_receivers_apart(client: redis.Redis, store: RedisReceiver
 
 @pytest.mark.parametrize("decode_responses", [False, True])
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_any_client_does(zkfence_redis: LocalRedis, prefix: str, protocol: int, decode_responses: bool) -> None:
+def test_works_with_any_protocol_and_decoding(
+    zkfence_redis: LocalRedis, prefix: str, protocol: int, decode_responses: bool
+) -> None:
     payloads = [b"", b"text", bytes(range(256)), "é\U0001f512".encode("utf-16"), b"*3\r\n$3\r\n"]
     with zkfence_redis.client(protocol=protocol, decode_responses=decode_responses, encoding="latin-1") as client:
         store = RedisReceiver(client, prefix=prefix)
@@ -129,14 +129,14 @@ def test_any_client_does(zkfence_redis: LocalRedis, prefix: str, protocol: int, 
         assert handle.read() is None
 
 
-def test_a_payload_of_10_mb(store: RedisReceiver) -> None:
+def test_10_mb_payload_round_trip(store: RedisReceiver) -> None:
     handle = store.claim("large", stamp(7))
     payload = os.urandom(10_000_000)
     handle.write(payload)
     assert handle.read() == payload
 
 
-def test_what_is_read_is_not_copied() -> None:
+def test_read_response_is_not_copied() -> None:
     data = bytes(1_000_000)
     tracemalloc.start()
     try:
@@ -146,9 +146,7 @@ def test_what_is_read_is_not_copied() -> None:
         tracemalloc.stop()
 
 
-def test_more_than_the_server_takes_is_refused_before_it_is_sent(
-    store: RedisReceiver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_oversized_value_is_rejected_before_sending(store: RedisReceiver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("zkfence_receivers._redis._protocol.MAX_VALUE", 1000)
     handle = store.claim("large", stamp(7))
     handle.write(b"x" * 1000)
@@ -157,7 +155,7 @@ def test_more_than_the_server_takes_is_refused_before_it_is_sent(
     assert handle.read() == b"x" * 1000
 
 
-def test_bytes_likes_are_stored_and_text_is_not(store: RedisReceiver) -> None:
+def test_write_accepts_bytes_like_and_rejects_str(store: RedisReceiver) -> None:
     handle = store.claim("r", stamp(7))
     handle.write(bytearray(b"abc"))
     handle.write(memoryview(b"abcd")[1:3])
@@ -168,22 +166,22 @@ def test_bytes_likes_are_stored_and_text_is_not(store: RedisReceiver) -> None:
 
 
 @pytest.mark.parametrize("client", [redis.asyncio.Redis(), "redis://localhost", None])
-def test_only_a_synchronous_client_makes_a_receiver(client: Any) -> None:
+def test_requires_sync_client(client: Any) -> None:
     with pytest.raises(TypeError, match=r"redis\.Redis"):
         RedisReceiver(client)
 
 
-def test_durability_is_one_of_two_words(client: redis.Redis) -> None:
+def test_invalid_durability_is_rejected(client: redis.Redis) -> None:
     with pytest.raises(ValueError, match="asserted"):
         RedisReceiver(client, durability="yes")  # type: ignore[arg-type]
 
 
-def test_nothing_ever_expires(client: redis.Redis, store: RedisReceiver, prefix: str) -> None:
+def test_keys_never_expire(client: redis.Redis, store: RedisReceiver, prefix: str) -> None:
     mark, data = f"{prefix}:{{r}}:mark", f"{prefix}:{{r}}:data"
     handle = store.claim("r", stamp(7))
     assert client.ttl(mark) == -1
     handle.write(b"one")
-    client.expire(data, 3600)  # somebody else's doing: the next write undoes it
+    client.expire(data, 3600)  # the next write must clear this externally set TTL
     handle.write(b"two")
     assert (client.ttl(mark), client.ttl(data)) == (-1, -1)
     handle.delete()
@@ -191,7 +189,7 @@ def test_nothing_ever_expires(client: redis.Redis, store: RedisReceiver, prefix:
     assert client.ttl(mark) == -1
 
 
-def test_the_mark_outlives_the_data_and_the_scripts(client: redis.Redis, store: RedisReceiver, prefix: str) -> None:
+def test_mark_survives_delete_and_script_flush(client: redis.Redis, store: RedisReceiver, prefix: str) -> None:
     handle = store.claim("r", stamp(7))
     handle.write(b"one")
     handle.delete()
@@ -201,7 +199,7 @@ def test_the_mark_outlives_the_data_and_the_scripts(client: redis.Redis, store: 
     assert handle.read() == b"two"
 
 
-def test_an_evicted_mark_leaves_the_data_unfenced(client: redis.Redis, store: RedisReceiver, prefix: str) -> None:
+def test_evicted_mark_leaves_data_unfenced(client: redis.Redis, store: RedisReceiver, prefix: str) -> None:
     handle = store.claim("r", stamp(7))
     handle.write(b"one")
     client.delete(f"{prefix}:{{r}}:mark")
@@ -215,9 +213,7 @@ def test_an_evicted_mark_leaves_the_data_unfenced(client: redis.Redis, store: Re
 @pytest.mark.parametrize(
     "kind", ["no mark", "list", "hash without a mark", "field missing", "newer format", "token that is none"]
 )
-def test_a_mark_that_cannot_be_read_is_told_and_refuses_everything(
-    client: redis.Redis, store: RedisReceiver, prefix: str, kind: str
-) -> None:
+def test_corrupt_mark_rejects_all_requests(client: redis.Redis, store: RedisReceiver, prefix: str, kind: str) -> None:
     handle = store.claim("r", stamp(7))
     key = f"{prefix}:{{r}}:mark"
     text = client.get(key)
@@ -252,9 +248,7 @@ def test_a_mark_that_cannot_be_read_is_told_and_refuses_everything(
     assert client.exists(f"{prefix}:{{r}}:data") == 0
 
 
-def test_a_marks_lock_that_is_no_text_is_corrupt_where_it_would_be_shown(
-    client: redis.Redis, store: RedisReceiver, prefix: str
-) -> None:
+def test_non_utf8_lock_name_raises_mark_corrupt(client: redis.Redis, store: RedisReceiver, prefix: str) -> None:
     handle = store.claim("r", stamp(7))
     key = f"{prefix}:{{r}}:mark"
     client.set(key, client.get(key).replace(b"/reports", b"/report\xff"))
@@ -264,7 +258,7 @@ def test_a_marks_lock_that_is_no_text_is_corrupt_where_it_would_be_shown(
             attempt()
 
 
-def test_data_of_another_type_is_never_overwritten(client: redis.Redis, store: RedisReceiver, prefix: str) -> None:
+def test_data_of_wrong_type_is_never_overwritten(client: redis.Redis, store: RedisReceiver, prefix: str) -> None:
     handle = store.claim("r", stamp(7))
     key = f"{prefix}:{{r}}:data"
     client.rpush(key, "somebody's")
@@ -276,9 +270,7 @@ def test_data_of_another_type_is_never_overwritten(client: redis.Redis, store: R
     assert store.mark("r") == before
 
 
-def test_a_new_holder_claims_although_the_data_is_of_another_type(
-    client: redis.Redis, store: RedisReceiver, prefix: str
-) -> None:
+def test_claim_succeeds_with_data_of_wrong_type(client: redis.Redis, store: RedisReceiver, prefix: str) -> None:
     store.claim("r", stamp(7))
     client.rpush(f"{prefix}:{{r}}:data", "somebody's")
     store.claim("r", stamp(8, holder="guid-b"))
@@ -287,7 +279,7 @@ def test_a_new_holder_claims_although_the_data_is_of_another_type(
     assert mark.token == 8
 
 
-def test_a_read_writes_nothing_to_the_append_only_file(client: redis.Redis, store: RedisReceiver) -> None:
+def test_read_does_not_grow_append_only_file(client: redis.Redis, store: RedisReceiver) -> None:
     handle = store.claim("r", stamp(7))
     before = client.info("persistence")["aof_current_size"]
     handle.read()
@@ -296,7 +288,7 @@ def test_a_read_writes_nothing_to_the_append_only_file(client: redis.Redis, stor
     assert client.info("persistence")["aof_current_size"] > before
 
 
-def test_the_size_of_data_is_told_whoever_it_is_from(client: redis.Redis, store: RedisReceiver, prefix: str) -> None:
+def test_size_works_for_unfenced_data(client: redis.Redis, store: RedisReceiver, prefix: str) -> None:
     key = f"{prefix}:{{r}}:data"
     for data in (b"", b"from before"):
         client.set(key, data)

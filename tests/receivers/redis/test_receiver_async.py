@@ -1,5 +1,4 @@
-"""aio.RedisReceiver: the same functions over redis.asyncio. What is judged is tested with the blocking one; here, that
-the driver sends, retries, gives up and is cancelled as that one does."""
+"""aio.RedisReceiver: sending, retries, timeouts and cancellation. The sync tests cover the fencing rule."""
 
 from __future__ import annotations
 
@@ -63,7 +62,9 @@ def with_client(port: int, test: Test, **options: Any) -> None:
 
 @pytest.mark.parametrize("decode_responses", [False, True])
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_any_client_does(server: LocalRedis, prefix: str, protocol: int, decode_responses: bool) -> None:
+def test_works_with_any_protocol_and_decoding(
+    server: LocalRedis, prefix: str, protocol: int, decode_responses: bool
+) -> None:
     async def test(client: redis.asyncio.Redis) -> None:
         store = RedisReceiver(client, prefix=prefix)
         assert await store.check() == "verified"
@@ -84,7 +85,7 @@ def test_any_client_does(server: LocalRedis, prefix: str, protocol: int, decode_
     with_client(server.port, test, protocol=protocol, decode_responses=decode_responses)
 
 
-def test_both_kinds_of_receiver_share_marks_and_data(server: LocalRedis, prefix: str) -> None:
+def test_sync_and_async_receivers_share_marks_and_data(server: LocalRedis, prefix: str) -> None:
     with server.client() as client:
         blocking = zkfence_receivers.RedisReceiver(client, prefix=prefix)
         blocking.claim("r", stamp(7)).write(b"one")
@@ -107,7 +108,7 @@ def test_both_kinds_of_receiver_share_marks_and_data(server: LocalRedis, prefix:
             blocking.apply_stamped("r", b"late", stamp(7, op=3))
 
 
-def test_a_lost_answer_is_an_unknown_outcome_and_a_second_copy_is_applied_once(server: LocalRedis, prefix: str) -> None:
+def test_lost_response_raises_outcome_unknown_and_retry_is_safe(server: LocalRedis, prefix: str) -> None:
     async def test(client: redis.asyncio.Redis) -> None:
         store = RedisReceiver(client, prefix=prefix)
         handle = await store.claim("r", stamp(7))
@@ -124,7 +125,7 @@ def test_a_lost_answer_is_an_unknown_outcome_and_a_second_copy_is_applied_once(s
         handle = await store.claim("r", stamp(8))
         await handle.write(b"one")
         proxy.lose_reply("zkfence_1_delete\r\n")
-        assert await handle.delete() is True  # the first copy's reply
+        assert await handle.delete() is True  # the retry returns the result of the first attempt
         proxy.lose_reply("FCALL\r\n", then=lambda: newer.claim("r", stamp(9, holder="guid-b")))
         with pytest.raises(OutcomeUnknown, match="sent twice"):
             await handle.write(b"two")
@@ -135,7 +136,7 @@ def test_a_lost_answer_is_an_unknown_outcome_and_a_second_copy_is_applied_once(s
         with_client(proxy.port, again, retry=Retry(NoBackoff(), 1))
 
 
-def test_a_cancelled_request_leaves_no_answer_to_the_next_one(server: LocalRedis, prefix: str) -> None:
+def test_cancelled_request_leaves_no_unread_response(server: LocalRedis, prefix: str) -> None:
     async def test(client: redis.asyncio.Redis) -> None:
         store = RedisReceiver(client, prefix=prefix)
         handle = await store.claim("r", stamp(7))
@@ -153,7 +154,7 @@ def test_a_cancelled_request_leaves_no_answer_to_the_next_one(server: LocalRedis
     with_client(server.port, test, max_connections=1)
 
 
-def test_a_request_that_is_cancelled_at_any_step_ends(server: LocalRedis, prefix: str) -> None:
+def test_request_can_be_cancelled_at_any_await(server: LocalRedis, prefix: str) -> None:
     async def test(client: redis.asyncio.Redis) -> None:
         handle = await RedisReceiver(client, prefix=prefix).claim("r", stamp(7))
         server.pause()
@@ -174,7 +175,7 @@ def test_a_request_that_is_cancelled_at_any_step_ends(server: LocalRedis, prefix
     with_client(server.port, test)
 
 
-def test_a_hundred_tasks_of_one_grant_take_turns(server: LocalRedis, prefix: str) -> None:
+def test_concurrent_writes_of_one_grant_are_serialized(server: LocalRedis, prefix: str) -> None:
     async def test(client: redis.asyncio.Redis) -> None:
         store = RedisReceiver(client, prefix=prefix)
         handle = await store.claim("r", stamp(7))
@@ -186,7 +187,7 @@ def test_a_hundred_tasks_of_one_grant_take_turns(server: LocalRedis, prefix: str
     with_client(server.port, test)
 
 
-def test_an_unsafe_server_is_refused_and_an_unreadable_one_is_warned_of() -> None:
+def test_unsafe_server_is_rejected_and_unverifiable_server_warns() -> None:
     async def refused(client: redis.asyncio.Redis) -> None:
         with pytest.raises(UnsafeStore, match="appendfsync is 'everysec'"):
             await RedisReceiver(client).claim("r", stamp(7))
@@ -204,9 +205,9 @@ def test_an_unsafe_server_is_refused_and_an_unreadable_one_is_warned_of() -> Non
         with_client(server.port, warned)
 
 
-def test_a_restarted_server_is_looked_at_again() -> None:
+def test_settings_are_rechecked_after_restart() -> None:
     async def test(client: redis.asyncio.Redis) -> None:
-        await client.config_set("appendfsync", "always")  # and not in redis.conf, where it belongs
+        await client.config_set("appendfsync", "always")  # not saved to redis.conf, so lost on restart
         store = RedisReceiver(client)
         handle = await store.claim("r", stamp(7))
         await handle.write(b"one")
@@ -220,7 +221,7 @@ def test_a_restarted_server_is_looked_at_again() -> None:
         with_client(server.port, test, retry=Retry(NoBackoff(), 1))  # redis-py 5 does not retry by default
 
 
-def test_the_mark_is_reset_on_record(server: LocalRedis, prefix: str) -> None:
+def test_reset_lowers_mark_and_is_logged(server: LocalRedis, prefix: str) -> None:
     async def test(client: redis.asyncio.Redis) -> None:
         store = RedisReceiver(client, prefix=prefix)
         await store.claim("r", stamp(2**63 - 1))
@@ -231,7 +232,7 @@ def test_the_mark_is_reset_on_record(server: LocalRedis, prefix: str) -> None:
     with_client(server.port, test)
 
 
-def test_a_health_check_that_fails_is_no_unknown_outcome(server: LocalRedis, prefix: str) -> None:
+def test_failed_health_check_raises_store_failed(server: LocalRedis, prefix: str) -> None:
     async def test(client: redis.asyncio.Redis) -> None:
         handle = await RedisReceiver(client, prefix=prefix).claim("r", stamp(7))
         connection = await client.connection_pool.get_connection()
@@ -244,7 +245,7 @@ def test_a_health_check_that_fails_is_no_unknown_outcome(server: LocalRedis, pre
     with_client(server.port, test, **PATIENT, health_check_interval=1, retry=Retry(NoBackoff(), 0))
 
 
-def test_a_server_that_is_not_there_is_a_failure_and_nothing_was_sent(nobody: str) -> None:
+def test_unreachable_server_raises_store_failed(nobody: str) -> None:
     async def test(client: redis.asyncio.Redis) -> None:
         store = RedisReceiver(client)
         with pytest.raises(StoreFailed, match="nothing was sent"):
@@ -268,8 +269,8 @@ def watched() -> Iterator[LocalRedisSentinel]:
 
 
 @pytest.mark.parametrize("kind", ["server", "few connections", "cluster", "sentinel"])
-def test_a_receiver_goes_on_in_the_next_event_loop(kind: str, prefix: str, request: pytest.FixtureRequest) -> None:
-    """As with one `asyncio.run` for each job, and a global client."""
+def test_receiver_works_across_successive_event_loops(kind: str, prefix: str, request: pytest.FixtureRequest) -> None:
+    """Simulate a global client with one `asyncio.run` call per job."""
 
     def client() -> Any:
         match kind:
@@ -296,13 +297,13 @@ def test_a_receiver_goes_on_in_the_next_event_loop(kind: str, prefix: str, reque
             asyncio.run(write(handles))
 
     with warnings.catch_warnings():
-        warnings.simplefilter("ignore", ResourceWarning)  # nobody can close what an event loop has left behind
+        warnings.simplefilter("ignore", ResourceWarning)  # connections of a closed event loop cannot be closed
         warnings.filterwarnings("ignore", "this Redis master has replicas")
         jobs()
         gc.collect()
 
 
-def test_two_event_loops_at_the_same_time_are_told_that_each_needs_a_client(server: LocalRedis, prefix: str) -> None:
+def test_use_from_concurrent_event_loops_is_rejected(server: LocalRedis, prefix: str) -> None:
     async def test(client: redis.asyncio.Redis) -> None:
         handle = await RedisReceiver(client, prefix=prefix).claim("r", stamp(7))
         with pytest.raises(StoreFailed, match="each event loop needs"):
@@ -312,7 +313,7 @@ def test_two_event_loops_at_the_same_time_are_told_that_each_needs_a_client(serv
     with_client(server.port, test)
 
 
-def test_a_cluster_is_followed(cluster: LocalRedisCluster) -> None:
+def test_requests_follow_cluster_slot_migration(cluster: LocalRedisCluster) -> None:
     async def run() -> None:
         async with RedisCluster(host=cluster.nodes[0].host, port=cluster.nodes[0].port) as client:
             store = RedisReceiver(client)
@@ -337,12 +338,12 @@ def test_a_cluster_is_followed(cluster: LocalRedisCluster) -> None:
     asyncio.run(run())
 
 
-def test_a_cluster_is_followed_with_an_older_client(
+def test_cluster_works_with_older_redis_py(
     cluster: LocalRedisCluster, prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def run() -> None:
         async with RedisCluster(host=cluster.nodes[0].host, port=cluster.nodes[0].port) as client:
-            monkeypatch.delattr(ClusterNode, "release", raising=False)  # redis-py 6.2 was the first to have it
+            monkeypatch.delattr(ClusterNode, "release", raising=False)  # added in redis-py 6.2
             handle = await RedisReceiver(client, prefix=prefix).claim("r", stamp(7))
             await handle.write(b"data")
             assert await handle.read() == b"data"
@@ -352,7 +353,7 @@ def test_a_cluster_is_followed_with_an_older_client(
 
 
 @pytest.mark.filterwarnings("ignore:this Redis master has replicas")
-def test_a_failover_is_followed(watched: LocalRedisSentinel) -> None:
+def test_requests_follow_sentinel_failover(watched: LocalRedisSentinel) -> None:
     async def run() -> None:
         sentinel = Sentinel([("127.0.0.1", watched.port)])  # type: ignore[no-untyped-call]
         options: dict[str, Any] = {"socket_timeout": 5, "retry": Retry(NoBackoff(), 3)}
@@ -370,6 +371,6 @@ def test_a_failover_is_followed(watched: LocalRedisSentinel) -> None:
 
 
 @pytest.mark.parametrize("client", [redis.Redis(), "redis://localhost", None])
-def test_only_an_asynchronous_client_makes_a_receiver(client: Any) -> None:
+def test_requires_async_client(client: Any) -> None:
     with pytest.raises(TypeError, match=r"redis\.asyncio\.Redis"):
         RedisReceiver(client)

@@ -24,7 +24,7 @@ def client(server):
 
 
 @pytest.mark.parametrize("first", ["check", "mark", "size"])
-def test_the_receiver_warns_once_whatever_its_first_call_is(client, first):
+def test_receiver_warns_once_on_any_first_call(client, first):
     store = RedisReceiver(client)
 
     def work():
@@ -36,7 +36,7 @@ def test_the_receiver_warns_once_whatever_its_first_call_is(client, first):
     store.check()
 
 
-def test_the_async_receiver_warns(server):
+def test_async_receiver_warns(server):
     async def work():
         async with redis.asyncio.Redis.from_url(server.url) as client:
             await aio.RedisReceiver(client).claim("r", stamp(7))
@@ -46,7 +46,7 @@ def test_the_async_receiver_warns(server):
 
 
 @pytest.mark.parametrize("options", [{"replicas": 1}, {"durability": "asserted"}])
-def test_waiting_or_asserting_avoids_the_warning(client, options):
+def test_replicas_or_asserted_option_suppresses_warning(client, options):
     RedisReceiver(client, **options).check()
 
 

@@ -1,4 +1,4 @@
-"""Retiring marks: what is deleted, what the floor rejects afterwards, and when it is refused."""
+"""Mark retirement on Redis: deleting marks, enforcing floors, and the preconditions for retiring."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def admin(place: Place) -> Iterator[RedisReceiver]:
         yield RedisReceiver(client)
 
 
-def test_every_request_of_a_retired_holder_is_stale(store: RedisReceiver, admin: RedisReceiver, place: Place) -> None:
+def test_all_requests_of_retired_holder_are_stale(store: RedisReceiver, admin: RedisReceiver, place: Place) -> None:
     handle = store.claim("r", stamp(7))
     handle.run_script("redis.call('SET', KEYS[1], 'kept')", ["own"])
     assert retire(admin) == 1
@@ -90,7 +90,7 @@ def test_every_request_of_a_retired_holder_is_stale(store: RedisReceiver, admin:
     assert current.run_script("return redis.call('GET', KEYS[1])", ["own"]) == b"kept"
 
 
-def test_a_recreated_mark_still_rejects_the_old_holders(store: RedisReceiver, admin: RedisReceiver) -> None:
+def test_recreated_mark_still_rejects_old_holders(store: RedisReceiver, admin: RedisReceiver) -> None:
     handle = store.claim("other", stamp(7))
     retire(admin)
     store.claim("r", stamp(FLOOR))
@@ -101,7 +101,7 @@ def test_a_recreated_mark_still_rejects_the_old_holders(store: RedisReceiver, ad
         handle.write(b"stale")
 
 
-def test_only_matching_marks_below_the_floor_without_data_are_deleted(place: Place) -> None:
+def test_deletes_only_matching_marks_below_floor_without_data(place: Place) -> None:
     with place.server.client() as client:
         client.flushall()
         store, neighbor = RedisReceiver(client, prefix="[a]*"), RedisReceiver(client, prefix="a")
@@ -123,7 +123,7 @@ def test_only_matching_marks_below_the_floor_without_data_are_deleted(place: Pla
         assert (store._floors(), neighbor._floors()) == ({"n/é%": FLOOR}, {})
 
 
-def test_floors_only_rise_and_the_highest_match_counts(store: RedisReceiver, admin: RedisReceiver) -> None:
+def test_floors_only_rise_and_highest_match_applies(store: RedisReceiver, admin: RedisReceiver) -> None:
     highest = Token.of(2**32 - 1, 0)
     retire(admin, "n/", highest)
     retire(admin)
@@ -133,7 +133,7 @@ def test_floors_only_rise_and_the_highest_match_counts(store: RedisReceiver, adm
     store.claim("r", stamp(1, "m/order-1"))
 
 
-def test_pipelines_and_scripts_cannot_change_the_floors(client: redis.Redis) -> None:
+def test_pipelines_and_scripts_cannot_change_floors(client: redis.Redis) -> None:
     handle = RedisReceiver(client).claim("r", stamp(7))
     with pytest.raises(ReceiverError, match="reserved"), handle.pipeline() as pipe:
         pipe.delete(FLOORS)
@@ -142,7 +142,7 @@ def test_pipelines_and_scripts_cannot_change_the_floors(client: redis.Redis) -> 
 
 
 @pytest.mark.parametrize("damage", [("SET", "?"), ("SET", '{"n/": 5}'), ("SET", '["5"]'), ("RPUSH", "5")])
-def test_damaged_floors_fail_only_resources_without_a_mark(client: redis.Redis, damage: tuple[str, str]) -> None:
+def test_corrupt_floors_affect_only_unmarked_resources(client: redis.Redis, damage: tuple[str, str]) -> None:
     store = RedisReceiver(client)
     store.claim("marked", stamp(7))
     client.execute_command(damage[0], FLOORS, damage[1])
@@ -152,7 +152,7 @@ def test_damaged_floors_fail_only_resources_without_a_mark(client: redis.Redis, 
             request()
 
 
-def test_retiring_needs_the_confirmation_and_safe_settings(client: redis.Redis) -> None:
+def test_retirement_requires_confirmation_and_safe_settings(client: redis.Redis) -> None:
     store = RedisReceiver(client)
     store.claim("r", stamp(7))
     with pytest.raises(ReceiverError, match="--all-upgraded"):
@@ -180,9 +180,7 @@ def test_marks_can_be_retired_at_maxmemory(client: redis.Redis) -> None:
 
 
 @pytest.mark.parametrize("keys", ["~zkfence:{r}:*", "~*{r*", "(~zkfence:{r}:* +@all)"])
-def test_a_user_who_cannot_read_floors_works_until_there_are_some(
-    server: LocalRedis, client: redis.Redis, keys: str
-) -> None:
+def test_user_without_floor_access_blocks_retirement(server: LocalRedis, client: redis.Redis, keys: str) -> None:
     store = RedisReceiver(client)
     add_user(client, keys)
     with server.client(**WORKER) as worker:
@@ -203,7 +201,7 @@ def test_unrelated_users_do_not_prevent_retirement(client: redis.Redis) -> None:
     assert retire(RedisReceiver(client)) == 0
 
 
-def test_the_documented_user_obeys_floors_but_cannot_check_the_acl(server: LocalRedis, client: redis.Redis) -> None:
+def test_documented_user_obeys_floors_but_cannot_retire(server: LocalRedis, client: redis.Redis) -> None:
     make_worker(client)
     retire(RedisReceiver(client))
     with server.client(**WORKER) as worker:
@@ -214,7 +212,7 @@ def test_the_documented_user_obeys_floors_but_cannot_check_the_acl(server: Local
 
 
 @pytest.mark.parametrize("rules", [[], ["-function"], ["-function|list"]])
-def test_a_library_that_ignores_floors_is_not_used_once_there_are_some(
+def test_outdated_library_is_not_used_once_floors_exist(
     server: LocalRedis, client: redis.Redis, rules: list[str]
 ) -> None:
     add_user(client, "~*", *rules)
@@ -230,7 +228,7 @@ def test_a_library_that_ignores_floors_is_not_used_once_there_are_some(
 
 
 @pytest.mark.filterwarnings("ignore:the function library")
-def test_retiring_is_refused_while_the_library_ignores_floors(server: LocalRedis, client: redis.Redis) -> None:
+def test_outdated_library_blocks_retirement(server: LocalRedis, client: redis.Redis) -> None:
     client.function_load(EARLIER)
     add_user(client, "~*", "-function|load")
     with server.client(**WORKER) as worker, pytest.raises(ReceiverError, match="redis deploy"):

@@ -1,4 +1,4 @@
-"""Users' own Lua scripts under the fence."""
+"""Running custom Lua scripts with fencing."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def handle(client: redis.Redis) -> RedisHandle:
 
 @pytest.fixture
 def proxy(place: Place, client: redis.Redis) -> Iterator[Proxy]:
-    client.script_flush()  # so that the EVAL whose response is lost is the call that runs the script
+    client.script_flush()  # force an EVAL, which is the command that the tests intercept
     with Proxy(place.server.port) as proxy:
         yield proxy
 
@@ -58,7 +58,7 @@ def through(proxy: Proxy, retries: int, **options: Any) -> redis.Redis:
 
 
 @pytest.mark.parametrize("options", [{"protocol": 2}, {"protocol": 3, "decode_responses": True}], ids=str)
-def test_results_are_those_of_eval_also_after_a_lost_response(proxy: Proxy, options: dict[str, Any]) -> None:
+def test_results_match_eval_even_after_lost_response(proxy: Proxy, options: dict[str, Any]) -> None:
     values = "nil; false; true; -3.9; 2^53; ''; {}; {1, false, {'a'}, nil, 2}; {KEYS, ARGV}; {ok='FINE'}; {map={a='b'}}"
     with through(proxy, 1, **options) as client:
         handle = RedisReceiver(client).claim("r", stamp(7))
@@ -70,7 +70,7 @@ def test_results_are_those_of_eval_also_after_a_lost_response(proxy: Proxy, opti
             assert (proxy.lost, int(client.get("n"))) == (number, 3 * number)
 
 
-def test_only_the_current_writer_runs_it(client: redis.Redis, handle: RedisHandle) -> None:
+def test_only_current_writer_can_run_script(client: redis.Redis, handle: RedisHandle) -> None:
     client.set("n", 40)
     assert handle.run_script(client.register_script(COUNT), ["n"], [1]) == 41
     assert handle.run_script(f"#!lua flags=allow-oom\n{COUNT}", ["n"], [1]) == 42
@@ -94,9 +94,7 @@ def test_only_the_current_writer_runs_it(client: redis.Redis, handle: RedisHandl
         ("redis.pcall('select', 1)", "must not use select"),
     ],
 )
-def test_a_failure_midway_keeps_earlier_writes_and_a_retry_does_not_repeat_them(
-    proxy: Proxy, ending: str, message: str
-) -> None:
+def test_failed_script_keeps_partial_writes_and_is_not_rerun(proxy: Proxy, ending: str, message: str) -> None:
     with through(proxy, 1) as client:
         store = RedisReceiver(client)
         reader, handle = store.claim("r", stamp(6, mode=Mode.READ)), store.claim("r", stamp(7))
@@ -109,7 +107,7 @@ def test_a_failure_midway_keeps_earlier_writes_and_a_retry_does_not_repeat_them(
             reader.read()
 
 
-def test_a_script_that_cannot_start_changes_nothing(client: redis.Redis, handle: RedisHandle) -> None:
+def test_script_that_cannot_start_changes_nothing(client: redis.Redis, handle: RedisHandle) -> None:
     mark = client.get("zkfence:{r}:mark")
     for start in ("if", "end", "#!lua flags=no-writes", "#!lua flags=typo", "#!lua typo", "#!python"):
         with pytest.raises(StoreFailed, match="did not run"):
@@ -129,7 +127,7 @@ def test_a_script_that_cannot_start_changes_nothing(client: redis.Redis, handle:
     assert client.mget("zkfence:{r}:mark", "n") == [mark, None]
 
 
-def test_an_unknown_outcome_can_be_retried_with_the_same_arguments(proxy: Proxy) -> None:
+def test_unknown_outcome_can_be_retried_with_same_arguments(proxy: Proxy) -> None:
     with through(proxy, 0) as client:
         store = RedisReceiver(client)
         handle = store.claim("r", stamp(7))
@@ -145,7 +143,7 @@ def test_an_unknown_outcome_can_be_retried_with_the_same_arguments(proxy: Proxy)
         assert client.mget("n", "m") == [b"5", None]
 
 
-def test_a_large_result_is_lost_with_its_response(proxy: Proxy) -> None:
+def test_lost_large_result_raises_already_applied(proxy: Proxy) -> None:
     with through(proxy, 1) as client:
         handle = RedisReceiver(client).claim("r", stamp(7))
         proxy.lose_reply("EVAL\r\n")
@@ -154,7 +152,7 @@ def test_a_large_result_is_lost_with_its_response(proxy: Proxy) -> None:
         assert client.get("n") == b"1"
 
 
-def test_an_unnumbered_script_is_never_retried(proxy: Proxy) -> None:
+def test_unnumbered_script_is_never_retried(proxy: Proxy) -> None:
     with through(proxy, 3) as client:
         handle = RedisReceiver(client).claim("r", stamp(7, None))
         proxy.lose_reply("EVAL\r\n")
@@ -165,14 +163,14 @@ def test_an_unnumbered_script_is_never_retried(proxy: Proxy) -> None:
         assert handle.run_script(COUNT, ["n"], [1]) == 2
 
 
-def test_two_handles_that_count_from_one_stamp_get_no_false_success(client: redis.Redis, handle: RedisHandle) -> None:
+def test_op_collision_between_handles_raises_out_of_order(client: redis.Redis, handle: RedisHandle) -> None:
     twin = RedisReceiver(client).claim("r", stamp(7))
     handle.run_script(COUNT, ["n"], [1])
     with pytest.raises(OutOfOrder):
         twin.run_script(COUNT, ["n"], [1])
 
 
-def test_asyncio(proxy: Proxy) -> None:
+def test_async_run_script(proxy: Proxy) -> None:
     async def main() -> None:
         retry = redis.asyncio.retry.Retry(NoBackoff(), 0)
         async with redis.asyncio.Redis(host="127.0.0.1", port=proxy.port, retry=retry) as client:

@@ -1,4 +1,4 @@
-"""RedisReceiver runs only where the server keeps what it acknowledges, and says what it does not know."""
+"""RedisReceiver rejects servers with unsafe durability settings and warns about settings it cannot read."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ SAFE = {
 
 @pytest.fixture(autouse=True)
 def client(server: LocalRedis) -> Iterator[redis.Redis]:
-    """A client of a server that is safe before and after the test."""
+    """Yield a client of an empty server, and restore the safe settings after the test."""
     with server.client() as client:
         client.flushall()
         client.script_flush()
@@ -40,7 +40,7 @@ def client(server: LocalRedis) -> Iterator[redis.Redis]:
         eventually(lambda: client.info("persistence")["aof_rewrite_in_progress"] == 0, "no rewrite goes on")
 
 
-def test_a_durable_server_is_verified_by_the_first_request(client: redis.Redis) -> None:
+def test_first_request_verifies_durable_server(client: redis.Redis) -> None:
     store = RedisReceiver(client)
     assert store.durability == "unverified"
     store.claim("r", STAMP)
@@ -58,9 +58,7 @@ def test_a_durable_server_is_verified_by_the_first_request(client: redis.Redis) 
         ("maxmemory-policy", "allkeys-lru"),
     ],
 )
-def test_a_server_that_may_lose_marks_is_refused_and_the_error_says_how_to_mend_it(
-    client: redis.Redis, setting: str, value: str
-) -> None:
+def test_unsafe_setting_is_rejected_with_fix_in_message(client: redis.Redis, setting: str, value: str) -> None:
     client.config_set(setting, value)
     store = RedisReceiver(client)
     for attempt in (store.check, lambda: store.claim("r", STAMP), lambda: store.apply_stamped("r", b"", STAMP)):
@@ -74,18 +72,18 @@ def test_a_server_that_may_lose_marks_is_refused_and_the_error_says_how_to_mend_
     assert client.dbsize() == 0
     client.config_set(setting, SAFE[setting])
     eventually(lambda: client.info("persistence")["aof_rewrite_in_progress"] == 0, "no rewrite goes on")
-    store.claim("r", STAMP).write(b"data")  # mended, the same receiver goes on
+    store.claim("r", STAMP).write(b"data")  # the same receiver works once the setting is fixed
     assert store.durability == "verified"
 
 
-def test_every_wrong_setting_is_told_at_once(client: redis.Redis) -> None:
+def test_all_unsafe_settings_are_reported_together(client: redis.Redis) -> None:
     client.config_set("appendfsync", "everysec")
     client.config_set("maxmemory-policy", "allkeys-random")
     with pytest.raises(UnsafeStore, match=r"appendfsync is 'everysec'.*maxmemory-policy is 'allkeys-random'"):
         RedisReceiver(client).claim("r", STAMP)
 
 
-def test_redis_as_it_comes_is_refused() -> None:
+def test_default_redis_config_is_rejected() -> None:
     with (
         LocalRedis(config={"appendonly": "no", "appendfsync": "everysec"}) as server,
         server.client() as client,
@@ -94,7 +92,7 @@ def test_redis_as_it_comes_is_refused() -> None:
         RedisReceiver(client).claim("r", STAMP)
 
 
-def test_a_replica_is_refused(client: redis.Redis, nobody: str) -> None:
+def test_replica_is_rejected(client: redis.Redis, nobody: str) -> None:
     client.execute_command("REPLICAOF", *nobody.split(":"))
     try:
         with pytest.raises(UnsafeStore, match="role is slave"):
@@ -110,7 +108,7 @@ def test_a_replica_is_refused(client: redis.Redis, nobody: str) -> None:
         client.execute_command("REPLICAOF", "NO", "ONE")
 
 
-def test_a_policy_that_evicts_only_keys_with_an_expiry_is_accepted(client: redis.Redis) -> None:
+def test_volatile_eviction_policy_is_accepted(client: redis.Redis) -> None:
     client.config_set("maxmemory-policy", "volatile-ttl")
     store = RedisReceiver(client)
     store.claim("r", STAMP).write(b"data")
@@ -118,31 +116,31 @@ def test_a_policy_that_evicts_only_keys_with_an_expiry_is_accepted(client: redis
     assert {client.ttl(key) for key in client.keys("zkfence:*")} == {-1}
 
 
-def test_a_server_whose_first_append_only_file_is_being_made_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_server_is_rejected_until_first_aof_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_settings, "LOOKS", 1)
     with LocalRedis(config={"appendonly": "no"}) as server, server.client() as client:
         for number in range(100):
             client.set(f"filler-{number}", "x")
-        client.config_set("rdb-key-save-delay", 100_000)  # microseconds for each key
+        client.config_set("rdb-key-save-delay", 100_000)  # microseconds per key
         client.config_set("appendonly", "yes")
         store = RedisReceiver(client)
         with pytest.raises(UnsafeStore, match="still being created"):
             store.claim("r", STAMP)
-        client.config_set("appendonly", "no")  # ends the slow child
+        client.config_set("appendonly", "no")  # terminates the slow AOF rewrite process
         client.config_set("rdb-key-save-delay", 1000)
         client.config_set("appendonly", "yes")
         monkeypatch.setattr(_settings, "LOOKS", 1000)
-        store.claim("r", STAMP).write(b"data")  # waits until it is made
+        store.claim("r", STAMP).write(b"data")  # waits until the AOF is written
         assert client.info("persistence")["aof_rewrite_in_progress"] == 0
 
 
-def test_an_ordinary_rewrite_of_the_append_only_file_is_no_reason_to_refuse(client: redis.Redis) -> None:
+def test_routine_aof_rewrite_is_accepted(client: redis.Redis) -> None:
     store = RedisReceiver(client)
     store.claim("r", STAMP).write(os.urandom(1000))
     client.bgrewriteaof()
     eventually(lambda: client.info("persistence")["aof_rewrite_in_progress"] == 0, "no rewrite goes on")
     client.mset({f"filler-{number}": "x" for number in range(10)})
-    client.config_set("rdb-key-save-delay", 100_000)  # microseconds for each key: long enough to be seen
+    client.config_set("rdb-key-save-delay", 100_000)  # microseconds per key, slow enough to observe the rewrite
     try:
         client.bgrewriteaof()
         eventually(lambda: client.info("persistence")["aof_rewrite_in_progress"] == 1, "a rewrite goes on")
@@ -151,7 +149,7 @@ def test_an_ordinary_rewrite_of_the_append_only_file_is_no_reason_to_refuse(clie
         client.config_set("rdb-key-save-delay", 0)
 
 
-def test_the_operators_word_is_taken(client: redis.Redis) -> None:
+def test_asserted_durability_skips_verification(client: redis.Redis) -> None:
     client.config_set("appendfsync", "everysec")
     store = RedisReceiver(client, durability="asserted")
     handle = store.claim("r", STAMP)
@@ -162,9 +160,7 @@ def test_the_operators_word_is_taken(client: redis.Redis) -> None:
 
 
 @pytest.mark.parametrize("forbidden", [["-config"], ["-info", "-config"]])
-def test_settings_that_may_not_be_read_are_unverified_and_warned_of(
-    server: LocalRedis, client: redis.Redis, forbidden: list[str]
-) -> None:
+def test_unreadable_settings_warn_once(server: LocalRedis, client: redis.Redis, forbidden: list[str]) -> None:
     client.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~zkfence:*", "+@all", *forbidden)
     with server.client(username="worker", password="secret") as worker:
         store = RedisReceiver(worker)
@@ -175,12 +171,10 @@ def test_settings_that_may_not_be_read_are_unverified_and_warned_of(
         assert store.durability == "unverified"
         with warnings.catch_warnings():
             warnings.simplefilter("error")
-            handle.write(b"data")  # warned of once
+            handle.write(b"data")  # must not warn again
 
 
-def test_what_is_known_to_be_wrong_is_refused_even_where_not_everything_may_be_read(
-    server: LocalRedis, client: redis.Redis
-) -> None:
+def test_unsafe_setting_is_detected_without_config_permission(server: LocalRedis, client: redis.Redis) -> None:
     client.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~zkfence:*", "+@all", "-config")
     with server.client(username="worker", password="secret") as worker:
         client.config_set("maxmemory-policy", "allkeys-lfu")
@@ -192,7 +186,7 @@ def test_what_is_known_to_be_wrong_is_refused_even_where_not_everything_may_be_r
             RedisReceiver(worker).claim("r", STAMP)
 
 
-def test_a_managed_service_without_config_is_unverified() -> None:
+def test_managed_service_without_config_is_unverified() -> None:
     with LocalRedis(config={"rename-command": 'CONFIG ""'}) as server, server.client() as client:
         store = RedisReceiver(client)
         with pytest.warns(UnverifiedStore, match="appendfsync, no-appendfsync-on-rewrite"):
@@ -203,9 +197,9 @@ def test_a_managed_service_without_config_is_unverified() -> None:
             RedisReceiver(client, durability="asserted").claim("s", STAMP)
 
 
-def test_a_restarted_server_is_looked_at_again() -> None:
+def test_settings_are_rechecked_after_restart() -> None:
     with LocalRedis(config={"appendfsync": "everysec"}) as server, server.client() as client:
-        client.config_set("appendfsync", "always")  # and not in redis.conf, where it belongs
+        client.config_set("appendfsync", "always")  # not saved to redis.conf, so lost on restart
         store = RedisReceiver(client)
         handle = store.claim("r", STAMP)
         handle.write(b"one")
@@ -219,7 +213,7 @@ def test_a_restarted_server_is_looked_at_again() -> None:
         assert handle.read() == b"two"
 
 
-def test_the_check_of_a_server_that_is_not_there(nobody: str) -> None:
+def test_check_fails_for_unreachable_server(nobody: str) -> None:
     with (
         redis.Redis.from_url(f"redis://{nobody}", retry=Retry(NoBackoff(), 0)) as nowhere,
         pytest.raises(StoreFailed, match="could not be read"),
@@ -227,16 +221,16 @@ def test_the_check_of_a_server_that_is_not_there(nobody: str) -> None:
         RedisReceiver(nowhere).check()
 
 
-def test_a_health_check_that_leads_to_another_server_has_that_one_looked_at(server: LocalRedis) -> None:
-    """The server's name leads elsewhere meanwhile; redis-py connects anew in the middle of a request."""
+def test_health_check_reconnect_verifies_new_server(server: LocalRedis) -> None:
+    """The address now points to another server, and redis-py reconnects in the middle of a request."""
     with LocalRedis(config={"appendfsync": "everysec"}) as other, other.client() as client:
-        RedisReceiver(client, durability="asserted").claim("r", STAMP)  # it has the functions
+        RedisReceiver(client, durability="asserted").claim("r", STAMP)  # load the function library on the other server
         with server.client(**PATIENT, health_check_interval=1, retry=Retry(NoBackoff(), 1)) as moving:
             store = RedisReceiver(moving)
             store.claim("r", STAMP)
             connection = moving.connection_pool.get_connection()
             connection.port, connection.next_health_check = other.port, -1
-            set_patience(connection, 0.1)  # with the server that hangs, and not with the next one
+            set_patience(connection, 0.1)  # applies only until the connection is reopened
             moving.connection_pool.release(connection)
             server.pause()
             try:
@@ -247,9 +241,7 @@ def test_a_health_check_that_leads_to_another_server_has_that_one_looked_at(serv
         assert client.get("zkfence:{r}:mark").startswith(b"2 7 ")
 
 
-def test_a_setting_that_has_changed_is_noticed_over_the_next_connection(
-    client: redis.Redis, server: LocalRedis
-) -> None:
+def test_changed_setting_is_detected_on_reconnect(client: redis.Redis, server: LocalRedis) -> None:
     with server.client() as worker:
         store = RedisReceiver(worker)
         handle = store.claim("r", STAMP)

@@ -1,4 +1,4 @@
-"""The kit over S3Receiver, on two servers."""
+"""Conformance tests for S3Receiver on SeaweedFS and moto."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from .tools.wire import Wire, answer
 if TYPE_CHECKING:
     from types_boto3_s3 import S3Client
 
-pytestmark = pytest.mark.long  # minutes: thousands of requests of ten milliseconds and more
+pytestmark = pytest.mark.long  # takes minutes: thousands of requests of at least 10 ms each
 
 
 class OwnClient(S3Receiver):
-    """Closes its client, too."""
+    """Receiver that creates its own client and closes it."""
 
     def __init__(self, url: str, bucket: str, prefix: str) -> None:
         self.client: S3Client = boto3.client(
@@ -36,7 +36,8 @@ class OwnClient(S3Receiver):
             region_name="us-east-1",
             config=Config(s3={"addressing_style": "path"}),
         )
-        super().__init__(self.client, bucket, prefix=prefix, durability="asserted")  # probed in tests of its own
+        # Skip the store probe, which is tested separately.
+        super().__init__(self.client, bucket, prefix=prefix, durability="asserted")
 
     def close(self) -> None:
         self.client.close()
@@ -93,7 +94,7 @@ class DurableHarness(S3Harness):
 
 
 class Slow(ReceiverConformance):
-    """Requests that take tens of milliseconds: longer races, and fewer stops."""
+    """Conformance settings for slow stores: longer races, and fewer pauses and kills."""
 
     seconds = 6.0
     stops = 8
@@ -102,7 +103,7 @@ class Slow(ReceiverConformance):
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[LocalS3]:
-    with LocalS3() as server:  # of its own: it is killed
+    with LocalS3() as server:  # a dedicated server, because the tests kill it
         yield server
 
 

@@ -1,4 +1,4 @@
-"""S3Receiver when answers are lost, late, wrong or come twice: decided by reading again."""
+"""S3Receiver resolves lost, late, wrong and duplicate responses by rereading the pointer."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ POINTER, BODY = "/pointer.json", "/body/"
 
 @pytest.fixture
 def moto(zkfence_moto: LocalMoto) -> Iterator[Bucket]:
-    # boto3 does not try again by itself here: each try is ours, and is seen.
+    # Disable boto3's retries, so that every attempt comes from the receiver.
     with closing(Bucket(zkfence_moto, retries={"total_max_attempts": 1})) as bucket:
         yield bucket
 
 
 @pytest.fixture
 def patient(zkfence_moto: LocalMoto) -> Iterator[Bucket]:
-    """Its boto3 tries again by itself."""
+    """Yield a bucket whose client has boto3's retries enabled."""
     with closing(Bucket(zkfence_moto, retries={"total_max_attempts": 3, "mode": "standard"})) as bucket:
         yield bucket
 
@@ -40,7 +40,7 @@ def wire(moto: Bucket) -> Iterator[Wire]:
 
 @pytest.fixture
 def other(zkfence_moto: LocalMoto, moto: Bucket) -> Iterator[Bucket]:
-    """Somebody else at the same keys, on a wire of his own."""
+    """Yield a second client for the same prefix, whose requests are not intercepted."""
     with closing(Bucket(zkfence_moto)) as bucket:
         bucket.prefix = moto.prefix
         bucket.store = bucket.receiver(durability="asserted")
@@ -48,7 +48,7 @@ def other(zkfence_moto: LocalMoto, moto: Bucket) -> Iterator[Bucket]:
 
 
 def applied_but(wire: Wire, told: Handler, *meanwhile: Callable[[], object]) -> Handler:
-    """The server does it, then something else happens, and what the client is told is another thing."""
+    """Return a handler that forwards the request, runs ``steps``, and then fakes the response with ``respond``."""
 
     def handle(request: AWSPreparedRequest) -> AWSResponse | None:
         assert wire.send(request).status_code == 200
@@ -60,7 +60,7 @@ def applied_but(wire: Wire, told: Handler, *meanwhile: Callable[[], object]) -> 
 
 
 def instead(told: Handler, *meanwhile: Callable[[], object]) -> Handler:
-    """The server never gets it."""
+    """Return a handler that runs ``steps`` and then calls ``respond``, without forwarding the request first."""
 
     def handle(request: AWSPreparedRequest) -> AWSResponse | None:
         for step in meanwhile:
@@ -71,7 +71,8 @@ def instead(told: Handler, *meanwhile: Callable[[], object]) -> Handler:
 
 
 TOLD = {
-    "412 as 200": lambda _: AWSResponse("http://test", 200, {}, Raw(b"")),  # a bug of older botocore
+    # older botocore versions can report a 412 as 200
+    "412 as 200": lambda _: AWSResponse("http://test", 200, {}, Raw(b"")),
     "409": lambda _: answer(409, "ConditionalRequestConflict"),
     "412": lambda _: answer(412, "PreconditionFailed"),
     "500": lambda _: answer(500, "InternalError"),
@@ -87,19 +88,17 @@ ACTIONS: dict[str, Callable[[Bucket], object]] = {
 
 @pytest.mark.parametrize("told", TOLD)
 @pytest.mark.parametrize("action", ACTIONS)
-def test_an_applied_change_whose_answer_was_lost_is_found_and_not_made_again(
-    moto: Bucket, wire: Wire, told: str, action: str
-) -> None:
+def test_applied_change_with_lost_response_is_not_repeated(moto: Bucket, wire: Wire, told: str, action: str) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     with wire.meddling("PutObject", POINTER, applied_but(wire, TOLD[told])):
         ACTIONS[action](moto)
     assert moto.pointer()["mark"]["token"] == "8"
-    assert len(moto.pointer()["history"]) == 4  # nothing, two of token 7, and one of token 8
+    assert len(moto.pointer()["history"]) == 4  # the initial entry, two for token 7 and one for token 8
     assert moto.data() == {"write": b"new", "delete": None, "claim": b"old"}[action]
 
 
 @pytest.mark.parametrize("told", TOLD)
-def test_a_change_that_never_arrived_is_sent_again(moto: Bucket, wire: Wire, told: str) -> None:
+def test_lost_request_is_retried(moto: Bucket, wire: Wire, told: str) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     with wire.meddling("PutObject", POINTER, TOLD[told], TOLD[told]) as met:
         assert not moto.store.apply_stamped("r", b"new", stamp(8)).duplicate
@@ -107,7 +106,7 @@ def test_a_change_that_never_arrived_is_sent_again(moto: Bucket, wire: Wire, tol
     assert (moto.data(), len(moto.bodies())) == (b"new", 1)
 
 
-def test_a_copy_that_lands_late_changes_nothing_any_more(moto: Bucket, wire: Wire) -> None:
+def test_delayed_duplicate_request_changes_nothing(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     late: list[AWSPreparedRequest] = []
     with wire.meddling("PutObject", POINTER, lambda request: late.append(request) or silence(request)):
@@ -118,7 +117,7 @@ def test_a_copy_that_lands_late_changes_nothing_any_more(moto: Bucket, wire: Wir
     assert moto.pointer() == pointer
 
 
-def test_an_applied_write_that_was_overtaken_at_once_was_applied(moto: Bucket, wire: Wire, other: Bucket) -> None:
+def test_lost_response_is_resolved_despite_newer_claim(moto: Bucket, wire: Wire, other: Bucket) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     overtake = applied_but(wire, silence, lambda: other.store.claim("r", stamp(9)))
     with wire.meddling("PutObject", POINTER, overtake):
@@ -126,9 +125,7 @@ def test_an_applied_write_that_was_overtaken_at_once_was_applied(moto: Bucket, w
     assert moto.data() == b"new"
 
 
-def test_a_write_that_lost_against_a_newer_holder_is_refused_for_certain(
-    moto: Bucket, wire: Wire, other: Bucket
-) -> None:
+def test_lost_request_then_newer_write_raises_stale_token(moto: Bucket, wire: Wire, other: Bucket) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     lost = instead(silence, lambda: other.store.apply_stamped("r", b"theirs", stamp(9)))
     with wire.meddling("PutObject", POINTER, lost), pytest.raises(StaleToken):
@@ -138,7 +135,7 @@ def test_a_write_that_lost_against_a_newer_holder_is_refused_for_certain(
 
 
 @pytest.mark.parametrize("applied", [True, False])
-def test_a_write_that_too_much_has_followed_is_unknown(moto: Bucket, wire: Wire, other: Bucket, applied: bool) -> None:
+def test_history_overflow_raises_outcome_unknown(moto: Bucket, wire: Wire, other: Bucket, applied: bool) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
 
     def many() -> None:
@@ -151,7 +148,7 @@ def test_a_write_that_too_much_has_followed_is_unknown(moto: Bucket, wire: Wire,
     assert moto.data() == (b"new" if applied else b"old")
 
 
-def test_a_lost_race_is_judged_anew(moto: Bucket, wire: Wire, other: Bucket) -> None:
+def test_token_is_rechecked_after_write_conflict(moto: Bucket, wire: Wire, other: Bucket) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     race = instead(lambda _: None, lambda: other.store.claim("r", stamp(8)))
     with wire.meddling("PutObject", POINTER, race):
@@ -163,7 +160,7 @@ def test_a_lost_race_is_judged_anew(moto: Bucket, wire: Wire, other: Bucket) -> 
     assert (moto.data(), len(moto.bodies())) == (b"new", 1)
 
 
-def test_a_first_write_that_ends_in_the_middle_keeps_nobody_out(moto: Bucket, wire: Wire) -> None:
+def test_interrupted_first_write_does_not_block_claims(moto: Bucket, wire: Wire) -> None:
     def interrupt(request: AWSPreparedRequest) -> AWSResponse | None:
         raise KeyboardInterrupt
 
@@ -174,13 +171,13 @@ def test_a_first_write_that_ends_in_the_middle_keeps_nobody_out(moto: Bucket, wi
     assert moto.store.sweep("r") == 1
 
 
-def test_of_two_first_claims_one_is_judged_anew(moto: Bucket, wire: Wire, other: Bucket) -> None:
+def test_first_claim_is_rechecked_after_conflict(moto: Bucket, wire: Wire, other: Bucket) -> None:
     race = instead(lambda _: None, lambda: other.store.apply_stamped("r", b"theirs", stamp(8)))
     with wire.meddling("PutObject", POINTER, race), pytest.raises(StaleToken):
         moto.store.claim("r", stamp(7))
 
 
-def test_a_store_that_never_answers_a_write_leaves_it_unknown_and_keeps_its_body(moto: Bucket, wire: Wire) -> None:
+def test_unanswered_write_raises_outcome_unknown_and_keeps_body(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     hasty = moto.receiver(durability="asserted", timeout=0)
     late: list[AWSPreparedRequest] = []
@@ -190,12 +187,12 @@ def test_a_store_that_never_answers_a_write_leaves_it_unknown_and_keeps_its_body
     ):
         hasty.apply_stamped("r", b"new", stamp(8))
     assert len(moto.bodies()) == 2
-    assert wire.send(late[0]).status_code == 200  # it lands after all
+    assert wire.send(late[0]).status_code == 200  # the delayed request finally arrives
     assert moto.data() == b"new"
     assert moto.store.apply_stamped("r", b"new", caught.value.stamp).duplicate
 
 
-def test_a_write_that_is_sent_again_after_an_unknown_outcome_is_applied_once(moto: Bucket, wire: Wire) -> None:
+def test_retry_after_unknown_outcome_is_applied_once(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     hasty = moto.receiver(durability="asserted", timeout=0)
     late: list[AWSPreparedRequest] = []
@@ -204,12 +201,13 @@ def test_a_write_that_is_sent_again_after_an_unknown_outcome_is_applied_once(mot
         pytest.raises(OutcomeUnknown),
     ):
         hasty.apply_stamped("r", b"new", stamp(8))
-    with wire.meddling("PutObject", POINTER, lambda request: wire.send(late[0]) and None):  # it lands just before
+    # The delayed first attempt arrives just before the retry.
+    with wire.meddling("PutObject", POINTER, lambda request: wire.send(late[0]) and None):
         assert moto.store.apply_stamped("r", b"new", stamp(8)).duplicate
     assert moto.data() == b"new"
 
 
-def test_conflicts_without_end_are_busy_and_leave_nothing(moto: Bucket, wire: Wire) -> None:
+def test_persistent_conflicts_raise_store_busy(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     hasty = moto.receiver(durability="asserted", timeout=0)
     with wire.meddling("PutObject", POINTER, *[TOLD["409"]] * 99), pytest.raises(StoreBusy):
@@ -228,7 +226,7 @@ def test_conflicts_without_end_are_busy_and_leave_nothing(moto: Bucket, wire: Wi
     ],
 )
 @pytest.mark.parametrize("part", [POINTER, BODY])
-def test_what_the_store_will_not_do_is_said_at_once_and_nothing_was_changed(
+def test_permanent_error_is_not_retried_and_changes_nothing(
     moto: Bucket, wire: Wire, part: str, status: int, code: str, said: str
 ) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
@@ -239,10 +237,10 @@ def test_what_the_store_will_not_do_is_said_at_once_and_nothing_was_changed(
         moto.store.apply_stamped("r", b"new", stamp(8))
     assert len(met) == 1
     assert (moto.data(), len(moto.bodies())) == (b"old", 1)
-    assert not moto.store.apply_stamped("r", b"new", stamp(8)).duplicate  # it was not applied
+    assert not moto.store.apply_stamped("r", b"new", stamp(8)).duplicate  # the failed write was not recorded
 
 
-def test_a_body_that_cannot_be_written_changes_nothing(moto: Bucket, wire: Wire) -> None:
+def test_failed_body_upload_changes_nothing(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     with wire.meddling("PutObject", BODY, applied_but(wire, TOLD["500"])), pytest.raises(StoreFailed):
         moto.store.apply_stamped("r", b"new", stamp(8))
@@ -250,7 +248,7 @@ def test_a_body_that_cannot_be_written_changes_nothing(moto: Bucket, wire: Wire)
     assert not moto.store.apply_stamped("r", b"new", stamp(8)).duplicate
 
 
-def test_a_store_that_is_busy_is_asked_again(moto: Bucket, wire: Wire) -> None:
+def test_throttled_requests_are_retried(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     with (
         wire.meddling("GetObject", POINTER, TOLD["503"], TOLD["503"]) as reading,
@@ -262,10 +260,8 @@ def test_a_store_that_is_busy_is_asked_again(moto: Bucket, wire: Wire) -> None:
 
 
 @pytest.mark.parametrize(("part", "error", "reads"), [(BODY, StoreFailed, 1), (POINTER, OutcomeUnknown, 2)])
-def test_a_store_that_hangs_is_not_asked_again_and_again(
-    moto: Bucket, wire: Wire, part: str, error: type[Exception], reads: int
-) -> None:
-    """boto3 has repeated it already. There is one look whether the new pointer has arrived."""
+def test_timeouts_are_not_retried(moto: Bucket, wire: Wire, part: str, error: type[Exception], reads: int) -> None:
+    """boto3 already retries timeouts. The receiver only rereads the pointer once to resolve the outcome."""
     moto.store.apply_stamped("r", b"old", stamp(7))
     with (
         wire.meddling("PutObject", part, *[silence] * 9) as written,
@@ -277,7 +273,7 @@ def test_a_store_that_hangs_is_not_asked_again_and_again(
     assert (len(written), len(read), len(removed)) == (1, reads, 0)
 
 
-def test_an_interruption_keeps_the_body_that_may_be_needed(moto: Bucket, wire: Wire) -> None:
+def test_interrupted_write_keeps_body(moto: Bucket, wire: Wire) -> None:
     def interrupt(request: AWSPreparedRequest) -> AWSResponse | None:
         raise KeyboardInterrupt
 
@@ -288,7 +284,7 @@ def test_an_interruption_keeps_the_body_that_may_be_needed(moto: Bucket, wire: W
 
 
 @pytest.mark.parametrize("told", ["412", "500", "nothing"])
-def test_what_boto3_itself_sends_twice_is_applied_once(patient: Bucket, told: str) -> None:
+def test_boto3_retry_is_applied_once(patient: Bucket, told: str) -> None:
     patient.store.apply_stamped("r", b"old", stamp(7))
     with (
         closing(Wire(patient.client)) as wire,
@@ -300,7 +296,7 @@ def test_what_boto3_itself_sends_twice_is_applied_once(patient: Bucket, told: st
     assert len(patient.pointer()["history"]) == 4
 
 
-def test_a_read_that_a_newer_write_overtakes_reads_again(moto: Bucket, wire: Wire, other: Bucket) -> None:
+def test_read_is_retried_after_concurrent_write(moto: Bucket, wire: Wire, other: Bucket) -> None:
     handle = moto.store.claim("r", stamp(7))
     handle.write(b"old")
     overtake = instead(lambda _: None, lambda: other.store.apply_stamped("r", b"new", stamp(7, 9)))
@@ -311,7 +307,7 @@ def test_a_read_that_a_newer_write_overtakes_reads_again(moto: Bucket, wire: Wir
         handle.read()
 
 
-def test_a_read_without_an_answer_has_changed_nothing(moto: Bucket, wire: Wire) -> None:
+def test_pointer_read_timeout_raises_store_failed(moto: Bucket, wire: Wire) -> None:
     handle = moto.store.claim("r", stamp(7))
     with wire.meddling("GetObject", POINTER, silence), pytest.raises(StoreFailed, match="nothing was changed"):
         handle.read()
@@ -319,16 +315,14 @@ def test_a_read_without_an_answer_has_changed_nothing(moto: Bucket, wire: Wire) 
         handle.write(b"data")
 
 
-def test_a_plain_object_that_changes_while_it_is_adopted_is_taken_as_it_is_then(
-    moto: Bucket, wire: Wire, other: Bucket
-) -> None:
+def test_adopt_picks_up_concurrent_object_change(moto: Bucket, wire: Wire, other: Bucket) -> None:
     moto.put("r", b"old")
     change = instead(lambda _: None, lambda: other.put("r", b"changed"))
     with wire.meddling("CopyObject", BODY, change):
         assert moto.store.adopt("r", stamp(7)).read() == b"changed"
 
 
-def test_a_refusal_of_boto3s_second_copy_says_nothing_about_the_first(patient: Bucket) -> None:
+def test_rejected_boto3_retry_raises_outcome_unknown(patient: Bucket) -> None:
     patient.store.apply_stamped("r", b"old", stamp(7))
     denied: Handler = lambda _: answer(403, "AccessDenied")  # noqa: E731
     with (

@@ -1,4 +1,4 @@
-"""A pointer's form, and what its history tells of a write that was not answered."""
+"""Pointer serialization, and resolving the outcome of a write from the pointer's history."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ BODY = Body("p/.zkfence/r/body/1", 3, "abc")
 
 
 @pytest.mark.parametrize("body", [BODY, Body("key", 0, None), None])
-def test_a_pointer_is_read_as_it_was_written(body: Body | None) -> None:
+def test_pointer_json_round_trip(body: Body | None) -> None:
     pointer = Pointer.after(Pointer.after(None, MARK, None), MARK, body)
     assert Pointer.from_json(pointer.to_json(), "r") == pointer
 
 
-def test_no_two_pointers_are_equal_whatever_they_say() -> None:
+def test_pointers_with_same_content_are_unique() -> None:
     first = Pointer.after(None, MARK, BODY)
     assert len({Pointer.after(first, MARK, BODY).to_json() for _ in range(100)} | {first.to_json()}) == 101
 
@@ -66,12 +66,12 @@ def fields(**changes: Any) -> bytes:
         fields()[:-1] + b',"v":1}',
     ],
 )
-def test_what_is_no_pointer_is_corrupt(text: bytes) -> None:
+def test_invalid_pointer_raises_mark_corrupt(text: bytes) -> None:
     with pytest.raises(MarkCorrupt):
         Pointer.from_json(text, "r")
 
 
-def test_a_newer_format_is_named() -> None:
+def test_newer_format_error_includes_version() -> None:
     with pytest.raises(MarkCorrupt, match="format 2"):
         Pointer.from_json(fields(v=2), "r")
 
@@ -86,7 +86,7 @@ def chain(before: Pointer | None, length: int) -> Pointer | None:
 @given(
     earlier=st.sampled_from([0, 1, 3, HISTORY, HISTORY + 1]), later=st.integers(0, HISTORY + 2), applied=st.booleans()
 )
-def test_the_fate_of_a_write_is_told_for_certain_or_not_at_all(earlier: int, later: int, applied: bool) -> None:
+def test_write_outcome_is_correct_or_unknown(earlier: int, later: int, applied: bool) -> None:
     before = chain(None, earlier)
     sent = Pointer.after(before, MARK, None)
     fate = sent.fate(chain(sent if applied else before, later))
@@ -98,12 +98,12 @@ def test_the_fate_of_a_write_is_told_for_certain_or_not_at_all(earlier: int, lat
         assert fate is (Fate.NEVER if later < HISTORY else Fate.UNKNOWN)
 
 
-def test_a_pointer_that_was_removed_tells_nothing() -> None:
+def test_outcome_is_unknown_if_pointer_was_deleted() -> None:
     assert Pointer.after(chain(None, 3), MARK, None).fate(None) is Fate.UNKNOWN
 
 
-def test_a_clear_refusal_of_a_later_copy_does_not_make_an_earlier_one_clear() -> None:
-    """The first copy got no answer, the second one was refused, and since then too many others came to tell why."""
+def test_rejected_retry_leaves_outcome_in_doubt() -> None:
+    """The first attempt gets a 503, the retry gets a 412, and later writes have overflowed the history."""
     mark = Mark(Token(7), None, "ns/lock", "guid")
     old, others = Pointer.after(None, mark, None), Pointer(mark, None, tuple(f"{n:016x}" for n in range(HISTORY)))
     sent = Pointer.after(old, mark, None)

@@ -1,4 +1,4 @@
-"""What S3Receiver finds out about a store before it trusts it."""
+"""The probe that S3Receiver runs to verify a store before using it."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def wire(moto: Bucket) -> Iterator[Wire]:
 
 
 def without(client: S3Client, *headers: str) -> None:
-    """Let a store ignore these headers: it never gets them."""
+    """Strip these headers from PutObject requests to simulate a store that ignores them."""
 
     def strip(request: Any, **_: Any) -> None:
         for header in headers:
@@ -46,7 +46,7 @@ def without(client: S3Client, *headers: str) -> None:
 
 
 def refused(store: S3Receiver, said: str) -> None:
-    """Every request is, not only the first."""
+    """Assert that both check() and a subsequent claim raise UnsafeStore."""
     for attempt in (store.check, lambda: store.claim("r", stamp(7))):
         with pytest.raises(UnsafeStore, match=said):
             attempt()
@@ -54,7 +54,7 @@ def refused(store: S3Receiver, said: str) -> None:
 
 
 @pytest.mark.parametrize("server", ["zkfence_s3", "zkfence_moto"])
-def test_a_store_that_keeps_conditions_is_verified(request: pytest.FixtureRequest, server: str) -> None:
+def test_store_with_conditional_writes_is_verified(request: pytest.FixtureRequest, server: str) -> None:
     running: LocalS3 | LocalMoto = request.getfixturevalue(server)
     with closing(Bucket(running)) as bucket:
         store = bucket.receiver()
@@ -64,7 +64,7 @@ def test_a_store_that_keeps_conditions_is_verified(request: pytest.FixtureReques
         assert bucket.listed() == [".zkfence/r/pointer.json"]
 
 
-def test_it_is_tried_once_and_not_where_you_know_better(moto: Bucket, wire: Wire) -> None:
+def test_probe_runs_once_and_is_skipped_if_asserted(moto: Bucket, wire: Wire) -> None:
     store = moto.receiver()
     store.check()
     before = len(wire.seen)
@@ -82,18 +82,18 @@ def test_it_is_tried_once_and_not_where_you_know_better(moto: Bucket, wire: Wire
         (["If-Match", "If-None-Match"], "ignores If-None-Match"),
     ],
 )
-def test_a_store_that_ignores_conditions_is_refused(moto: Bucket, headers: list[str], said: str) -> None:
+def test_store_ignoring_preconditions_is_rejected(moto: Bucket, headers: list[str], said: str) -> None:
     without(moto.client, *headers)
     refused(moto.receiver(), said)
     assert moto.listed() == []
 
 
 @pytest.mark.parametrize("condition", ["If-None-Match", "If-Match"])
-def test_a_store_that_checks_and_writes_in_two_steps_is_refused(moto: Bucket, wire: Wire, condition: str) -> None:
+def test_non_atomic_conditional_writes_are_rejected(moto: Bucket, wire: Wire, condition: str) -> None:
     told = Counter[str]()
 
     def two_steps(request: AWSPreparedRequest, **_: Any) -> AWSResponse | None:
-        # Two of a burst are told that they won, as if each had been checked before the other one wrote.
+        # Let two concurrent writes succeed, as if both preconditions had been checked before either write.
         in_burst = threading.current_thread() is not threading.main_thread() and condition in request.headers
         if in_burst and told[request.url] < 2:
             told[request.url] += 1
@@ -104,13 +104,13 @@ def test_a_store_that_checks_and_writes_in_two_steps_is_refused(moto: Bucket, wi
     refused(moto.receiver(), "not atomic")
 
 
-def test_a_store_that_does_not_know_conditions_at_all_is_refused(moto: Bucket, wire: Wire) -> None:
+def test_store_without_conditional_writes_is_rejected(moto: Bucket, wire: Wire) -> None:
     unknown = [lambda _: answer(501, "NotImplemented")] * 99
     with wire.meddling("PutObject", ".probe", *unknown):
         refused(moto.receiver(), "conditional writes.*when_required")
 
 
-def test_a_store_that_does_not_know_boto3s_checksums_is_used_without_them(moto: Bucket) -> None:
+def test_unsupported_checksum_error_suggests_client_config(moto: Bucket) -> None:
     def refuse(request: AWSPreparedRequest, **_: Any) -> AWSResponse | None:
         if "x-amz-sdk-checksum-algorithm" not in request.headers:
             return None
@@ -121,7 +121,7 @@ def test_a_store_that_does_not_know_boto3s_checksums_is_used_without_them(moto: 
         moto.receiver().check()
 
 
-def test_a_store_that_takes_few_writes_of_an_object_is_verified_and_used(moto: Bucket) -> None:
+def test_rate_limited_store_is_verified_and_usable(moto: Bucket) -> None:
     written, lock = dict[str, float](), threading.Lock()
 
     def limit(request: AWSPreparedRequest, **_: Any) -> AWSResponse | None:
@@ -139,7 +139,7 @@ def test_a_store_that_takes_few_writes_of_an_object_is_verified_and_used(moto: B
     assert (store.durability, moto.data()) == ("verified", b"two")
 
 
-def test_a_bucket_that_wants_a_condition_on_every_write_gets_it(moto: Bucket) -> None:
+def test_policy_requiring_conditional_writes_is_supported(moto: Bucket) -> None:
     moto.put("old", b"from before")
 
     def refuse(request: AWSPreparedRequest, **_: Any) -> AWSResponse | None:
@@ -152,7 +152,7 @@ def test_a_bucket_that_wants_a_condition_on_every_write_gets_it(moto: Bucket) ->
     assert moto.store.adopt("old", stamp(7)).read() == b"from before"
 
 
-def test_a_store_that_cannot_be_reached_is_no_unsafe_one(moto: Bucket, wire: Wire) -> None:
+def test_unreachable_store_is_not_reported_as_unsafe(moto: Bucket, wire: Wire) -> None:
     store = moto.receiver()
     with wire.meddling("PutObject", ".probe", silence), pytest.raises(StoreFailed):
         store.claim("r", stamp(7))
@@ -175,7 +175,7 @@ def set_rule(moto: Bucket) -> Iterator[Any]:
 
 
 @pytest.mark.parametrize("prefix", ["", "{}", "{}/.zkfence/", "{}/.zkfence/r/"])
-def test_a_rule_that_would_remove_marks_is_refused(moto: Bucket, set_rule: Any, prefix: str) -> None:
+def test_lifecycle_rule_expiring_marks_is_rejected(moto: Bucket, set_rule: Any, prefix: str) -> None:
     set_rule(Filter={"Prefix": prefix.format(moto.prefix)})
     refused(moto.receiver(), "'tidy'")
 
@@ -189,7 +189,7 @@ def test_a_rule_that_would_remove_marks_is_refused(moto: Bucket, set_rule: Any, 
         {"Expiration": {}, "Transitions": [{"Days": 30, "StorageClass": "STANDARD_IA"}]},
     ],
 )
-def test_a_rule_for_other_objects_does_not_matter(moto: Bucket, set_rule: Any, fields: dict[str, Any]) -> None:
+def test_harmless_lifecycle_rule_is_accepted(moto: Bucket, set_rule: Any, fields: dict[str, Any]) -> None:
     set_rule(**fields)
     assert moto.receiver().check() == "verified"
 
@@ -199,7 +199,7 @@ ARCHIVING = "<Transition><Days>90</Days><StorageClass>DEEP_ARCHIVE</StorageClass
 
 
 def rules(rule: str, spared: str = "varies_by_storage_class") -> Handler:
-    """What a bucket answers that has this one; moto knows nothing of sizes."""
+    """Return a handler that responds with this lifecycle rule, because moto does not support size filters."""
     text = f"<LifecycleConfiguration><Rule><ID>tidy</ID><Status>Enabled</Status>{rule}</Rule></LifecycleConfiguration>"
     headers = {"x-amz-transition-default-minimum-object-size": spared}
     return lambda _: AWSResponse("http://test", 200, headers, Raw(text.encode()))
@@ -212,7 +212,7 @@ def larger_than(size: int) -> str:
 @pytest.mark.parametrize(
     "told", [rules(ARCHIVING), rules(larger_than(0) + ARCHIVING, "all_storage_classes_128K")], ids=["all", "from 0 on"]
 )
-def test_a_rule_that_would_put_marks_into_an_archive_is_refused(moto: Bucket, wire: Wire, told: Handler) -> None:
+def test_lifecycle_rule_archiving_marks_is_rejected(moto: Bucket, wire: Wire, told: Handler) -> None:
     with (
         wire.meddling("GetBucketLifecycleConfiguration", "lifecycle", told),
         pytest.raises(UnsafeStore, match="'tidy', that archives marks"),
@@ -228,9 +228,7 @@ def test_a_rule_that_would_put_marks_into_an_archive_is_refused(moto: Bucket, wi
     ],
     ids=["removing", "archiving"],
 )
-def test_a_rule_for_large_objects_only_is_told_and_stops_nobody(
-    moto: Bucket, wire: Wire, told: Handler, said: str
-) -> None:
+def test_lifecycle_rule_for_large_objects_only_warns(moto: Bucket, wire: Wire, told: Handler, said: str) -> None:
     store = moto.receiver()
     with (
         wire.meddling("GetBucketLifecycleConfiguration", "lifecycle", told),
@@ -240,7 +238,7 @@ def test_a_rule_for_large_objects_only_is_told_and_stops_nobody(
     assert store.durability == "unverified"
 
 
-def test_rules_that_cannot_be_read_are_unverified(moto: Bucket, wire: Wire) -> None:
+def test_unreadable_lifecycle_rules_warn_once(moto: Bucket, wire: Wire) -> None:
     store = moto.receiver()
     with (
         wire.meddling("GetBucketLifecycleConfiguration", "lifecycle", lambda _: answer(403, "AccessDenied")),

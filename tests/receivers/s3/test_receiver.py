@@ -1,4 +1,4 @@
-"""S3Receiver on real servers: keys, bodies, data that was there before, what was left behind, kills."""
+"""S3Receiver on SeaweedFS and moto: key layout, adoption, sweeping, concurrency and server crashes."""
 
 from __future__ import annotations
 
@@ -47,10 +47,10 @@ def moto(zkfence_moto: LocalMoto) -> Iterator[Bucket]:
         yield bucket
 
 
-# The pointer and the body
+# Pointer and body objects
 
 
-def test_others_read_exactly_the_bytes_that_were_written(bucket: Bucket) -> None:
+def test_body_object_contains_exact_payload(bucket: Bucket) -> None:
     handle = bucket.store.claim("r", stamp(7))
     assert handle.read() is None
     for data in (b"one", b"", bytes(range(256)) * 1000, b"one"):
@@ -58,18 +58,18 @@ def test_others_read_exactly_the_bytes_that_were_written(bucket: Bucket) -> None
         assert handle.read() == bucket.data() == data
         body = bucket.pointer()["body"]
         assert (body["size"], body["sha256"]) == (len(data), hashlib.sha256(data).hexdigest())
-    assert len(bucket.bodies()) == 1  # those before are gone
+    assert len(bucket.bodies()) == 1  # the previous bodies were deleted
     assert (handle.delete(), handle.delete(), handle.read(), bucket.bodies()) == (True, False, None, [])
     assert bucket.store.mark("r") is not None
 
 
-def test_an_older_holder_is_refused_though_the_new_one_changed_no_byte(bucket: Bucket) -> None:
+def test_newer_claim_alone_fences_stale_holder(bucket: Bucket) -> None:
     old = bucket.store.claim("r", stamp(7))
     old.write(b"data")
     known = bucket.etag()
     new = bucket.store.claim("r", stamp(8))
     assert bucket.data() == b"data"
-    with pytest.raises(ClientError) as caught:  # what it would send if it had judged before the new claim
+    with pytest.raises(ClientError) as caught:  # simulate a write that passed the token check before the new claim
         bucket.client.put_object(
             Bucket=bucket.name, Key=f"{bucket.prefix}/.zkfence/r/pointer.json", Body=b"late", IfMatch=known
         )
@@ -82,7 +82,7 @@ def test_an_older_holder_is_refused_though_the_new_one_changed_no_byte(bucket: B
     assert new.read() == b"data"
 
 
-def test_the_etag_changes_with_every_accepted_stamp(moto: Bucket) -> None:
+def test_etag_changes_with_every_accepted_stamp(moto: Bucket) -> None:
     grant = moto.store.claim("r", stamp(7))
     etags = [moto.etag()]
     for step in (
@@ -97,7 +97,7 @@ def test_the_etag_changes_with_every_accepted_stamp(moto: Bucket) -> None:
     assert len(set(etags)) == len(etags)
 
 
-def test_tokens_are_exact(bucket: Bucket) -> None:
+def test_tokens_are_compared_exactly(bucket: Bucket) -> None:
     for token in (2, 99, 100, 2**53, 2**53 + 1, 2**62, 2**63 - 2, 2**63 - 1):
         bucket.store.apply_stamped("r", b"%d" % token, stamp(token))
         assert bucket.pointer()["mark"]["token"] == str(token)
@@ -106,7 +106,7 @@ def test_tokens_are_exact(bucket: Bucket) -> None:
         assert bucket.data() == b"%d" % token
 
 
-def test_the_same_request_twice_is_applied_once_and_an_earlier_one_is_refused(bucket: Bucket) -> None:
+def test_duplicate_is_applied_once_and_earlier_op_is_rejected(bucket: Bucket) -> None:
     assert not bucket.store.apply_stamped("r", b"one", stamp(7, 1)).duplicate
     pointer = bucket.pointer()
     assert bucket.store.apply_stamped("r", b"one", stamp(7, 1)).duplicate
@@ -134,8 +134,8 @@ NAMES = [
 ]
 
 
-def test_every_name_is_a_resource_of_its_own(zkfence_s3: LocalS3) -> None:
-    # Not on moto: SeaweedFS keeps its objects in folders, and is the stricter one with names.
+def test_names_map_to_distinct_resources(zkfence_s3: LocalS3) -> None:
+    # SeaweedFS stores objects in directories, so it is stricter about names than moto.
     with closing(Bucket(zkfence_s3)) as bucket:
         check_names(bucket)
 
@@ -153,12 +153,12 @@ def check_names(bucket: Bucket) -> None:
 
 
 @pytest.mark.parametrize("prefix", ["", "/", "a/", "/a", "a//b", "..", "a/../b", "é", "a\n", "x" * 257, b"bytes", None])
-def test_what_is_no_prefix_is_refused(moto: Bucket, prefix: Any) -> None:
+def test_invalid_prefix_is_rejected(moto: Bucket, prefix: Any) -> None:
     with pytest.raises(InvalidName):
         moto.receiver(prefix=prefix)
 
 
-def test_prefixes_keep_receivers_apart(moto: Bucket) -> None:
+def test_prefixes_isolate_receivers(moto: Bucket) -> None:
     moto.store.apply_stamped("r", b"here", stamp(7))
     assert moto.receiver(prefix=f"{moto.prefix}/b", durability="asserted").mark("r") is None
 
@@ -175,12 +175,12 @@ def test_prefixes_keep_receivers_apart(moto: Bucket) -> None:
         ({"timeout": float("nan")}, ValueError),
     ],
 )
-def test_options_are_checked(moto: Bucket, options: Any, error: type[Exception]) -> None:
+def test_invalid_options_are_rejected(moto: Bucket, options: Any, error: type[Exception]) -> None:
     with pytest.raises(error):
         moto.receiver(**options)
 
 
-def test_what_is_no_client_or_no_bucket_is_refused(moto: Bucket) -> None:
+def test_invalid_client_or_bucket_is_rejected(moto: Bucket) -> None:
     wrong: list[Any] = [None, "s3", boto3.client]
     for client in wrong:
         with pytest.raises(TypeError):
@@ -191,7 +191,7 @@ def test_what_is_no_client_or_no_bucket_is_refused(moto: Bucket) -> None:
             S3Receiver(moto.client, name)
 
 
-def test_a_client_without_credentials_is_told_so(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_missing_credentials_are_reported(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_PROFILE"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "none"))
@@ -204,7 +204,7 @@ def test_a_client_without_credentials_is_told_so(monkeypatch: pytest.MonkeyPatch
         S3Receiver(client, "bucket").claim("r", stamp(7))
 
 
-def test_put_options_are_for_bodies(moto: Bucket) -> None:
+def test_put_options_apply_only_to_bodies(moto: Bucket) -> None:
     options = {"ContentType": "text/csv", "Metadata": {"made-by": "test"}}
     moto.receiver(durability="asserted", put_options=options).apply_stamped("r", b"a,b", stamp(7))
     answer = moto.client.head_object(Bucket=moto.name, Key=moto.pointer()["body"]["key"])
@@ -213,10 +213,10 @@ def test_put_options_are_for_bodies(moto: Bucket) -> None:
     assert pointer["ContentType"] == "application/json"
 
 
-# Data that was there before, and what somebody did past the receiver
+# Existing data and external changes
 
 
-def test_a_plain_object_is_unfenced_until_it_is_adopted(bucket: Bucket) -> None:
+def test_plain_object_is_unfenced_until_adopted(bucket: Bucket) -> None:
     bucket.put("r", b"old")
     for attempt in (
         lambda: bucket.store.claim("r", stamp(7)),
@@ -236,7 +236,7 @@ def test_a_plain_object_is_unfenced_until_it_is_adopted(bucket: Bucket) -> None:
     assert bucket.store.adopt("r", stamp(8)).read() == b"new"
 
 
-def test_a_pointer_that_was_removed_is_no_fresh_resource(moto: Bucket) -> None:
+def test_deleted_pointer_raises_mark_corrupt(moto: Bucket) -> None:
     moto.store.claim("r", stamp(7)).write(b"data")
     moto.delete(".zkfence/r/pointer.json")
     for attempt in (
@@ -248,7 +248,7 @@ def test_a_pointer_that_was_removed_is_no_fresh_resource(moto: Bucket) -> None:
             attempt()
 
 
-def test_a_pointer_to_somebody_elses_object_is_corrupt(moto: Bucket) -> None:
+def test_pointer_to_foreign_body_raises_mark_corrupt(moto: Bucket) -> None:
     moto.store.claim("r", stamp(7)).write(b"data")
     moto.store.claim("other", stamp(7)).write(b"secret")
     pointer = moto.get(f"{moto.prefix}/.zkfence/r/pointer.json").replace(b"/r/body/", b"/other/body/")
@@ -257,7 +257,7 @@ def test_a_pointer_to_somebody_elses_object_is_corrupt(moto: Bucket) -> None:
         moto.store.claim("r", stamp(8))
 
 
-def test_a_body_that_was_changed_or_removed_is_not_read_as_if_it_were_ours(moto: Bucket) -> None:
+def test_read_detects_modified_or_deleted_body(moto: Bucket) -> None:
     handle = moto.store.claim("r", stamp(7))
     handle.write(b"data")
     moto.put(moto.bodies()[0], b"Data")
@@ -270,7 +270,7 @@ def test_a_body_that_was_changed_or_removed_is_not_read_as_if_it_were_ours(moto:
     assert handle.read() == b"new"
 
 
-def test_what_crashed_writers_left_is_swept_and_what_may_be_needed_is_not(bucket: Bucket) -> None:
+def test_sweep_deletes_only_stale_orphaned_bodies(bucket: Bucket) -> None:
     bucket.store.claim("r", stamp(7)).write(b"data")
     current = bucket.bodies()
     left = [f".zkfence/r/body/{token:019d}-{1:016d}-{'0' * 16}" for token in (6, 7, 8, 9)]
@@ -285,7 +285,7 @@ def test_what_crashed_writers_left_is_swept_and_what_may_be_needed_is_not(bucket
     assert bucket.store.sweep("unknown") == 0
 
 
-def test_a_reset_is_on_record_and_exact(bucket: Bucket) -> None:
+def test_reset_lowers_mark_and_is_logged(bucket: Bucket) -> None:
     bucket.store.claim("r", stamp(2**62)).write(b"data")
     with pytest.raises(StaleToken):
         bucket.store.claim("r", stamp(7))
@@ -295,10 +295,10 @@ def test_a_reset_is_on_record_and_exact(bucket: Bucket) -> None:
     assert bucket.store.claim("r", stamp(7)).read() == b"data"
 
 
-# Many at once, and the end of a server
+# Concurrency and server crashes
 
 
-def test_of_fifty_writers_at_once_the_newest_has_the_last_word(moto: Bucket) -> None:
+def test_highest_token_wins_among_concurrent_writers(moto: Bucket) -> None:
     def write(token: int) -> bool:
         try:
             return not moto.store.apply_stamped("r", b"%d" % token, stamp(token)).duplicate
@@ -315,7 +315,7 @@ def test_of_fifty_writers_at_once_the_newest_has_the_last_word(moto: Bucket) -> 
     assert len(moto.bodies()) == 1
 
 
-def test_of_several_claims_at_once_the_newest_stands_in_a_real_store(zkfence_s3: LocalS3) -> None:
+def test_highest_token_wins_among_concurrent_claims(zkfence_s3: LocalS3) -> None:
     with closing(Bucket(zkfence_s3)) as bucket, ThreadPoolExecutor(3) as pool:
 
         def claim(token: int) -> None:
@@ -328,7 +328,7 @@ def test_of_several_claims_at_once_the_newest_stands_in_a_real_store(zkfence_s3:
         assert mark.token == 9
 
 
-def test_marks_survive_the_kill_of_the_store() -> None:
+def test_marks_survive_server_kill() -> None:
     with LocalS3() as server, closing(Bucket(server)) as bucket:
         bucket.store.claim("r", stamp(10)).write(b"data")
         bucket.store.claim("deleted", stamp(11)).delete()
@@ -342,7 +342,7 @@ def test_marks_survive_the_kill_of_the_store() -> None:
         assert bucket.store.claim("r", stamp(13)).read() == b"data"
 
 
-def test_it_works_for_asyncio_in_threads(moto: Bucket) -> None:
+def test_asyncio_via_in_threads(moto: Bucket) -> None:
     async def use() -> bytes | None:
         store = aio.in_threads(moto.store)
         handle = await store.claim("r", stamp(7))
@@ -354,7 +354,7 @@ def test_it_works_for_asyncio_in_threads(moto: Bucket) -> None:
     assert asyncio.run(use()) == b"data"
 
 
-def test_it_is_imported_when_it_is_asked_for() -> None:
+def test_botocore_is_imported_lazily() -> None:
     code = """
 import sys, zkfence_receivers
 assert "botocore" not in sys.modules

@@ -1,4 +1,4 @@
-"""A process of its own for the tests of FileReceiver: ``child.py WHAT ROOT ARGUMENTS…``."""
+"""Subprocess for the FileReceiver lock tests: ``child.py COMMAND ROOT ARGUMENTS…``."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def fork_with_a_lock(root: str, resource: str) -> None:
     _in_a_thread_that_holds(store, resource)
     child = os.fork()
     if child == 0:
-        # The pipe that the parent of both reads must end with the parent alone.
+        # Redirect stdout, so that the test's pipe reaches EOF when this child's parent exits.
         os.dup2(os.open(os.devnull, os.O_RDWR), 1)
         signal.pause()
     print(child, flush=True)

@@ -1,8 +1,7 @@
-"""A model of a disk that keeps only what was fsynced, and a recorder of what a FileReceiver does to it.
+"""Model of a disk on which only fsynced data is durable, and a recorder for FileReceiver's system calls.
 
-Names in a folder that was not fsynced since may have changed or not, each for itself and in any combination; a file
-that was not fsynced has its old content, its new one, or half of it; what is in a folder is lost with the folder's own
-name.
+After a power loss, any subset of a directory's unsynced entry changes may have been applied. An unsynced file has its
+old content, its new content, or half of the new content. If a directory's own entry is lost, so are its files.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from zkfence_receivers import FileReceiver
 
 TAG: Final = "user.zkfence"
 
-# What was recorded
+# Recorded events
 
 
 @dataclass(frozen=True)
@@ -88,7 +87,7 @@ Event = NameChange | Write | SetTag | SyncFile | SyncFolder | Sent | Answered
 
 
 class Recorder:
-    """Records what a receiver does to its two folders."""
+    """Recorder of a receiver's system calls on its data and metadata directories."""
 
     def __init__(self, store: FileReceiver) -> None:
         self.events: list[Event] = []
@@ -115,7 +114,7 @@ class Recorder:
         self._folders.pop(fd, None)
         if dir_fd in self._folders and flags & os.O_DIRECTORY:
             self._folders[fd] = f"{self._folders[dir_fd]}/{name}"
-        elif dir_fd in self._folders and flags & os.O_EXCL:  # lock files are created otherwise; they need not last
+        elif dir_fd in self._folders and flags & os.O_EXCL:  # O_EXCL excludes lock files, which need not be durable
             self._inodes[fd] = next(self._numbers)
             self.events.append(Create(self._folders[dir_fd], name, self._inodes[fd]))
 
@@ -142,7 +141,7 @@ class Recorder:
             self.events.append(SyncFile(self._inodes[fd]))
 
 
-# The disk
+# Disk model
 
 
 @dataclass(frozen=True)
@@ -156,7 +155,7 @@ class File:
 
 
 FOLDER: Final = File(b"a folder")
-_FOLDER: Final = -1  # in the place of an inode
+_FOLDER: Final = -1  # placeholder inode number for directories
 
 Folders = dict[str, dict[str, int]]
 Layout = tuple[tuple[str, str, File], ...]
@@ -164,8 +163,11 @@ Layout = tuple[tuple[str, str, File], ...]
 
 @dataclass
 class Disk:
-    """``now``: what processes see. ``safe``: what is on the disk for certain. ``names``: changes of names that are on
-    their way, in order; a rename is one change, and belongs to the folder that it leads to."""
+    """State of the simulated disk.
+
+    ``now`` and ``visible`` hold the files and directory entries that processes see; ``safe`` and ``durable`` hold the
+    fsynced ones. ``pending`` lists unsynced entry changes in order. A rename is one change, of its target directory.
+    """
 
     now: dict[int, File] = field(default_factory=dict)
     safe: dict[int, File] = field(default_factory=dict)
@@ -199,7 +201,7 @@ class Disk:
         _rename(self.visible, event, inode)
 
     def after_power_loss(self) -> Iterator[Layout]:
-        """Everything that may be there when the power is back."""
+        """Yield every layout that the disk can have after a power loss."""
         for happened in itertools.product((False, True), repeat=len(self.pending)):
             folders: Folders = defaultdict(dict, {folder: dict(names) for folder, names in self.durable.items()})
             for change, inode in itertools.compress(self.pending, happened):
@@ -244,7 +246,7 @@ def _rename(folders: Folders, change: NameChange, inode: int) -> None:
 
 
 def put(path: Path, file: File) -> None:
-    """Lay a file of the model out."""
+    """Create a modeled file or directory on the real file system."""
     if file is FOLDER:
         path.mkdir()
         return

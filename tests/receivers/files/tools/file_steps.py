@@ -1,10 +1,9 @@
-"""Interrupts every kind of request of FileReceiver at each of its system calls, and looks at what is left.
+"""Interrupt each kind of FileReceiver request at every system call and check the resulting state.
 
-``file_steps.py kill|fail[-warm] xattr|sidecar``. *kill*: a forked process kills itself, with SIGKILL, before the n-th
-call that changes something, and in the middle of a write. *fail*: the n-th call raises an OSError, once without having
-done its work and once after it. *warm*: the receiver that is interrupted has made all earlier changes itself, and goes
-by what it remembers. Ends with an error at the first request that is neither not done nor done, and prints the number
-of interruptions.
+Usage: ``file_steps.py kill|fail[-warm] xattr|sidecar``. *kill*: a forked process sends itself SIGKILL before the n-th
+modifying call, or halfway through a write. *fail*: the n-th call raises OSError, once before and once after taking
+effect. *warm*: the interrupted receiver made all earlier changes, so it uses its cache. Fails on the first partially
+applied request, and otherwise prints the number of interruptions.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ NEW: Final = b"new" * 3000
 
 @dataclass(frozen=True)
 class Killed:
-    """A request whose process was killed before its n-th call of this name: the next one has to clear up."""
+    """A request whose process is killed before its n-th ``name`` call, so that the next request has to recover."""
 
     request: Request
     name: str
@@ -61,7 +60,7 @@ WRITE: Final = request(Action.WRITE, stamp(1, 5), NEW)
 NEWER_WRITE: Final = request(Action.WRITE, stamp(2, 1), NEW)
 DELETION: Final = request(Action.DELETE, stamp(1, 5))
 
-# What went before, and the request that is interrupted. Bytes are foreign data.
+# Each case is (history, request to interrupt). A bytes item in the history is data written externally.
 CASES: Final[dict[str, tuple[Sequence[Request | Killed | bytes], Request]]] = {
     "first claim": ([], request(Action.CLAIM, stamp(2, 1))),
     "first write": ([], NEWER_WRITE),
@@ -96,7 +95,7 @@ Interrupt = Callable[[Callable[..., Any], tuple[Any, ...], dict[str, Any]], Any]
 
 
 class Calls:
-    """Counts the system calls of these names that a request makes, and interrupts one of them."""
+    """Fault injector that counts the given system calls and interrupts the n-th one."""
 
     def __init__(self, at: int, interrupt: Interrupt, names: Sequence[str]) -> None:
         self.left = at
@@ -136,7 +135,7 @@ def kill_self(original: Callable[..., Any], arguments: tuple[Any, ...], options:
 def perform_in_child(
     store: FileReceiver, sent: Request, calls: Calls, before: Callable[[], None] = lambda: None
 ) -> bool:
-    """Whether it was done before the call at which the child kills itself."""
+    """Run the request in a forked child. Return whether it finished before the child killed itself."""
     child = os.fork()
     if child == 0:
         before()
@@ -149,7 +148,7 @@ def perform_in_child(
 
 
 class Bench:
-    """One case: its files before the request, and the states before and after."""
+    """One test case, with its initial files and the expected states before and after the request."""
 
     def __init__(self, store: FileReceiver, name: str, *, is_warm: bool = False) -> None:
         history, self.request = CASES[name]
@@ -166,7 +165,7 @@ class Bench:
                 store.perform(earlier)
             else:
                 done = perform_in_child(store, earlier.request, Calls(earlier.number, kill_self, [earlier.name]))
-                # With attributes some requests have fewer calls; to clear up after nothing is a case as well.
+                # With xattrs some requests make fewer calls and finish before the kill, which is a valid case too.
                 assert not done or store._root.keeping is Keeping.XATTR
         for path in self._paths():
             tag = os.getxattr(path, ATTRIBUTE) if ATTRIBUTE in os.listxattr(path) else None
@@ -179,7 +178,7 @@ class Bench:
         return [*self._root.glob(f"{RESOURCE}*"), *self._ours.glob(f"{RESOURCE}*")]
 
     def warm_up(self) -> None:
-        """Let the receiver that is interrupted have made the history itself: it goes by what it remembers."""
+        """For a warm run, replay the history on the receiver to fill its cache."""
         if self.is_warm:
             for path in self._paths():
                 path.unlink()
@@ -187,7 +186,7 @@ class Bench:
                 self.store.perform(earlier)
 
     def restore(self) -> None:
-        """The files as they were before the request."""
+        """Restore the files to their state before the request."""
         for path in self._paths():
             path.unlink()
         for path, (content, tag) in self._files.items():
@@ -201,7 +200,7 @@ class Bench:
 
     @property
     def not_done(self) -> list[State]:
-        """The state before; a token that was raised ahead is allowed, an op without its data is not."""
+        """The valid states if the request was not applied. The token may be raised, but the op must not be recorded."""
         mark, data = self.before
         sent = self.request.stamp
         if mark is not None and mark.token == sent.token:
@@ -266,7 +265,7 @@ def fail_each(bench: Bench, interrupt: Interrupt, names: Sequence[str]) -> int:
         except StoreFailed:
             allowed = bench.not_done
         except OutcomeUnknown as unknown:
-            assert unknown.stamp == bench.request.stamp  # noqa: PT017  # this is no test function
+            assert unknown.stamp == bench.request.stamp  # noqa: PT017  # not a pytest test
             allowed = [*bench.not_done, bench.after]
         try:
             assert open_files() == descriptors, "a descriptor leaks"
@@ -278,16 +277,16 @@ def fail_each(bench: Bench, interrupt: Interrupt, names: Sequence[str]) -> int:
 
 
 def open_files() -> list[str]:
-    """Where the descriptors of this process lead to, but for lock files: those stay open."""
+    """Return the targets of this process's file descriptors, except lock files, which stay open by design."""
     links = []
-    for descriptor in os.listdir("/proc/self/fd"):  # noqa: PTH208  # the names will do
-        with suppress(FileNotFoundError):  # that of the list itself
-            links.append(os.readlink(f"/proc/self/fd/{descriptor}"))  # noqa: PTH115  # as text
+    for descriptor in os.listdir("/proc/self/fd"):  # noqa: PTH208  # only names are needed
+        with suppress(FileNotFoundError):  # the descriptor used by listdir is already closed
+            links.append(os.readlink(f"/proc/self/fd/{descriptor}"))  # noqa: PTH115  # need str, not Path
     return sorted(link for link in links if ".lock" not in link)
 
 
 def quick_folder(keeping: Keeping) -> str | None:
-    """A folder in memory, if there is one that can be such a store: thousands of small files are made here."""
+    """Return an in-memory directory that supports this storage mode, or None. A run creates thousands of files."""
     memory = Path("/dev/shm")
     if not memory.is_dir():
         return None
@@ -296,7 +295,7 @@ def quick_folder(keeping: Keeping) -> str | None:
 
 
 def main(how: str, keeping: str) -> None:
-    os.fsync = lambda fd: None  # the machine stays up here
+    os.fsync = lambda fd: None  # power loss is not simulated, so skip fsync
     how, _, warm = how.partition("-")
     sweep, kind, interruptions = {"kill": kill, "fail": fail}[how], Keeping(keeping), 0
     with (

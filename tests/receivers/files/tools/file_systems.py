@@ -1,7 +1,7 @@
-"""FileReceiver on a file system of its own: ``file_systems.py KIND FOLDER``, in a mount namespace of its own
-(``unshare --mount``, with ``--map-root-user`` for those who are not root), so that nothing stays mounted.
+"""Test FileReceiver on a freshly mounted file system: ``file_systems.py KIND DIRECTORY``.
 
-Ends with 77 where that file system cannot be mounted here, and says why.
+Run it under ``unshare --mount`` (with ``--map-root-user`` if not root), so that nothing stays mounted. Prints the
+reason and exits with status 77 if the file system cannot be mounted.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def ext4(folder: Path) -> Path:
 
 
 def overlay(folder: Path) -> Path:
-    """A store that was made below comes to light above: its files are copied up when they are changed."""
+    """Mount an overlay and check that a store created in the lower layer works when its files are copied up."""
     lower, upper, work, merged = (folder / name for name in ("lower", "upper", "work", "merged"))
     for part in (lower, upper, work, merged):
         part.mkdir()
@@ -124,7 +124,7 @@ def use(root: Path, keeping: Keeping) -> None:
 
 
 def fill(root: Path) -> None:
-    """A disk that really is full, in the middle of a write, of a batch, and of everything."""
+    """Check writes and batches that exceed the free space, then a completely full disk."""
     with FileReceiver(root) as store:
         report, job = store.claim("full", stamp(7)), store.claim_folder("full job", stamp(7))
         report.write(b"one")
@@ -142,7 +142,7 @@ def fill(root: Path) -> None:
             assert (store.mark("full"), store.mark("full job")) == before
             assert (report.read(), job.names(), job.read("a")) == (b"one", ["a"], b"one")
             assert sorted(path.name for path in (root / ".zkfence").iterdir()) == litter
-        with (root / ".ballast").open("wb", buffering=0) as ballast:  # not a byte is left
+        with (root / ".ballast").open("wb", buffering=0) as ballast:  # use up all remaining space
             size = 65536
             while size:
                 try:
@@ -151,7 +151,7 @@ def fill(root: Path) -> None:
                     size //= 2
         refused(StoreFailed, lambda: report.write(b"x" * 65536))
         assert report.read() == b"one"
-        with FileReceiver(root) as another:  # a full store can still be opened, and asked
+        with FileReceiver(root) as another:  # a full store can still be opened and read
             assert another.mark("full") == store.mark("full")
         (root / ".ballast").unlink()
         report.write(b"x" * 65536)

@@ -1,5 +1,4 @@
-"""Interrupts every kind of request for a folder of FileReceiver at each of its system calls: ``folder_steps.py
-kill|fail[-warm] xattr|sidecar``. What `file_steps` does for a file, with its tools."""
+"""The equivalent of `file_steps` for folder resources: ``folder_steps.py kill|fail[-warm] xattr|sidecar``."""
 
 from __future__ import annotations
 
@@ -60,7 +59,7 @@ class Bench:
         self.after = self.state()
 
     def restore(self) -> None:
-        """Before the request, as another receiver left it; this one remembers nothing of it."""
+        """Restore the state before the request and clear the receiver's cache."""
         self.warm_up()
         self.store._locks.close()
         self.store._locks._closed = False
@@ -162,7 +161,7 @@ def fail_each(bench: Bench, interrupt: Interrupt, names: Sequence[str]) -> int:
 
 
 def main(how: str, keeping: str) -> None:
-    os.fsync = lambda fd: None  # type: ignore[assignment]  # the machine stays up here
+    os.fsync = lambda fd: None  # type: ignore[assignment]  # power loss is not simulated, so skip fsync
     how, _, warm = how.partition("-")
     kind, interruptions = Keeping(keeping), 0
     with (

@@ -1,6 +1,6 @@
-"""Interrupts a reset of a mark of FileReceiver at each of its system calls: ``reset_steps.py kill|fail xattr|sidecar``.
+"""Interrupt a FileReceiver mark reset at every system call: ``reset_steps.py kill|fail xattr|sidecar``.
 
-Whatever the moment: the mark is as before and no record is kept, or it is lowered and the record is in the list, once.
+Afterwards, either the mark is unchanged and nothing is logged, or the mark is lowered and the reset is logged once.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def check(root: Path, reset: Reset, allowed: list[object]) -> None:
 
 
 def records(log: Path, reset: Reset) -> list[str]:
-    """Without those that were cut off."""
+    """Return the complete records of the reset log, skipping truncated ones."""
     lines = log.read_text().splitlines() if log.exists() else []
     assert all(reset.to_json().startswith(line) for line in lines), lines
     return [line for line in lines if line == reset.to_json()]
@@ -108,7 +108,7 @@ def fail(root: Path, keeping: Keeping, resource: str) -> int:
 
 
 def main(how: str, keeping: str) -> None:
-    os.fsync = lambda fd: None  # type: ignore[assignment]  # the machine stays up here
+    os.fsync = lambda fd: None  # type: ignore[assignment]  # power loss is not simulated, so skip fsync
     kind, interruptions = Keeping(keeping), 0
     with tempfile.TemporaryDirectory(dir=file_steps.quick_folder(kind)) as folder:
         for resource in RESOURCES:

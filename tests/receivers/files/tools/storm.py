@@ -1,7 +1,7 @@
-"""Requests of FileReceiver in a storm of signals: ``storm.py ROOT xattr|sidecar INTERRUPTS``.
+"""Run FileReceiver requests under a signal storm: ``storm.py ROOT xattr|sidecar INTERRUPTS``.
 
-A timer interrupts the main thread at any moment, with a handler that raises. Ends with an error if a descriptor or a
-lock is left behind, or if the resource is not what the last request says.
+A timer interrupts the main thread at random times with a handler that raises. The script fails if a descriptor or a
+lock leaks, or if the resource does not match the last request.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Interrupted(BaseException):
 
 
 class Storm:
-    """One interrupt at a time, at any moment of what is under way."""
+    """Timer that interrupts a call once, by raising from a SIGALRM handler."""
 
     def __init__(self) -> None:
         self.is_armed = False
@@ -40,7 +40,7 @@ class Storm:
             raise Interrupted
 
     def hits(self, call: Callable[[], object], seconds: float) -> bool:
-        """Whether the call was interrupted."""
+        """Run the call with an interrupt scheduled after ``seconds``. Return whether it was interrupted."""
         try:
             self.is_armed = True
             signal.setitimer(signal.ITIMER_REAL, seconds)
@@ -53,14 +53,14 @@ class Storm:
 
 def open_files() -> list[str]:
     links = []
-    for descriptor in os.listdir("/proc/self/fd"):  # noqa: PTH208  # the names will do
-        with suppress(FileNotFoundError):  # that of the list itself
-            links.append(os.readlink(f"/proc/self/fd/{descriptor}"))  # noqa: PTH115  # as text
+    for descriptor in os.listdir("/proc/self/fd"):  # noqa: PTH208  # only names are needed
+        with suppress(FileNotFoundError):  # the descriptor used by listdir is already closed
+            links.append(os.readlink(f"/proc/self/fd/{descriptor}"))  # noqa: PTH115  # need str, not Path
     return sorted(links)
 
 
 def main(root: str, keeping: str, count: str) -> None:
-    os.fsync = lambda fd: None  # type: ignore[assignment]  # the machine stays up; Python's own steps are to be hit
+    os.fsync = lambda fd: None  # type: ignore[assignment]  # skip fsync so that signals land in Python code
     warnings.simplefilter("error")
     moments, storm, interrupts, requests = random.Random(1), Storm(), 0, 0
     with (
@@ -79,7 +79,7 @@ def main(root: str, keeping: str, count: str) -> None:
                 interrupts += 1
             else:
                 requests += 1
-            # Nobody has to wait: not another thread, not another process.
+            # The lock must be free, both for another thread and for another receiver.
             pool.submit(store.apply_stamped, name, payload, sent).result(60)
             reply = other.apply_stamped(name, payload, sent)
             assert reply.duplicate

@@ -1,10 +1,10 @@
-"""Processes that write one resource at the same time: ``writers.py race|kill ROOT xattr|sidecar``.
+"""Processes that write to one resource concurrently: ``writers.py race|kill ROOT xattr|sidecar``.
 
-*race*: 50 processes send claims and writes of mixed tokens. Prints a JSON list of the answers,
-``[token, action, accepted, invoked, returned]``, by the machine-wide monotonic clock.
+*race*: 50 processes send claims and writes with mixed tokens. Prints a JSON list of the results,
+``[token, action, accepted, invoked, returned]``, with times from the system-wide monotonic clock.
 
-*kill*: 30 times, one of several writers is killed with SIGKILL in the middle of its work, and what the store has then
-is compared with what was acknowledged. Prints how many acknowledgements there were.
+*kill*: kills a busy writer with SIGKILL 30 times, each time comparing the store with the acknowledged requests. Prints
+the number of acknowledgements.
 """
 
 from __future__ import annotations
@@ -44,19 +44,19 @@ def open_store(root: str, keeping: str) -> FileReceiver:
 
 
 def payload_of(token: int, op: int) -> bytes:
-    """Large enough that a torn one would be seen, and it says whose it is."""
+    """Return a payload that identifies its request and is large enough to reveal a torn write."""
     head = f"{token} {op} ".encode()
     return head + hashlib.sha256(head).digest() * 4000
 
 
-# race
+# The "race" command
 
 
 def contend(store: FileReceiver, number: int) -> Answers:
-    """Send claims and writes, and note which were accepted, and when.
+    """Send claims and writes, and return the outcome and timing of each.
 
-    The tokens rise with the time, so that many are accepted; each is older than that, by up to a quarter of what the
-    last request took, so that many are not, however fast the machine is.
+    Tokens increase with time, so that many are accepted. Each one is backdated by up to a quarter of the previous
+    request's duration, so that many are also rejected, regardless of the machine's speed.
     """
     answers: Answers = []
     chance = random.Random(number)
@@ -74,7 +74,7 @@ def contend(store: FileReceiver, number: int) -> Answers:
         age = chance.uniform(0, (returned - invoked) / 4)
         token = int((time.monotonic() - age) * 1e6) * 64 + number
         claim, write = stamp(token, 1), stamp(token, 2)
-        if turn % 2:  # else a write without a claim before
+        if turn % 2:  # on even turns, write without claiming first
             send(token, "claim", partial(store.claim, RESOURCE, claim))
         send(token, "write", partial(store.apply_stamped, RESOURCE, b"%d" % token, write))
     return answers
@@ -88,7 +88,7 @@ def race(root: str, keeping: str) -> None:
         result_read, result_write = os.pipe()
         if os.fork() == 0:
             os.close(start_write)
-            os.read(start_read, 1)  # ends when the parent closes the other side: all begin at once
+            os.read(start_read, 1)  # start barrier: returns when the parent closes the pipe
             with os.fdopen(result_write, "w") as out:
                 json.dump(contend(store, number), out)
             os._exit(0)
@@ -104,11 +104,11 @@ def race(root: str, keeping: str) -> None:
     print(json.dumps(answers))
 
 
-# kill
+# The "kill" command
 
 
 def write_for_ever(store: FileReceiver, number: int, acknowledgements: int) -> None:
-    """Acquire (a newer token than anyone's so far, in place of a lock), claim, write twice, and so on."""
+    """Claim and write twice in an endless loop, with clock-based tokens instead of a real lock."""
     while True:
         token = time.monotonic_ns() * 16 + number
         for op in (1, 2, 3):
@@ -125,7 +125,7 @@ def write_for_ever(store: FileReceiver, number: int, acknowledgements: int) -> N
 
 @dataclass
 class Acknowledged:
-    """What the writers were told, read from their common pipe."""
+    """The acknowledgements that the writers report through a shared pipe."""
 
     pipe: int
     count: int = 0
@@ -135,7 +135,7 @@ class Acknowledged:
     _rest: bytes = b""
 
     def read(self, seconds: float) -> None:
-        """Whatever comes within this time."""
+        """Process the acknowledgements that arrive within ``seconds``."""
         until = time.monotonic() + seconds
         while select.select([self.pipe], [], [], max(0, until - time.monotonic()))[0]:
             *lines, self._rest = (self._rest + os.read(self.pipe, 65536)).split(b"\n")
@@ -149,7 +149,7 @@ class Acknowledged:
 
 
 def check(store: FileReceiver, acknowledged: Acknowledged) -> None:
-    with store._locks.hold(f"{RESOURCE}.lock", RESOURCE) as lock:  # mark and data of one moment: others go on writing
+    with store._locks.hold(f"{RESOURCE}.lock", RESOURCE) as lock:  # lock out the writers to get a consistent snapshot
         files = current_state(lock, store._files, store._root, RESOURCE)
         mark, data = files.mark, files.read()
     assert mark is not None
@@ -189,7 +189,7 @@ def kill(root: str, keeping: str) -> None:
             while victim not in acknowledged.at_work:
                 assert time.monotonic() < deadline, "a writer gets nothing done"
                 acknowledged.read(0.005)
-            acknowledged.read(choose.uniform(0, 0.02))  # any moment will do
+            acknowledged.read(choose.uniform(0, 0.02))  # kill at a random time
             os.kill(victim, signal.SIGKILL)
             os.waitpid(victim, 0)
             writers.remove(victim)
@@ -202,7 +202,7 @@ def kill(root: str, keeping: str) -> None:
             os.waitpid(pid, 0)
     acknowledged.read(0)
     check(store, acknowledged)
-    store.claim(RESOURCE, stamp(time.monotonic_ns() * 16, 1))  # clears away what the last one left
+    store.claim(RESOURCE, stamp(time.monotonic_ns() * 16, 1))  # removes the killed writers' temporary files
     ours = {path.name for path in (Path(root) / ".zkfence").iterdir()}
     assert ours == {"+store.lock", "+store.mark", f"{RESOURCE}.lock", f"{RESOURCE}.mark"}, ours
     print(acknowledged.count)

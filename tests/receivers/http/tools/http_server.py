@@ -1,4 +1,4 @@
-"""A web server in a thread, for applications that a test makes."""
+"""HTTP server that runs an ASGI application in a background thread."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ if TYPE_CHECKING:
 
 @contextmanager
 def serving(application: ASGIApp, **options: Any) -> Iterator[str]:
-    """Yields its URL."""
+    """Serve the application on a loopback port and yield its URL."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # or answers take 40 ms
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # avoid Nagle's 40 ms delay per response
         config = uvicorn.Config(
             application, log_level="warning", lifespan="off", timeout_graceful_shutdown=10, **options
         )

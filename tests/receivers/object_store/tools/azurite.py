@@ -1,4 +1,4 @@
-"""Azurite: Microsoft's emulator of Azure Blob Storage, where the machine has it."""
+"""Test server wrapper for Azurite, Microsoft's Azure Blob Storage emulator."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from obstore.store import AzureStore
 
 from zkfence_receivers.testing._server import LOOPBACK, LocalServer, find_binary
 
-ACCOUNT = "devstoreaccount1"  # it and its key are Azurite's own, the same everywhere
+ACCOUNT = "devstoreaccount1"  # Azurite's well-known default account and key
 KEY = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw=="
 CONTAINER = "zkfence-test"
 NEWLINE = "\n"
@@ -37,7 +37,7 @@ class Azurite(LocalServer):
         return [binary, "--blobHost", LOOPBACK, "--blobPort", port, *options]
 
     def _answers(self, pid: int) -> bool:
-        """Whether there is a container. (obstore makes none.)"""
+        """Create the test container, which obstore cannot do, and return whether it exists."""
         path, said = f"/{ACCOUNT}/{CONTAINER}", f"x-ms-date:{formatdate(usegmt=True)}\nx-ms-version:2021-12-02"
         signed = f"PUT{12 * NEWLINE}{said}\n/{ACCOUNT}{path}\nrestype:container".encode()
         signature = base64.b64encode(hmac.digest(base64.b64decode(KEY), signed, "sha256")).decode()
@@ -51,7 +51,7 @@ class Azurite(LocalServer):
 
 
 def azure_store(port: int, container: str = CONTAINER) -> AzureStore:
-    """The key is given, so that nobody looks for credentials elsewhere."""
+    """Return a store for Azurite. The explicit key prevents obstore from searching for credentials."""
     return AzureStore(
         container,
         account_name=ACCOUNT,

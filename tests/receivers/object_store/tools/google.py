@@ -1,7 +1,7 @@
-"""Google: a stand-in for Google Cloud Storage that we wrote from the manual of its XML API, as far as obstore uses it.
+"""Fake Google Cloud Storage server, based on the XML API documentation and limited to the calls that obstore makes.
 
-The emulators that we found in package registries keep no conditions on that interface. So this shows what is sent and
-how answers are taken, and nothing about Google's own servers.
+The available emulators ignore preconditions on the XML API. Tests with this fake verify the receiver's requests and
+response handling, not the behavior of the real service.
 """
 
 from __future__ import annotations
@@ -17,14 +17,17 @@ from xml.sax.saxutils import escape
 from obstore.store import GCSStore
 
 DATE = "Tue, 22 Dec 2026 12:00:00 GMT"
-SAME = '"all objects have this one"'  # only the generation tells writes apart
+SAME = '"all objects have this one"'  # a constant ETag, so that only the generation identifies a version
 
 Meddler = Callable[["Request"], int | None]
 
 
 class Google(ThreadingHTTPServer):
-    """``meddler`` is asked about each request: it returns an HTTP status to answer without doing anything, or ``None``.
-    The answer is lost where it sets `Request.deaf`."""
+    """Fake Google Cloud Storage server.
+
+    ``interceptor`` is called for each request. It returns an HTTP status to send instead of handling the request, or
+    ``None`` to handle it. It can set `Request.drop_response` to simulate a lost response.
+    """
 
     daemon_threads = True
 
@@ -39,12 +42,12 @@ class Google(ThreadingHTTPServer):
         return google_store(self.server_port, bucket, **retries)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """A client that went away is no news."""
+        """Ignore errors, which occur when a client disconnects."""
 
 
 class Request(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
-    disable_nagle_algorithm = True  # an answer goes out in two parts: the second would wait 40 ms
+    disable_nagle_algorithm = True  # avoid a 40 ms delay between the headers and the body
     server: Google
     deaf = False
 
@@ -127,7 +130,9 @@ class Request(BaseHTTPRequestHandler):
 
 
 def google_store(port: int, bucket: str = "bucket", **retries: Any) -> GCSStore:
-    """The token is given, so that nobody looks for one elsewhere. (`skip_signature` is not followed by writes.)"""
+    """Return a store for the fake server. Writes ignore `skip_signature`, so a dummy token prevents credential
+    lookup.
+    """
     return GCSStore(
         bucket,
         bearer_token="local",

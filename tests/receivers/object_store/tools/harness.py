@@ -1,4 +1,4 @@
-"""The kit's way to any store of obstore's."""
+"""Conformance harness for any obstore store."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ class ObstoreHarness(BucketHarness):
         self.store = store
 
     def open(self) -> ObjectStoreReceiver:
-        return ObjectStoreReceiver(self.store, prefix=self.prefix, durability="asserted")  # probed in tests of its own
+        # Skip the store probe, which is tested separately.
+        return ObjectStoreReceiver(self.store, prefix=self.prefix, durability="asserted")
 
     def get(self, key: str) -> bytes | None:
         with contextlib.suppress(FileNotFoundError):

@@ -1,4 +1,4 @@
-"""The user that docs/redis.md advises for workers, made by the very lines that stand there."""
+"""The ACL user that docs/redis.md recommends for workers, created by running the snippet on that page."""
 
 from __future__ import annotations
 

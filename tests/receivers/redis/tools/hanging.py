@@ -1,4 +1,4 @@
-"""A server that hangs, and a client that does not wait for it for long."""
+"""Helpers for simulating an unresponsive Redis server."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ from typing import Any, Final
 
 from zkfence_receivers.testing import LocalRedis
 
-PATIENT: Final = {"socket_timeout": 60.0}  # seconds; what a client is made with
+PATIENT: Final = {"socket_timeout": 60.0}  # client options with a generous timeout, in seconds
 
 
 @contextlib.contextmanager
 def hanging(server: LocalRedis, client: Any) -> Iterator[None]:
-    """Only meanwhile is the client, a blocking one or not, soon out of patience: what the server does answer may take
-    its time on a busy machine."""
+    """Pause the server and shorten the socket timeout of a sync or async client.
+
+    The short timeout applies only inside the block, because real responses can be slow on a busy machine.
+    """
     server.pause()
     _wait_for(client, 0.1)
     try:
@@ -25,7 +27,7 @@ def hanging(server: LocalRedis, client: Any) -> Iterator[None]:
 
 
 def set_patience(connection: Any, seconds: float) -> None:
-    """How long a blocking connection waits from now on; where it has to connect anew, it is as before."""
+    """Set the socket timeout of an open sync connection. Reconnecting restores the configured timeout."""
     if hasattr(connection, "update_current_socket_timeout"):
         connection.update_current_socket_timeout(seconds)
     elif getattr(connection, "_sock", None):  # older redis-py

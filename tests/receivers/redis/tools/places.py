@@ -1,4 +1,4 @@
-"""A server, and a user whose permissions decide whether the receiver calls functions or scripts."""
+"""A server paired with a user whose permissions make the receiver use either functions or scripts."""
 
 from __future__ import annotations
 

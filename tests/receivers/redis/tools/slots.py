@@ -1,4 +1,4 @@
-"""A slot of a cluster on its way from one node to another."""
+"""Helper for migrating a hash slot between cluster nodes."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from zkfence_receivers.testing import LocalRedis, LocalRedisCluster
 
 
 def move(cluster: LocalRedisCluster, slot: int, source: LocalRedis, target: LocalRedis, *, steps: int = 3) -> None:
-    """Move a slot and its keys: 1, announced; 2, the keys too; 3, done."""
+    """Migrate a slot, stopping after ``steps``: 1 marks it as migrating, 2 moves its keys, 3 reassigns it."""
     with source.client() as at_source, target.client() as at_target:
         ids = {node: node.client() for node in (source, target)}
         names = {node: client.execute_command("CLUSTER MYID").decode() for node, client in ids.items()}

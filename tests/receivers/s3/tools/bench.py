@@ -1,4 +1,4 @@
-"""What the tests of S3Receiver share: stamps, and a look into the bucket past the receiver."""
+"""Shared helpers for the S3Receiver tests: stamps and direct bucket access."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ def stamp(token: int, op: int | None = 1, holder: str | None = None, mode: Mode 
 
 
 class Bucket:
-    """A prefix of its own in a server's bucket. ``store`` neither probes nor retains: those have their own tests."""
+    """A unique prefix in a test server's bucket. ``store`` has probing and retention off; both are tested
+    separately.
+    """
 
     def __init__(self, server: LocalS3 | LocalMoto, **config: Any) -> None:
         self.client: S3Client = server.client(**config)
@@ -58,6 +60,6 @@ class Bucket:
         return self.client.head_object(Bucket=self.name, Key=key)["ETag"]
 
     def data(self, resource: str = "r") -> bytes | None:
-        """As others read it: two GETs."""
+        """Read the data as an external reader would: fetch the pointer, then the body."""
         body = self.pointer(resource)["body"]
         return None if body is None else self.get(body["key"])

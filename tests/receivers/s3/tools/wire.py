@@ -1,4 +1,4 @@
-"""Wire: what happens between boto3 and a real server, on purpose: no answer, a wrong one, a copy, a rival."""
+"""Fault injection between boto3 and a real server: timeouts, fake responses, duplicates and concurrent writes."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ class Raw(io.BytesIO):
 
 
 def answer(status: int, code: str = "Broken", message: str = "made up by the test") -> AWSResponse:
-    """What a server says that did not do it, or says so."""
+    """Return a fake S3 error response."""
     body = f"<Error><Code>{code}</Code><Message>{message}</Message></Error>".encode()
     return AWSResponse("http://test", status, {"content-type": "application/xml"}, Raw(body))
 
 
 def silence(request: AWSPreparedRequest) -> AWSResponse:
-    """No answer at all."""
+    """Simulate a read timeout."""
     raise ReadTimeoutError(endpoint_url=request.url)
 
 
 class Wire:
-    """Lets a test have a say in what a client sends, by the kind of call and a part of the key."""
+    """Interceptor for a boto3 client's requests, selected by operation name and key substring."""
 
     def __init__(self, client: S3Client) -> None:
         self._session = URLLib3Session()
@@ -46,13 +46,15 @@ class Wire:
         self._session.close()
 
     def send(self, request: AWSPreparedRequest) -> AWSResponse:
-        """Let it through now: the server does it, and this is what it says."""
+        """Send the request to the real server and return its response."""
         return self._session.send(request)
 
     @contextmanager
     def meddling(self, call: str, key_part: str, *handlers: Handler) -> Iterator[list[str]]:
-        """The first such request goes to the first handler, and so on; those after the last go through. A handler
-        returns the answer, raises what the network does, or returns ``None``: it goes through."""
+        """Pass successive matching requests to ``handlers``, one each, and yield the list of intercepted URLs.
+
+        A handler returns a response, raises a network error, or returns ``None`` to let the request through.
+        """
         left, met = list(handlers), list[str]()
 
         def meddle(request: AWSPreparedRequest, **_: Any) -> AWSResponse | None:
