@@ -17,7 +17,7 @@ import pytest
 from zkfence_receivers.testing._wait import wait_until
 
 ZKFENCE = Path(sysconfig.get_path("scripts")) / "zkfence"
-PATIENCE = 90.0
+TIMEOUT = 90.0
 
 # Makes stdin the controlling terminal, so that a typed Ctrl-C raises SIGINT.
 ON_A_TERMINAL = """
@@ -30,13 +30,13 @@ os.execv(sys.argv[1], sys.argv[1:])
 class Demo:
     """A `zkfence demo` subprocess. ``output`` accumulates the bytes read from its stdout or terminal."""
 
-    def __init__(self, folder: Path, *arguments: str, terminal: bool = False, **environment: str) -> None:
-        self.temp = folder / "tmp"
+    def __init__(self, directory: Path, *arguments: str, terminal: bool = False, **environment: str) -> None:
+        self.temp = directory / "tmp"
         self.temp.mkdir()
-        self._errors = folder / "stderr"
-        self._sign = f"ZKFENCE_TEST_RUN={uuid.uuid4().hex}"
+        self._errors = directory / "stderr"
+        self._marker = f"ZKFENCE_TEST_RUN={uuid.uuid4().hex}"
         self.output = b""
-        name, _, value = self._sign.partition("=")
+        name, _, value = self._marker.partition("=")
         plain = {key: text for key, text in os.environ.items() if key not in ("COLUMNS", "FORCE_COLOR", "NO_COLOR")}
         variables = {**plain, "TMPDIR": str(self.temp), "TERM": "xterm-256color", **environment, name: value}
         command = [str(ZKFENCE), "demo", *arguments]
@@ -53,7 +53,7 @@ class Demo:
                 stdout=theirs,
                 stderr=errors,
                 env=variables,
-                cwd=folder,
+                cwd=directory,
                 start_new_session=True,
             )
         os.close(theirs)
@@ -71,7 +71,7 @@ class Demo:
         """Read the remaining output, wait for the process to exit, and return its exit status."""
         while self._read():
             pass
-        return self.process.wait(PATIENCE)
+        return self.process.wait(TIMEOUT)
 
     def type(self, keys: bytes) -> None:
         os.write(self._reading, keys)
@@ -89,11 +89,11 @@ class Demo:
             self.process.kill()
         self.process.wait()
         os.close(self._reading)
-        wait_until(lambda: not self.processes(), PATIENCE)
+        wait_until(lambda: not self.processes(), TIMEOUT)
 
     def _read(self) -> bool:
-        readable, _, _ = select.select([self._reading], [], [], PATIENCE)
-        assert readable, f"nothing was written for {PATIENCE:g} s:\n{self.output.decode()}"
+        readable, _, _ = select.select([self._reading], [], [], TIMEOUT)
+        assert readable, f"nothing was written for {TIMEOUT:g} s:\n{self.output.decode()}"
         try:
             chunk = os.read(self._reading, 65536)
         except OSError:  # the other end of the terminal was closed
@@ -103,7 +103,7 @@ class Demo:
 
     def _is_ours(self, entry: Path) -> bool:
         try:
-            return self._sign.encode() in (entry / "environ").read_bytes().split(b"\0")
+            return self._marker.encode() in (entry / "environ").read_bytes().split(b"\0")
         except OSError:
             return False
 

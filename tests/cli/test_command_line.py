@@ -22,39 +22,39 @@ def run(program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.parametrize("missing", ["typer", "rich"])
 def test_missing_cli_extra_prints_install_hint(missing: str) -> None:
-    ended = run(f"import sys; sys.modules[{missing!r}] = None; {MAIN}", "demo")
-    assert ended.returncode == 2
-    assert "pip install 'zkfence[cli]'" in ended.stderr
-    assert "Traceback" not in ended.stderr
+    result = run(f"import sys; sys.modules[{missing!r}] = None; {MAIN}", "demo")
+    assert result.returncode == 2
+    assert "pip install 'zkfence[cli]'" in result.stderr
+    assert "Traceback" not in result.stderr
 
 
 def test_unrelated_import_error_has_no_install_hint() -> None:
-    ended = run(f"import sys; sys.modules['kazoo.client'] = None; {MAIN}", "demo")
-    assert ended.returncode == 1
-    assert "kazoo.client" in ended.stderr
-    assert "zkfence[cli]" not in ended.stderr
+    result = run(f"import sys; sys.modules['kazoo.client'] = None; {MAIN}", "demo")
+    assert result.returncode == 1
+    assert "kazoo.client" in result.stderr
+    assert "zkfence[cli]" not in result.stderr
 
 
 def test_version_matches_distribution() -> None:
-    ended = run(MAIN, "--version")
-    assert (ended.returncode, ended.stdout) == (0, f"zkfence {version('zkfence')}\n")
+    result = run(MAIN, "--version")
+    assert (result.returncode, result.stdout) == (0, f"zkfence {version('zkfence')}\n")
 
 
 def test_command_modules_are_imported_lazily() -> None:
     """Importing all commands would take longer than running most of them."""
     others = "[name for name in sys.modules if name.startswith(('zkfence.cli._', 'zkfence.verify', 'zkfence.testing'))]"
     program = f"import atexit, sys; atexit.register(lambda: print({others}, file=sys.stderr)); {MAIN}"
-    ended = run(program, "epoch", "--help")
-    assert set(ast.literal_eval(ended.stderr)) == {
+    result = run(program, "epoch", "--help")
+    assert set(ast.literal_eval(result.stderr)) == {
         f"zkfence.cli._{name}"
         for name in ("app", "docs", "options", "output", "plain", "progress", "repair", "zookeeper")
     }
 
 
 def test_unknown_command_suggests_closest_match() -> None:
-    ended = run(MAIN, "verfiy")
-    assert ended.returncode == 2
-    assert "'verify'" in ended.stderr
+    result = run(MAIN, "verfiy")
+    assert result.returncode == 2
+    assert "'verify'" in result.stderr
 
 
 @pytest.mark.parametrize("url", ["postgresql://me:s3cret@127.0.0.1/db", "host=127.0.0.1 password='s3cret a\\b'"])
@@ -64,23 +64,23 @@ def test_unknown_command_suggests_closest_match() -> None:
 )
 def test_misplaced_store_url_is_redacted(arguments: str, url: str) -> None:
     words = [word.format(url) for word in arguments.split()]
-    ended = CliRunner(env={"ZKFENCE_ZK": "127.0.0.1:1"}).invoke(app, words)
-    assert ended.exit_code in (2, 127)
-    assert "s3cret" not in ended.output
+    result = CliRunner(env={"ZKFENCE_ZK": "127.0.0.1:1"}).invoke(app, words)
+    assert result.exit_code in (2, 127)
+    assert "s3cret" not in result.output
 
 
 @pytest.mark.parametrize("arguments", [["--help"], ["demo", "--help"]])
 def test_help_fits_80_columns(arguments: Sequence[str]) -> None:
-    ended = run(MAIN, *arguments)
-    assert ended.returncode == 0
-    assert all(len(line) <= 80 for line in ended.stdout.splitlines())
-    assert "demo" in ended.stdout
+    result = run(MAIN, *arguments)
+    assert result.returncode == 0
+    assert all(len(line) <= 80 for line in result.stdout.splitlines())
+    assert "demo" in result.stdout
 
 
 @pytest.mark.parametrize(
     "arguments", [["--receiver", "tape"], ["--receiver", "file", "--redis", "redis://x"], ["--session-timeout", "0"]]
 )
 def test_invalid_demo_options_are_usage_errors(arguments: Sequence[str]) -> None:
-    ended = run(MAIN, "demo", *arguments)
-    assert ended.returncode == 2
-    assert "Usage: " in ended.stderr
+    result = run(MAIN, "demo", *arguments)
+    assert result.returncode == 2
+    assert "Usage: " in result.stderr

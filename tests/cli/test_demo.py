@@ -12,8 +12,8 @@ from zkfence_receivers import Token
 
 from .conftest import Demo, StartDemo
 
-Told: TypeAlias = "dict[str, Any]"
-Acts: TypeAlias = "dict[str, Told]"
+JsonObject: TypeAlias = "dict[str, Any]"
+Acts: TypeAlias = "dict[str, JsonObject]"
 
 A1, A2, B1 = "A1: 40 crates arrived", "A2: 25 crates arrived", "B1: 15 crates left"
 BROKEN_STORE = Path(__file__).with_name("tools") / "broken_store"
@@ -35,13 +35,13 @@ def on_files(started: dict[str, Demo]) -> Demo:
 
 
 @pytest.fixture(scope="module")
-def told(on_files: Demo) -> Told:
+def report(on_files: Demo) -> JsonObject:
     return json.loads(on_files.output)
 
 
 @pytest.fixture(scope="module")
-def acts(told: Told) -> Acts:
-    return {act["act"]: act for act in told["acts"]}
+def acts(report: JsonObject) -> Acts:
+    return {act["act"]: act for act in report["acts"]}
 
 
 def events(act: dict[str, Any], what: str) -> list[dict[str, Any]]:
@@ -49,9 +49,9 @@ def events(act: dict[str, Any], what: str) -> list[dict[str, Any]]:
 
 
 class TestOnFilesAsJson:
-    def test_prints_single_json_object_on_success(self, on_files: Demo, told: Told) -> None:
-        assert told["ok"] is True
-        assert told["error"] is None
+    def test_prints_single_json_object_on_success(self, on_files: Demo, report: JsonObject) -> None:
+        assert report["ok"] is True
+        assert report["error"] is None
         assert on_files.errors == ""
 
     def test_leaves_no_processes_or_files(self, on_files: Demo) -> None:
@@ -83,13 +83,13 @@ class TestOnFilesAsJson:
         assert b in refusal["error"]
         assert (refusal["token_dotted"], refusal["mark_dotted"]) == (a, b)
 
-    def test_tokens_increase_across_acts(self, told: Told) -> None:
-        tokens = [Token.parse(event["token"]) for act in told["acts"] for event in events(act, "granted")]
+    def test_tokens_increase_across_acts(self, report: JsonObject) -> None:
+        tokens = [Token.parse(event["token"]) for act in report["acts"] for event in events(act, "granted")]
         assert len(tokens) == 8
         assert tokens == sorted(set(tokens))
 
-    def test_lock_is_regranted_only_after_session_expires(self, told: Told) -> None:
-        for act in told["acts"]:
+    def test_lock_is_regranted_only_after_session_expires(self, report: JsonObject) -> None:
+        for act in report["acts"]:
             seen = [(event["what"], event["worker"]) for event in act["events"]]
             assert (
                 seen.index(("stopped", "A"))
@@ -103,8 +103,8 @@ class TestOnFilesAsJson:
             seen = [(event["what"], event["worker"]) for event in acts[number]["events"]]
             assert seen.index(("read", "B")) < seen.index(("resumed", "A")) < seen.index(("wrote", "B"))
 
-    def test_timestamps_are_monotonic(self, told: Told) -> None:
-        times = [event["at"] for act in told["acts"] for event in act["events"]]
+    def test_timestamps_are_monotonic(self, report: JsonObject) -> None:
+        times = [event["at"] for act in report["acts"] for event in act["events"]]
         assert times == sorted(times)
 
 
@@ -148,9 +148,9 @@ def on_broken_store(start_demo: StartDemo) -> Demo:
 
 @pytest.fixture(scope="module")
 def broken(on_broken_store: Demo) -> Acts:
-    told = json.loads(on_broken_store.output)
-    assert told["ok"] is False
-    return {act["act"]: act for act in told["acts"]}
+    report = json.loads(on_broken_store.output)
+    assert report["ok"] is False
+    return {act["act"]: act for act in report["acts"]}
 
 
 @pytest.mark.long
@@ -168,8 +168,8 @@ class TestOnABrokenStore:
         assert broken["3b"]["lost"] == [B1]
 
     def test_kept_directory_matches_reported_contents(self, on_broken_store: Demo, broken: Acts) -> None:
-        (folder,) = on_broken_store.leftovers()
-        assert isinstance(folder, Path)
-        assert on_broken_store.errors == f"The reports are in {folder}\n"
+        (directory,) = on_broken_store.leftovers()
+        assert isinstance(directory, Path)
+        assert on_broken_store.errors == f"The reports are in {directory}\n"
         for act in broken.values():
-            assert (folder / act["resource"]).read_text().splitlines() == act["report"]
+            assert (directory / act["resource"]).read_text().splitlines() == act["report"]

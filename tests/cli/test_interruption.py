@@ -17,7 +17,7 @@ def send(signum: int) -> None:
     os.kill(os.getpid(), signum)
 
 
-def be_interrupted() -> None:
+def interrupt_and_sleep() -> None:
     send(signal.SIGINT)
     time.sleep(60)
 
@@ -45,23 +45,23 @@ def test_signals_are_ignored_during_cleanup() -> None:
 
 def raise_another_error() -> None:
     try:
-        be_interrupted()
+        interrupt_and_sleep()
     except BaseException:
         raise OSError from None
 
 
-def go_on_waiting() -> None:
+def swallow_and_sleep() -> None:
     with contextlib.suppress(BaseException):
-        be_interrupted()
+        interrupt_and_sleep()
     time.sleep(60)
 
 
-def go_on() -> None:
+def swallow() -> None:
     with contextlib.suppress(BaseException):
-        be_interrupted()
+        interrupt_and_sleep()
 
 
-@pytest.mark.parametrize("library", [raise_another_error, go_on_waiting, go_on])
+@pytest.mark.parametrize("library", [raise_another_error, swallow_and_sleep, swallow])
 def test_signal_survives_library_catching_base_exception(library: Callable[[], None]) -> None:
     with Interruption() as interruption, pytest.raises(Interrupted), interruption.waiting("it", 60):
         library()

@@ -39,9 +39,9 @@ def grant(zkfence_zk: zkfence.Client, zkfence_namespace: str) -> Grant:
 
 
 def test_list_and_show_report_holders(run: Run, grant: Grant) -> None:
-    told = run("list")
-    assert told.exit_code == 0, told.stderr
-    head, row, foot = told.stdout.splitlines()
+    result = run("list")
+    assert result.exit_code == 0, result.stderr
+    head, row, foot = result.stdout.splitlines()
     assert head.split("  ")[0] == "LOCK"
     for text in ("report 7", grant.token.dotted, "[nightly] run"):
         assert text in row
@@ -78,9 +78,9 @@ def test_watch_exits_on_ctrl_c(run: Run, grant: Grant, monkeypatch: pytest.Monke
             raise KeyboardInterrupt
 
     monkeypatch.setattr(_locks.time, "sleep", pause)
-    told = run("list --watch")
-    assert told.exit_code == 0
-    assert "report 7" in told.stdout
+    result = run("list --watch")
+    assert result.exit_code == 0
+    assert "report 7" in result.stdout
     assert min(pauses) >= 2.0
     assert run("list --watch --json").exit_code == 2
 
@@ -93,14 +93,14 @@ def test_break_requires_confirmation_and_expected_token(run: Run, grant: Grant) 
         ("break 'report 7' --expect 1.7 --yes", "", 1),
         (f"break b {expect} --yes", "", 1),
     ):
-        told = run(command, answer)
-        assert told.exit_code == status, command
-        assert "Traceback" not in told.stderr
+        result = run(command, answer)
+        assert result.exit_code == status, command
+        assert "Traceback" not in result.stderr
         grant.check()
     assert "`zkfence locks show 'report 7'`" in run("break 'report 7' --yes").stderr
-    told = run(f"break 'report 7' {expect} --yes --json")
-    assert told.exit_code == 0, told.stderr
-    assert json.loads(told.stdout)["holder"]["holder"] == grant.holder
+    result = run(f"break 'report 7' {expect} --yes --json")
+    assert result.exit_code == 0, result.stderr
+    assert json.loads(result.stdout)["holder"]["holder"] == grant.holder
     assert grant.lost.wait(60)
 
 
@@ -115,6 +115,6 @@ def test_tidy_removes_idle_locks_after_confirmation(run: Run, grant: Grant) -> N
 
 @pytest.mark.parametrize("span", ["30", "d", "1e3d", "-1d", "1y"])
 def test_idle_duration_requires_valid_unit(run: Run, span: str) -> None:
-    told = run(f"tidy --idle={span!r}")
-    assert told.exit_code == 2
-    assert "1h30m" in told.stderr
+    result = run(f"tidy --idle={span!r}")
+    assert result.exit_code == 2
+    assert "1h30m" in result.stderr

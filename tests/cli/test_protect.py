@@ -47,9 +47,9 @@ def db(request):
 
 
 def checked(db):
-    ended = run("check", db.address, "--json")
-    found = json.loads(ended.stdout)
-    return ended.status, found["facts"].get(f"protected table {db.table}"), " ".join(found["problems"])
+    result = run("check", db.address, "--json")
+    found = json.loads(result.stdout)
+    return result.status, found["facts"].get(f"protected table {db.table}"), " ".join(found["problems"])
 
 
 def test_audit_protect_check_and_unprotect_table(db):
@@ -70,9 +70,9 @@ def test_audit_protect_check_and_unprotect_table(db):
     db.sql(f"INSERT INTO {db.table} VALUES (2)")
     assert checked(db) == (0, None, "")
 
-    for table, template, said in (("missing", "n-{n}", "missing"), (db.table, "n-{nope}", "nope")):
-        ended = run("protect", db.address, table, "--resource", template)
-        assert (ended.status, said in ended.stderr, ended.stdout) == (1, True, "")
+    for table, template, message in (("missing", "n-{n}", "missing"), (db.table, "n-{nope}", "nope")):
+        result = run("protect", db.address, table, "--resource", template)
+        assert (result.status, message in result.stderr, result.stdout) == (1, True, "")
 
 
 def test_sql_option_needs_no_connection():
@@ -85,5 +85,5 @@ def test_sql_option_needs_no_connection():
 
 
 def test_protect_rejects_unsupported_store(tmp_path):
-    ended = run("protect", str(tmp_path / "shop.db"), "orders", "--resource", "orders")
-    assert (ended.status, "PostgreSQL" in ended.stderr, list(tmp_path.iterdir())) == (2, True, [])
+    result = run("protect", str(tmp_path / "shop.db"), "orders", "--resource", "orders")
+    assert (result.status, "PostgreSQL" in result.stderr, list(tmp_path.iterdir())) == (2, True, [])

@@ -42,13 +42,13 @@ def test_show_prints_mark_and_data_size(receiver: FileReceiver, root: Path) -> N
     receiver.claim("report 7", stamp(OLD)).write(b"x" * 1234)
 
     shown = run("file", "show", str(root), "report 7")
-    told = run("file", "show", str(root), "report 7", "--json")
+    as_json = run("file", "show", str(root), "report 7", "--json")
 
     assert (shown.status, shown.stderr) == (0, "")
     for part in (f"token 2.9 ({OLD}), last written by 2.9", LOCK, "guid-a", "1,234 bytes"):
         assert part in shown.stdout
-    assert told.stderr == shown.stdout  # with --json, the text output goes to stderr
-    fields = json.loads(told.stdout)
+    assert as_json.stderr == shown.stdout  # with --json, the text output goes to stderr
+    fields = json.loads(as_json.stdout)
     assert (fields["mark"]["dotted"], fields["mark"]["token"]) == ("2.9", str(OLD))
     assert fields["data"] == {"bytes": 1234, "instead": None}
 
@@ -56,8 +56,8 @@ def test_show_prints_mark_and_data_size(receiver: FileReceiver, root: Path) -> N
 def test_read_only_commands_create_no_store(root: Path) -> None:
     for command in (["show", str(root), "r"], ["check", str(root)]):
         for kind in ([], ["file"]):
-            looked = run(*kind, *command)
-            assert (looked.status, "does not exist" in looked.stderr) == (1, True)
+            result = run(*kind, *command)
+            assert (result.status, "does not exist" in result.stderr) == (1, True)
     assert not root.exists()
     root.mkdir()
     assert "not a file store" in run("file", "show", str(root), "r").stderr
@@ -105,8 +105,8 @@ def test_reset_mark_reverts_forged_token_and_requires_reason(receiver: FileRecei
     reset = ["file", "reset-mark", str(root), "r", "--to", "2.9", "--reason", "a forged token", "--expect"]
     wrong = run(*reset, "7.7", "--yes")
     assert (wrong.status, "7.7" in wrong.stderr) == (1, True)
-    asked = run(*reset, str(FORGED), answer="n\n")
-    assert (asked.status, "->  2.9" in asked.stdout) == (1, True)
+    declined = run(*reset, str(FORGED), answer="n\n")
+    assert (declined.status, "->  2.9" in declined.stdout) == (1, True)
     assert run(*reset, str(FORGED), "--dry-run").status == 0
     assert token_of(receiver, "r") == FORGED
 

@@ -71,9 +71,9 @@ def test_deploy_keeps_newer_library(client: redis.Redis, url: str) -> None:
 
 def test_check_detects_unsafe_server_settings(client: redis.Redis, url: str) -> None:
     safe = run("redis", "check", url, "--json")
-    told = json.loads(safe.stdout)
-    assert (safe.status, told["safe"], told["verified"], told["problems"]) == (0, True, True, [])
-    assert any("FLUSHALL" in hint for hint in told["hints"])
+    result = json.loads(safe.stdout)
+    assert (safe.status, result["safe"], result["verified"], result["problems"]) == (0, True, True, [])
+    assert any("FLUSHALL" in hint for hint in result["hints"])
     client.config_set("appendfsync", "everysec")
     client.config_set("maxmemory-policy", "allkeys-lru")
     try:
@@ -115,9 +115,9 @@ def test_commands_work_on_cluster() -> None:
 
 @pytest.mark.parametrize("end", ["/reports", "/0/1", "/-1", "?databse=1"])
 def test_invalid_url_is_rejected(url: str, end: str) -> None:
-    told = run("redis", "show", url.removesuffix("/0") + end, "r")
-    assert told.status == 1
-    assert told.stderr.startswith(("invalid Redis URL", "unknown option"))
+    result = run("redis", "show", url.removesuffix("/0") + end, "r")
+    assert result.status == 1
+    assert result.stderr.startswith(("invalid Redis URL", "unknown option"))
 
 
 def test_password_is_never_printed(server: LocalRedis, client: redis.Redis, url: str, nobody: str) -> None:
@@ -130,13 +130,13 @@ def test_password_is_never_printed(server: LocalRedis, client: redis.Redis, url:
         f"redis://user:{SECRET}@host:no-port/",
         "redis://[",
     ):
-        told = run("redis", "show", bad, "r")
-        assert told.status == 1
-        assert not any(secret in told.stdout + told.stderr for secret in (SECRET, "wr0ng-pass"))
-    told = run("redis", "show", f"{server.url}?pasword={SECRET}", "r")
-    assert told.status == 1
-    assert "Traceback" not in told.stderr
-    assert SECRET not in told.stderr
+        result = run("redis", "show", bad, "r")
+        assert result.status == 1
+        assert not any(secret in result.stdout + result.stderr for secret in (SECRET, "wr0ng-pass"))
+    result = run("redis", "show", f"{server.url}?pasword={SECRET}", "r")
+    assert result.status == 1
+    assert "Traceback" not in result.stderr
+    assert SECRET not in result.stderr
     by_environment = run("redis", "show", server.url, "r", ZKFENCE_REDIS_PASSWORD=SECRET)
     assert by_environment.status == 3
     assert masked("rediss://me:x@h:1/0?password=x&a=b") == "rediss://me:***@h:1/0?…"

@@ -38,7 +38,7 @@ def run(command: str, *, answer: str = "", hosts: str = "") -> subprocess.Comple
     )  # fmt: skip
 
 
-class History:
+class RestorableZooKeeper:
     """A ZooKeeper server whose data can be backed up, restored and wiped."""
 
     def __init__(self, ensemble: LocalEnsemble, folder: Path) -> None:
@@ -65,9 +65,9 @@ class History:
 
 
 @pytest.fixture
-def history(tmp_path: Path) -> Iterator[History]:
+def server(tmp_path: Path) -> Iterator[RestorableZooKeeper]:
     with LocalEnsemble() as ensemble:
-        yield History(ensemble, tmp_path)
+        yield RestorableZooKeeper(ensemble, tmp_path)
 
 
 @pytest.fixture
@@ -99,24 +99,24 @@ def refused(hosts: str, stores: list[Receiver], lock: str) -> Refused:
     return errors[0]
 
 
-def test_namespace_adopt_recovers_from_wiped_zookeeper(history: History, stores: list[Receiver]) -> None:
-    last = {lock: write(history.hosts, stores, lock, times=3) for lock in ("a", "b")}
-    history.wipe()
+def test_namespace_adopt_recovers_from_wiped_zookeeper(server: RestorableZooKeeper, stores: list[Receiver]) -> None:
+    last = {lock: write(server.hosts, stores, lock, times=3) for lock in ("a", "b")}
+    server.wipe()
 
-    error = refused(history.hosts, stores, "b")
+    error = refused(server.hosts, stores, "b")
     assert isinstance(error, WrongNamespace)
     assert error.mark is not None
     lost = error.mark.lock.partition("/")[0]
     assert error.command == f"zkfence namespace adopt --id {lost} --above {last['b'].dotted}"
     assert f"`{error.command}`" in str(error)
 
-    told = run(error.command, answer="y\n", hosts=history.hosts)
-    assert told.returncode == 0, told.stderr
-    assert f"->  {lost}" in told.stdout
-    assert "permanently down" in told.stdout
-    assert "audit:" in told.stderr
+    result = run(error.command, answer="y\n", hosts=server.hosts)
+    assert result.returncode == 0, result.stderr
+    assert f"->  {lost}" in result.stdout
+    assert "permanently down" in result.stdout
+    assert "audit:" in result.stderr
     for lock in ("a", "b", "new"):
-        token = write(history.hosts, stores, lock, times=2)
+        token = write(server.hosts, stores, lock, times=2)
         assert token > last["b"]
         for store in stores:
             mark = store.mark(f"report of {lock}")
@@ -124,23 +124,23 @@ def test_namespace_adopt_recovers_from_wiped_zookeeper(history: History, stores:
             assert (mark.token, mark.lock) == (token, f"{lost}/{lock}")
 
 
-def test_epoch_raise_recovers_from_restored_backup(history: History, stores: list[Receiver]) -> None:
+def test_epoch_raise_recovers_from_restored_backup(server: RestorableZooKeeper, stores: list[Receiver]) -> None:
     for lock in ("a", "b"):
-        write(history.hosts, stores, lock)
-    history.copy()
-    last = {lock: write(history.hosts, stores, lock, times=3) for lock in ("a", "b", "opened later")}
-    history.restore()
+        write(server.hosts, stores, lock)
+    server.copy()
+    last = {lock: write(server.hosts, stores, lock, times=3) for lock in ("a", "b", "opened later")}
+    server.restore()
 
-    error = refused(history.hosts, stores, "a")
+    error = refused(server.hosts, stores, "a")
     assert isinstance(error, TokenRegressed)
-    assert error.command == f"zkfence epoch raise --above {last['a'].dotted} --zk {history.hosts} --namespace /zkfence"
+    assert error.command == f"zkfence epoch raise --above {last['a'].dotted} --zk {server.hosts} --namespace /zkfence"
     for part in (error.stamp.token.dotted, last["a"].dotted, f"`{error.command}`"):
         assert part in str(error)
 
-    told = run(error.command, answer="y\n")
-    assert told.returncode == 0, told.stderr
+    result = run(error.command, answer="y\n")
+    assert result.returncode == 0, result.stderr
     for lock in ("a", "b", "opened later", "new"):
-        token = write(history.hosts, stores, lock, times=2)
+        token = write(server.hosts, stores, lock, times=2)
         assert token > last.get(lock, last["a"])
 
 
@@ -154,7 +154,7 @@ def namespace(zkfence_zk: zkfence.Client, zkfence_namespace: str) -> str:
         return zkfence_namespace
 
 
-def on(ensemble: LocalEnsemble, namespace: str, command: str, answer: str = "") -> Result:
+def invoke(ensemble: LocalEnsemble, namespace: str, command: str, answer: str = "") -> Result:
     """Run a command in this process, which is faster than a subprocess."""
     return CliRunner().invoke(
         app, shlex.split(f"{command} --zk {ensemble.hosts} --namespace {namespace}"), input=answer, env=PLAIN
@@ -169,13 +169,13 @@ def test_epoch_raise_requires_confirmation(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: zkfence.Client, namespace: str
 ) -> None:
     for answer in ("n\n", ""):
-        told = on(zkfence_ensemble, namespace, "epoch raise --above 7.41", answer)
-        assert told.exit_code == 1
-        assert "1  ->  7" in told.stdout
+        result = invoke(zkfence_ensemble, namespace, "epoch raise --above 7.41", answer)
+        assert result.exit_code == 1
+        assert "1  ->  7" in result.stdout
     assert epoch(zkfence_zk, namespace) == 1
-    assert on(zkfence_ensemble, namespace, "epoch raise --above 7.41 --dry-run").exit_code == 0
+    assert invoke(zkfence_ensemble, namespace, "epoch raise --above 7.41 --dry-run").exit_code == 0
     assert epoch(zkfence_zk, namespace) == 1
-    assert on(zkfence_ensemble, namespace, "epoch raise --above 7.41 --yes").exit_code == 0
+    assert invoke(zkfence_ensemble, namespace, "epoch raise --above 7.41 --yes").exit_code == 0
     assert epoch(zkfence_zk, namespace) == 7
 
 
@@ -183,9 +183,9 @@ def test_remaining_holder_is_reported_with_status_3(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: zkfence.Client, namespace: str
 ) -> None:
     with FencedLock(zkfence_zk, "a", namespace=namespace) as grant:
-        told = on(zkfence_ensemble, namespace, f"epoch raise --above {int(grant.token)} --yes --json --wait 0.2")
-        assert told.exit_code == 3
-        report = json.loads(told.stdout)
+        result = invoke(zkfence_ensemble, namespace, f"epoch raise --above {int(grant.token)} --yes --json --wait 0.2")
+        assert result.exit_code == 3
+        report = json.loads(result.stdout)
         (remaining,) = report.pop("remaining")
         assert (remaining["lock_name"], remaining["path"]) == ("a", grant.path)
         assert report == {
@@ -200,12 +200,12 @@ def test_remaining_holder_is_reported_with_status_3(
             "objections": [],
             "dry_run": False,
         }
-        assert "waiting for lock 'a'" in told.stderr
-    assert on(zkfence_ensemble, namespace, "epoch raise --above 1.0 --yes").exit_code == 0
+        assert "waiting for lock 'a'" in result.stderr
+    assert invoke(zkfence_ensemble, namespace, "epoch raise --above 1.0 --yes").exit_code == 0
 
 
 @pytest.mark.parametrize(
-    ("command", "said"),
+    ("command", "message"),
     [
         ("epoch raise --above 4294967295.0", "reset-mark"),
         ("epoch raise --above 4294967290.0", "--force"),
@@ -213,32 +213,32 @@ def test_remaining_holder_is_reported_with_status_3(
     ],
 )
 def test_harmful_repair_is_rejected_despite_yes(
-    zkfence_ensemble: LocalEnsemble, zkfence_zk: zkfence.Client, namespace: str, command: str, said: str
+    zkfence_ensemble: LocalEnsemble, zkfence_zk: zkfence.Client, namespace: str, command: str, message: str
 ) -> None:
-    told = on(zkfence_ensemble, namespace, f"{command} --yes")
-    assert told.exit_code == 1
-    assert said in told.stderr
-    assert "Traceback" not in told.stderr
+    result = invoke(zkfence_ensemble, namespace, f"{command} --yes")
+    assert result.exit_code == 1
+    assert message in result.stderr
+    assert "Traceback" not in result.stderr
     assert epoch(zkfence_zk, namespace) == 1
 
 
 @pytest.mark.parametrize("token", ["0", "0.0", "-1", "1.5.2", "1_0", "07", "1.2147483648", "4294967296.0", "x", "1e3"])
 def test_invalid_token_is_usage_error(token: str) -> None:
-    told = CliRunner().invoke(app, ["epoch", "raise", "--zk", "127.0.0.1:1", f"--above={token}"])
-    assert told.exit_code == 2
-    assert "a token must be" in told.stderr
+    result = CliRunner().invoke(app, ["epoch", "raise", "--zk", "127.0.0.1:1", f"--above={token}"])
+    assert result.exit_code == 2
+    assert "a token must be" in result.stderr
 
 
 def test_missing_hosts_error_names_option() -> None:
-    told = CliRunner().invoke(app, ["epoch", "raise", "--above", "1.5"], env=PLAIN)
-    assert told.exit_code == 2
-    assert "--zk" in told.stderr
+    result = CliRunner().invoke(app, ["epoch", "raise", "--above", "1.5"], env=PLAIN)
+    assert result.exit_code == 2
+    assert "--zk" in result.stderr
 
 
 def test_missing_namespace_suggests_adopt(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
-    told = on(zkfence_ensemble, zkfence_namespace, "epoch raise --above 1.5 --yes")
-    assert told.exit_code == 1
-    assert "namespace adopt" in told.stderr
+    result = invoke(zkfence_ensemble, zkfence_namespace, "epoch raise --above 1.5 --yes")
+    assert result.exit_code == 1
+    assert "namespace adopt" in result.stderr
 
 
 def test_credentials_are_read_from_environment(
@@ -248,10 +248,10 @@ def test_credentials_are_read_from_environment(
     private = [make_digest_acl("worker", "secret", all=True)]
     with FencedLock(zkfence_zk, "a", namespace=zkfence_namespace, acl=private):
         pass
-    refused = on(zkfence_ensemble, zkfence_namespace, "epoch raise --above 1.5 --yes")
+    refused = invoke(zkfence_ensemble, zkfence_namespace, "epoch raise --above 1.5 --yes")
     assert refused.exit_code == 1
     assert "AccessDenied" in refused.stderr
     monkeypatch.setitem(PLAIN, "ZKFENCE_ZK_AUTH", "digest:worker:secret")
-    told = on(zkfence_ensemble, zkfence_namespace, "epoch raise --above 1.5 --yes")
-    assert told.exit_code == 0, told.stderr
-    assert "secret" not in told.stdout + told.stderr
+    result = invoke(zkfence_ensemble, zkfence_namespace, "epoch raise --above 1.5 --yes")
+    assert result.exit_code == 0, result.stderr
+    assert "secret" not in result.stdout + result.stderr

@@ -30,7 +30,7 @@ from ..tools.waiting import PATIENCE, Stopwatch, eventually
 from .conftest import ON_A_TERMINAL, ZKFENCE
 
 # A shell with children, a grandchild and a process in a new session, all of which ignore TERM, INT and HUP.
-STUBBORN = """
+IGNORES_SIGNALS = """
 trap "" TERM INT HUP
 sleep 1000 &
 sh -c "sleep 1000 & echo; wait" &
@@ -47,9 +47,9 @@ class Run:
     """A `zkfence run` subprocess. A unique environment variable identifies the command and its descendants."""
 
     def __init__(self, hosts: str, lock: str, *options: str, command: tuple[str, ...]) -> None:
-        self._sign = f"ZKFENCE_TEST_COMMAND={uuid.uuid4().hex}"
+        self._marker = f"ZKFENCE_TEST_COMMAND={uuid.uuid4().hex}"
         self.process = subprocess.Popen(
-            [ZKFENCE, "run", lock, *options, "--", "env", self._sign, *command],
+            [ZKFENCE, "run", lock, *options, "--", "env", self._marker, *command],
             env={**os.environ, "ZKFENCE_ZK": hosts},
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -61,12 +61,12 @@ class Run:
         assert self.process.stdout is not None
         return self.process.stdout.readline()
 
-    def family(self) -> list[str]:
+    def processes(self) -> list[str]:
         """Return the command lines of the command and its running descendants."""
         found = []
         for entry in Path("/proc").glob("[0-9]*"):
             with contextlib.suppress(OSError):
-                if self._sign.encode() in (entry / "environ").read_bytes().split(b"\0"):
+                if self._marker.encode() in (entry / "environ").read_bytes().split(b"\0"):
                     found.append((entry / "cmdline").read_text().replace("\0", " "))
         return found
 
@@ -79,7 +79,7 @@ class Run:
     def is_stopped(self) -> bool:
         return "(stopped)" in Path(f"/proc/{self.process.pid}/status").read_text()
 
-    def end(self) -> tuple[int, str, str]:
+    def wait(self) -> tuple[int, str, str]:
         out, errors = self.process.communicate(timeout=PATIENCE)
         return self.process.returncode, out, errors
 
@@ -92,7 +92,7 @@ def running(hosts: str, lock: str, *options: str, command: tuple[str, ...]) -> I
     finally:
         run.process.kill()
         run.process.communicate()
-        eventually(lambda: not run.family(), "the command's end")
+        eventually(lambda: not run.processes(), "the command has exited")
 
 
 def test_command_gets_token_and_status_is_propagated(
@@ -102,7 +102,7 @@ def test_command_gets_token_and_status_is_propagated(
     script.write_text('cat "$ZKFENCE_HEADERS"; echo "$ZKFENCE_TOKEN"; exit 3')
     script.chmod(0o755)
     with running(zkfence_ensemble.hosts, "a", "--namespace", zkfence_namespace, command=(str(script),)) as run:
-        status, out, errors = run.end()
+        status, out, errors = run.wait()
     with FencedLock(zkfence_zk, "a", namespace=zkfence_namespace).acquire(timeout=0) as next_one:
         token = str(next_one.token - 1)
     assert (status, errors) == (3, "")
@@ -111,7 +111,7 @@ def test_command_gets_token_and_status_is_propagated(
 
 
 @pytest.mark.parametrize(
-    ("arguments", "status", "said"),
+    ("arguments", "status", "message"),
     [
         (["report-7", "--", "no-such-command"], 127, "command not found: 'no-such-command'"),
         (
@@ -130,15 +130,15 @@ def test_command_gets_token_and_status_is_propagated(
         (["", "--", "true"], 2, "a lock name must not be empty"),
     ],
 )
-def test_invalid_invocation_fails_before_connecting(arguments: list[str], status: int, said: str) -> None:
-    ended = CliRunner(env={"ZKFENCE_ZK": "zk1:2181"}).invoke(app, ["run", *arguments])
-    assert ended.exit_code == status
-    assert said in ended.stderr
+def test_invalid_invocation_fails_before_connecting(arguments: list[str], status: int, message: str) -> None:
+    result = CliRunner(env={"ZKFENCE_ZK": "zk1:2181"}).invoke(app, ["run", *arguments])
+    assert result.exit_code == status
+    assert message in result.stderr
 
 
 def test_missing_chroot_stops_restart_loop(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
     with running(zkfence_ensemble.hosts + zkfence_namespace, "a", "--restart", command=("true",)) as run:
-        status, _, errors = run.end()
+        status, _, errors = run.wait()
     [line] = errors.splitlines()
     assert (status, "MissingChroot" in line) == (125, True)
 
@@ -152,7 +152,7 @@ def test_command_acquiring_enclosing_lock_raises_would_deadlock(zkfence_ensemble
         "    zkfence.FencedLock(zk, 'nightly').acquire()"
     )
     with running(zkfence_ensemble.hosts, "nightly", command=(sys.executable, "-c", program)) as run:
-        status, _, errors = run.end()
+        status, _, errors = run.wait()
     assert status == 1
     assert "WouldDeadlock" in errors
 
@@ -168,14 +168,14 @@ def test_nested_run_detects_deadlock_behind_other_waiters(zkfence_ensemble, zkfe
             for _ in range(3):
                 pool.submit(lambda: lock.acquire().release())
             eventually(lambda: len(lock.contenders()) == 5, "three waiters are queued behind it")
-        status, _, errors = run.end()
+        status, _, errors = run.wait()
     assert (status, "WouldDeadlock" in errors) == (125, True)
 
 
 def test_temporary_lock_is_removed_after_command(zkfence_ensemble, zkfence_zk, zkfence_namespace):
     options = ("--namespace", zkfence_namespace, "--temporary")
     with running(zkfence_ensemble.hosts, "a", *options, command=("true",)) as run:
-        assert run.end()[0] == 0
+        assert run.wait()[0] == 0
     eventually(lambda: not zkfence_zk.get_children(f"{zkfence_namespace}/locks"), "the lock is removed")
 
 
@@ -184,7 +184,7 @@ def test_nested_semaphore_runs_deadlock_only_with_all_permits(zkfence_ensemble, 
     again = (ZKFENCE, "run", "a", *options, "--")
     nested = (*again, "sh", "-c", 'echo second; "$@"', "sh", *again, "echo", "third")
     with running(zkfence_ensemble.hosts, "a", *options, command=nested) as run:
-        status, out, errors = run.end()
+        status, out, errors = run.wait()
     assert (status, out, "WouldDeadlock" in errors) == (125, "second\n", True)
 
 
@@ -196,10 +196,10 @@ def test_sigterm_terminates_process_group_and_orphans(
     with running(zkfence_ensemble.hosts, "a", *options, "--session-timeout", "4", command=("sh", "-c", leaving)) as run:
         assert run.line()
         with running(zkfence_ensemble.hosts, "a", *options, "--no-wait", command=("true",)) as other:
-            assert other.end() == (124, "", "")
+            assert other.wait() == (124, "", "")
         run.process.terminate()
-        assert run.end()[0] == 128 + signal.SIGTERM
-        assert run.family() == []
+        assert run.wait()[0] == 128 + signal.SIGTERM
+        assert run.processes() == []
     with FencedLock(zkfence_zk, "a", namespace=zkfence_namespace).acquire(timeout=0):
         pass
 
@@ -210,9 +210,9 @@ def test_restart_reacquires_lock_until_sigint(zkfence_ensemble: LocalEnsemble, z
     with running(zkfence_ensemble.hosts, "a", *options, command=command) as run:
         assert [run.line(), run.line()] == ["2147483648\n", "2147483649\n"]
         # A shell that is just starting a command defers the signal until that command exits.
-        eventually(lambda: any(each.startswith("sleep") for each in run.family()), "it sleeps")
+        eventually(lambda: any(each.startswith("sleep") for each in run.processes()), "it sleeps")
         run.process.send_signal(signal.SIGINT)
-        assert run.end()[0] == -signal.SIGINT  # killed by SIGINT, so a calling shell also stops its loop
+        assert run.wait()[0] == -signal.SIGINT  # killed by SIGINT, so a calling shell also stops its loop
 
 
 def test_job_control_works_and_suspended_command_keeps_lock(
@@ -243,15 +243,15 @@ def test_job_control_works_and_suspended_command_keeps_lock(
 def shell_on_a_terminal() -> Iterator[tuple[Callable[[str], object], Callable[[str], None]]]:
     """Start an interactive bash on a pty. Yield functions to type text and to wait for output."""
     ours, theirs = os.openpty()
-    said = b""
+    output = b""
 
     def read_until(text: str) -> None:
-        nonlocal said
-        while text.encode() not in said:
+        nonlocal output
+        while text.encode() not in output:
             readable, _, _ = select.select([ours], [], [], PATIENCE)
-            assert readable, f"there is no {text!r} in {said!r}"
-            said += os.read(ours, 65536)
-        said = said.partition(text.encode())[2]
+            assert readable, f"there is no {text!r} in {output!r}"
+            output += os.read(ours, 65536)
+        output = output.partition(text.encode())[2]
 
     shell = subprocess.Popen(
         [sys.executable, "-c", ON_A_TERMINAL, "/bin/bash", "--norc", "-i"],
@@ -266,31 +266,31 @@ def shell_on_a_terminal() -> Iterator[tuple[Callable[[str], object], Callable[[s
         os.close(ours)
 
 
-def check_that_nobody_lives_when_another_is_granted(ensemble: LocalEnsemble, client: KazooClient, runs: int) -> None:
+def assert_killed_before_regrant(ensemble: LocalEnsemble, client: KazooClient, runs: int) -> None:
     with contextlib.ExitStack() as stack:
         network = stack.enter_context(Proxy(ensemble.nodes[0].address))
         names = [f"cut-off-{uuid.uuid4().hex}" for _ in range(runs)]
         started = [
             stack.enter_context(
-                running(network.address, name, "--session-timeout", "4", command=("sh", "-c", STUBBORN))
+                running(network.address, name, "--session-timeout", "4", command=("sh", "-c", IGNORES_SIGNALS))
             )
             for name in names
         ]
         for run in started:
             assert run.line()
-            eventually(lambda run=run: len(run.family()) == 5, "a whole family", every=0.1)
+            eventually(lambda run=run: len(run.processes()) == 5, "all processes have started", every=0.1)
         watch = stack.enter_context(Stopwatch())
         network.refuse()
         for name, run in zip(names, started, strict=True):
             with FencedLock(client, name).acquire(timeout=PATIENCE):
                 # If the whole machine stalls past the session timeout, the kill cannot happen in time.
-                assert run.family() == [] or watch.held_up > 0.1
-            status, _, errors = run.end()
+                assert run.processes() == [] or watch.held_up > 0.1
+            status, _, errors = run.wait()
             assert (status, "is lost" in errors) == (123, True)
 
 
 def test_command_is_killed_before_lock_is_regranted(zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient) -> None:
-    check_that_nobody_lives_when_another_is_granted(zkfence_ensemble, zkfence_zk, runs=2)
+    assert_killed_before_regrant(zkfence_ensemble, zkfence_zk, runs=2)
 
 
 @pytest.mark.long
@@ -298,7 +298,7 @@ def test_command_is_killed_before_lock_is_regranted(zkfence_ensemble: LocalEnsem
 def test_command_is_killed_before_lock_is_regranted_50_times(
     zkfence_ensemble: LocalEnsemble, zkfence_zk: KazooClient, _: int
 ) -> None:
-    check_that_nobody_lives_when_another_is_granted(zkfence_ensemble, zkfence_zk, runs=5)
+    assert_killed_before_regrant(zkfence_ensemble, zkfence_zk, runs=5)
 
 
 @pytest.mark.long
@@ -312,7 +312,7 @@ def test_slow_initial_connection_does_not_lose_lock(
         with running(network.address, "a", *options, command=("sleep", "3")) as run:
             time.sleep(silent)
             network.heal()
-            assert run.end() == (0, "", "")
+            assert run.wait() == (0, "", "")
 
 
 @pytest.mark.parametrize("killed", ["front", "keeper"])
@@ -327,7 +327,7 @@ def test_killing_supervisor_kills_command_and_removes_files(
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     with running(
         zkfence_ensemble.hosts, "killed", "--namespace", zkfence_namespace, "--session-timeout", "4",
-        command=("sh", "-c", STUBBORN),
+        command=("sh", "-c", IGNORES_SIGNALS),
     ) as run:  # fmt: skip
         assert run.line()
         assert len(list(tmp_path.iterdir())) == 1
@@ -335,8 +335,8 @@ def test_killing_supervisor_kills_command_and_removes_files(
         assert "zkfence" not in "".join(names)  # otherwise `killall zkfence` would kill both supervisor processes
         os.kill(run.process.pid if killed == "front" else run.keeper(), signal.SIGKILL)
         with FencedLock(zkfence_zk, "killed", namespace=zkfence_namespace).acquire(timeout=PATIENCE):
-            assert run.family() == []
-        assert run.end()[0] == (-signal.SIGKILL if killed == "front" else 125)
+            assert run.processes() == []
+        assert run.wait()[0] == (-signal.SIGKILL if killed == "front" else 125)
         assert list(tmp_path.iterdir()) == []
 
 
@@ -352,7 +352,7 @@ def test_full_stderr_pipe_does_not_block_kill_or_restart(zkfence_ensemble, zkfen
         first = Path("/proc", run.line().strip())
         zkfence_zk.delete(FencedLock(zkfence_zk, "a", namespace=zkfence_namespace).contenders()[0].path)
         eventually(lambda: not first.exists(), "the command is killed")
-        eventually(run.family, "the command is restarted", every=0.1)
+        eventually(run.processes, "the command is restarted", every=0.1)
 
 
 def test_new_nodes_use_given_or_inherited_acl(zkfence_ensemble, zkfence_zk, zkfence_namespace):
@@ -361,7 +361,7 @@ def test_new_nodes_use_given_or_inherited_acl(zkfence_ensemble, zkfence_zk, zkfe
     options = ("--namespace", zkfence_namespace, "--zk-auth", "digest:worker:pw")
     for name, more in [("given", ("--acl", f"digest:{entry.id.id}:cdrwa")), ("inherited", ())]:
         with running(zkfence_ensemble.hosts, name, *options, *more, command=("true",)) as run:
-            assert run.end() == (0, "", "")
+            assert run.wait() == (0, "", "")
         assert zkfence_zk.get_acls(f"{zkfence_namespace}/locks/{name}")[0] == [entry]
 
 
@@ -410,14 +410,14 @@ def test_signal_main_only_spares_workers_and_skips_minimum_hold(start):
     run.process.send_signal(signal.SIGHUP)
     assert run.line() == "1\n"
     run.process.terminate()
-    assert run.end() == (0, "", "")
+    assert run.wait() == (0, "", "")
 
 
 def test_fatal_sighup_stops_restart_loop(start):
     run = start("--restart", command=("sh", "-c", "echo; exec sleep 1000"))
     assert run.line()
     run.process.send_signal(signal.SIGHUP)
-    assert run.end() == (128 + signal.SIGHUP, "", "")
+    assert run.wait() == (128 + signal.SIGHUP, "", "")
 
 
 def test_suspended_waiter_neither_runs_nor_blocks_others(start, lock):
@@ -426,22 +426,22 @@ def test_suspended_waiter_neither_runs_nor_blocks_others(start, lock):
         eventually(lambda: len(lock.contenders()) == 2, "the run is queued")
         run.process.send_signal(signal.SIGTSTP)
         eventually(run.is_stopped, "the job is stopped")
-    with lock.acquire(timeout=PATIENCE) as meanwhile:
+    with lock.acquire(timeout=PATIENCE) as other_grant:
         run.process.send_signal(signal.SIGCONT)
-    assert int(run.line()) > meanwhile.token
+    assert int(run.line()) > other_grant.token
     run.process.send_signal(signal.SIGTSTP)
     eventually(run.is_stopped, "the job is stopped with its command")
 
 
 def test_background_writer_may_finish_after_command_exits(start):
     run = start(command=("sh", "-c", "(while kill -0 $$; do sleep 0.1; done 2>/dev/null; echo flushed) & exit 255"))
-    assert run.end() == (255, "flushed\n", "")
+    assert run.wait() == (255, "flushed\n", "")
 
 
 def test_lingering_background_process_is_terminated_and_reported(start):
     run = start(command=("sh", "-c", "sleep 1000 &"))
-    status, _, errors = run.end()
-    assert (status, "terminating sleep" in errors, run.family()) == (0, True, [])
+    status, _, errors = run.wait()
+    assert (status, "terminating sleep" in errors, run.processes()) == (0, True, [])
 
 
 @pytest.mark.parametrize("status", [123, 143])
@@ -452,11 +452,11 @@ def test_interrupted_background_writer_gives_failure_status(status, start, zkfen
         zkfence_zk.delete(f"{zkfence_namespace}/locks/a", recursive=True)
     else:
         run.process.terminate()
-    assert run.end()[0] == status
+    assert run.wait()[0] == status
 
 
 def test_denied_release_preserves_exit_status_and_frees_lock(start, lock):
-    status, _, errors = start("--acl", "world:anyone:crwa", command=("sh", "-c", "exit 3")).end()
+    status, _, errors = start("--acl", "world:anyone:crwa", command=("sh", "-c", "exit 3")).wait()
     assert (status, "AccessDenied" in errors, "Traceback" in errors) == (3, True, False)
     assert lock.contenders() == []
 
@@ -465,8 +465,8 @@ def test_closed_descriptors_stay_closed(zkfence_ensemble, zkfence_namespace):
     check = "for fd in 0 1 2; do [ -e /proc/$$/fd/$fd ] && exit 9; done; exit 3"
     run = [ZKFENCE, "run", "a", "--zk", zkfence_ensemble.hosts, "--namespace", zkfence_namespace, "--"]
     for command, status in [(["sh", "-c", check], 3), (["no-such-command"], 127)]:
-        ended = subprocess.run(["sh", "-c", '"$@" <&- >&- 2>&-', "sh", *run, *command], timeout=PATIENCE)
-        assert ended.returncode == status
+        result = subprocess.run(["sh", "-c", '"$@" <&- >&- 2>&-', "sh", *run, *command], timeout=PATIENCE)
+        assert result.returncode == status
 
 
 def test_reader_gets_eof_when_command_closes_stdout(start):
@@ -486,7 +486,7 @@ def test_minimum_hold_preserves_exit_status(ended_by, start, lock, zkfence_zk):
         run.process.terminate()
     elif ended_by == "loss":
         zkfence_zk.delete(lock.holder().path)
-    assert run.end()[0] == 7
+    assert run.wait()[0] == 7
     assert lock.holder() is None
 
 
@@ -496,7 +496,7 @@ def test_exported_store_url_works_from_another_directory(store, start, tmp_path,
     monkeypatch.chdir(tmp_path / "50%?")
     Path("marks.db").touch()
     run = start("--store", store, "--timeout", "1m", command=("printenv", "ZKFENCE_RUN_STORE", "ZKFENCE_TOKEN"))
-    url, token = run.end()[1].splitlines()
+    url, token = run.wait()[1].splitlines()
     monkeypatch.chdir(tmp_path)
     with open_receiver(url) as receiver:
         assert receiver.mark("a").token == int(token)
@@ -509,5 +509,5 @@ def test_exported_store_url_has_absolute_paths(monkeypatch):
 
 
 def test_misspelled_store_is_not_created(start, tmp_path):
-    assert start("--store", str(tmp_path / "typo.db"), command=("true",)).end()[0] == 125
+    assert start("--store", str(tmp_path / "typo.db"), command=("true",)).wait()[0] == 125
     assert list(tmp_path.iterdir()) == []

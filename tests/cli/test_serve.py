@@ -189,7 +189,7 @@ def test_idle_connections_do_not_block_new_clients(files: list[str]) -> None:
         def connect() -> socket.socket:
             return clients.enter_context(socket.create_connection((host, int(port)), timeout=20))
 
-        def ask(request: str, *headers: str) -> bytes:
+        def send(request: str, *headers: str) -> bytes:
             client = connect()
             client.sendall("\r\n".join([f"{request} HTTP/1.1", "Host: x", *headers, "", ""]).encode())
             return client.recv(1000)
@@ -197,14 +197,14 @@ def test_idle_connections_do_not_block_new_clients(files: list[str]) -> None:
         for _ in range(15):
             for _ in range(5):  # a larger burst would be rejected with a one-second retry hint
                 connect()
-            assert ask("GET /health").startswith(b"HTTP/1.1 204 ")
+            assert send("GET /health").startswith(b"HTTP/1.1 204 ")
         receiver.claim("r", Grant(7)).write(b"data")
         for _ in range(32):
-            begun = ask("PUT /data?resource=r", "Fencing-Token: 7", "Content-Length: 9", "Expect: 100-continue")
+            begun = send("PUT /data?resource=r", "Fencing-Token: 7", "Content-Length: 9", "Expect: 100-continue")
             assert begun.startswith(b"HTTP/1.1 100 ")
         with pytest.raises(StoreBusy, match="at its limit"):
             receiver.claim("r", Grant(8))
-        assert ask("GET /health").startswith(b"HTTP/1.1 204 ")
+        assert send("GET /health").startswith(b"HTTP/1.1 204 ")
         assert process.stderr is not None
         assert "32 clients are connected" in process.stderr.readline()
 
@@ -242,7 +242,7 @@ def test_renewed_certificate_and_key_need_no_restart(files: list[str], tmp_path:
             assert store.mark("r") is None
 
 
-def refused(*arguments: str, **environment: str) -> str:
+def startup_error(*arguments: str, **environment: str) -> str:
     result = CliRunner(env=environment).invoke(app, ["receiver", *arguments])
     assert result.exit_code in (1, 2), (result.output, result.exception)
     return str(result.output)
@@ -250,22 +250,22 @@ def refused(*arguments: str, **environment: str) -> str:
 
 def test_public_address_requires_key(files: list[str]) -> None:
     for address in ("0.0.0.0:0", "[::]:0"):
-        assert "ZKFENCE_GATEWAY_KEY" in refused(*files, "--listen", address)
-    assert "printable ASCII" in refused(*files, "--listen", "0.0.0.0:0", ZKFENCE_GATEWAY_KEY="two words")
+        assert "ZKFENCE_GATEWAY_KEY" in startup_error(*files, "--listen", address)
+    assert "printable ASCII" in startup_error(*files, "--listen", "0.0.0.0:0", ZKFENCE_GATEWAY_KEY="two words")
 
 
 def test_invalid_configuration_fails_before_listening(files: list[str], tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        assert "in use" in refused(*files, "--listen", f"127.0.0.1:{port}")
+        assert "in use" in startup_error(*files, "--listen", f"127.0.0.1:{port}")
     for address in ("8700", "localhost:http", "127.0.0.1:70000"):
-        assert "HOST:PORT" in refused(*files, "--listen", address)
+        assert "HOST:PORT" in startup_error(*files, "--listen", address)
     for pem in (tmp_path / "nowhere", Path(__file__)):
-        assert "PEM file" in refused(*files, "--tls", str(pem))
-    assert "does not exist" in refused("file", "serve", str(tmp_path / "nowhere"))
-    assert "does not exist" in refused("sqlite", "serve", str(tmp_path / "nowhere"))
-    assert "refused" in refused("redis", "serve", f"redis://127.0.0.1:{port}")
-    assert "--zk" in refused(*files, "--check-lease", ZKFENCE_ZK="")
-    assert "without --check-lease" in refused(*files, "--zk", "zk1:2181")
-    assert "host:port" in refused(*files, "--check-lease", "--zk", "zk1:port")
-    assert "absolute path" in refused(*files, "--check-lease", "--zk", "zk1:2181", "--namespace", "reports")
+        assert "PEM file" in startup_error(*files, "--tls", str(pem))
+    assert "does not exist" in startup_error("file", "serve", str(tmp_path / "nowhere"))
+    assert "does not exist" in startup_error("sqlite", "serve", str(tmp_path / "nowhere"))
+    assert "refused" in startup_error("redis", "serve", f"redis://127.0.0.1:{port}")
+    assert "--zk" in startup_error(*files, "--check-lease", ZKFENCE_ZK="")
+    assert "without --check-lease" in startup_error(*files, "--zk", "zk1:2181")
+    assert "host:port" in startup_error(*files, "--check-lease", "--zk", "zk1:port")
+    assert "absolute path" in startup_error(*files, "--check-lease", "--zk", "zk1:2181", "--namespace", "reports")

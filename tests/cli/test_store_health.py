@@ -37,9 +37,9 @@ from .tools.receiver_command import run
 
 
 def failure(*arguments: str) -> str:
-    ended = run(*arguments)
-    assert ended.status == 1, ended
-    return ended.stdout + ended.stderr
+    result = run(*arguments)
+    assert result.status == 1, result
+    return result.stdout + result.stderr
 
 
 @pytest.fixture

@@ -37,20 +37,20 @@ OLD, FORGED = Token.of(2, 9), Token(2**63 - 1)
 
 @dataclass
 class Case:
-    """A store and its CLI ``address`` and ``options``. ``plant`` writes data directly, bypassing the receiver."""
+    """A store and its CLI ``address`` and ``options``. ``write_raw`` writes data directly, bypassing the receiver."""
 
     kind: str
     receiver: Receiver
     address: str
     secret: str = "no secret here"
-    plant: Callable[[bytes], object] | None = None
+    write_raw: Callable[[bytes], object] | None = None
     options: list[str] = field(default_factory=list)
 
     def run(self, command: str, *rest: str, status: int = 0) -> str:
-        ended = run(self.kind, command, self.address, *rest, *self.options)
-        assert ended.status == status, ended
-        assert self.secret not in ended.stdout + ended.stderr
-        return ended.stdout
+        result = run(self.kind, command, self.address, *rest, *self.options)
+        assert result.status == status, result
+        assert self.secret not in result.stdout + result.stderr
+        return result.stdout
 
 
 @pytest.fixture(params=list(STORES))
@@ -60,7 +60,7 @@ def case(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
             case "file":
                 root = tmp_path / "store"
                 receiver: Receiver = stack.enter_context(FileReceiver(root))
-                yield Case("file", receiver, str(root), plant=(root / "p").write_bytes)
+                yield Case("file", receiver, str(root), write_raw=(root / "p").write_bytes)
             case "sqlite":
                 path = tmp_path / "store.db"
                 yield Case("sqlite", stack.enter_context(SqliteReceiver(path)), str(path))
@@ -73,7 +73,7 @@ def case(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
                     RedisReceiver(keys, prefix=prefix),
                     f"redis://default:any-s3cret@{redis.host}:{redis.port}",
                     secret="any-s3cret",
-                    plant=lambda data: keys.set(f"{prefix}:{{p}}:data", data),
+                    write_raw=lambda data: keys.set(f"{prefix}:{{p}}:data", data),
                     options=["--prefix", prefix],
                 )
             case "postgres":
@@ -99,7 +99,7 @@ def case(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
                     "s3",
                     stack.enter_context(S3Receiver(client, store.bucket, prefix=prefix)),
                     f"s3://{store.bucket}/{prefix}",
-                    plant=lambda data: client.put_object(Bucket=store.bucket, Key=f"{prefix}/p", Body=data),
+                    write_raw=lambda data: client.put_object(Bucket=store.bucket, Key=f"{prefix}/p", Body=data),
                     options=["--endpoint-url", store.url],
                 )
             case "objects":
@@ -113,7 +113,7 @@ def case(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
                     "objects",
                     stack.enter_context(ObjectStoreReceiver(bucket, prefix=prefix)),
                     f"gs://bucket/{prefix}",
-                    plant=lambda data: obstore.put(bucket, f"{prefix}/p", data),
+                    write_raw=lambda data: obstore.put(bucket, f"{prefix}/p", data),
                     options=["--endpoint-url", f"http://127.0.0.1:{cloud.server_port}"],
                 )
             case kind:
@@ -139,8 +139,8 @@ def test_check_show_adopt_and_reset_mark_on_every_store(case: Case) -> None:
     case.run("reset-mark", "r", "--expect", str(FORGED), "--to", "2.9", "--reason", "forged, ticket 4711", "--yes")
     assert case.receiver.claim("r", stamp(OLD + 1)).read() == b"12345"
 
-    if case.plant is not None:  # SQL stores cannot contain data that the receiver did not write
-        case.plant(b"before zkfence")
+    if case.write_raw is not None:  # SQL stores cannot contain data that the receiver did not write
+        case.write_raw(b"before zkfence")
         assert json.loads(case.run("show", "p", "--json", status=3))["data"]["bytes"] == 14
         case.run("adopt", "p", "--lock", LOCK, "--yes")
         assert case.receiver.claim("p", stamp(OLD)).read() == b"before zkfence"
@@ -215,8 +215,8 @@ def test_empty_address_does_not_mean_current_directory(
     address: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    ended = run("file", "check", address)
-    assert (ended.status, "empty" in ended.stderr, list(tmp_path.iterdir())) == (1, True, [])
+    result = run("file", "check", address)
+    assert (result.status, "empty" in result.stderr, list(tmp_path.iterdir())) == (1, True, [])
 
 
 def test_migration_prints_working_schema_sql(zkfence_postgres: LocalPostgres) -> None:
@@ -229,16 +229,16 @@ def test_migration_prints_working_schema_sql(zkfence_postgres: LocalPostgres) ->
 
 
 @pytest.mark.parametrize(
-    ("version", "told"), [("3.40.1", True), ("3.44.6", False), ("3.50.7", False), ("3.51.2", True), ("3.53.0", False)]
+    ("version", "warns"), [("3.40.1", True), ("3.44.6", False), ("3.50.7", False), ("3.51.2", True), ("3.53.0", False)]
 )
 def test_check_warns_about_sqlite_versions_with_corruption_bug(
-    version: str, told: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    version: str, warns: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sqlite3.sqlite_version", version)
     monkeypatch.setattr("sqlite3.sqlite_version_info", tuple(map(int, version.split("."))))
     SqliteReceiver(tmp_path / "store.db").close()
     checked = run("sqlite", "check", str(tmp_path / "store.db"))
-    assert (checked.status, f"SQLite {version} can damage" in checked.stdout) == (0, told)
+    assert (checked.status, f"SQLite {version} can damage" in checked.stdout) == (0, warns)
 
 
 def test_asserted_option_skips_durability_check(zkfence_postgres: LocalPostgres) -> None:
@@ -253,16 +253,16 @@ def test_asserted_option_skips_durability_check(zkfence_postgres: LocalPostgres)
 
 @pytest.mark.parametrize("name", ["", "\udcff"])
 def test_invalid_schema_name_is_usage_error(name: str) -> None:
-    ended = run("postgres", "migration", "--schema", name)
-    assert (ended.status, "schema name must be" in ended.stderr) == (2, True)
+    result = run("postgres", "migration", "--schema", name)
+    assert (result.status, "schema name must be" in result.stderr) == (2, True)
 
 
 def test_connection_error_hides_password(zkfence_postgres: LocalPostgres, nobody: str) -> None:
-    ended = run(
+    result = run(
         "postgres", "show", psycopg.conninfo.make_conninfo(zkfence_postgres.dsn, port=nobody.partition(":")[2]), "r"
     )
-    assert (ended.status, "refused" in ended.stderr) == (1, True)
-    assert zkfence_postgres.password not in ended.stderr
+    assert (result.status, "refused" in result.stderr) == (1, True)
+    assert zkfence_postgres.password not in result.stderr
 
 
 @pytest.mark.parametrize(
@@ -270,8 +270,8 @@ def test_connection_error_hides_password(zkfence_postgres: LocalPostgres, nobody
     ["redis://me:s3cret@h/", "postgresql://me:p@s3cret@127.0.0.1/d", "postgresql://me:s3cret/x@127.0.0.1/d", "s3cret"],
 )
 def test_malformed_address_does_not_leak_password(address: str) -> None:
-    ended = run("postgres", "show", address, "r")
-    assert (ended.status, "%40" in ended.stderr, "s3cret" in ended.stderr) == (1, True, False)
+    result = run("postgres", "show", address, "r")
+    assert (result.status, "%40" in result.stderr, "s3cret" in result.stderr) == (1, True, False)
 
 
 def test_missing_obstore_error_names_extra(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -279,11 +279,11 @@ def test_missing_obstore_error_names_extra(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.delitem(sys.modules, "zkfence_receivers._object_store._obstore", raising=False)
     monkeypatch.delattr("zkfence_receivers._object_store._obstore", raising=False)
     monkeypatch.setenv("GOOGLE_BEARER_TOKEN", "local")  # prevents a credential lookup
-    ended = run("check", "gs://bucket/prefix", "--json")
-    assert (ended.status, "zkfence[objects]" in ended.stderr) == (1, True)
+    result = run("check", "gs://bucket/prefix", "--json")
+    assert (result.status, "zkfence[objects]" in result.stderr) == (1, True)
 
 
 @pytest.mark.parametrize("url", ["bucket/prefix", "s3://bucket", "s3:///prefix"])
 def test_invalid_s3_url_is_usage_error(url: str) -> None:
-    ended = run("s3", "show", url, "r")
-    assert (ended.status, "s3://bucket/prefix" in ended.stderr) == (2, True)
+    result = run("s3", "show", url, "r")
+    assert (result.status, "s3://bucket/prefix" in result.stderr) == (2, True)

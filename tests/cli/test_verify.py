@@ -41,18 +41,18 @@ def broken(clean: Path) -> Path:
 
 
 def test_clean_history_exits_with_status_0(clean: Path) -> None:
-    ended = run(clean)
-    assert ended.exit_code == 0
-    assert "No violations" in ended.output
+    result = run(clean)
+    assert result.exit_code == 0
+    assert "No violations" in result.output
 
 
 def test_violation_is_shown_with_one_column_per_process(broken: Path) -> None:
-    ended = run(broken)
-    assert ended.exit_code == 1
-    assert "1. fenced: report-7" in ended.output
-    assert "a write with token 1.2 was accepted after a claim with token 1.3" in ended.output
+    result = run(broken)
+    assert result.exit_code == 1
+    assert "1. fenced: report-7" in result.output
+    assert "a write with token 1.2 was accepted after a claim with token 1.3" in result.output
     claim, accepted, write = (
-        next(line for line in ended.output.splitlines() if text in line)
+        next(line for line in result.output.splitlines() if text in line)
         for text in ("┌ claim 1.3", "└ ok", "┌ write 1.2 3:")
     )
     assert claim.index("┌") == accepted.index("└") < write.index("┌")
@@ -60,21 +60,21 @@ def test_violation_is_shown_with_one_column_per_process(broken: Path) -> None:
 
 def test_diagram_falls_back_to_ascii(broken: Path) -> None:
     environment = os.environ | {"PYTHONIOENCODING": "latin-1", "COLUMNS": "100"}
-    ended = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", "from zkfence.cli import main; main()", "verify", broken],
         capture_output=True, text=True, encoding="latin-1", env=environment, check=False,
     )  # fmt: skip
-    assert (ended.returncode, ended.stderr) == (1, "")
-    assert "+ claim 1.3" in ended.stdout
+    assert (result.returncode, result.stderr) == (1, "")
+    assert "+ claim 1.3" in result.stdout
 
 
 def test_json_output_is_complete_and_parseable(broken: Path) -> None:
-    ended = run(broken, "--json")
-    assert ended.exit_code == 1
-    told = json.loads(ended.stdout)
-    assert told["ok"] is False
-    assert told["counts"] == {"claim ok": 1, "read ok": 1, "write ok": 1}
-    [violation] = told["violations"]
+    result = run(broken, "--json")
+    assert result.exit_code == 1
+    report = json.loads(result.stdout)
+    assert report["ok"] is False
+    assert report["counts"] == {"claim ok": 1, "read ok": 1, "write ok": 1}
+    [violation] = report["violations"]
     assert violation["invariant"] == "fenced"
     assert [operation["token"] for operation in violation["evidence"]] == [str(Token.of(1, 3)), str(Token.of(1, 2))]
 
@@ -82,28 +82,28 @@ def test_json_output_is_complete_and_parseable(broken: Path) -> None:
 def test_truncated_line_is_reported(clean: Path) -> None:
     [path] = clean.iterdir()
     path.write_bytes(path.read_bytes()[:-5])
-    ended = run(path)
-    assert ended.exit_code == 0
-    assert "incomplete line" in ended.output
+    result = run(path)
+    assert result.exit_code == 0
+    assert "incomplete line" in result.output
 
 
 @pytest.mark.parametrize("content", [None, "", "something else\n"])
 def test_invalid_history_exits_with_status_2(tmp_path: Path, content: str | None) -> None:
     if content is not None:
         (tmp_path / "a.jsonl").write_text(content)
-    ended = run(tmp_path)
-    assert ended.exit_code == 2
-    assert str(tmp_path) in ended.stderr
+    result = run(tmp_path)
+    assert result.exit_code == 2
+    assert str(tmp_path) in result.stderr
 
 
 def test_empty_history_exits_with_status_2(tmp_path: Path) -> None:
     Recorder(tmp_path).close()
-    ended = run(tmp_path)
-    assert ended.exit_code == 2
-    assert "nothing was recorded" in ended.stderr
+    result = run(tmp_path)
+    assert result.exit_code == 2
+    assert "nothing was recorded" in result.stderr
 
 
 def test_missing_transaction_log_exits_with_status_2(clean: Path) -> None:
-    ended = run(clean, "--zk-log", clean)
-    assert ended.exit_code == 2
-    assert "no transaction log" in ended.stderr
+    result = run(clean, "--zk-log", clean)
+    assert result.exit_code == 2
+    assert "no transaction log" in result.stderr

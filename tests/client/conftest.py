@@ -30,19 +30,19 @@ def zk(connect: Callable[..., zkfence.Client]) -> zkfence.Client:
 
 
 @pytest.fixture(scope="session")
-def server_to_hurt() -> Iterator[LocalEnsemble]:
+def dedicated_ensemble() -> Iterator[LocalEnsemble]:
     with LocalEnsemble(durable=False) as ensemble:
         yield ensemble
 
 
 @pytest.fixture
-def restless(server_to_hurt: LocalEnsemble) -> Iterator[LocalEnsemble]:
+def killable(dedicated_ensemble: LocalEnsemble) -> Iterator[LocalEnsemble]:
     """Yield a running server that the test may pause or kill."""
-    (server,) = server_to_hurt.nodes
+    (server,) = dedicated_ensemble.nodes
     if not server.running:
         server.restart()
         server.wait_until_serving()
-    yield server_to_hurt
+    yield dedicated_ensemble
     if server.running:
         server.resume()
 
@@ -51,12 +51,12 @@ class Proxy:
     """A TCP proxy that can fragment or truncate the server's responses."""
 
     def __init__(self, port: int, *, family: socket.AddressFamily = socket.AF_INET) -> None:
-        self.piece: int | None = None  # if set, deliver responses in packets of this many bytes
+        self.chunk_size: int | None = None  # if set, deliver responses in packets of this many bytes
         self.cut_after: int | None = None  # if set, close the connection after this many more response bytes
         self._target = ("127.0.0.1", port)
         self._listener = socket.create_server(("::1" if family == socket.AF_INET6 else "127.0.0.1", 0), family=family)
         self.port: int = self._listener.getsockname()[1]
-        self._over = False
+        self._closed = False
         self._threads = [threading.Thread(target=self._accept)]
         self._threads[0].start()
 
@@ -65,14 +65,14 @@ class Proxy:
         return f"127.0.0.1:{self.port}"
 
     def close(self) -> None:
-        self._over = True
+        self._closed = True
         for thread in self._threads:
             thread.join(60)
         self._listener.close()
 
     def _accept(self) -> None:
         self._listener.settimeout(0.02)
-        while not self._over:
+        while not self._closed:
             with contextlib.suppress(TimeoutError):
                 client, _ = self._listener.accept()
                 client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -85,7 +85,7 @@ class Proxy:
             with selector:
                 selector.register(client, selectors.EVENT_READ)
                 selector.register(server, selectors.EVENT_READ)
-                while not self._over:
+                while not self._closed:
                     for key, _ in selector.select(0.02):
                         data = key.fileobj.recv(65536)  # type: ignore[union-attr]
                         if not data:
@@ -102,8 +102,8 @@ class Proxy:
                 self.cut_after = None
                 return False
             self.cut_after -= len(data)
-        for start in range(0, len(data), self.piece or len(data)):
-            client.sendall(data[start : start + (self.piece or len(data))])
+        for start in range(0, len(data), self.chunk_size or len(data)):
+            client.sendall(data[start : start + (self.chunk_size or len(data))])
         return True
 
 
@@ -133,7 +133,7 @@ def blackhole() -> Iterator[str]:
 
 
 @pytest.fixture
-def mute() -> Iterator[str]:
+def hung_server() -> Iterator[str]:
     """Yield the address of a server that accepts connections but never responds."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield f"127.0.0.1:{listener.getsockname()[1]}"

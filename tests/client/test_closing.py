@@ -20,7 +20,7 @@ from zkfence.testing import LocalEnsemble
 
 Connect = Callable[..., zkfence.Client]
 
-AT_MOST = 4.0  # seconds; the guarantee is 5, even with a session timeout of 30
+MAX_STOP_TIME = 4.0  # seconds; the guarantee is 5, even with a session timeout of 30
 
 
 def started_on(hosts: str, **options: object) -> zkfence.Client:
@@ -51,43 +51,43 @@ def test_stop_closes_session_on_server(connect: Connect, zk: zkfence.Client, zkf
     assert client.exists("/") is not None
 
 
-def test_context_exit_is_fast_with_hung_server(restless: LocalEnsemble) -> None:
-    with quickly(AT_MOST), zkfence.connect(restless.hosts, session_timeout=30.0) as client:
+def test_context_exit_is_fast_with_hung_server(killable: LocalEnsemble) -> None:
+    with quickly(MAX_STOP_TIME), zkfence.connect(killable.hosts, session_timeout=30.0) as client:
         thread = thread_of(client)
-        restless.nodes[0].pause()
+        killable.nodes[0].pause()
         client.exists_async("/")
     eventually(lambda: not thread.is_alive(), "its thread has ended")
     assert client._connection._write_sock is None
 
 
-def test_stop_is_fast_while_server_is_down(restless: LocalEnsemble, connect: Connect) -> None:
-    client = connect(restless.hosts, session_timeout=30.0)
-    restless.nodes[0].kill()
+def test_stop_is_fast_while_server_is_down(killable: LocalEnsemble, connect: Connect) -> None:
+    client = connect(killable.hosts, session_timeout=30.0)
+    killable.nodes[0].kill()
     eventually(lambda: not client.connected, "the loss was noticed")
     thread = thread_of(client)
-    with quickly(AT_MOST):
+    with quickly(MAX_STOP_TIME):
         client.stop()
     eventually(lambda: not thread.is_alive(), "its thread has ended")
 
 
-def test_stop_is_fast_while_connecting(mute: str, blackhole: str) -> None:
-    for hosts in (mute, blackhole, f"{mute},{blackhole}"):
+def test_stop_is_fast_while_connecting(hung_server: str, blackhole: str) -> None:
+    for hosts in (hung_server, blackhole, f"{hung_server},{blackhole}"):
         client = started_on(hosts)
         thread = thread_of(client)
         time.sleep(0.1)
-        with quickly(AT_MOST):
+        with quickly(MAX_STOP_TIME):
             client.stop()
             client.close()
         eventually(lambda thread=thread: not thread.is_alive(), "its thread has ended")
 
 
-def test_stop_is_fast_during_tls_handshake(mute: str) -> None:
+def test_stop_is_fast_during_tls_handshake(hung_server: str) -> None:
     from zkfence._client._tls import tls_context
 
-    client = started_on(mute, tls=tls_context())
+    client = started_on(hung_server, tls=tls_context())
     thread = thread_of(client)
     time.sleep(0.1)
-    with quickly(AT_MOST):
+    with quickly(MAX_STOP_TIME):
         client.stop()
         client.close()
     eventually(lambda: not thread.is_alive(), "its thread has ended")
@@ -98,14 +98,14 @@ def test_stop_is_fast_during_dns_lookup(monkeypatch: pytest.MonkeyPatch) -> None
 
     release = threading.Event()
 
-    def look_up(*_: object) -> list[object]:
+    def slow_getaddrinfo(*_: object) -> list[object]:
         release.wait(60)
         return []
 
-    monkeypatch.setattr(connection.socket, "getaddrinfo", look_up)
+    monkeypatch.setattr(connection.socket, "getaddrinfo", slow_getaddrinfo)
     client = started_on("zk.example:2181")
     thread = thread_of(client)
-    with quickly(AT_MOST):
+    with quickly(MAX_STOP_TIME):
         client.stop()
         client.close()
     assert thread.is_alive()
@@ -127,22 +127,22 @@ def test_blocking_callback_does_not_delay_stop(connect: Connect, zk: zkfence.Cli
     client.get_async(zkfence_namespace).rawlink(block)
     assert called.wait(60)
     try:
-        with quickly(AT_MOST):
+        with quickly(MAX_STOP_TIME):
             client.stop()
         assert zk.exists(zkfence_namespace) is None
     finally:
         release.set()
 
 
-def test_state_listener_can_stop_client(connect: Connect, restless: LocalEnsemble) -> None:
-    client = connect(restless.hosts)
+def test_state_listener_can_stop_client(connect: Connect, killable: LocalEnsemble) -> None:
+    client = connect(killable.hosts)
     thread = thread_of(client)
     client.add_listener(lambda state: client.stop())
-    restless.nodes[0].kill()
+    killable.nodes[0].kill()
     eventually(lambda: not thread.is_alive(), "the thread has ended")
 
 
-@pytest.mark.parametrize("kind", ["mute", "blackhole"])
+@pytest.mark.parametrize("kind", ["hung_server", "blackhole"])
 def test_connect_timeout_applies_to_unresponsive_server(kind: str, request: pytest.FixtureRequest) -> None:
     hosts = request.getfixturevalue(kind)
     threads = set(threading.enumerate())
@@ -155,7 +155,7 @@ def test_connect_timeout_applies_to_unresponsive_server(kind: str, request: pyte
     eventually(lambda: set(threading.enumerate()) <= threads, "no thread is left")
 
 
-def test_interrupted_connect_leaks_no_threads(mute: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_connect_leaks_no_threads(hung_server: str, monkeypatch: pytest.MonkeyPatch) -> None:
     threads = set(threading.enumerate())
 
     def interrupted(self: object, timeout: float | None = None) -> bool:
@@ -169,11 +169,11 @@ def test_interrupted_connect_leaks_no_threads(mute: str, monkeypatch: pytest.Mon
 
     monkeypatch.setattr(zkfence.Client, "start_async", start_async)
     with pytest.raises(KeyboardInterrupt):
-        zkfence.connect(mute)
+        zkfence.connect(hung_server)
     eventually(lambda: set(threading.enumerate()) <= threads, "no thread is left")
 
 
-LEAVING = """
+EXITING_PROGRAM = """
 import sys, zkfence
 zk = zkfence.connect(sys.argv[1], session_timeout=30.0)
 zk.create(sys.argv[2], ephemeral=True)
@@ -186,9 +186,12 @@ else:
 """
 
 
-def leaving(hosts: str, path: str, how: str) -> subprocess.Popen[str]:
+def start_exiting_program(hosts: str, path: str, how: str) -> subprocess.Popen[str]:
     process = subprocess.Popen(
-        [sys.executable, "-c", LEAVING, hosts, path, how], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        [sys.executable, "-c", EXITING_PROGRAM, hosts, path, how],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
     )
     assert process.stdout is not None
     assert process.stdout.readline() == "ready\n"
@@ -198,19 +201,19 @@ def leaving(hosts: str, path: str, how: str) -> subprocess.Popen[str]:
 def test_process_exit_closes_session(
     zkfence_ensemble: LocalEnsemble, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
-    with leaving(zkfence_ensemble.hosts, zkfence_namespace, "plain") as process:
+    with start_exiting_program(zkfence_ensemble.hosts, zkfence_namespace, "plain") as process:
         assert zk.exists(zkfence_namespace) is not None
-        with quickly(AT_MOST):
+        with quickly(MAX_STOP_TIME):
             process.communicate("\n", timeout=20)
     assert process.returncode == 0
     assert zk.exists(zkfence_namespace) is None
 
 
 @pytest.mark.parametrize("how", ["with", "plain"])
-def test_process_exit_is_fast_with_hung_server(restless: LocalEnsemble, zkfence_namespace: str, how: str) -> None:
-    with leaving(restless.hosts, zkfence_namespace, how) as process:
-        restless.nodes[0].pause()
-        with quickly(AT_MOST):
+def test_process_exit_is_fast_with_hung_server(killable: LocalEnsemble, zkfence_namespace: str, how: str) -> None:
+    with start_exiting_program(killable.hosts, zkfence_namespace, how) as process:
+        killable.nodes[0].pause()
+        with quickly(MAX_STOP_TIME):
             process.communicate("\n", timeout=40)
     assert process.returncode == 0
 
@@ -221,17 +224,17 @@ def test_request_racing_with_stop_fails_and_is_never_sent(
     """stop() can run after a thread has checked the client's state but before it enqueues its request."""
     client = connect()
 
-    class HeldUp(dict[str, Any]):
+    class StopsClientOnLookup(dict[str, Any]):
         def get(self, state: str, default: Any = None) -> Any:
             refusal = super().get(state, default)
             client.stop()
             return refusal
 
     with monkeypatch.context() as patch:
-        patch.setattr(_client, "_REFUSALS", HeldUp(_client._REFUSALS))
-        answer = client.create_async(zkfence_namespace)
+        patch.setattr(_client, "_REFUSALS", StopsClientOnLookup(_client._REFUSALS))
+        result = client.create_async(zkfence_namespace)
     with pytest.raises(ConnectionClosedError):
-        answer.get(timeout=60)
+        result.get(timeout=60)
     client.start()
     client.exists("/")
     assert zk.exists(zkfence_namespace) is None

@@ -42,7 +42,7 @@ def test_invalid_hosts_are_rejected(hosts: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("hosts", "meant"),
+    ("hosts", "expected"),
     [
         ("zk1", "zk1"),
         ("zk1:1,my_zk:65535", "zk1:1,my_zk:65535"),
@@ -54,9 +54,9 @@ def test_invalid_hosts_are_rejected(hosts: str) -> None:
         ("zk://zk1:2181,zk2:2181/a", "zk1:2181,zk2:2181/a"),
     ],
 )
-def test_hosts_are_normalized(hosts: str, meant: str) -> None:
-    assert read_hosts(hosts) == meant
-    assert zkfence.Client(hosts).hosts == KazooClient(meant).hosts
+def test_hosts_are_normalized(hosts: str, expected: str) -> None:
+    assert read_hosts(hosts) == expected
+    assert zkfence.Client(hosts).hosts == KazooClient(expected).hosts
 
 
 @pytest.mark.parametrize(
@@ -89,11 +89,12 @@ def test_timeout_of_wrong_type_is_rejected(name: str, value: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("theirs", "ours"), [("use_ssl", "tls"), ("verify_certs", "verify"), ("auth_data", "auth"), ("timeout", "session_")]
+    ("kazoo_name", "zkfence_name"),
+    [("use_ssl", "tls"), ("verify_certs", "verify"), ("auth_data", "auth"), ("timeout", "session_")],
 )
-def test_kazoo_argument_names_suggest_replacement(theirs: str, ours: str) -> None:
-    with pytest.raises(TypeError, match=f"takes {ours}"):
-        zkfence.connect("zk1", **{theirs: 1})
+def test_kazoo_argument_names_suggest_replacement(kazoo_name: str, zkfence_name: str) -> None:
+    with pytest.raises(TypeError, match=f"takes {zkfence_name}"):
+        zkfence.connect("zk1", **{kazoo_name: 1})
 
 
 def test_unknown_argument_and_handler_are_rejected() -> None:
@@ -122,14 +123,14 @@ def test_refused_connection_is_reported_with_cause(nobody: str) -> None:
 def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
     """Patch DNS to resolve only the host names in the returned name-to-address dict."""
     known: dict[str, str] = {}
-    look_up = socket.getaddrinfo
+    real_getaddrinfo = socket.getaddrinfo
 
-    def looked_up(host: str, *how: Any, **more: Any) -> Any:
+    def fake_getaddrinfo(host: str, *how: Any, **more: Any) -> Any:
         if not host[0].isdecimal() and host not in known:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-        return look_up(known.get(host, host), *how, **more)
+        return real_getaddrinfo(known.get(host, host), *how, **more)
 
-    monkeypatch.setattr(socket, "getaddrinfo", looked_up)
+    monkeypatch.setattr(socket, "getaddrinfo", fake_getaddrinfo)
     return known
 
 
@@ -156,14 +157,14 @@ def test_session_survives_dns_outage(
 ) -> None:
     names["zk.example"] = "127.0.0.1"
     client = connect(f"zk.example:{zkfence_ensemble.nodes[0].port}")
-    session, states, look_up = client.client_id, list[str](), socket.getaddrinfo
+    session, states, real_getaddrinfo = client.client_id, list[str](), socket.getaddrinfo
 
-    def looked_up(host: str, *how: Any, **more: Any) -> Any:
+    def fake_getaddrinfo(host: str, *how: Any, **more: Any) -> Any:
         if host == "zk.example":
             raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
-        return look_up(host, *how, **more)
+        return real_getaddrinfo(host, *how, **more)
 
-    monkeypatch.setattr(socket, "getaddrinfo", looked_up)
+    monkeypatch.setattr(socket, "getaddrinfo", fake_getaddrinfo)
     client.add_listener(states.append)
     client._call(_CONNECTION_DROP, None)
     eventually(lambda: "CONNECTED" in states, "connected again")

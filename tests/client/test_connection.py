@@ -110,14 +110,14 @@ def test_only_non_main_threads_send_directly(zk: zkfence.Client, monkeypatch: py
     assert len(senders) == 1
     assert threading.current_thread() not in senders
 
-    def ask() -> None:
+    def send_requests() -> None:
         def is_own() -> bool:
             assert zk.exists("/") is not None
             return threading.current_thread() in senders
 
         eventually(is_own, "the connection's thread was asleep")
 
-    in_thread(ask)
+    in_thread(send_requests)
 
 
 def test_reconnect_resets_response_deadline(zk: zkfence.Client) -> None:
@@ -138,28 +138,28 @@ def test_reconnect_resets_response_deadline(zk: zkfence.Client) -> None:
 
 def test_responses_match_requests_across_reconnects(zk: zkfence.Client, zkfence_namespace: str) -> None:
     zk.create(zkfence_namespace)
-    session, is_over = zk.client_id, threading.Event()
+    session, stop_requested = zk.client_id, threading.Event()
     rounds, errors = [0] * 4, []
 
-    def ask(number: int) -> None:
+    def send_requests(number: int) -> None:
         path = f"{zkfence_namespace}/{number}"
         try:
             zk.retry(zk.create, path, b"%d" % number)
-            while not is_over.is_set():
+            while not stop_requested.is_set():
                 with contextlib.suppress(ConnectionLoss):
                     assert zk.get(path)[0] == b"%d" % number
                     rounds[number] += 1
         except BaseException as error:
             errors.append(error)
 
-    threads = [threading.Thread(target=ask, args=(number,)) for number in range(4)]
+    threads = [threading.Thread(target=send_requests, args=(number,)) for number in range(4)]
     for thread in threads:
         thread.start()
     for _ in range(20):
         before = list(rounds)
-        eventually(lambda: all(now > then for now, then in zip(rounds, before, strict=True)), "all go on")  # noqa: B023
+        eventually(lambda: all(now > then for now, then in zip(rounds, before, strict=True)), "progress")  # noqa: B023
         zk._call(_CONNECTION_DROP, zk.handler.async_result())
-    is_over.set()
+    stop_requested.set()
     for thread in threads:
         thread.join(60)
     assert not errors
@@ -184,27 +184,27 @@ def test_ping_does_not_interfere_with_concurrent_send(connect: Connect) -> None:
 
         def send(self, data: bytearray) -> int:
             with memoryview(data):
-                if threading.current_thread() is asking:
+                if threading.current_thread() is sender:
                     assert is_due.wait(60)
                     threading.Event().wait(0.1)  # gives an unsynchronized ping time to interfere
                 return plain.send(data)
 
     connection._ping = ping_then
     connection._socket._sock = SlowSocket()
-    answers: list[object] = []
-    asking = threading.Thread(target=lambda: answers.append(client.exists("/")))
-    asking.start()
-    asking.join(60)
-    assert answers
+    responses: list[object] = []
+    sender = threading.Thread(target=lambda: responses.append(client.exists("/")))
+    sender.start()
+    sender.join(60)
+    assert responses
     assert client.exists("/") is not None
     assert client.client_id == session
 
 
-@pytest.mark.parametrize("piece", [1, 7])
+@pytest.mark.parametrize("chunk_size", [1, 7])
 def test_fragmented_responses_are_reassembled(
-    proxy: Proxy, connect: Connect, zkfence_namespace: str, piece: int
+    proxy: Proxy, connect: Connect, zkfence_namespace: str, chunk_size: int
 ) -> None:
-    proxy.piece = piece
+    proxy.chunk_size = chunk_size
     work(connect(proxy.hosts), zkfence_namespace, 3)
 
 
@@ -224,9 +224,9 @@ def test_large_requests_and_responses(zk: zkfence.Client, zkfence_namespace: str
     zk.create(zkfence_namespace)
     data = os.urandom(1_000_000)
     paths = [f"{zkfence_namespace}/{number}" for number in range(8)]
-    for answer in [zk.create_async(path, data) for path in paths]:
-        answer.get(timeout=60)
-    assert all(answer.get(timeout=60)[0] == data for answer in [zk.get_async(path) for path in paths])
+    for response in [zk.create_async(path, data) for path in paths]:
+        response.get(timeout=60)
+    assert all(response.get(timeout=60)[0] == data for response in [zk.get_async(path) for path in paths])
 
 
 def test_many_requests_leak_no_resources(zk: zkfence.Client, zkfence_namespace: str) -> None:
@@ -234,8 +234,8 @@ def test_many_requests_leak_no_resources(zk: zkfence.Client, zkfence_namespace: 
     threads, open_files = set(threading.enumerate()), descriptors()
     seen: list[WatchedEvent] = []
     for _ in range(5):
-        answers = [zk.get_async(zkfence_namespace, watch=seen.append) for _ in range(2000)]
-        assert all(answer.get(timeout=60)[0] == b"" for answer in answers)
+        responses = [zk.get_async(zkfence_namespace, watch=seen.append) for _ in range(2000)]
+        assert all(response.get(timeout=60)[0] == b"" for response in responses)
     assert set(threading.enumerate()) <= threads
     assert descriptors() <= open_files
     assert not zk._queue
@@ -247,11 +247,11 @@ def test_many_requests_leak_no_resources(zk: zkfence.Client, zkfence_namespace: 
 def test_many_watches_fire_once_each(zk: zkfence.Client, connect: Connect, zkfence_namespace: str) -> None:
     zk.create(zkfence_namespace)
     paths = [f"{zkfence_namespace}/{number}" for number in range(1000)]
-    for answer in [zk.create_async(path) for path in paths]:
-        answer.get(timeout=60)
+    for response in [zk.create_async(path) for path in paths]:
+        response.get(timeout=60)
     seen: list[WatchedEvent] = []
-    for answer in [zk.get_async(path, watch=seen.append) for path in paths]:
-        answer.get(timeout=60)
+    for response in [zk.get_async(path, watch=seen.append) for path in paths]:
+        response.get(timeout=60)
     other = connect()
     for deletion in [other.delete_async(path) for path in paths]:
         deletion.get(timeout=60)
@@ -262,14 +262,14 @@ def test_many_watches_fire_once_each(zk: zkfence.Client, connect: Connect, zkfen
 
 
 def test_serialization_error_fails_only_its_request(zk: zkfence.Client, zkfence_namespace: str) -> None:
-    class Nonsense:
+    class Unserializable:
         type = 4
 
         def serialize(self) -> bytes:
             raise LookupError("nonsense")
 
     result = zk.handler.async_result()
-    zk._call(Nonsense(), result)
+    zk._call(Unserializable(), result)
     with pytest.raises(LookupError, match="nonsense"):
         result.get(timeout=60)
     assert zk.exists(zkfence_namespace) is None
@@ -326,8 +326,8 @@ def test_session_is_kept_alive_while_only_receiving_events(connect: Connect, zkf
     paths = [f"{zkfence_namespace}/{number}" for number in range(330)]
     for path in paths:
         other.create(path)
-    for answer in [client.get_async(path, watch=lambda event: None) for path in paths]:
-        answer.get(timeout=60)
+    for response in [client.get_async(path, watch=lambda event: None) for path in paths]:
+        response.get(timeout=60)
     for path in paths:  # at least 15 ms between events
         other.delete(path)
         time.sleep(0.015)
@@ -337,35 +337,35 @@ def test_session_is_kept_alive_while_only_receiving_events(connect: Connect, zkf
 
 @pytest.mark.parametrize("run", [lambda function: function(), in_thread], ids=["main thread", "thread"])
 def test_hung_server_is_detected_despite_ongoing_requests(
-    restless: LocalEnsemble, connect: Connect, run: Callable[[Callable[[], object]], None]
+    killable: LocalEnsemble, connect: Connect, run: Callable[[Callable[[], object]], None]
 ) -> None:
-    client = connect(restless.hosts, session_timeout=3.0)
-    restless.nodes[0].pause()
-    answers = []
+    client = connect(killable.hosts, session_timeout=3.0)
+    killable.nodes[0].pause()
+    responses = []
 
-    def ask() -> None:
+    def send_requests() -> None:
         while client.connected:
-            answers.append(client.exists_async("/"))
+            responses.append(client.exists_async("/"))
             time.sleep(0.05)
 
     with quickly(3.0):
-        run(ask)
+        run(send_requests)
     with pytest.raises(ConnectionLoss):
-        answers[0].get(timeout=60)
-    restless.nodes[0].resume()
+        responses[0].get(timeout=60)
+    killable.nodes[0].resume()
     assert client.retry(client.exists, "/") is not None
 
 
-def test_thousands_of_requests_can_queue_while_disconnected(restless: LocalEnsemble, connect: Connect) -> None:
-    client = connect(restless.hosts, session_timeout=20.0)
-    restless.nodes[0].kill()
+def test_thousands_of_requests_can_queue_while_disconnected(killable: LocalEnsemble, connect: Connect) -> None:
+    client = connect(killable.hosts, session_timeout=20.0)
+    killable.nodes[0].kill()
     eventually(lambda: not client.connected, "the loss was noticed")
-    answers = [client.exists_async("/") for _ in range(3000)]
-    restless.nodes[0].restart()
-    eventually(lambda: all(answer.ready() for answer in answers), "every request has an answer")
-    for answer in answers:
+    responses = [client.exists_async("/") for _ in range(3000)]
+    killable.nodes[0].restart()
+    eventually(lambda: all(response.ready() for response in responses), "every request has completed")
+    for response in responses:
         with contextlib.suppress(ConnectionLoss, SessionExpiredError):  # the session may expire on a slow machine
-            assert answer.get() is not None
+            assert response.get() is not None
 
 
 def test_expired_session_is_reported_and_replaced(zk: zkfence.Client, zkfence_ensemble: LocalEnsemble) -> None:
@@ -389,10 +389,10 @@ def test_kazoo_fault_injection_sentinels_work(zk: zkfence.Client) -> None:
     zk.add_listener(states.append)
     zk._call(_CONNECTION_DROP, None)
     eventually(lambda: states == [KazooState.SUSPENDED, KazooState.CONNECTED], "a new connection")
-    answer = zk.handler.async_result()
-    zk._call(_SESSION_EXPIRED, answer)
+    response = zk.handler.async_result()
+    zk._call(_SESSION_EXPIRED, response)
     with pytest.raises(SessionExpiredError):
-        answer.get(timeout=60)
+        response.get(timeout=60)
     eventually(lambda: states[2:] == [KazooState.LOST, KazooState.CONNECTED], "a new session")
 
 

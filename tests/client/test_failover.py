@@ -30,7 +30,7 @@ def test_session_survives_leader_failure(ensemble: LocalEnsemble, zkfence_namesp
         errors: list[BaseException] = []
         over = threading.Event()
 
-        def ask() -> None:
+        def send_requests() -> None:
             try:
                 while not over.is_set():
                     try:
@@ -40,7 +40,7 @@ def test_session_survives_leader_failure(ensemble: LocalEnsemble, zkfence_namesp
             except BaseException as error:
                 errors.append(error)
 
-        threads = [threading.Thread(target=ask) for _ in range(4)]
+        threads = [threading.Thread(target=send_requests) for _ in range(4)]
         for thread in threads:
             thread.start()
         leader = ensemble.leader()
@@ -78,4 +78,4 @@ def test_read_only_client_switches_to_writable_server(
             assert reader.retry(reader.exists, "/zookeeper") is not None  # keeps the connection busy during the search
             return reader.client_state == KeeperState.CONNECTED
 
-        eventually(can_write, "it has found one that can write")
+        eventually(can_write, "the client finds a writable server")

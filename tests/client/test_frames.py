@@ -18,12 +18,12 @@ def stream_of(messages: list[bytes]) -> bytes:
 
 
 @given(st.lists(st.binary(min_size=16, max_size=80), max_size=12), st.randoms(use_true_random=False))
-def test_framing_is_independent_of_chunk_boundaries(messages: list[bytes], chance: random.Random) -> None:
+def test_framing_is_independent_of_chunk_boundaries(messages: list[bytes], rng: random.Random) -> None:
     stream = stream_of(messages)
     frames = Frames()
     found = []
     while stream:
-        cut = chance.randint(1, len(stream))
+        cut = rng.randint(1, len(stream))
         piece, stream = stream[:cut], stream[cut:]
         data, beginnings = frames.find(piece)
         for beginning in beginnings:

@@ -76,7 +76,7 @@ def test_requests_from_many_threads(connect: Connect, zkfence_namespace: str) ->
 
 def test_fragmented_and_truncated_responses(proxy: Proxy, connect: Connect, zkfence_namespace: str) -> None:
     client = connect(proxy.hosts)
-    proxy.piece = 3
+    proxy.chunk_size = 3
     work(client, zkfence_namespace, 3)
     proxy.cut_after = 10
     with pytest.raises(ConnectionLoss):
@@ -99,15 +99,15 @@ def test_idle_session_is_kept_alive(connect: Connect) -> None:
     assert client.client_id == session
 
 
-def test_many_requests_can_queue_and_stop_is_fast(restless: LocalEnsemble, connect: Connect) -> None:
-    client = connect(restless.hosts, session_timeout=30.0)
-    restless.nodes[0].pause()
-    answers = [client.exists_async("/") for _ in range(3000)]
-    restless.nodes[0].resume()
-    for answer in answers:
+def test_many_requests_can_queue_and_stop_is_fast(killable: LocalEnsemble, connect: Connect) -> None:
+    client = connect(killable.hosts, session_timeout=30.0)
+    killable.nodes[0].pause()
+    responses = [client.exists_async("/") for _ in range(3000)]
+    killable.nodes[0].resume()
+    for response in responses:
         with contextlib.suppress(ConnectionLoss):
-            answer.get(timeout=60)
-    restless.nodes[0].pause()
+            response.get(timeout=60)
+    killable.nodes[0].pause()
     client.exists_async("/")
     thread = client._connection._connection_routine
     assert thread is not None
@@ -129,26 +129,26 @@ def test_select_supports_ordinary_sockets() -> None:
 def test_only_non_blocking_callbacks_run_inline() -> None:
     handler = Handler()
     handler.start()
-    told: list[int] = []
-    slowly = threading.Event()
+    thread_ids: list[int] = []
+    slow_called = threading.Event()
 
     @never_blocks
-    def at_once(fails: bool) -> None:
-        told.append(threading.get_ident())
+    def non_blocking(fails: bool) -> None:
+        thread_ids.append(threading.get_ident())
         if fails:
             raise ValueError
 
     def slow() -> None:
-        told.append(threading.get_ident())
-        slowly.set()
+        thread_ids.append(threading.get_ident())
+        slow_called.set()
 
     try:
-        handler.dispatch_callback(Callback("watch", at_once, (False,)))
-        handler.dispatch_callback(Callback("watch", at_once, (True,)))  # the error is logged, not propagated
-        assert told == [threading.get_ident()] * 2
+        handler.dispatch_callback(Callback("watch", non_blocking, (False,)))
+        handler.dispatch_callback(Callback("watch", non_blocking, (True,)))  # the error is logged, not propagated
+        assert thread_ids == [threading.get_ident()] * 2
         handler.dispatch_callback(Callback("watch", slow, ()))
-        assert slowly.wait(60)
-        assert told[2] != threading.get_ident()
+        assert slow_called.wait(60)
+        assert thread_ids[2] != threading.get_ident()
     finally:
         handler.stop()
-    assert not may_block(Session._watch), "so that no answer overtakes the event that came before it"
+    assert not may_block(Session._watch), "a response must not overtake an earlier watch event"

@@ -33,9 +33,9 @@ Connect = Callable[..., zkfence.Client]
 
 
 @pytest.fixture
-def proxy(restless: LocalEnsemble) -> Iterator[Proxy]:
+def proxy(killable: LocalEnsemble) -> Iterator[Proxy]:
     """Yield a proxy that can keep clients off a starting server, which may leave a connection hanging."""
-    with Proxy(restless.hosts) as proxy:
+    with Proxy(killable.hosts) as proxy:
         yield proxy
 
 
@@ -51,27 +51,27 @@ def restore(server: LocalNode, proxy: Proxy, backup: Path | None = None) -> None
 
 
 def test_client_starts_new_session_after_server_is_wiped(
-    restless: LocalEnsemble, proxy: Proxy, connect: Connect, zkfence_namespace: str
+    killable: LocalEnsemble, proxy: Proxy, connect: Connect, zkfence_namespace: str
 ) -> None:
     client, store = connect(proxy.address, session_timeout=3.0), MemoryReceiver()
     lock = FencedLock(client, "a", namespace=zkfence_namespace)
-    told: list[tuple[str, float, bool]] = []
+    transitions: list[tuple[str, float, bool]] = []
     with lock.acquire(timeout=60) as grant:
         store.claim("report", grant)
-        client.add_listener(lambda state: told.append((state, time.monotonic(), grant.lost.is_set())))
-        restore(restless.nodes[0], proxy)
+        client.add_listener(lambda state: transitions.append((state, time.monotonic(), grant.lost.is_set())))
+        restore(killable.nodes[0], proxy)
         assert grant.lost.wait(60)  # on a fast machine, the server is back before the lease expires
         proxy.heal()
         with lock.acquire(timeout=60) as again, pytest.raises(WrongNamespace):
             store.claim("report", again)
-    [(_, lost_at, _), (_, given_up_at, was_lost), _] = told[:3]
-    assert [state for state, _, _ in told[:3]] == [KazooState.SUSPENDED, KazooState.LOST, KazooState.CONNECTED]
+    [(_, lost_at, _), (_, given_up_at, was_lost), _] = transitions[:3]
+    assert [state for state, _, _ in transitions[:3]] == [KazooState.SUSPENDED, KazooState.LOST, KazooState.CONNECTED]
     assert was_lost, "before the session is given up"
     assert given_up_at - lost_at > 3.0
 
 
 def test_session_restored_from_backup_is_closed(
-    restless: LocalEnsemble,
+    killable: LocalEnsemble,
     proxy: Proxy,
     connect: Connect,
     zkfence_namespace: str,
@@ -79,7 +79,7 @@ def test_session_restored_from_backup_is_closed(
 ) -> None:
     """The backup contains an ephemeral node that the client has since deleted."""
     monkeypatch.setattr(_outage, "PATIENCE", 0.0)
-    [server] = restless.nodes
+    [server] = killable.nodes
     client = connect(proxy.address, session_timeout=50.0)
     session = client.client_id
     client.create(zkfence_namespace, ephemeral=True)
@@ -173,13 +173,13 @@ def test_single_dropped_handshake_does_not_end_session(connect: Connect, monkeyp
 
 
 def test_plain_kazoo_client_logs_restart_advice(
-    restless: LocalEnsemble, proxy: Proxy, zkfence_namespace: str, caplog: pytest.LogCaptureFixture
+    killable: LocalEnsemble, proxy: Proxy, zkfence_namespace: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     client = KazooClient(proxy.address, timeout=0.5, connection_retry={"max_tries": -1, "max_delay": 0.2})
     client.start()
     lock = FencedLock(client, "a", namespace=zkfence_namespace)
     lock.acquire(timeout=60).release()
-    restore(restless.nodes[0], proxy)
+    restore(killable.nodes[0], proxy)
     proxy.heal()
 
     def is_advised() -> bool:
@@ -220,15 +220,15 @@ def test_outage_is_logged_at_start_periodically_and_at_end(
 def test_short_outage_logs_only_two_lines(proxy: Proxy, connect: Connect, caplog: pytest.LogCaptureFixture) -> None:
     client = connect(proxy.address, session_timeout=30.0, logger=logging.getLogger("its own"))
 
-    def told() -> list[str]:
+    def messages() -> list[str]:
         return [record.getMessage() for record in caplog.records if record.name in ("its own", "zkfence")]
 
     proxy.refuse()
     eventually(lambda: not client.connected, "disconnected")
     time.sleep(0.5)  # allow a few more connection attempts
     proxy.heal()
-    eventually(lambda: client.connected and len(told()) > 1, "connected again")
-    assert [message.partition(":")[0].split(" after")[0] for message in told()] == [
+    eventually(lambda: client.connected and len(messages()) > 1, "connected again")
+    assert [message.partition(":")[0].split(" after")[0] for message in messages()] == [
         "no connection to ZooKeeper",
         "reconnected to ZooKeeper",
     ]

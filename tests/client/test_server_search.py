@@ -19,7 +19,7 @@ from zkfence.testing import LocalEnsemble
 
 
 @pytest.fixture
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_attempt_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the per-server timeout of the first round of connection attempts."""
     monkeypatch.setattr(_server_search, "_PATIENCE", 0.3)
 
@@ -29,22 +29,22 @@ def test_session_survives_reconnect_past_unresponsive_servers(
     zkfence_ensemble: LocalEnsemble,
     connect: Callable[..., zkfence.Client],
     blackhole: str,
-    mute: str,
+    hung_server: str,
     named: str,
-    impatient: None,
+    short_attempt_timeout: None,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    hosts = f"{blackhole},{mute},{zkfence_ensemble.hosts}"
+    hosts = f"{blackhole},{hung_server},{zkfence_ensemble.hosts}"
     if named == "all by one name":
         addresses = [(ip, int(port)) for ip, _, port in (each.partition(":") for each in hosts.split(","))]
-        look_up, hosts = socket.getaddrinfo, "zk.example"
+        real_getaddrinfo, hosts = socket.getaddrinfo, "zk.example"
 
-        def looked_up(host: str, *how: object, **more: object) -> object:
+        def fake_getaddrinfo(host: str, *how: object, **more: object) -> object:
             if host != "zk.example":
-                return look_up(host, *how, **more)  # type: ignore[arg-type]
+                return real_getaddrinfo(host, *how, **more)  # type: ignore[arg-type]
             return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", address) for address in addresses]
 
-        monkeypatch.setattr(socket, "getaddrinfo", looked_up)
+        monkeypatch.setattr(socket, "getaddrinfo", fake_getaddrinfo)
     client = connect(hosts, session_timeout=30.0, randomize_hosts=False)
     session, states = client.client_id, list[str]()
     client.add_listener(states.append)
@@ -54,26 +54,29 @@ def test_session_survives_reconnect_past_unresponsive_servers(
 
 
 def test_hung_server_does_not_consume_connect_timeout(
-    zkfence_ensemble: LocalEnsemble, connect: Callable[..., zkfence.Client], mute: str, monkeypatch: pytest.MonkeyPatch
+    zkfence_ensemble: LocalEnsemble,
+    connect: Callable[..., zkfence.Client],
+    hung_server: str,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(_server_search, "_PATIENCE", 60.0)
-    hosts = f"{mute},{zkfence_ensemble.hosts}"
+    hosts = f"{hung_server},{zkfence_ensemble.hosts}"
     assert connect(hosts, session_timeout=60.0, connect_timeout=8.0, randomize_hosts=False).connected
 
 
 def test_reconnect_follows_changed_dns_address(
     zkfence_ensemble: LocalEnsemble, connect: Callable[..., zkfence.Client], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    look_up, states = socket.getaddrinfo, list[str]()
+    real_getaddrinfo, states = socket.getaddrinfo, list[str]()
     with Proxy(zkfence_ensemble.hosts) as before:
         address = before.address
 
-        def looked_up(host: str, port: int, *how: object, **more: object) -> object:
+        def fake_getaddrinfo(host: str, port: int, *how: object, **more: object) -> object:
             if host == "zk.example":
                 host, _, port = address.partition(":")
-            return look_up(host, port, *how, **more)
+            return real_getaddrinfo(host, port, *how, **more)
 
-        monkeypatch.setattr(socket, "getaddrinfo", looked_up)
+        monkeypatch.setattr(socket, "getaddrinfo", fake_getaddrinfo)
         client = connect("zk.example", session_timeout=30.0)
         session = client.client_id
         client.add_listener(states.append)
@@ -118,12 +121,14 @@ def test_grant_survives_hung_server(
             client.add_listener(states.append)
             mine.go_deaf()
             eventually(lambda: "CONNECTED" in states, "connected again")
-            eventually(lambda: grant.remaining() > 4 or grant.lost.is_set(), "an answer from there")
+            eventually(lambda: grant.remaining() > 4 or grant.lost.is_set(), "the new server responds")
             grant.check()
 
 
-def test_lock_holder_uses_shorter_attempt_timeout(zkfence_ensemble, connect, mute, zkfence_namespace, monkeypatch):
-    client = connect(f"{zkfence_ensemble.hosts},{mute}", session_timeout=12.0, randomize_hosts=False)
+def test_lock_holder_uses_shorter_attempt_timeout(
+    zkfence_ensemble, connect, hung_server, zkfence_namespace, monkeypatch
+):
+    client = connect(f"{zkfence_ensemble.hosts},{hung_server}", session_timeout=12.0, randomize_hosts=False)
     allowed, expect = [], client.handler.expect
     monkeypatch.setattr(client.handler, "expect", lambda *attempt: (allowed.append(attempt[-1]), expect(*attempt)))
     monkeypatch.setattr(_server_search, "_HANDSHAKES", 0)  # ignore handshake time, which a busy machine inflates

@@ -18,29 +18,29 @@ Connect = Callable[..., zkfence.Client]
 
 
 @pytest.fixture
-def stock(zkfence_ensemble: LocalEnsemble) -> Iterator[KazooClient]:
+def plain_kazoo(zkfence_ensemble: LocalEnsemble) -> Iterator[KazooClient]:
     client = KazooClient(zkfence_ensemble.hosts, timeout=7.0)
     yield client
     client.stop()
     client.close()
 
 
-def told(caplog: pytest.LogCaptureFixture) -> list[str]:
+def timeout_warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
     """Return the log messages about the session timeout, ignoring unrelated connection warnings."""
     return [message for message in caplog.messages if "a session timeout" in message]
 
 
-@pytest.mark.parametrize(("wish", "answer"), [(0.05, 0.4), (7.3, 7.3), (1000.0, 60.0)])
+@pytest.mark.parametrize(("requested", "negotiated"), [(0.05, 0.4), (7.3, 7.3), (1000.0, 60.0)])
 def test_negotiated_timeout_comes_from_server(
-    connect: Connect, wish: float, answer: float, caplog: pytest.LogCaptureFixture
+    connect: Connect, requested: float, negotiated: float, caplog: pytest.LogCaptureFixture
 ) -> None:
-    client = connect(session_timeout=wish)
-    assert client.negotiated_timeout == answer == negotiated_timeout_of(client)
-    if wish == answer:
-        assert not told(caplog)
+    client = connect(session_timeout=requested)
+    assert client.negotiated_timeout == negotiated == negotiated_timeout_of(client)
+    if requested == negotiated:
+        assert not timeout_warnings(caplog)
     else:
-        [warning] = told(caplog)
-        assert f"a session timeout of {answer:g} s instead of {wish:g} s" in warning
+        [warning] = timeout_warnings(caplog)
+        assert f"a session timeout of {negotiated:g} s instead of {requested:g} s" in warning
 
 
 def test_negotiated_timeout_is_set_before_listeners_run(zkfence_ensemble: LocalEnsemble) -> None:
@@ -55,43 +55,45 @@ def test_negotiated_timeout_is_set_before_listeners_run(zkfence_ensemble: LocalE
 
 def test_renegotiation_updates_timeout_and_warns_once_per_value(
     connect: Connect,
-    restless: LocalEnsemble,
+    killable: LocalEnsemble,
     caplog: pytest.LogCaptureFixture,
     request: pytest.FixtureRequest,
 ) -> None:
     caplog.set_level(logging.WARNING, "zkfence")
-    client = connect(restless.hosts, session_timeout=0.1)  # a short timeout retries sooner if the server is not ready
+    client = connect(killable.hosts, session_timeout=0.1)  # a short timeout retries sooner if the server is not ready
     assert client.negotiated_timeout == 0.4
-    settings = restless.nodes[0].folder / "zoo.cfg"
+    settings = killable.nodes[0].folder / "zoo.cfg"
     original = settings.read_text()
     request.addfinalizer(lambda: settings.write_text(original))
     settings.write_text(original.replace("minSessionTimeout=400", "minSessionTimeout=3000"))
-    restless.nodes[0].restart()
+    killable.nodes[0].restart()
     eventually(lambda: client.connected and client.negotiated_timeout == 3.0, "connected again")
     client._call(_CONNECTION_DROP, None)
     client.retry(client.exists, "/")
-    restless.nodes[0].kill()
-    first, second = told(caplog)
+    killable.nodes[0].kill()
+    first, second = timeout_warnings(caplog)
     assert ("0.4 s" in first, "3 s" in second) == (True, True)
 
 
-def test_plain_kazoo_client_has_no_timeout_before_start(stock: KazooClient) -> None:
-    assert negotiated_timeout_of(stock) is None
-    stock.start()
-    assert negotiated_timeout_of(stock) == 7.0
+def test_plain_kazoo_client_has_no_timeout_before_start(plain_kazoo: KazooClient) -> None:
+    assert negotiated_timeout_of(plain_kazoo) is None
+    plain_kazoo.start()
+    assert negotiated_timeout_of(plain_kazoo) == 7.0
 
 
-def test_timeout_is_read_from_connected_plain_kazoo_client(stock: KazooClient) -> None:
-    stock.start()
-    stock.exists("/")
-    assert negotiated_timeout_of(stock) == 7.0
+def test_timeout_is_read_from_connected_plain_kazoo_client(plain_kazoo: KazooClient) -> None:
+    plain_kazoo.start()
+    plain_kazoo.exists("/")
+    assert negotiated_timeout_of(plain_kazoo) == 7.0
 
 
-def test_plain_kazoo_timeout_is_known_after_next_reconnect(stock: KazooClient, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_plain_kazoo_timeout_is_known_after_next_reconnect(
+    plain_kazoo: KazooClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
     from zkfence._client import _session_timeout
 
     monkeypatch.setattr(_session_timeout, "_from_loop", lambda connection: None)
-    stock.start()
-    assert negotiated_timeout_of(stock) is None
-    stock._call(_CONNECTION_DROP, None)
-    eventually(lambda: negotiated_timeout_of(stock) == 7.0, "it was connected again")
+    plain_kazoo.start()
+    assert negotiated_timeout_of(plain_kazoo) is None
+    plain_kazoo._call(_CONNECTION_DROP, None)
+    eventually(lambda: negotiated_timeout_of(plain_kazoo) == 7.0, "it was connected again")

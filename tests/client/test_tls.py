@@ -31,7 +31,7 @@ _PASSWORD = "geheim"
 
 
 @dataclass(frozen=True)
-class Secured:
+class TlsServer:
     """A server whose TLS port has a certificate for ``localhost`` and requires client certificates."""
 
     ensemble: LocalEnsemble
@@ -42,7 +42,7 @@ class Secured:
     def localhost(self) -> str:
         return f"localhost:{self.port}"
 
-    def refused(self, why: str, hosts: str = "", **options: object) -> NotConnected:
+    def assert_connect_fails(self, why: str, hosts: str = "", **options: object) -> NotConnected:
         return raised(NotConnected, why, lambda: self.connect(hosts, connect_timeout=0.7, **options))
 
     def connect(self, hosts: str = "", **options: object) -> zkfence.Client:
@@ -51,7 +51,7 @@ class Secured:
 
 
 @pytest.fixture(scope="module")
-def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
+def tls_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsServer]:
     folder = tmp_path_factory.mktemp("tls")
     authority, stranger = trustme.CA(), trustme.CA()
     server, client = authority.issue_cert("localhost"), authority.issue_cert("worker@zkfence.example")
@@ -76,32 +76,36 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
     netty = [jar for name in ("codec", "resolver") if (jar := DEBIAN_JARS / f"netty-{name}.jar").exists()]
     classpath = ":".join([find_installation().classpath, *map(str, netty)])
     with LocalEnsemble(classpath=classpath, config=settings, durable=False) as ensemble:
-        yield Secured(ensemble, port, folder)
+        yield TlsServer(ensemble, port, folder)
 
 
-def test_connects_with_matching_certificate(secured: Secured, zkfence_namespace: str) -> None:
-    with secured.connect() as client:
+def test_connects_with_matching_certificate(tls_server: TlsServer, zkfence_namespace: str) -> None:
+    with tls_server.connect() as client:
         data = bytes(900_000)
         client.create(zkfence_namespace, data, ephemeral=True)
-        answers = [client.get_async(zkfence_namespace) for _ in range(20)]
-        assert all(answer.get(timeout=60) == client.get(zkfence_namespace) for answer in answers)
+        responses = [client.get_async(zkfence_namespace) for _ in range(20)]
+        assert all(response.get(timeout=60) == client.get(zkfence_namespace) for response in responses)
         assert client.command(b"ruok") == "imok"
         assert client._connection._socket._tls.version() in ("TLSv1.2", "TLSv1.3")
-    assert secured.ensemble.nodes[0].role() == "standalone"
+    assert tls_server.ensemble.nodes[0].role() == "standalone"
 
 
-def test_hung_handshake_fails_over_to_next_server(secured: Secured, mute: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hung_handshake_fails_over_to_next_server(
+    tls_server: TlsServer, hung_server: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(_server_search, "_PATIENCE", 0.3)
-    with secured.connect(f"{mute},{secured.localhost}", session_timeout=60.0, randomize_hosts=False) as client:
+    with tls_server.connect(
+        f"{hung_server},{tls_server.localhost}", session_timeout=60.0, randomize_hosts=False
+    ) as client:
         assert client.connected
 
 
-def test_reconnect_reloads_certificates_and_logs_failures(secured: Secured, tmp_path, caplog) -> None:
-    certfile, valid = tmp_path / "client.pem", (secured.folder / "client.pem").read_bytes()
-    cafile, authority = tmp_path / "ca.pem", (secured.folder / "ca.pem").read_bytes()
+def test_reconnect_reloads_certificates_and_logs_failures(tls_server: TlsServer, tmp_path, caplog) -> None:
+    certfile, valid = tmp_path / "client.pem", (tls_server.folder / "client.pem").read_bytes()
+    cafile, authority = tmp_path / "ca.pem", (tls_server.folder / "ca.pem").read_bytes()
     certfile.write_bytes(valid)
     cafile.write_bytes(authority)
-    with secured.connect(certfile=certfile, ca=cafile, session_timeout=60) as client:
+    with tls_server.connect(certfile=certfile, ca=cafile, session_timeout=60) as client:
         states = []
         client.add_listener(states.append)
 
@@ -111,7 +115,7 @@ def test_reconnect_reloads_certificates_and_logs_failures(secured: Secured, tmp_
         assert "cannot reload the ZooKeeper credentials" in caplog.text
 
         certfile.write_bytes(valid)
-        cafile.write_bytes((secured.folder / "stranger.pem").read_bytes())
+        cafile.write_bytes((tls_server.folder / "stranger.pem").read_bytes())
         client._call(_CONNECTION_DROP, None)
         eventually(lambda: "certificate verify failed" in caplog.text, "the cause is logged")
         assert not client.connected
@@ -120,16 +124,16 @@ def test_reconnect_reloads_certificates_and_logs_failures(secured: Secured, tmp_
         eventually(lambda: client.connected, "it reconnects with the renewed files")
 
 
-def test_custom_ssl_context_controls_trust(secured: Secured) -> None:
-    certfile = secured.folder / "client.pem"
-    trusting, other = (tls_context(ca=secured.folder / ca, certfile=certfile) for ca in ("ca.pem", "stranger.pem"))
-    with zkfence.connect(secured.localhost, tls=trusting) as client:
+def test_custom_ssl_context_controls_trust(tls_server: TlsServer) -> None:
+    certfile = tls_server.folder / "client.pem"
+    trusting, other = (tls_context(ca=tls_server.folder / ca, certfile=certfile) for ca in ("ca.pem", "stranger.pem"))
+    with zkfence.connect(tls_server.localhost, tls=trusting) as client:
         assert client.connected
-    raised(NotConnected, "certificate", lambda: zkfence.connect(secured.localhost, tls=other, connect_timeout=0.7))
+    raised(NotConnected, "certificate", lambda: zkfence.connect(tls_server.localhost, tls=other, connect_timeout=0.7))
 
 
-def test_requests_from_many_threads(secured: Secured, zkfence_namespace: str) -> None:
-    with secured.connect() as client:
+def test_requests_from_many_threads(tls_server: TlsServer, zkfence_namespace: str) -> None:
+    with tls_server.connect() as client:
         client.create(zkfence_namespace)
         done = []
 
@@ -147,41 +151,43 @@ def test_requests_from_many_threads(secured: Secured, zkfence_namespace: str) ->
         assert done == [True] * 6
 
 
-def test_hostname_mismatch_is_rejected(secured: Secured) -> None:
-    error = secured.refused("certificate verify failed: IP address mismatch", f"127.0.0.1:{secured.port}")
+def test_hostname_mismatch_is_rejected(tls_server: TlsServer) -> None:
+    error = tls_server.assert_connect_fails(
+        "certificate verify failed: IP address mismatch", f"127.0.0.1:{tls_server.port}"
+    )
     assert error.__cause__ is not None
-    with secured.connect(f"127.0.0.1:{secured.port}", check_hostname=False) as client:
+    with tls_server.connect(f"127.0.0.1:{tls_server.port}", check_hostname=False) as client:
         assert client.connected
 
 
-def test_untrusted_server_certificate_is_rejected(secured: Secured) -> None:
-    for ca in (secured.folder / "stranger.pem", None):
-        secured.refused("certificate verify failed: unable to get local issuer certificate", ca=ca)
-    with secured.connect(ca=None, check_hostname=False, verify=False) as client:
+def test_untrusted_server_certificate_is_rejected(tls_server: TlsServer) -> None:
+    for ca in (tls_server.folder / "stranger.pem", None):
+        tls_server.assert_connect_fails("certificate verify failed: unable to get local issuer certificate", ca=ca)
+    with tls_server.connect(ca=None, check_hostname=False, verify=False) as client:
         assert client.connected
 
 
-def test_rejected_client_certificate_is_reported(secured: Secured) -> None:
-    for certfile in (None, secured.folder / "strange-client.pem"):
-        secured.refused(r"Last attempt: localhost:\d+: .*(alert|EOF|reset)", certfile=certfile)
+def test_rejected_client_certificate_is_reported(tls_server: TlsServer) -> None:
+    for certfile in (None, tls_server.folder / "strange-client.pem"):
+        tls_server.assert_connect_fails(r"Last attempt: localhost:\d+: .*(alert|EOF|reset)", certfile=certfile)
 
 
-def test_encrypted_key_requires_correct_password(secured: Secured) -> None:
-    key = {"certfile": secured.folder / "client.pem", "keyfile": secured.folder / "encrypted.pem"}
-    with secured.connect(**key, keyfile_password=_PASSWORD) as client:
+def test_encrypted_key_requires_correct_password(tls_server: TlsServer) -> None:
+    key = {"certfile": tls_server.folder / "client.pem", "keyfile": tls_server.folder / "encrypted.pem"}
+    with tls_server.connect(**key, keyfile_password=_PASSWORD) as client:
         assert client.connected
         assert _PASSWORD not in repr(vars(client))
     with pytest.raises(ValueError, match="password must be correct") as caught:
-        secured.connect(**key, keyfile_password="falsch")
+        tls_server.connect(**key, keyfile_password="falsch")
     assert "falsch" not in str(caught.value)
     with pytest.raises(ValueError, match="keyfile_password="):
-        secured.connect(**key)
+        tls_server.connect(**key)
 
 
-def test_tls_and_plaintext_mismatch_is_reported(secured: Secured) -> None:
+def test_tls_and_plaintext_mismatch_is_reported(tls_server: TlsServer) -> None:
     with pytest.raises(NotConnected, match="Last attempt: localhost:"):
-        zkfence.connect(secured.localhost, connect_timeout=0.7)
-    secured.refused("Last attempt: 127.0.0.1:", secured.ensemble.hosts)
+        zkfence.connect(tls_server.localhost, connect_timeout=0.7)
+    tls_server.assert_connect_fails("Last attempt: 127.0.0.1:", tls_server.ensemble.hosts)
 
 
 def test_default_context_verifies_and_requires_tls_1_2() -> None:
@@ -199,21 +205,21 @@ def test_ca_path_expands_tilde(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
         tls_context(ca="")
 
 
-def test_invalid_tls_options_are_rejected(secured: Secured, tmp_path: Path) -> None:
+def test_invalid_tls_options_are_rejected(tls_server: TlsServer, tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="TLS is required for ca, keyfile_password"):
         zkfence.connect("zk1", ca="x", keyfile_password=_PASSWORD)
     with pytest.raises(ValueError, match="check_hostname=False"):
-        secured.connect(verify=False)
+        tls_server.connect(verify=False)
     with pytest.raises(ValueError, match="require certfile"):
-        secured.connect(certfile=None, keyfile=secured.folder / "client.pem")
+        tls_server.connect(certfile=None, keyfile=tls_server.folder / "client.pem")
     with pytest.raises(FileNotFoundError, match="nowhere"):
-        secured.connect(ca=tmp_path / "nowhere")
+        tls_server.connect(ca=tmp_path / "nowhere")
     nonsense = tmp_path / "nonsense.pem"
     nonsense.write_text("nonsense")
     with pytest.raises(ValueError, match="no PEM certificates"):
-        secured.connect(ca=nonsense)
+        tls_server.connect(ca=nonsense)
     with pytest.raises(ValueError, match="both must be PEM"):
-        secured.connect(certfile=nonsense)
+        tls_server.connect(certfile=nonsense)
 
 
 @pytest.mark.parametrize(
@@ -228,9 +234,9 @@ def test_invalid_tls_options_are_rejected(secured: Secured, tmp_path: Path) -> N
         ("127.0.0.1:{port} --zk-tls --zk-ca ca.pem --zk-certfile client.pem", 1, "address mismatch"),
     ],
 )
-def test_health_check_diagnoses_tls_problems(secured, zkfence_ensemble, monkeypatch, flags, status, finding):
-    monkeypatch.chdir(secured.folder)
-    flags = flags.format(port=secured.port, plain=secured.ensemble.hosts, without_netty=zkfence_ensemble.hosts)
+def test_health_check_diagnoses_tls_problems(tls_server, zkfence_ensemble, monkeypatch, flags, status, finding):
+    monkeypatch.chdir(tls_server.folder)
+    flags = flags.format(port=tls_server.port, plain=tls_server.ensemble.hosts, without_netty=zkfence_ensemble.hosts)
 
     def is_reported():
         result = CliRunner().invoke(app, ["check", "--timeout=4s", "--zk", *flags.split()])

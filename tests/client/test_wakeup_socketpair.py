@@ -62,32 +62,30 @@ def test_wakeup_interrupts_sleep(wakeup: WakeupSocketpair) -> None:
 class Interleaved(deque[int]):
     """A wakeup queue with hooks that simulate another thread running at a critical point."""
 
-    def __init__(
-        self, *, before_counting: Callable[[], object] = bool, after_looking: Callable[[], object] = bool
-    ) -> None:
+    def __init__(self, *, before_extend: Callable[[], object] = bool, after_len: Callable[[], object] = bool) -> None:
         super().__init__()
-        self._before_counting = before_counting
-        self._after_looking = after_looking
+        self._before_extend = before_extend
+        self._after_len = after_len
 
     def extend(self, wakeups: bytes) -> None:
-        self._before_counting()
+        self._before_extend()
         super().extend(wakeups)
 
     def __len__(self) -> int:
         seen = super().__len__()
-        happen, self._after_looking = self._after_looking, bool
-        happen()
+        hook, self._after_len = self._after_len, bool
+        hook()
         return seen
 
 
 def test_sleep_starting_during_send_is_interrupted(wakeup: WakeupSocketpair) -> None:
-    wakeup._wakeups = Interleaved(before_counting=wakeup.begin_sleep)
+    wakeup._wakeups = Interleaved(before_extend=wakeup.begin_sleep)
     wakeup.send(b"\0")
     assert select.select([wakeup], [], [], 0)[0]
 
 
 def test_wakeup_right_after_queue_check_is_delivered(wakeup: WakeupSocketpair) -> None:
-    wakeup._wakeups = Interleaved(after_looking=lambda: wakeup.send(b"\0"))
+    wakeup._wakeups = Interleaved(after_len=lambda: wakeup.send(b"\0"))
     assert wakeup.begin_sleep()
     assert select.select([wakeup], [], [], 0)[0]
 

@@ -47,15 +47,15 @@ def etcd(zkfence_etcd: LocalEtcd) -> Iterator[EtcdClient]:
 
 @pytest.fixture
 def lock(etcd: EtcdClient) -> EtcdLock:
-    return lock_of(etcd)
+    return unique_lock(etcd)
 
 
-def lock_of(client: EtcdClient, **options: Any) -> EtcdLock:
+def unique_lock(client: EtcdClient, **options: Any) -> EtcdLock:
     """Return a lock with a unique name. Its long TTL keeps a leaked key from expiring during the test."""
     return EtcdLock(client, f"reports/{uuid.uuid4().hex}", ttl=600, **options)
 
 
-def ask(client: EtcdClient, method: str, **request: object) -> Any:
+def call_etcd(client: EtcdClient, method: str, **request: object) -> Any:
     return client.ask(method, request, now() + PATIENCE)
 
 
@@ -111,11 +111,11 @@ def test_waiters_are_served_in_fifo_order(lock: EtcdLock) -> None:
 
 
 def test_timeout_names_holder_and_removes_waiter(zkfence_etcd: LocalEtcd, etcd: EtcdClient) -> None:
-    lock = lock_of(etcd, info="nightly run")
+    lock = unique_lock(etcd, info="nightly run")
     with lock as grant, zkfence_etcd.client() as other:
         waiting = EtcdLock(other, lock.name, ttl=600)
-        told = r"not free within 0\.5 s: held by process \d+ on .* \(nightly run\)"
-        error = raised(LockTimeout, told, lambda: waiting.acquire(timeout=0.5))
+        pattern = r"not free within 0\.5 s: held by process \d+ on .* \(nightly run\)"
+        error = raised(LockTimeout, pattern, lambda: waiting.acquire(timeout=0.5))
         assert error.holder is not None
         assert error.holder.holder == grant.holder
         eventually(lambda: [each.token for each in lock.contenders()] == [grant.token], "only the holder is left")
@@ -134,34 +134,34 @@ def test_timeout_names_current_holder_after_handover(
     thread = in_thread(work)
     eventually(lambda: len(lock.contenders()) == 2, "it waits")
 
-    def wait_while_it_is_passed_on(*_: object) -> None:
+    def hand_over_then_time_out(*_: object) -> None:
         first.release()
         eventually(lambda: second, "the second one has it")
         raise NotConnected("as at the end of the timeout")
 
     with zkfence_etcd.client() as other:
-        monkeypatch.setattr(other, "await_deletion", wait_while_it_is_passed_on)
-        with pytest.raises(LockTimeout) as told:
+        monkeypatch.setattr(other, "await_deletion", hand_over_then_time_out)
+        with pytest.raises(LockTimeout) as caught:
             EtcdLock(other, lock.name, ttl=600).acquire(timeout=PATIENCE)
     end.set()
     thread.join()
-    assert told.value.holder is not None
-    assert told.value.holder.holder == second[0].holder
+    assert caught.value.holder is not None
+    assert caught.value.holder.holder == second[0].holder
 
 
 def test_waiter_renews_lease_without_writing(lock: EtcdLock, monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression test: hundreds of waiters writing on every heartbeat overloaded etcd until leases expired."""
-    post, asked = EtcdClient._post, []
+    post, called = EtcdClient._post, []
 
     def note(client: EtcdClient, method: str, *arguments: Any, **options: Any) -> Any:
-        asked.append(method)
+        called.append(method)
         return post(client, method, *arguments, **options)
 
     with lock:
         monkeypatch.setattr(EtcdClient, "_post", note)
         thread = in_thread(lambda: EtcdLock(lock._client, lock.name, ttl=3).acquire().release())
-        eventually(lambda: asked.count("lease/keepalive") > 2, "its lease was renewed")
-        assert asked.count("kv/txn") == 1
+        eventually(lambda: called.count("lease/keepalive") > 2, "its lease was renewed")
+        assert called.count("kv/txn") == 1
     thread.join()
 
 
@@ -223,12 +223,12 @@ def test_signal_handler_exception_propagates_to_caller(
 
 
 def test_lock_events_are_emitted(lock: EtcdLock) -> None:
-    heard: list[events.Event] = []
-    end = events.listen(heard.append)
+    received: list[events.Event] = []
+    end = events.listen(received.append)
     with lock:
         pass
     end()
-    ours = [type(event) for event in heard if isinstance(event, events.LockEvent) and event.lock == lock.name]
+    ours = [type(event) for event in received if isinstance(event, events.LockEvent) and event.lock == lock.name]
     assert ours == [events.Waiting, events.Granted, events.Released]
 
 
@@ -288,12 +288,12 @@ def test_restored_etcd_raises_token_regressed(lock: EtcdLock) -> None:
 
 
 def revoke(etcd: EtcdClient, grant: EtcdGrant) -> None:
-    ask(etcd, "lease/revoke", ID=str(int(grant.holder, 16)))
+    call_etcd(etcd, "lease/revoke", ID=str(int(grant.holder, 16)))
 
 
 def delete(etcd: EtcdClient, grant: EtcdGrant) -> None:
     [held] = EtcdLock(etcd, grant.lock_name).contenders()
-    ask(etcd, "kv/deleterange", key=b64encode(held.path.encode()).decode())
+    call_etcd(etcd, "kv/deleterange", key=b64encode(held.path.encode()).decode())
 
 
 @pytest.mark.parametrize("take_away", [revoke, delete])
@@ -326,12 +326,12 @@ def test_close_notifies_holders_and_frees_locks(zkfence_etcd: LocalEtcd, lock: E
 
 @pytest.mark.parametrize("take_away", [revoke, delete])
 def test_raise_if_lost_detects_loss_since_last_renewal(etcd, take_away):
-    with pytest.raises(LockLost), lock_of(etcd, raise_if_lost=True) as grant:
+    with pytest.raises(LockLost), unique_lock(etcd, raise_if_lost=True) as grant:
         take_away(etcd, grant)
 
 
 def test_raise_if_lost_does_not_mask_exception(etcd: EtcdClient) -> None:
-    with pytest.raises(KeyError), lock_of(etcd, raise_if_lost=True):  # noqa: PT012
+    with pytest.raises(KeyError), unique_lock(etcd, raise_if_lost=True):  # noqa: PT012
         etcd.close()
         raise KeyError
 
@@ -372,7 +372,7 @@ def test_forked_child_inherits_no_grant_but_can_acquire(lock: EtcdLock, etcd: Et
                 assert grant.lost.is_set()
                 grant.release()
                 assert lock.try_acquire() is None
-                with lock_of(etcd):
+                with unique_lock(etcd):
                     etcd.close()
                     status = 0
             finally:
@@ -389,9 +389,9 @@ def test_forked_child_inherits_no_grant_but_can_acquire(lock: EtcdLock, etcd: Et
 def test_lost_response_is_retried_safely(lock: EtcdLock, method: str, monkeypatch: pytest.MonkeyPatch) -> None:
     post, lost = EtcdClient._post, []
 
-    def lose_the_first(client: EtcdClient, asked: str, *arguments: Any, **options: Any) -> Any:
-        answer = post(client, asked, *arguments, **options)
-        if asked == method and not lost:
+    def lose_the_first(client: EtcdClient, called: str, *arguments: Any, **options: Any) -> Any:
+        answer = post(client, called, *arguments, **options)
+        if called == method and not lost:
             lost.append(answer)
             raise ProtocolError("lost")
         return answer
@@ -419,7 +419,7 @@ def test_requests_are_retried_during_leader_change(
             return HTTPResponse(json.dumps({"error": message, "message": message, "code": code}).encode(), status=500)
 
         monkeypatch.setattr(client, "_post", fail_once)
-        lock = lock_of(client)
+        lock = unique_lock(client)
         lock.acquire().release()
         assert lock.contenders() == []
     assert failed >= {"auth/authenticate", "lease/grant", "kv/txn", "lease/revoke"}
@@ -449,7 +449,12 @@ def test_waiter_detects_release_missed_by_watch(
         grant.release()
         if fault == "compaction":
             monkeypatch.undo()
-            ask(other, "kv/compaction", revision=ask(other, "kv/range", key=key)["header"]["revision"], physical=True)
+            call_etcd(
+                other,
+                "kv/compaction",
+                revision=call_etcd(other, "kv/range", key=key)["header"]["revision"],
+                physical=True,
+            )
             other.await_deletion(key, revision, until)
         else:
             time.sleep(max(0, until - now()))
@@ -461,7 +466,7 @@ def test_waiter_detects_release_missed_by_watch(
 
 
 def test_fails_over_to_next_endpoint(zkfence_etcd: LocalEtcd, nobody: str) -> None:
-    with EtcdClient(f"{nobody}, http://{zkfence_etcd.endpoint}") as client, lock_of(client) as grant:
+    with EtcdClient(f"{nobody}, http://{zkfence_etcd.endpoint}") as client, unique_lock(client) as grant:
         grant.check()
 
 
@@ -479,22 +484,22 @@ def test_authentication_with_user_and_password(zkfence_etcd: LocalEtcd) -> None:
     with (
         zkfence_etcd.client(user="root", password="secret") as root,
         zkfence_etcd.client() as stranger,
-        zkfence_etcd.client(user="root", password="wrong") as liar,
+        zkfence_etcd.client(user="root", password="wrong") as wrong_password,
     ):
-        with lock_of(root):  # authentication is still disabled here
-            ask(root, "auth/user/add", name="root", password="secret")
-            ask(root, "auth/role/add", name="root")
-            ask(root, "auth/user/grant", user="root", role="root")
-            ask(root, "auth/enable")
+        with unique_lock(root):  # authentication is still disabled here
+            call_etcd(root, "auth/user/add", name="root", password="secret")
+            call_etcd(root, "auth/role/add", name="root")
+            call_etcd(root, "auth/user/grant", user="root", role="root")
+            call_etcd(root, "auth/enable")
         try:
-            with lock_of(root):
+            with unique_lock(root):
                 pass
             with pytest.raises(zkfence.AccessDenied, match="user="):
-                lock_of(stranger).acquire()
+                unique_lock(stranger).acquire()
             with pytest.raises(zkfence.AccessDenied, match="'root'"):
-                lock_of(liar).acquire()
+                unique_lock(wrong_password).acquire()
         finally:
-            ask(root, "auth/disable")
+            call_etcd(root, "auth/disable")
 
 
 def test_grant_survives_etcd_auth_change(tmp_path: Path) -> None:
@@ -503,20 +508,20 @@ def test_grant_survives_etcd_auth_change(tmp_path: Path) -> None:
     # unlike simple tokens, JWTs are invalidated by every auth change
     options = [f"--auth-token=jwt,sign-method=HS256,priv-key={secret}"]
     with LocalEtcd(options=options) as server, server.client(user="root", password="secret") as root:
-        ask(root, "auth/user/add", name="root", password="secret")
-        ask(root, "auth/role/add", name="root")
-        ask(root, "auth/user/grant", user="root", role="root")
-        ask(root, "auth/enable")
-        with server.client(user="root", password="secret") as worker, lock_of(worker) as grant:
-            ask(root, "auth/role/add", name="another")
+        call_etcd(root, "auth/user/add", name="root", password="secret")
+        call_etcd(root, "auth/role/add", name="root")
+        call_etcd(root, "auth/user/grant", user="root", role="root")
+        call_etcd(root, "auth/enable")
+        with server.client(user="root", password="secret") as worker, unique_lock(worker) as grant:
+            call_etcd(root, "auth/role/add", name="another")
             assert [each.token for each in EtcdLock(worker, grant.lock_name).contenders()] == [grant.token]
 
 
 def test_cancelled_watch_returns_early(etcd: EtcdClient) -> None:
     key = b64encode(uuid.uuid4().bytes).decode()
-    ask(etcd, "kv/put", key=key)
-    revision = int(ask(etcd, "kv/put", key=key)["header"]["revision"])
-    ask(etcd, "kv/compaction", revision=str(revision))
+    call_etcd(etcd, "kv/put", key=key)
+    revision = int(call_etcd(etcd, "kv/put", key=key)["header"]["revision"])
+    call_etcd(etcd, "kv/compaction", revision=str(revision))
     until = now() + PATIENCE
     etcd.await_deletion(key, revision - 2, until)
     assert now() < until
@@ -526,7 +531,7 @@ def test_cancelled_watch_returns_early(etcd: EtcdClient) -> None:
 def test_key_of_other_program_blocks_acquisition(lock: EtcdLock, etcd: EtcdClient, value: str) -> None:
     """The key could belong to ``etcdctl lock`` or to Go's ``concurrency.Mutex``."""
     key = f"/zkfence/locks/{lock.name.replace('/', '%2F')}/694d77aa9e38260f"
-    ask(etcd, "kv/put", key=b64encode(key.encode()).decode(), value=b64encode(value.encode()).decode())
+    call_etcd(etcd, "kv/put", key=b64encode(key.encode()).decode(), value=b64encode(value.encode()).decode())
     assert lock.try_acquire() is None
     raised(LockTimeout, f"another program, with the key {key}", lambda: lock.acquire(timeout=0.1))
 
@@ -538,9 +543,9 @@ def test_etcd_error_message_is_propagated(etcd: EtcdClient) -> None:
 
 @pytest.mark.parametrize("endpoints", ["", "etcd1:port", "ftp://etcd1", "http://etcd1/v3", "http://me:secret@etcd1"])
 def test_invalid_endpoint_is_rejected(endpoints: str) -> None:
-    with pytest.raises(ValueError, match="'host:2379'") as told:
+    with pytest.raises(ValueError, match="'host:2379'") as caught:
         EtcdClient(endpoints)
-    assert "secret" not in str(told.value)
+    assert "secret" not in str(caught.value)
 
 
 def test_tls_argument_rejects_certificate_path() -> None:

@@ -25,7 +25,7 @@ WORKER = Path(__file__).with_name("tools") / "appending_process.py"
 RESOURCE = "report"
 
 
-class Crew:
+class WorkerPool:
     """A pool of worker processes, with methods to kill or pause the current lock holder."""
 
     def __init__(self, etcd: EtcdClient, endpoint: str, store: LocalRedis, history: Path) -> None:
@@ -34,7 +34,7 @@ class Crew:
         self._lock = EtcdLock(etcd, RESOURCE)
         self._store = RedisReceiver(store.client())
 
-    def hire(self) -> None:
+    def spawn(self) -> None:
         worker = subprocess.Popen(self._command)
         self._workers[worker.pid] = worker
 
@@ -42,7 +42,7 @@ class Crew:
         worker = self._workers.pop(self._holder())
         worker.kill()
         worker.wait()
-        self.hire()
+        self.spawn()
 
     def pause_holder(self) -> None:
         """Pause the lock holder until another worker has claimed the resource."""
@@ -64,7 +64,7 @@ class Crew:
         mark = self._store.mark(RESOURCE)
         return 0 if mark is None else mark.token
 
-    def dismiss(self) -> None:
+    def shutdown(self) -> None:
         for worker in self._workers.values():
             worker.terminate()
         for worker in self._workers.values():
@@ -72,16 +72,16 @@ class Crew:
 
 
 @contextmanager
-def crew(server: LocalEtcd, store: LocalRedis, history: Path, size: int) -> Iterator[Crew]:
+def worker_pool(server: LocalEtcd, store: LocalRedis, history: Path, size: int) -> Iterator[WorkerPool]:
     with server.client() as etcd:
-        workers = Crew(etcd, server.endpoint, store, history)
+        workers = WorkerPool(etcd, server.endpoint, store, history)
         for _ in range(size):
-            workers.hire()
+            workers.spawn()
         yield workers
-        workers.dismiss()
+        workers.shutdown()
 
 
-def refused(history: Path) -> list[Operation]:
+def stale_writes(history: Path) -> list[Operation]:
     """Return the writes that the store rejected as stale."""
     operations = read_history(history).operations
     return [each for each in operations if (each.action, each.error) == ("write", "StaleToken")]
@@ -90,9 +90,9 @@ def refused(history: Path) -> list[Operation]:
 def test_late_write_of_paused_holder_is_rejected(
     zkfence_etcd: LocalEtcd, zkfence_redis: LocalRedis, tmp_path: Path
 ) -> None:
-    with crew(zkfence_etcd, zkfence_redis, tmp_path, 2) as workers:
+    with worker_pool(zkfence_etcd, zkfence_redis, tmp_path, 2) as workers:
         workers.kill_holder()
-        eventually(lambda: workers.pause_holder() or refused(tmp_path), "one was paused between read and write")
+        eventually(lambda: workers.pause_holder() or stale_writes(tmp_path), "one was paused between read and write")
     assert check(read_history(tmp_path)).violations == []
 
 
@@ -124,7 +124,7 @@ def test_eight_workers_stay_consistent_under_random_faults(
     zkfence_etcd: LocalEtcd, zkfence_redis: LocalRedis, tmp_path: Path
 ) -> None:
     end, pauses, kills = time.monotonic() + 60, 0, 0
-    with crew(zkfence_etcd, zkfence_redis, tmp_path, 8) as workers:
+    with worker_pool(zkfence_etcd, zkfence_redis, tmp_path, 8) as workers:
         while time.monotonic() < end:
             if random.random() < 0.5:
                 workers.pause_holder()
@@ -134,6 +134,6 @@ def test_eight_workers_stay_consistent_under_random_faults(
                 kills += 1
             time.sleep(random.uniform(0, 1))
     report = check(read_history(tmp_path))
-    print(f"{pauses} pauses, {kills} kills, {len(refused(tmp_path))} late writes refused", dict(report.counts))
+    print(f"{pauses} pauses, {kills} kills, {len(stale_writes(tmp_path))} late writes refused", dict(report.counts))
     assert report.violations == []
-    assert refused(tmp_path)
+    assert stale_writes(tmp_path)

@@ -74,7 +74,7 @@ class Nodes:
         self._zk = zk
         self._locks = f"{namespace}/locks"
 
-    def now(self) -> list[str]:
+    def paths(self) -> list[str]:
         """Return the paths of all contenders of all locks in the namespace, including semaphore slots."""
         found: list[str] = []
         with suppress(NoNodeError):
@@ -84,16 +84,16 @@ class Nodes:
                     found += [f"{counter}/{contender}" for contender in sorted(self._zk.get_children(counter))]
         return found
 
-    async def number(self) -> int:
-        return len(await asyncio.to_thread(self.now))
+    async def count(self) -> int:
+        return len(await asyncio.to_thread(self.paths))
 
-    async def become(self, number: int) -> None:
+    async def wait_for(self, number: int) -> None:
         """Wait until there are exactly ``number`` contenders."""
-        await eventually(lambda: len(self.now()) == number, f"{number} contenders")
+        await eventually(lambda: len(self.paths()) == number, f"{number} contenders")
 
-    async def reach(self, number: int) -> None:
+    async def wait_for_at_least(self, number: int) -> None:
         """Wait until there are at least ``number`` contenders."""
-        await eventually(lambda: len(self.now()) >= number, f"{number} contenders")
+        await eventually(lambda: len(self.paths()) >= number, f"{number} contenders")
 
 
 @pytest.fixture
@@ -106,7 +106,7 @@ async def eventually(condition: Callable[[], bool], what: str) -> None:
     await asyncio.to_thread(waiting.eventually, condition, what)
 
 
-class Interrupted(Coroutine[Any, Any, T], Generic[T]):
+class CancelAt(Coroutine[Any, Any, T], Generic[T]):
     """A coroutine wrapper that cancels its task at the ``point``-th suspension (counting from 1).
 
     With ``late``, it cancels in the loop iteration in which the awaited result arrives; otherwise, during the wait.
@@ -143,13 +143,13 @@ class Interrupted(Coroutine[Any, Any, T], Generic[T]):
         raise NotImplementedError("to be run as a task")
 
 
-class Ticker:
+class StallMonitor:
     """An async context manager that measures the longest stall of the event loop."""
 
     def __init__(self) -> None:
         self.longest = 0.0
 
-    async def __aenter__(self) -> Ticker:
+    async def __aenter__(self) -> StallMonitor:
         self._task = asyncio.create_task(self._tick())
         return self
 

@@ -19,7 +19,7 @@ from zkfence._session._kazoo import Answers, Kazoo
 from zkfence.aio import FencedLock, FencedSemaphore, Grant
 from zkfence.testing import LocalEnsemble
 
-from .conftest import Interrupted, Nodes, eventually
+from .conftest import CancelAt, Nodes, eventually
 
 
 async def acquire_and_release(lock: Any) -> None:
@@ -43,7 +43,7 @@ async def enter_acquisition(lock: Any) -> None:
         pass
 
 
-async def become_a_reader(lock: Any) -> None:
+async def downgrade_and_release(lock: Any) -> None:
     grant = await lock.acquire(timeout=60)
     if grant.slot is None:
         grant = await grant.downgrade()
@@ -54,10 +54,10 @@ class Interrupt(BaseException):
     """A stand-in for KeyboardInterrupt."""
 
 
-USES = [acquire_and_release, try_and_release, enter, enter_acquisition, become_a_reader]
+USES = [acquire_and_release, try_and_release, enter, enter_acquisition, downgrade_and_release]
 
 
-@pytest.mark.parametrize("late", [False, True], ids=["while it waits", "as the answer comes"])
+@pytest.mark.parametrize("late", [False, True], ids=["while waiting", "on response"])
 @pytest.mark.parametrize("held", [False, True], ids=["free", "held"])
 @pytest.mark.parametrize("kind", [FencedLock, FencedSemaphore])
 @pytest.mark.parametrize("use", USES)
@@ -73,19 +73,19 @@ async def test_cancellation_at_any_await_leaves_no_node(
     cancelled, point = 0, 1
     for _ in range(100):
         grant = await asyncio.create_task(holders.acquire()) if held else None
-        before = await nodes.number()
-        interrupted = Interrupted(use(lock), point, late=late)
+        before = await nodes.count()
+        interrupted = CancelAt(use(lock), point, late=late)
         task = asyncio.create_task(interrupted)
         if grant is not None:
             # Release only after the task has queued, so that waiting for the holder is also a cancellation point.
-            while not task.done() and await nodes.number() == before:
+            while not task.done() and await nodes.count() == before:
                 await asyncio.sleep(0.002)
             await grant.release()
         try:
             await task
         except asyncio.CancelledError:
             cancelled += 1
-        await nodes.become(0)
+        await nodes.wait_for(0)
         if interrupted.happened:
             point += 1
         elif cancelled:
@@ -111,16 +111,16 @@ async def test_asyncio_timeouts_and_task_groups_leave_no_node(
                 async with asyncio.TaskGroup() as group:
                     for _ in range(5):
                         group.create_task(other.acquire())
-                    await nodes.become(6)
+                    await nodes.wait_for(6)
                     raise ValueError
-        await nodes.become(1)
+        await nodes.wait_for(1)
     await (await other.acquire(timeout=60)).release()
 
 
 async def test_random_cancellations_leave_no_nodes(
     zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
 ) -> None:
-    chance = random.Random(20240229)
+    rng = random.Random(20240229)
     locks = [FencedLock(client, "a", namespace=zkfence_namespace) for client in (zk, other_zk)]
     await (await locks[0].acquire()).release()
     holders = Holders()
@@ -135,7 +135,7 @@ async def test_random_cancellations_leave_no_nodes(
         nonlocal cancelled
         while cancelled < 500:
             task = asyncio.create_task(use(lock))
-            await asyncio.sleep(chance.uniform(0, 0.3))
+            await asyncio.sleep(rng.uniform(0, 0.3))
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
@@ -146,12 +146,12 @@ async def test_random_cancellations_leave_no_nodes(
             group.create_task(contend(locks[number % 2]))
     assert cancelled >= 500
     holders.check()
-    await nodes.become(0)
+    await nodes.wait_for(0)
     for lock in locks:
         await (await lock.acquire(timeout=60)).release()
 
 
-@pytest.mark.parametrize("late", [False, True], ids=["while it waits", "as the answer comes"])
+@pytest.mark.parametrize("late", [False, True], ids=["while waiting", "on response"])
 async def test_cancelled_release_still_deletes_node(
     lock: FencedLock, other: FencedLock, nodes: Nodes, late: bool
 ) -> None:
@@ -159,10 +159,10 @@ async def test_cancelled_release_still_deletes_node(
     while not cancelled:  # retry if the response arrived before release() suspended
         grant = await asyncio.create_task(lock.acquire())
         try:
-            await asyncio.create_task(Interrupted(grant.release(), 1, late=late))
+            await asyncio.create_task(CancelAt(grant.release(), 1, late=late))
         except asyncio.CancelledError:
             cancelled = True
-    await nodes.become(0)
+    await nodes.wait_for(0)
     await grant.release()
     await (await other.acquire(timeout=60)).release()
 
@@ -179,7 +179,7 @@ async def test_interrupted_release_still_deletes_node(
     monkeypatch.setattr(step, interrupt)
     with pytest.raises(Interrupt):
         await grant.release()
-    await nodes.become(0)
+    await nodes.wait_for(0)
 
 
 async def test_interrupt_while_creating_grant_releases_lock(lock: FencedLock, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -211,7 +211,7 @@ async def test_release_cancelled_during_outage_completes_later(
                 await lock.acquire()
     finally:
         server.resume()
-    await nodes.become(0)
+    await nodes.wait_for(0)
     await (await lock.acquire(timeout=60)).release()
 
 
@@ -231,12 +231,12 @@ async def test_mass_cancellation_does_not_search_for_nodes(
     async with other:
         await lock.try_acquire()
         tasks = [asyncio.create_task(lock.acquire()) for _ in range(600)]
-        await nodes.reach(300)
+        await nodes.wait_for_at_least(300)
         monkeypatch.setattr(Kazoo, "send", record)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        await nodes.become(1)
+        await nodes.wait_for(1)
     assert not any(isinstance(operation, Children | Sync) for operation in sent)
     assert len(sent) <= 1500
 
@@ -245,18 +245,18 @@ def test_asyncio_run_shutdown_removes_waiters(lock: FencedLock, other: FencedLoc
     async def main() -> Grant:
         grant = await lock.acquire()
         waiting = [asyncio.create_task(other.acquire()) for _ in range(20)]
-        await nodes.become(21)
+        await nodes.wait_for(21)
         assert not any(task.done() for task in waiting)
         return grant
 
     grant = asyncio.run(main())
-    asyncio.run(nodes.become(1))
+    asyncio.run(nodes.wait_for(1))
     asyncio.run(grant.release())
-    asyncio.run(nodes.become(0))
+    asyncio.run(nodes.wait_for(0))
 
 
-def run_until_it_waits(loop: asyncio.AbstractEventLoop, nodes: Nodes, number: int) -> None:
-    loop.run_until_complete(nodes.become(number))
+def run_until_queued(loop: asyncio.AbstractEventLoop, nodes: Nodes, number: int) -> None:
+    loop.run_until_complete(nodes.wait_for(number))
     loop.run_until_complete(asyncio.sleep(0.05))
 
 
@@ -269,7 +269,7 @@ def test_waiter_on_closed_loop_does_not_block_queue(
     closed.set_exception_handler(lambda loop, context: None)  # silence the "task was pending" errors
     grant = closed.run_until_complete(lock.acquire())
     waiting: list[Any] = [closed.create_task(lock.acquire()) for _ in range(3)]
-    run_until_it_waits(closed, nodes, 4)
+    run_until_queued(closed, nodes, 4)
     closed.run_until_complete(closed.shutdown_default_executor())
     closed.close()
     if forgotten:
@@ -279,7 +279,7 @@ def test_waiter_on_closed_loop_does_not_block_queue(
     async def main() -> None:
         await grant.release()
         await (await other.acquire(timeout=60)).release()
-        await nodes.become(0)
+        await nodes.wait_for(0)
 
     asyncio.run(main())
     waiting.clear()
@@ -302,7 +302,7 @@ def test_closing_loop_with_requests_in_flight_is_harmless(
         server.resume()
 
     async def main() -> None:
-        await nodes.become(0)
+        await nodes.wait_for(0)
         await asyncio.gather(*(asyncio.create_task(acquire_and_release(lock)) for _ in range(50)))
 
     asyncio.run(main())
@@ -314,13 +314,13 @@ def test_closing_loop_with_requests_in_flight_is_harmless(
 async def test_cancellation_is_not_reported_as_timeout(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
     async with lock:
         task = asyncio.create_task(other.acquire(timeout=60))
-        await nodes.become(2)
+        await nodes.wait_for(2)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
         with pytest.raises(LockTimeout):
             await other.acquire(timeout=0.1)
-        await nodes.become(1)
+        await nodes.wait_for(1)
 
 
 async def test_cancelled_connect_leaves_no_session(zkfence_ensemble: LocalEnsemble) -> None:

@@ -56,10 +56,10 @@ async def test_until_event_stops_standby(lock: FencedLock, other: FencedLock, no
     stopping = asyncio.Event()
     async with lock as grant:
         standing_by = asyncio.create_task(anext(aiter(Leadership(other, until=stopping)), None))
-        await nodes.become(2)
+        await nodes.wait_for(2)
         stopping.set()
         assert await asyncio.wait_for(standing_by, 60) is None
-        assert nodes.now() == [grant.path]
+        assert nodes.paths() == [grant.path]
 
 
 async def test_error_or_cancellation_propagates_and_releases_lock(lock: FencedLock, nodes: Nodes) -> None:
@@ -75,4 +75,4 @@ async def test_error_or_cancellation_propagates_and_releases_lock(lock: FencedLo
 
     async for _ in Leadership(lock):  # the term is never entered with `async with`
         break
-    await nodes.become(0)
+    await nodes.wait_for(0)

@@ -36,7 +36,7 @@ async def test_async_with_acquires_and_releases(lock: FencedLock, other: FencedL
         assert await other.try_acquire() is None
     with pytest.raises(GrantReleased):
         grant.check()
-    assert await nodes.number() == 0
+    assert await nodes.count() == 0
 
 
 async def test_async_grant_works_with_sync_receiver(lock: FencedLock) -> None:
@@ -83,7 +83,7 @@ async def test_holder_and_contenders_describe_queue(lock: FencedLock, other: Fen
     assert await lock.holder() is None
     async with lock as grant:
         waiting = asyncio.create_task(other.acquire())
-        await nodes.become(2)
+        await nodes.wait_for(2)
         first, second = await other.contenders()
         assert (first.holds, first.token, first.holder, first.pid) == (True, grant.token, grant.holder, os.getpid())
         assert not second.holds
@@ -118,7 +118,7 @@ async def test_timeout_raises_and_leaves_no_node(lock: FencedLock, other: Fenced
             await other.acquire(timeout=0.3)
         assert time.monotonic() - started >= 0.3
         assert (caught.value.lock_name, caught.value.timeout) == ("a", 0.3)
-        await nodes.become(1)
+        await nodes.wait_for(1)
         with pytest.raises(LockTimeout):
             await other.acquire(timeout=0)
 
@@ -137,11 +137,11 @@ async def test_timeout_names_holder_or_raises_no_answer(
         (server,) = zkfence_ensemble.nodes
         find_holder = _inquiry.find_holder
 
-        def find_nobody(*lock: Any) -> Any:
+        def pause_then_find_holder(*lock: Any) -> Any:
             server.pause()
             return find_holder(*lock)
 
-        monkeypatch.setattr(_inquiry, "find_holder", find_nobody)
+        monkeypatch.setattr(_inquiry, "find_holder", pause_then_find_holder)
         monkeypatch.setattr(_inquiry, "_SILENCE", 0.05)
         try:
             with pytest.raises(NoAnswer):
@@ -163,8 +163,8 @@ async def test_timeout_is_not_reset_when_predecessors_leave(lock: FencedLock, no
     async with lock:
         took = await asyncio.gather(*(wait(timeout) for timeout in deadlines))
         assert all(seconds >= timeout for timeout, seconds in zip(deadlines, took, strict=True))
-        assert took[-1] < deadlines[-2] + deadlines[-1], "not anew when the last predecessor has left"
-        await nodes.become(1)
+        assert took[-1] < deadlines[-2] + deadlines[-1], "the timeout must not restart"
+        await nodes.wait_for(1)
 
 
 @pytest.mark.parametrize("timeout", [0, 1e10, float("inf")])
@@ -200,11 +200,11 @@ async def test_stopping_client_aborts_waiting_acquire(
     client = connect()
     async with lock:
         waiting = asyncio.create_task(FencedLock(client, "a", namespace=zkfence_namespace).acquire())
-        await nodes.become(2)
+        await nodes.wait_for(2)
         await asyncio.to_thread(client.stop)
         with pytest.raises(NotConnected):
             await asyncio.wait_for(waiting, 60)
-        await nodes.become(1)
+        await nodes.wait_for(1)
 
 
 async def test_reacquire_in_same_task_raises_would_deadlock(lock: FencedLock, nodes: Nodes) -> None:
@@ -213,7 +213,7 @@ async def test_reacquire_in_same_task_raises_would_deadlock(lock: FencedLock, no
             await lock.acquire()
         assert await lock.try_acquire() is None
         other_task = asyncio.create_task(lock.acquire())  # a different task may wait for the lock
-        await nodes.become(2)
+        await nodes.wait_for(2)
     await (await other_task).release()
 
 
@@ -226,8 +226,8 @@ async def test_reentrant_acquire_returns_same_token(zk: zkfence.Client, zkfence_
         with pytest.raises(GrantReleased):
             inner.check()
         outer.check()
-        assert await nodes.number() == 1
-    assert await nodes.number() == 0
+        assert await nodes.count() == 1
+    assert await nodes.count() == 0
 
 
 async def test_readers_share_lock_and_writer_is_exclusive(
@@ -237,9 +237,9 @@ async def test_readers_share_lock_and_writer_is_exclusive(
     writer = FencedWriteLock(zk, "a", namespace=zkfence_namespace)
     readers = await asyncio.gather(*(asyncio.create_task(reader.acquire()) for _ in range(10)))
     writing = asyncio.create_task(writer.acquire())
-    await nodes.become(11)
+    await nodes.wait_for(11)
     late_reader = asyncio.create_task(reader.acquire())
-    await nodes.become(12)
+    await nodes.wait_for(12)
     for grant in readers[1:]:
         await grant.release()
     assert not writing.done()
@@ -248,7 +248,7 @@ async def test_readers_share_lock_and_writer_is_exclusive(
     assert not late_reader.done()
     await written.release()
     await (await late_reader).release()
-    assert await nodes.number() == 0
+    assert await nodes.count() == 0
 
 
 async def test_downgrade_admits_readers_but_no_writer(zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes) -> None:
@@ -256,9 +256,9 @@ async def test_downgrade_admits_readers_but_no_writer(zk: zkfence.Client, zkfenc
     writer = FencedWriteLock(zk, "a", namespace=zkfence_namespace)
     written = await asyncio.create_task(writer.acquire())
     reading = asyncio.create_task(reader.acquire())
-    await nodes.become(2)
+    await nodes.wait_for(2)
     writing = asyncio.create_task(writer.acquire())
-    await nodes.become(3)
+    await nodes.wait_for(3)
     async with await written.downgrade() as first:
         assert first.token == written.token
         with pytest.raises(GrantReleased):
@@ -266,7 +266,7 @@ async def test_downgrade_admits_readers_but_no_writer(zk: zkfence.Client, zkfenc
         await (await reading).release()
         assert not writing.done()
     await (await writing).release()
-    assert await nodes.number() == 0
+    assert await nodes.count() == 0
 
 
 async def test_semaphore_limits_holders_and_assigns_distinct_slots(
@@ -292,7 +292,7 @@ async def test_semaphore_limits_holders_and_assigns_distinct_slots(
         await semaphore.acquire()
     for grant in grants:
         await grant.release()
-    await nodes.become(0)
+    await nodes.wait_for(0)
 
 
 async def test_release_is_idempotent(lock: FencedLock, other: FencedLock, nodes: Nodes) -> None:
@@ -300,16 +300,16 @@ async def test_release_is_idempotent(lock: FencedLock, other: FencedLock, nodes:
     await grant.release()
     async with other:
         await grant.release()
-        assert await nodes.number() == 1
+        assert await nodes.count() == 1
 
 
 async def test_context_can_be_exited_in_another_task(lock: FencedLock, nodes: Nodes) -> None:
     """Async fixtures often run their teardown in a different task."""
     stack = AsyncExitStack()
     await asyncio.create_task(stack.enter_async_context(lock))
-    assert await nodes.number() == 1
+    assert await nodes.count() == 1
     await asyncio.create_task(stack.aclose())
-    assert await nodes.number() == 0
+    assert await nodes.count() == 0
 
 
 async def test_exit_without_enter_raises(lock: FencedLock) -> None:

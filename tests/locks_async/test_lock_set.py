@@ -13,7 +13,7 @@ from tests.tools.waiting import PATIENCE
 from zkfence import LockTimeout
 from zkfence.aio import FencedLock, FencedLocks
 
-from .conftest import Interrupted, Nodes
+from .conftest import CancelAt, Nodes
 
 
 @pytest.fixture
@@ -27,9 +27,9 @@ async def test_any_name_order_is_deadlock_free(
     holders = Holders()
 
     async def work(worker: int) -> None:
-        chance = random.Random(worker)
+        rng = random.Random(worker)
         for _ in range(5):
-            names = chance.sample("abcd", chance.choice([2, 3]))
+            names = rng.sample("abcd", rng.choice([2, 3]))
             locks = FencedLocks((zk, other_zk)[worker % 2], names, namespace=zkfence_namespace)
             async with locks.acquire(timeout=PATIENCE) as grants:
                 assert list(grants) == names
@@ -55,7 +55,7 @@ async def test_failed_acquire_releases_other_locks(
         grants.check()
 
 
-@pytest.mark.parametrize("late", [False, True], ids=["while it waits", "as the answer comes"])
+@pytest.mark.parametrize("late", [False, True], ids=["while waiting", "on response"])
 async def test_cancellation_at_any_await_leaves_no_node(locks: FencedLocks, nodes: Nodes, late: bool) -> None:
     async def enter() -> None:
         async with locks:
@@ -64,12 +64,12 @@ async def test_cancellation_at_any_await_leaves_no_node(locks: FencedLocks, node
     await enter()
     cancelled, point = 0, 1
     for _ in range(100):
-        interrupted = Interrupted(enter(), point, late=late)
+        interrupted = CancelAt(enter(), point, late=late)
         try:
             await asyncio.create_task(interrupted)
         except asyncio.CancelledError:
             cancelled += 1
-        await nodes.become(0)
+        await nodes.wait_for(0)
         if interrupted.happened:
             point += 1
         elif cancelled >= 4:  # one acquire and one release for each of the two locks

@@ -198,10 +198,10 @@ def test_arguments_are_applied_to_server_config() -> None:
     options = {"durable": False, "tick_time": 0.1, "max_session_timeout": 7.0, "heap": "48m"}
     with LocalEnsemble(1, **options, config={"jute.maxbuffer": 2_000_000, "initLimit": 9}) as ensemble:
         with ensemble.client() as zk:
-            told = dict(line.partition("=")[::2] for line in zk.command(b"conf").splitlines())
+            settings = dict(line.partition("=")[::2] for line in zk.command(b"conf").splitlines())
             environment = zk.command(b"envi")
         written = (ensemble.nodes[0].folder / "zoo.cfg").read_text().splitlines()
-    assert (told["tickTime"], told["maxSessionTimeout"], told["maxClientCnxns"]) == ("100", "7000", "0")
+    assert (settings["tickTime"], settings["maxSessionTimeout"], settings["maxClientCnxns"]) == ("100", "7000", "0")
     assert {"forceSync=no", "initLimit=9", "jute.maxbuffer=2000000"} <= set(written)
     assert re.search(r"os.memory.max=4\dMB", environment)
 
@@ -212,10 +212,10 @@ def test_empty_ensemble_is_rejected() -> None:
 
 
 def test_port_conflict_is_retried_with_new_port(monkeypatch: pytest.MonkeyPatch) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as somebody:
-        taken = somebody.getsockname()[1]
-        answers = iter([[taken, *_server.free_ports(2)], _server.free_ports(3)])
-        monkeypatch.setattr("zkfence.testing._ensemble.free_ports", lambda count: next(answers))
+    with socket.create_server(("127.0.0.1", 0)) as blocker:
+        taken = blocker.getsockname()[1]
+        port_sets = iter([[taken, *_server.free_ports(2)], _server.free_ports(3)])
+        monkeypatch.setattr("zkfence.testing._ensemble.free_ports", lambda count: next(port_sets))
         with LocalEnsemble(1) as ensemble:
             assert ensemble.nodes[0].port != taken
             ensemble.wait_for_quorum()

@@ -12,7 +12,7 @@ from zkfence.testing._installation import find_installation
 
 
 @pytest.fixture
-def bare(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
+def without_zookeeper(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
     """Simulate a machine with Java but no ZooKeeper. Return the empty directory used for PATH and jars."""
     java = tmp_path / "jre" / "bin" / "java"
     java.parent.mkdir(parents=True)
@@ -34,66 +34,68 @@ def touch(path: Path) -> Path:
     return path
 
 
-def test_error_lists_searched_locations_and_install_hint(bare: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_lists_searched_locations_and_install_hint(
+    without_zookeeper: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.delenv("JAVA_HOME")
     with pytest.raises(ServerNotFound) as failure:
         LocalEnsemble().start()
     message = str(failure.value)
     assert "no Java" in message
     assert "no ZooKeeper: ZKFENCE_ZOOKEEPER_CLASSPATH and ZOOKEEPER_HOME are not set" in message
-    assert f"{bare}/zookeeper.jar" in message
+    assert f"{without_zookeeper}/zookeeper.jar" in message
     assert "apt install libzookeeper-java default-jre-headless" in message
 
 
-def test_error_names_only_missing_component(bare: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_names_only_missing_component(without_zookeeper: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(ServerNotFound) as failure:
         find_installation()
     assert "no Java" not in str(failure.value)
     monkeypatch.delenv("JAVA_HOME")
-    touch(bare / "zookeeper.jar")
+    touch(without_zookeeper / "zookeeper.jar")
     with pytest.raises(ServerNotFound) as failure:
         find_installation()
     assert "no ZooKeeper" not in str(failure.value)
 
 
-def test_classpath_source_precedence(bare: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    debian = touch(bare / "zookeeper.jar")
+def test_classpath_source_precedence(without_zookeeper: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    debian = touch(without_zookeeper / "zookeeper.jar")
     assert find_installation().classpath.split(os.pathsep)[0] == str(debian)
 
-    home = bare / "release"
+    home = without_zookeeper / "release"
     touch(home / "lib" / "zookeeper-3.9.3.jar")
     monkeypatch.setenv("ZOOKEEPER_HOME", str(home))
     assert find_installation().classpath.split(os.pathsep) == [f"{home}/conf", f"{home}/lib/*", f"{home}/*"]
 
-    named = str(touch(bare / "named.jar"))
+    named = str(touch(without_zookeeper / "named.jar"))
     monkeypatch.setenv("ZKFENCE_ZOOKEEPER_CLASSPATH", named)
     assert find_installation().classpath == named
 
-    given = str(touch(bare / "given.jar"))
+    given = str(touch(without_zookeeper / "given.jar"))
     assert find_installation(given).classpath == given
 
 
 @pytest.mark.parametrize("variable", ["ZOOKEEPER_HOME", "ZKFENCE_ZOOKEEPER_CLASSPATH"])
 def test_invalid_configured_location_does_not_fall_back(
-    bare: Path, monkeypatch: pytest.MonkeyPatch, variable: str
+    without_zookeeper: Path, monkeypatch: pytest.MonkeyPatch, variable: str
 ) -> None:
-    touch(bare / "zookeeper.jar")
-    monkeypatch.setenv(variable, str(bare / "nowhere"))
-    with pytest.raises(ServerNotFound, match=f"{variable}='{bare}/nowhere'"):
+    touch(without_zookeeper / "zookeeper.jar")
+    monkeypatch.setenv(variable, str(without_zookeeper / "nowhere"))
+    with pytest.raises(ServerNotFound, match=f"{variable}='{without_zookeeper}/nowhere'"):
         find_installation()
 
 
-def test_nonexistent_classpath_is_named_in_error(bare: Path) -> None:
+def test_nonexistent_classpath_is_named_in_error(without_zookeeper: Path) -> None:
     with pytest.raises(ServerNotFound, match=r"classpath='/nowhere/a.jar:/nowhere/\*'"):
         LocalEnsemble(classpath="/nowhere/a.jar:/nowhere/*").start()
 
 
-def test_java_falls_back_from_java_home_to_path(bare: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    touch(bare / "zookeeper.jar")
-    java = touch(bare / "java")
+def test_java_falls_back_from_java_home_to_path(without_zookeeper: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    touch(without_zookeeper / "zookeeper.jar")
+    java = touch(without_zookeeper / "java")
     java.chmod(0o755)
     assert find_installation().java != str(java)
-    monkeypatch.setenv("JAVA_HOME", str(bare / "nowhere"))
+    monkeypatch.setenv("JAVA_HOME", str(without_zookeeper / "nowhere"))
     assert find_installation().java == str(java)
 
 

@@ -58,7 +58,7 @@ class Replay:
         client.chroot = ""
         client.chroot = client.create(f"/replay-{next(self._numbers)}")
 
-    def answer(self, request: Any) -> object:
+    def send(self, request: Any) -> object:
         try:
             if isinstance(request, list):
                 transaction = self._client.transaction()
@@ -74,27 +74,31 @@ class Replay:
 
     def events(self) -> list[object]:
         """Return the watch events, after waiting for pending ones to be delivered."""
-        told = threading.Event()
+        delivered = threading.Event()
         self._client.sync("/")  # pending events arrive before this response
-        self._client.handler.dispatch_callback(Callback("watch", told.set, ()))
-        assert told.wait(PATIENCE)
+        self._client.handler.dispatch_callback(Callback("watch", delivered.set, ()))
+        assert delivered.wait(PATIENCE)
         return self._events
 
 
-def comparable(answer: Any) -> object:
+def comparable(response: Any) -> object:
     """Strip server-specific values (timestamps, zxids and session ids) from a response."""
-    match answer:
+    match response:
         case ZnodeStat():
-            counts = answer.version, answer.cversion, answer.aversion, answer.dataLength, answer.numChildren
-            changes = answer.czxid == answer.mzxid, answer.czxid == answer.pzxid, answer.mzxid < answer.pzxid
-            return counts, changes, answer.ephemeralOwner != 0
+            counts = response.version, response.cversion, response.aversion, response.dataLength, response.numChildren
+            changes = (
+                response.czxid == response.mzxid,
+                response.czxid == response.pzxid,
+                response.mzxid < response.pzxid,
+            )
+            return counts, changes, response.ephemeralOwner != 0
         case Exception():
-            return type(answer)
+            return type(response)
         case list() | tuple():
-            parts = [comparable(part) for part in answer]
-            is_listing = isinstance(answer, list) and all(isinstance(part, str) for part in answer)
+            parts = [comparable(part) for part in response]
+            is_listing = isinstance(response, list) and all(isinstance(part, str) for part in response)
             return sorted(parts, key=str) if is_listing else parts
-    return answer
+    return response
 
 
 @pytest.fixture(scope="module")
@@ -104,7 +108,7 @@ def both(zkfence_ensemble: LocalEnsemble) -> Iterator[tuple[KazooClient, KazooCl
         yield real, double
 
 
-WATCH_WHAT_IS_ROLLED_BACK = [
+WATCH_ON_ROLLED_BACK_WRITE = [
     ("create", ("/a", b""), {}),
     ("get", ("/a",), {"watch": True}),
     [("set", ("/a", b"x"), {}), ("delete", ("/d",), {})],
@@ -112,12 +116,12 @@ WATCH_WHAT_IS_ROLLED_BACK = [
 
 
 @settings(max_examples=30)
-@example(requests=WATCH_WHAT_IS_ROLLED_BACK)
+@example(requests=WATCH_ON_ROLLED_BACK_WRITE)
 @given(requests=requests)
 def test_responses_match_real_server(both: tuple[KazooClient, KazooClient], requests: list[Any]) -> None:
     real, double = map(Replay, both)
     for request in requests:
-        assert double.answer(request) == real.answer(request), request
+        assert double.send(request) == real.send(request), request
     assert double.events() == real.events()
 
 
@@ -206,7 +210,7 @@ def test_forked_child_keeps_no_connection_open(zkfence_memory: MemoryZooKeeper, 
         os._exit(0)
     try:
         zkfence_memory.stop()
-        eventually(lambda: not zk.connected, "it is told of the outage")
+        eventually(lambda: not zk.connected, "the client is disconnected")
         zkfence_memory.start()
         eventually(lambda: zk.connected, "it is connected again")
     finally:

@@ -39,11 +39,11 @@ def test_zookeeper(zkfence_zk): pass
 ADVICE = ("apt install redis-server", "apt install postgresql", "apt install libzookeeper-java")
 
 
-def run_pytest(folder: Path, tests: str, **environment: str) -> subprocess.CompletedProcess[str]:
-    (folder / "test_theirs.py").write_text(tests)
+def run_pytest(directory: Path, tests: str, **environment: str) -> subprocess.CompletedProcess[str]:
+    (directory / "test_theirs.py").write_text(tests)
     return subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-W", "error", "-rs"],
-        cwd=folder,
+        cwd=directory,
         env={**os.environ, **environment},
         capture_output=True,
         check=False,

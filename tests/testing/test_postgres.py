@@ -81,7 +81,7 @@ def test_acknowledged_writes_survive_kill(server: LocalPostgres) -> None:
     with server.connect(autocommit=True) as conn:
         conn.execute("CREATE TABLE counter AS SELECT 0 AS n")
 
-    def write_until_it_is_gone() -> None:
+    def write_until_killed() -> None:
         nonlocal acknowledged
         with server.connect(autocommit=True) as conn:
             while True:
@@ -90,7 +90,7 @@ def test_acknowledged_writes_survive_kill(server: LocalPostgres) -> None:
                 except psycopg.OperationalError:
                     return
 
-    writer = threading.Thread(target=write_until_it_is_gone)
+    writer = threading.Thread(target=write_until_killed)
     writer.start()
     assert wait_until(lambda: acknowledged > 100, timeout=60.0)
     pids = [server.pid, *children_of(server.pid)]
@@ -107,17 +107,17 @@ def test_acknowledged_writes_survive_kill(server: LocalPostgres) -> None:
 
 
 def test_paused_server_responds_only_after_resume(server: LocalPostgres) -> None:
-    answered = threading.Event()
+    responded = threading.Event()
     with server.connect() as conn:
 
-        def ask() -> None:
+        def query() -> None:
             conn.execute("SELECT 1")
-            answered.set()
+            responded.set()
 
         server.pause()
-        thread = threading.Thread(target=ask)
+        thread = threading.Thread(target=query)
         thread.start()
-        assert not answered.wait(0.2)  # the backends are paused too, not only the postmaster
+        assert not responded.wait(0.2)  # the backends are paused too, not only the postmaster
         server.resume()
         thread.join()
     server.pause()

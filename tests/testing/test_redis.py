@@ -59,7 +59,7 @@ def test_config_sets_server_options() -> None:
 def test_acknowledged_writes_survive_kill(server: LocalRedis) -> None:
     acknowledged = 0
 
-    def write_until_it_is_gone() -> None:
+    def write_until_killed() -> None:
         nonlocal acknowledged
         with server.client(retry=None) as writer:
             while True:
@@ -68,7 +68,7 @@ def test_acknowledged_writes_survive_kill(server: LocalRedis) -> None:
                 except redis.ConnectionError:
                     return
 
-    writer = threading.Thread(target=write_until_it_is_gone)
+    writer = threading.Thread(target=write_until_killed)
     writer.start()
     assert wait_until(lambda: acknowledged > 200, timeout=60.0)
     server.kill()
@@ -144,17 +144,17 @@ def test_second_start_is_rejected(server: LocalRedis) -> None:
 
 
 def test_port_conflict_is_retried_with_new_port(monkeypatch: pytest.MonkeyPatch) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as somebody:
-        taken = somebody.getsockname()[1]
-        answers = iter([[taken], _server.free_ports(1)])
-        monkeypatch.setattr("zkfence_receivers.testing._server.free_ports", lambda count: next(answers))
+    with socket.create_server(("127.0.0.1", 0)) as blocker:
+        taken = blocker.getsockname()[1]
+        port_sets = iter([[taken], _server.free_ports(1)])
+        monkeypatch.setattr("zkfence_receivers.testing._server.free_ports", lambda count: next(port_sets))
         with LocalRedis() as server:
             assert server.port != taken
 
 
 def test_other_redis_on_same_port_is_detected(server: LocalRedis, monkeypatch: pytest.MonkeyPatch) -> None:
-    answers = iter([[server.port], _server.free_ports(1)])
-    monkeypatch.setattr("zkfence_receivers.testing._server.free_ports", lambda count: next(answers))
+    port_sets = iter([[server.port], _server.free_ports(1)])
+    monkeypatch.setattr("zkfence_receivers.testing._server.free_ports", lambda count: next(port_sets))
     with LocalRedis() as second:
         assert second.port != server.port
 

@@ -23,7 +23,7 @@ from zkfence_receivers.testing._wait import wait_until
 LOCK = "reports/7 – é"
 
 # Worker programs. Each prints "ready" once it is set up, and "lost" when it detects the session expiry.
-KEEPS_A_NODE = """
+EPHEMERAL_NODE_WORKER = """
 import sys, threading
 from kazoo.client import KazooClient
 hosts, namespace = sys.argv[1:]
@@ -37,7 +37,7 @@ lost.wait(60)
 print("lost", flush=True)
 """
 
-TAKES_THE_LOCK = f"""
+LOCK_WORKER = f"""
 import sys, zkfence
 hosts, namespace = sys.argv[1:]
 with zkfence.connect(hosts, session_timeout=4.0) as zk:
@@ -60,7 +60,7 @@ def start(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> Iterator[S
             arguments = [sys.executable, "-c", program, zkfence_ensemble.hosts, zkfence_namespace]
             worker = workers.enter_context(subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True))
             workers.callback(worker.kill)
-            assert told_by(worker) == "ready"
+            assert read_line(worker) == "ready"
             return worker
 
         yield start
@@ -75,44 +75,44 @@ def sleeper() -> Iterator[subprocess.Popen[bytes]]:
         process.kill()
 
 
-def told_by(worker: subprocess.Popen[str]) -> str:
+def read_line(worker: subprocess.Popen[str]) -> str:
     assert worker.stdout is not None
     return worker.stdout.readline().strip()
 
 
-def stands(pid: int) -> bool:
+def is_paused(pid: int) -> bool:
     return _thread_states(pid) == {"T"}
 
 
 def test_worker_detects_expiry_only_after_resume(start: Start, zkfence_zk: KazooClient, zkfence_namespace: str) -> None:
     path = f"{zkfence_namespace}/worker"
-    worker = start(KEEPS_A_NODE)
+    worker = start(EPHEMERAL_NODE_WORKER)
     with Zombie(worker) as zombie:
         assert zombie.pause_past_session(zkfence_zk, path) == path
         assert zkfence_zk.exists(path) is None
-        assert stands(worker.pid)
+        assert is_paused(worker.pid)
         zombie.resume()
-        assert told_by(worker) == "lost"
+        assert read_line(worker) == "lost"
 
 
 def test_holder_is_found_by_pid_and_successor_has_higher_token(
     start: Start, zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
-    worker = start(TAKES_THE_LOCK)
+    worker = start(LOCK_WORKER)
     with Zombie(worker) as zombie:
         zombie.pause_past_session(zkfence_zk, holding(LOCK, namespace=zkfence_namespace))
         with zkfence.FencedLock(zkfence_zk, LOCK, namespace=zkfence_namespace) as grant:
-            assert stands(worker.pid)
+            assert is_paused(worker.pid)
             zombie.resume()
-            assert 0 < int(told_by(worker)) < grant.token
-            assert told_by(worker) == "lost"
+            assert 0 < int(read_line(worker)) < grant.token
+            assert read_line(worker) == "lost"
 
 
 def test_waiter_is_matched_by_waiting_but_not_holding(
     start: Start, zkfence_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     with zkfence.FencedLock(zkfence_zk, LOCK, namespace=zkfence_namespace):
-        worker = start(TAKES_THE_LOCK)
+        worker = start(LOCK_WORKER)
         with Zombie(worker) as zombie:
             with pytest.raises(ZombieError, match="timed out"):
                 zombie.pause_past_session(zkfence_zk, holding(LOCK, namespace=zkfence_namespace), timeout=0.3)
@@ -143,11 +143,11 @@ def test_holder_is_first_contender_of_oldest_epoch(zkfence_zk: KazooClient, zkfe
 
 def test_node_deleted_before_pause_is_skipped(start: Start, zkfence_zk: KazooClient, zkfence_namespace: str) -> None:
     path = f"{zkfence_namespace}/worker"
-    worker = start(KEEPS_A_NODE)
+    worker = start(EPHEMERAL_NODE_WORKER)
     found = iter([f"{zkfence_namespace}/released"] * 2)
 
     def find(zk: KazooClient, pid: int) -> str:
-        assert not stands(pid)
+        assert not is_paused(pid)
         return next(found, path)
 
     with Zombie(worker) as zombie:
@@ -162,7 +162,7 @@ def test_constantly_changing_node_times_out(
         zkfence_zk.create(next(names), ephemeral=True, makepath=True)
     with Zombie(sleeper) as zombie, pytest.raises(ZombieError, match="timed out"):
         zombie.pause_past_session(zkfence_zk, lambda zk, pid: next(names), timeout=0.5)
-    assert not stands(sleeper.pid)
+    assert not is_paused(sleeper.pid)
 
 
 def test_persistent_node_is_rejected(
@@ -171,7 +171,7 @@ def test_persistent_node_is_rejected(
     zkfence_zk.create(zkfence_namespace)
     with pytest.raises(ZombieError, match="not ephemeral"):
         Zombie(sleeper).pause_past_session(zkfence_zk, zkfence_namespace)
-    assert not stands(sleeper.pid)
+    assert not is_paused(sleeper.pid)
 
 
 def test_expiry_timeout_raises_and_resumes_worker(
@@ -180,7 +180,7 @@ def test_expiry_timeout_raises_and_resumes_worker(
     zkfence_zk.create(zkfence_namespace, ephemeral=True)  # owned by the test's session, so it never expires
     with pytest.raises(ZombieError, match=r"after 0\.5 s"):
         Zombie(sleeper).pause_past_session(zkfence_zk, zkfence_namespace, timeout=0.5)
-    assert not stands(sleeper.pid)
+    assert not is_paused(sleeper.pid)
 
 
 def test_pause_stops_all_threads_and_exit_resumes(sleeper: subprocess.Popen[bytes]) -> None:
@@ -188,11 +188,11 @@ def test_pause_stops_all_threads_and_exit_resumes(sleeper: subprocess.Popen[byte
     with Zombie(sleeper.pid) as zombie:
         for _ in range(20):
             zombie.pause()
-            assert stands(sleeper.pid)
+            assert is_paused(sleeper.pid)
             zombie.resume()
         zombie.pause()
         zombie.pause()
-    assert not stands(sleeper.pid)
+    assert not is_paused(sleeper.pid)
 
 
 def test_exited_process_raises_zombie_error(sleeper: subprocess.Popen[bytes], zkfence_zk: KazooClient) -> None:
@@ -214,7 +214,7 @@ def test_accepts_only_started_multiprocessing_process() -> None:
     process.start()
     with Zombie(process) as zombie:
         zombie.pause()
-        assert stands(zombie.pid)
+        assert is_paused(zombie.pid)
         process.kill()
         process.join()
     process.close()

@@ -11,11 +11,11 @@ import pytest
 from zkfence.verify import HistoryError, Recorder, read_history
 
 
-def record(folder: Path, operations: int = 3, name: str = "worker") -> Path:
-    with Recorder(folder, name) as recorder:
+def record(directory: Path, operations: int = 3, name: str = "worker") -> Path:
+    with Recorder(directory, name) as recorder:
         for number in range(operations):
             recorder.invoke("work", resource=f"r{number}").ok()
-    [path] = folder.glob(f"{name}-*")
+    [path] = directory.glob(f"{name}-*")
     return path
 
 

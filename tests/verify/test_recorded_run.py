@@ -27,9 +27,9 @@ class Worker:
         )
         self.pid = self.process.pid
 
-    def tell(self, order: str) -> None:
+    def send(self, command: str) -> None:
         assert self.process.stdin is not None
-        self.process.stdin.write(f"{order}\n")
+        self.process.stdin.write(f"{command}\n")
         self.process.stdin.flush()
 
     def expect(self, answer: str) -> None:
@@ -62,21 +62,21 @@ def test_only_unfenced_store_loses_updates(
         workers(zkfence_ensemble, zkfence_namespace, tmp_path, "a", "b", "zombie", "victim") as (a, b, zombie, victim),
         zkfence_ensemble.client() as zk,
     ):
-        victim.tell("append")
+        victim.send("append")
         [record] = history.glob("victim-*")
         eventually(lambda: record.read_text().count('"write"') > 10, "the victim has written")
         victim.process.kill()  # killed in the middle of an operation
-        zombie.tell("hold")
+        zombie.send("hold")
         zombie.expect("holding")
         with Zombie(zombie) as pause:
             pause.pause_past_session(zk, holding("control", namespace=zkfence_namespace))
             for worker in (a, b):
-                worker.tell("append 10")
+                worker.send("append 10")
             for worker in (a, b):
                 worker.expect("done")
-        zombie.tell("write")
+        zombie.send("write")
         zombie.expect("done")
-        a.tell("append 1")
+        a.send("append 1")
         a.expect("done")
     nodes = Nodes.read(zkfence_ensemble.nodes[0].folder / "data")
     report = check(read_history(history), nodes)

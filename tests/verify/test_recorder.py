@@ -41,8 +41,8 @@ def zk(zkfence_ensemble: LocalEnsemble) -> Iterator[zkfence.Client]:
         yield client
 
 
-def recorded(folder: Path) -> list[Operation]:
-    history = read_history(folder)
+def recorded(directory: Path) -> list[Operation]:
+    history = read_history(directory)
     assert check(history).violations == []
     return history.operations
 

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.tools import bad_receivers as bad
-from tests.verify.tools.simulation import World
+from tests.verify.tools.simulation import Simulation
 from zkfence.verify import Invariant, check
 
 
@@ -15,10 +15,10 @@ from zkfence.verify import Invariant, check
 @given(st.integers(0, 2**32), st.integers(1, 6))
 def test_correct_simulation_has_no_violations(seed: int, workers: int) -> None:
     disk = bad.Disk()
-    world = World(seed, bad.Good(disk), restart_store=disk.restart)
-    world.run(workers)
-    assert check(world.history).violations == []
-    assert check(world.history, world.nodes).violations == []
+    simulation = Simulation(seed, bad.Good(disk), restart_store=disk.restart)
+    simulation.run(workers)
+    assert check(simulation.history).violations == []
+    assert check(simulation.history, simulation.nodes).violations == []
 
 
 @pytest.mark.parametrize(
@@ -41,14 +41,14 @@ def test_correct_simulation_has_no_violations(seed: int, workers: int) -> None:
 def test_buggy_store_is_detected(store: type[bad.Good], invariant: Invariant) -> None:
     for seed in range(300):
         disk = bad.Disk()
-        world = World(seed, store(disk), restart_store=disk.restart)
-        world.run()
-        if any(violation.invariant is invariant for violation in check(world.history).violations):
+        simulation = Simulation(seed, store(disk), restart_store=disk.restart)
+        simulation.run()
+        if any(violation.invariant is invariant for violation in check(simulation.history).violations):
             return
     pytest.fail("nothing was found")
 
 
-class Impatient(World):
+class EagerGrantSimulation(Simulation):
     """A simulation whose lock is granted without waiting for predecessors."""
 
     def _is_blocked(self, number: int, reads: bool) -> bool:
@@ -56,6 +56,8 @@ class Impatient(World):
 
 
 def test_premature_grant_is_detected() -> None:
-    world = Impatient(1)
-    world.run()
-    assert Invariant.ALONE in {violation.invariant for violation in check(world.history, world.nodes).violations}
+    simulation = EagerGrantSimulation(1)
+    simulation.run()
+    assert Invariant.ALONE in {
+        violation.invariant for violation in check(simulation.history, simulation.nodes).violations
+    }

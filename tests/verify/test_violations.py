@@ -11,53 +11,53 @@ from tests.tools.histories import COUNTER, LOCK, Story, wire
 from zkfence.verify import Invariant, check
 
 
-def one_token_for_two(story: Story) -> None:
+def token_granted_twice(story: Story) -> None:
     story.grant(1)
     story.grant(1, holder="another")
 
 
-def a_lower_token_later(story: Story) -> None:
+def decreasing_token(story: Story) -> None:
     story.grant(2)
     story.grant(1)
 
 
-def the_node_of_another_session(story: Story) -> None:
+def node_of_other_session(story: Story) -> None:
     story.nodes._create(COUNTER, 1, 1)
     story.nodes._create(f"{COUNTER}/x-0000000001", 7, 2)
     story.grant(1, session="0x8", node=f"{COUNTER}/x-0000000001")
 
 
-def another_number_than_that_of_the_node(story: Story) -> None:
+def token_differs_from_node_sequence(story: Story) -> None:
     story.nodes._create(COUNTER, 1, 1)
     story.nodes._create(f"{COUNTER}/x-0000000001", 7, 2)
     story.grant(2, session="0x7", node=f"{COUNTER}/x-0000000001")
 
 
-def a_grant_before_the_one_ahead_had_left(story: Story) -> None:
+def grant_before_predecessor_left(story: Story) -> None:
     story.nodes._create(COUNTER, 9, 1)
     story.in_line(1, created=2, deleted=5)
     story.in_line(2, created=3, deleted=4)
 
 
-def a_grant_whose_predecessor_was_seen_later(story: Story) -> None:
+def grant_before_predecessor_was_granted(story: Story) -> None:
     story.nodes._create(COUNTER, 9, 1)
     story.in_line(1, created=2, deleted=5, during=(1, 20))
     story.in_line(2, created=3, deleted=6, during=(2, 10))
     story.in_line(3, created=4, deleted=7, during=(11, 30))
 
 
-def a_reader_beside_a_writer(story: Story) -> None:
+def reader_concurrent_with_writer(story: Story) -> None:
     story.nodes._create(COUNTER, 9, 1)
     story.in_line(1, created=2, deleted=5)
     story.in_line(2, created=3, deleted=4, prefix="r", mode="read")
 
 
-def trust_after_the_deadline(story: Story) -> None:
+def check_passes_after_deadline(story: Story) -> None:
     story.grant(1)
     story.happens("p1", "check", lock=LOCK, token=wire(1), during=(100, 101), ending={"deadline": 99})
 
 
-def trust_after_the_session_had_expired(story: Story) -> None:
+def check_passes_after_next_grant(story: Story) -> None:
     story.nodes._create(COUNTER, 9, 1)
     story.in_line(1, created=2, deleted=None)
     story.nodes._close(1, 3, expired=True)
@@ -65,28 +65,28 @@ def trust_after_the_session_had_expired(story: Story) -> None:
     story.happens("p1", "check", lock=LOCK, token=wire(1))
 
 
-def a_token_that_nobody_was_granted(story: Story) -> None:
+def token_never_granted(story: Story) -> None:
     story.grant(1)
     story.request("claim", 2)
 
 
-def a_token_of_somebody_else(story: Story) -> None:
+def token_of_other_holder(story: Story) -> None:
     story.grant(1)
     story.request("claim", 1, holder="another")
 
 
-def a_token_before_it_was_granted(story: Story) -> None:
+def token_used_before_grant(story: Story) -> None:
     story.request("claim", 1)
     story.grant(1)
 
 
-def a_stale_write_after_a_claim(story: Story) -> None:
+def stale_write_after_claim(story: Story) -> None:
     story.request("claim", 1, op=1)
     story.request("claim", 2, op=1)
     story.request("write", 1, op=2, value="v1")
 
 
-def a_stale_claim_after_a_write_that_was_only_seen(story: Story) -> None:
+def stale_claim_after_observed_write(story: Story) -> None:
     story.request("claim", 1, op=1)
     story.read(1, "-")
     story.request("write", 3, "info", value="v3", op=2)
@@ -94,165 +94,165 @@ def a_stale_claim_after_a_write_that_was_only_seen(story: Story) -> None:
     story.request("claim", 2, op=1)
 
 
-def a_stale_read(story: Story) -> None:
+def stale_read(story: Story) -> None:
     story.request("write", 2, op=1, value="v2")
     story.read(1, "v2")
 
 
-def a_read_that_shows_what_had_to_refuse_it(story: Story) -> None:
+def stale_read_returns_newer_write(story: Story) -> None:
     story.request("write", 2, op=1, value="v2", during=(1, 20))
     story.read(1, "v2", during=(2, 10))
 
 
-def an_overtaken_request(story: Story) -> None:
+def out_of_order_op(story: Story) -> None:
     story.request("write", 1, op=3, value="v3")
     story.request("write", 1, op=2, value="v2")
 
 
-def a_number_that_was_used_twice(story: Story) -> None:
+def reused_op(story: Story) -> None:
     story.request("write", 1, op=2, value="v")
     story.request("write", 1, op=2, value="another")
 
 
-def a_refusal_of_the_newest(story: Story) -> None:
+def newest_token_rejected(story: Story) -> None:
     story.request("claim", 1, op=1)
     story.request("claim", 2, "fail", op=1, ending={"error": "StaleToken"})
 
 
-def a_refusal_of_a_reader_whom_no_write_excludes(story: Story) -> None:
+def reader_rejected_without_newer_write(story: Story) -> None:
     story.request("claim", 2, op=1)
     story.request("read", 1, "fail", mode="read", ending={"error": "StaleToken", "mark": wire(2)})
 
 
-def a_refusal_because_of_what_was_refused(story: Story) -> None:
+def rejection_caused_by_rejected_claim(story: Story) -> None:
     story.request("claim", 2, "fail", op=1, ending={"error": "Unfenced"})
     story.request("claim", 1, "fail", op=1, ending={"error": "StaleToken"})
 
 
-def a_refusal_for_an_order_that_was_kept(story: Story) -> None:
+def unfounded_out_of_order_error(story: Story) -> None:
     story.request("claim", 1, op=1)
     story.request("write", 1, "fail", op=2, value="v", ending={"error": "OutOfOrder"})
 
 
-def a_refusal_for_another_lock_that_nobody_used(story: Story) -> None:
+def unfounded_wrong_lock_error(story: Story) -> None:
     story.request("claim", 1, op=1)
     story.request("claim", 2, "fail", op=1, ending={"error": "WrongLock"})
 
 
-def a_mark_that_fell(story: Story) -> None:
+def decreasing_mark(story: Story) -> None:
     story.mark(2)
     story.mark(1)
 
 
-def a_mark_that_went_with_a_restart(story: Story) -> None:
+def lost_mark(story: Story) -> None:
     story.request("claim", 1, op=1)
     story.mark(None)
 
 
-def a_refusal_that_names_too_low_a_mark(story: Story) -> None:
+def rejection_reports_outdated_mark(story: Story) -> None:
     story.request("claim", 3, op=1)
     story.request("claim", 1, "fail", op=1, ending={"error": "StaleToken", "mark": wire(2)})
 
 
-def a_damaged_mark(story: Story) -> None:
+def corrupt_mark(story: Story) -> None:
     story.request("claim", 1, op=1)
     story.request("write", 1, "fail", op=2, value="v", ending={"error": "MarkCorrupt"})
 
 
-def a_refused_write_that_is_there(story: Story) -> None:
+def rejected_write_is_visible(story: Story) -> None:
     story.request("claim", 2, op=1)
     story.read(2, "-")
     story.request("write", 1, "fail", op=1, value="v1", ending={"error": "StaleToken"})
     story.read(2, "v1")
 
 
-def a_write_that_is_gone(story: Story) -> None:
+def lost_write(story: Story) -> None:
     story.request("write", 1, op=1, value="v1")
     story.request("write", 1, op=2, value="v2")
     story.read(1, "v1")
 
 
-def a_first_write_that_is_gone(story: Story) -> None:
+def lost_first_write(story: Story) -> None:
     story.request("write", 1, op=1, value="v1")
     story.read(1, "-")
 
 
-def a_read_after_which_the_data_went_back(story: Story) -> None:
+def non_monotonic_reads(story: Story) -> None:
     story.request("write", 1, op=1, value="v1")
     story.request("write", 1, "info", op=2, value="v2")
     story.read(1, "v2")
     story.read(1, "v1")
 
 
-def data_from_nowhere(story: Story) -> None:
+def read_of_unwritten_data(story: Story) -> None:
     story.request("write", 1, op=1, value="v1")
     story.read(1, "v9")
 
 
-def data_before_it_was_sent(story: Story) -> None:
+def read_of_future_write(story: Story) -> None:
     story.request("write", 1, op=1, value="v1")
     story.read(1, "v2")
     story.request("write", 1, op=2, value="v2")
 
 
-def an_append_that_is_gone(story: Story) -> None:
+def lost_append(story: Story) -> None:
     story.append(1, 1, "-", "a")
     story.append(2, 1, "-", "b")
 
 
-def a_line_that_is_there_twice(story: Story) -> None:
+def duplicate_append(story: Story) -> None:
     story.append(2, 1, story.append(1, 1, "-", "a"), "a")
 
 
-def an_older_token_behind_a_newer_one(story: Story) -> None:
+def appends_out_of_token_order(story: Story) -> None:
     newer = story.append(2, 1, "-", "b", "info")
     story.read(2, story.append(1, 1, newer, "a"))
 
 
-def a_read_of_what_was_none_of_the_past(story: Story) -> None:
+def read_is_not_prefix_of_final_data(story: Story) -> None:
     story.read(1, "-")
     story.read(1, story.append(1, 1, "-", "a", "info"))
     story.append(2, 1, "-", "b")
 
 
 BROKEN: Final = {
-    Invariant.TOKEN_UNIQUE: [one_token_for_two],
-    Invariant.TOKEN_RISING: [a_lower_token_later],
-    Invariant.TOKEN_OWNED: [the_node_of_another_session, another_number_than_that_of_the_node],
+    Invariant.TOKEN_UNIQUE: [token_granted_twice],
+    Invariant.TOKEN_RISING: [decreasing_token],
+    Invariant.TOKEN_OWNED: [node_of_other_session, token_differs_from_node_sequence],
     Invariant.ALONE: [
-        a_grant_before_the_one_ahead_had_left,
-        a_grant_whose_predecessor_was_seen_later,
-        a_reader_beside_a_writer,
+        grant_before_predecessor_left,
+        grant_before_predecessor_was_granted,
+        reader_concurrent_with_writer,
     ],
-    Invariant.DEADLINE: [trust_after_the_deadline, trust_after_the_session_had_expired],
-    Invariant.MINTED: [a_token_that_nobody_was_granted, a_token_of_somebody_else, a_token_before_it_was_granted],
+    Invariant.DEADLINE: [check_passes_after_deadline, check_passes_after_next_grant],
+    Invariant.MINTED: [token_never_granted, token_of_other_holder, token_used_before_grant],
     Invariant.FENCED: [
-        a_stale_write_after_a_claim,
-        a_stale_claim_after_a_write_that_was_only_seen,
-        a_stale_read,
-        a_read_that_shows_what_had_to_refuse_it,
+        stale_write_after_claim,
+        stale_claim_after_observed_write,
+        stale_read,
+        stale_read_returns_newer_write,
     ],
-    Invariant.ORDERED: [an_overtaken_request, a_number_that_was_used_twice],
+    Invariant.ORDERED: [out_of_order_op, reused_op],
     Invariant.REFUSED_WITH_REASON: [
-        a_refusal_of_the_newest,
-        a_refusal_of_a_reader_whom_no_write_excludes,
-        a_refusal_because_of_what_was_refused,
-        a_refusal_for_an_order_that_was_kept,
-        a_refusal_for_another_lock_that_nobody_used,
+        newest_token_rejected,
+        reader_rejected_without_newer_write,
+        rejection_caused_by_rejected_claim,
+        unfounded_out_of_order_error,
+        unfounded_wrong_lock_error,
     ],
     Invariant.MARK_KEPT: [
-        a_mark_that_fell,
-        a_mark_that_went_with_a_restart,
-        a_refusal_that_names_too_low_a_mark,
-        a_damaged_mark,
+        decreasing_mark,
+        lost_mark,
+        rejection_reports_outdated_mark,
+        corrupt_mark,
     ],
-    Invariant.REFUSED_INVISIBLE: [a_refused_write_that_is_there],
-    Invariant.WRITE_KEPT: [a_write_that_is_gone, a_first_write_that_is_gone, a_read_after_which_the_data_went_back],
-    Invariant.NOTHING_INVENTED: [data_from_nowhere, data_before_it_was_sent],
-    Invariant.APPENDS_KEPT: [an_append_that_is_gone],
-    Invariant.APPENDED_ONCE: [a_line_that_is_there_twice],
-    Invariant.APPENDS_IN_ORDER: [an_older_token_behind_a_newer_one],
-    Invariant.READS_ARE_PREFIXES: [a_read_of_what_was_none_of_the_past],
+    Invariant.REFUSED_INVISIBLE: [rejected_write_is_visible],
+    Invariant.WRITE_KEPT: [lost_write, lost_first_write, non_monotonic_reads],
+    Invariant.NOTHING_INVENTED: [read_of_unwritten_data, read_of_future_write],
+    Invariant.APPENDS_KEPT: [lost_append],
+    Invariant.APPENDED_ONCE: [duplicate_append],
+    Invariant.APPENDS_IN_ORDER: [appends_out_of_token_order],
+    Invariant.READS_ARE_PREFIXES: [read_is_not_prefix_of_final_data],
 }
 
 
@@ -261,12 +261,12 @@ def test_every_invariant_has_violating_history() -> None:
 
 
 @pytest.mark.parametrize(
-    ("invariant", "tell"),
-    [pytest.param(invariant, tell, id=tell.__name__) for invariant, stories in BROKEN.items() for tell in stories],
+    ("invariant", "build"),
+    [pytest.param(invariant, build, id=build.__name__) for invariant, builders in BROKEN.items() for build in builders],
 )
-def test_violation_is_detected_and_classified(invariant: Invariant, tell: Callable[[Story], None]) -> None:
+def test_violation_is_detected_and_classified(invariant: Invariant, build: Callable[[Story], None]) -> None:
     story = Story()
-    tell(story)
+    build(story)
     found = check(story.history, story.nodes).violations
     assert [violation.invariant for violation in found] == [invariant]
     [violation] = found

@@ -17,14 +17,14 @@ def path_of(number: int, counter: str) -> str:
     return f"{counter}/x-{number:010d}"
 
 
-def log(folder: Path, name: str, *zxids: int, counter: str = COUNTER) -> Path:
+def log(directory: Path, name: str, *zxids: int, counter: str = COUNTER) -> Path:
     """Write a server's transaction log, in which each zxid creates the node with that sequence number."""
     records = b""
     for zxid in zxids:
         path = path_of(zxid, counter).encode()
         body = struct.pack(">qiqqi", 7, 1, zxid, 0, CREATE2) + struct.pack(">i", len(path)) + path
         records += struct.pack(">qi", 0, len(body)) + body + b"B"
-    place = folder / name
+    place = directory / name
     place.mkdir(exist_ok=True)
     (place / f"log.{zxids[0]:x}").write_bytes(struct.pack(">4siq", b"ZKLG", 2, 0) + records + bytes(64))
     return place

@@ -95,7 +95,7 @@ def marks(draw: st.DrawFn) -> Mark:
     return Mark(token, written, draw(locks), draw(holders), op, digest, draw(st.sampled_from([b"", b"1", None])))
 
 
-def judge(mark: Mark | None, request: tuple[Action, bytes, Stamp], *, data: bool) -> tuple[Verdict, Mark | None]:
+def decide(mark: Mark | None, request: tuple[Action, bytes, Stamp], *, data: bool) -> tuple[Verdict, Mark | None]:
     action, payload, stamp = request
     decision = admit(mark, stamp, action, digest_of(action, payload), data_present=data)
     return decision.verdict, decision.mark
@@ -105,7 +105,7 @@ def judge(mark: Mark | None, request: tuple[Action, bytes, Stamp], *, data: bool
 def test_unadmitted_request_leaves_mark_unchanged(
     mark: Mark | None, request: tuple[Action, bytes, Stamp], data: bool
 ) -> None:
-    verdict, after = judge(mark, request, data=data)
+    verdict, after = decide(mark, request, data=data)
     if verdict is not Verdict.ADMITTED:
         assert after == mark
     error = refusal(verdict, "r", request[2], mark)
@@ -117,7 +117,7 @@ def test_marks_are_monotonic_and_keep_their_lock(
     mark: Mark | None, sequence: list[tuple[tuple[Action, bytes, Stamp], bool]]
 ) -> None:
     for request, data in sequence:
-        _, after = judge(mark, request, data=data)
+        _, after = decide(mark, request, data=data)
         if mark is not None:
             assert after is not None
             assert after.token >= mark.token
@@ -134,7 +134,7 @@ def test_admitted_change_is_recorded_in_mark(
     mark: Mark | None, request: tuple[Action, bytes, Stamp], data: bool
 ) -> None:
     action, payload, stamp = request
-    verdict, after = judge(mark, request, data=data)
+    verdict, after = decide(mark, request, data=data)
     if verdict is not Verdict.ADMITTED or action is Action.READ:
         return
     if stamp.mode is Mode.WRITE:
@@ -157,20 +157,20 @@ def test_numbered_change_is_admitted_at_most_once(
     mark: Mark | None, request: tuple[Action, bytes, Stamp], data: bool, between: list[tuple[Action, bytes, Stamp]]
 ) -> None:
     _, _, stamp = request
-    verdict, after = judge(mark, request, data=data)
+    verdict, after = decide(mark, request, data=data)
     if verdict is not Verdict.ADMITTED or stamp.op is None or stamp.mode is Mode.READ or request[0] is Action.READ:
         return
-    assert judge(after, request, data=True) == (Verdict.DUPLICATE, after)
+    assert decide(after, request, data=True) == (Verdict.DUPLICATE, after)
     for other in between:
-        _, after = judge(after, other, data=True)
-    again, untouched = judge(after, request, data=True)
+        _, after = decide(after, other, data=True)
+    again, untouched = decide(after, request, data=True)
     assert again is not Verdict.ADMITTED
     assert untouched == after
 
 
 @given(marks(), requests)
 def test_data_present_is_ignored_if_mark_exists(mark: Mark, request: tuple[Action, bytes, Stamp]) -> None:
-    assert judge(mark, request, data=True) == judge(mark, request, data=False)
+    assert decide(mark, request, data=True) == decide(mark, request, data=False)
 
 
 @given(st.none() | marks(), requests, st.booleans())
@@ -178,12 +178,12 @@ def test_readers_cannot_write_and_reads_keep_mark(
     mark: Mark | None, request: tuple[Action, bytes, Stamp], data: bool
 ) -> None:
     action, payload, stamp = request
-    verdict, _ = judge(mark, (action, payload, replace(stamp, mode=Mode.READ)), data=data)
+    verdict, _ = decide(mark, (action, payload, replace(stamp, mode=Mode.READ)), data=data)
     if action in (Action.WRITE, Action.DELETE):
         assert verdict is not Verdict.ADMITTED
         assert verdict is not Verdict.DUPLICATE
     if action is Action.READ:
-        assert judge(mark, request, data=data)[1] == mark
+        assert decide(mark, request, data=data)[1] == mark
 
 
 @given(marks(), requests, st.integers(0, 300))

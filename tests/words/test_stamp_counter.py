@@ -21,34 +21,34 @@ def test_op_numbers_are_unique_and_consecutive() -> None:
 
 def test_reads_and_unnumbered_stamps_consume_no_op() -> None:
     stamps = Stamps(Stamp(Token(7), op=4))
-    assert (stamps.reading().op, stamps.reading().mode) == (None, Mode.READ), "it cannot write, wherever it goes"
+    assert (stamps.reading().op, stamps.reading().mode) == (None, Mode.READ), "a read stamp must not allow writes"
     assert stamps.take().op == 4
     foreign = Stamps(Stamp(Token(7)))
     assert foreign.take().op is None
     assert foreign.take().op is None
 
 
-class SlowStore(MemoryReceiver):
+class ConcurrencyTrackingStore(MemoryReceiver):
     """A store that records the maximum number of concurrent requests."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.most = 0
-        self._under_way = 0
+        self.max_in_flight = 0
+        self._in_flight = 0
         self.during: Callable[[], None] = lambda: None
 
     def perform(self, request: Request) -> Reply:
-        self._under_way += 1
-        self.most = max(self.most, self._under_way)
+        self._in_flight += 1
+        self.max_in_flight = max(self.max_in_flight, self._in_flight)
         try:
             self.during()
             return super().perform(request)
         finally:
-            self._under_way -= 1
+            self._in_flight -= 1
 
 
 def test_requests_of_one_grant_are_serialized_across_handles() -> None:
-    store = SlowStore()
+    store = ConcurrencyTrackingStore()
 
     class Grant:
         counter = Stamps(Stamp(Token(7), op=1))
@@ -59,14 +59,14 @@ def test_requests_of_one_grant_are_serialized_across_handles() -> None:
     handles = [store.claim("r", Grant()) for _ in range(4)]
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(lambda number: handles[number % 4].write(b"%d" % number), range(400)))
-    assert store.most == 1
+    assert store.max_in_flight == 1
     mark = store.mark("r")
     assert mark is not None
     assert mark.op == 404
 
 
 def test_op_of_failed_request_is_not_reused() -> None:
-    store = SlowStore()
+    store = ConcurrencyTrackingStore()
     handle = store.claim("r", Stamp(Token(7), op=1))
 
     def fail() -> None:
@@ -102,19 +102,19 @@ def test_max_op_is_last_usable_op() -> None:
 
 
 def test_expired_grant_consumes_no_op() -> None:
-    is_over = False
+    expired = False
 
     def check() -> None:
-        if is_over:
+        if expired:
             raise RuntimeError("over")
 
     stamps = Stamps(Stamp(Token(7), op=1), check)
     assert stamps.take().op == 1
-    is_over = True
+    expired = True
     for take in (stamps.take, stamps.claiming, stamps._reserve, stamps.reading):
         with pytest.raises(RuntimeError, match="over"):
             take()
-    is_over = False  # revalidate the grant to read the counter
+    expired = False  # revalidate the grant to read the counter
     assert stamps.take().op == 2
 
 
@@ -131,9 +131,9 @@ def test_bare_stamp_continues_numbering_and_claims_once() -> None:
     assert StampedClaimant(stamp).stamps("report").take() == stamp
 
 
-@pytest.mark.parametrize("nobody", [7, Token(7), None, "7"])
-def test_claim_requires_grant_or_stamp(nobody: object) -> None:
+@pytest.mark.parametrize("claimant", [7, Token(7), None, "7"])
+def test_claim_requires_grant_or_stamp(claimant: object) -> None:
     store = MemoryReceiver()
     with pytest.raises(TypeError, match="Grant or a Stamp"):
-        store.claim("report", nobody)  # type: ignore[arg-type]
+        store.claim("report", claimant)  # type: ignore[arg-type]
     assert store.mark("report") is None

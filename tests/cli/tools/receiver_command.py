@@ -10,13 +10,13 @@ from zkfence.cli._app import app
 
 
 @dataclass
-class Ended:
+class CommandResult:
     status: int
     stdout: str
     stderr: str
 
 
-def run(*arguments: str, answer: str = "", **environment: str) -> Ended:
+def run(*arguments: str, answer: str = "", **environment: str) -> CommandResult:
     result = CliRunner(env=environment).invoke(app, ["receiver", *arguments], input=answer)
     assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
-    return Ended(result.exit_code, result.stdout, result.stderr)
+    return CommandResult(result.exit_code, result.stdout, result.stderr)

@@ -18,9 +18,9 @@ from zkfence_receivers import FileReceiver, Refused
 
 
 class Worker:
-    def __init__(self, client: zkfence.Client, namespace: str, folder: Path, name: str) -> None:
-        recorder = Recorder(folder / "history", name)
-        stores = {"fenced": FileReceiver(folder / "fenced"), "control": Unfenced(folder / "control")}
+    def __init__(self, client: zkfence.Client, namespace: str, directory: Path, name: str) -> None:
+        recorder = Recorder(directory / "history", name)
+        stores = {"fenced": FileReceiver(directory / "fenced"), "control": Unfenced(directory / "control")}
         self._name = name
         self._lines = itertools.count(1)
         self._pairs = [
@@ -56,14 +56,14 @@ class Worker:
         return f"{self._name} {next(self._lines)}\n".encode()
 
 
-def main(hosts: str, namespace: str, folder: str, name: str) -> None:
-    is_doomed = name in ("zombie", "victim")  # the other workers must not lose their locks on a busy machine
-    with zkfence.connect(hosts, session_timeout=4.0 if is_doomed else 30.0) as client:
-        worker = Worker(client, namespace, Path(folder), name)
+def main(hosts: str, namespace: str, directory: str, name: str) -> None:
+    should_expire = name in ("zombie", "victim")  # the other workers must not lose their locks on a busy machine
+    with zkfence.connect(hosts, session_timeout=4.0 if should_expire else 30.0) as client:
+        worker = Worker(client, namespace, Path(directory), name)
         print("ready", flush=True)
         while line := sys.stdin.readline():
-            order, _, rounds = line.strip().partition(" ")
-            if order == "hold":
+            command, _, rounds = line.strip().partition(" ")
+            if command == "hold":
                 worker.hold()
             else:
                 for _ in range(int(rounds)) if rounds else itertools.count():

@@ -22,7 +22,7 @@ COUNTER = "/zkfence/locks/a/1"
 Steps: TypeAlias = Generator[None, None, Any]
 
 
-class World:
+class Simulation:
     """A simulation with workers as generators. Any other step may run at each ``yield``, for any duration."""
 
     def __init__(
@@ -105,7 +105,7 @@ class World:
                     return
                 known = reply.data or b""
             if self._random.random() < 0.2:
-                yield from self._look_at_mark(name)
+                yield from self._read_mark(name)
             if reads:
                 continue
             stamp = stamps.take()
@@ -129,7 +129,7 @@ class World:
         operation = self._begin(name, request.action.value, **fields)
         yield
         if self._random.random() < 0.1:  # the request is delayed past the caller's timeout
-            self._running.append(self._arrive(request))
+            self._running.append(self._deliver_late(request))
             self._end(operation, "info", error="OutcomeUnknown")
             return None
         try:
@@ -148,7 +148,7 @@ class World:
         self._end(operation, "ok", **found)
         return reply
 
-    def _arrive(self, request: Request) -> Steps:
+    def _deliver_late(self, request: Request) -> Steps:
         for _ in range(self._random.randrange(20)):
             yield
         try:
@@ -156,7 +156,7 @@ class World:
         except ReceiverError:
             return
 
-    def _look_at_mark(self, name: str) -> Steps:
+    def _read_mark(self, name: str) -> Steps:
         operation = self._begin(name, "mark", resource="r")
         yield
         mark = self._store.mark("r")

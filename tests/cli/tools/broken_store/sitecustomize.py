@@ -9,10 +9,10 @@ from zkfence_receivers import FileReceiver
 from zkfence_receivers._receiver import Reply, Request
 from zkfence_receivers.words import Action
 
-_honest = FileReceiver.perform
+_original_perform = FileReceiver.perform
 
 
-def _broken(self: FileReceiver, request: Request) -> Reply:
+def _broken_perform(self: FileReceiver, request: Request) -> Reply:
     mark, stamp = self.mark(request.resource), request.stamp
     if mark is not None and request.resource == "report-2" and stamp.token < mark.token:
         stamp = replace(stamp, token=mark.token, holder=mark.holder, op=mark.op + 1)
@@ -20,7 +20,7 @@ def _broken(self: FileReceiver, request: Request) -> Reply:
         a_wrote_before = mark.written is not None
         if a_wrote_before and stamp.token == mark.token > mark.written:
             return Reply()
-    return _honest(self, replace(request, stamp=stamp))
+    return _original_perform(self, replace(request, stamp=stamp))
 
 
-FileReceiver.perform = _broken
+FileReceiver.perform = _broken_perform

@@ -30,7 +30,7 @@ started = ensemble.nodes
 workspace = ensemble.nodes[0].folder.parent
 """
 
-TELL = """
+PRINT_PIDS = """
 print(workspace, *(server.pid for server in started), flush=True)
 """
 
@@ -40,7 +40,7 @@ time.sleep(60)
 """
 
 ORDERLY = {
-    "falls off its end": "",
+    "returns": "",
     "raises": "raise RuntimeError",
     "sys.exit": "import sys; sys.exit(3)",
     "with a paused server": "started[0].pause()",
@@ -57,14 +57,14 @@ def run(program: str) -> subprocess.Popen[str]:
     )
 
 
-def told_by(child: subprocess.Popen[str]) -> tuple[Path, list[int]]:
+def read_pids(child: subprocess.Popen[str]) -> tuple[Path, list[int]]:
     """Read the workspace path and the server pids from the child's stdout."""
     assert child.stdout is not None
     workspace, *pids = child.stdout.readline().split()
     return Path(workspace), [int(pid) for pid in pids]
 
 
-def assert_nothing_is_left(workspace: Path, pids: list[int]) -> None:
+def assert_cleaned_up(workspace: Path, pids: list[int]) -> None:
     assert pids
     assert wait_until(lambda: not workspace.exists(), timeout=60.0)
     assert wait_until(lambda: all(map(has_ended, pids)), timeout=60.0)
@@ -72,10 +72,14 @@ def assert_nothing_is_left(workspace: Path, pids: list[int]) -> None:
 
 
 def guards_of(workspace: Path) -> list[Path]:
-    return [process for process in Path("/proc").iterdir() if process.name.isdigit() and names(process, workspace)]
+    return [
+        process
+        for process in Path("/proc").iterdir()
+        if process.name.isdigit() and cmdline_mentions(process, workspace)
+    ]
 
 
-def names(process: Path, workspace: Path) -> bool:
+def cmdline_mentions(process: Path, workspace: Path) -> bool:
     try:
         return str(workspace) in (process / "cmdline").read_text()
     except (FileNotFoundError, ProcessLookupError):
@@ -84,33 +88,33 @@ def names(process: Path, workspace: Path) -> bool:
 
 @pytest.mark.parametrize("ending", ORDERLY)
 def test_normal_exit_cleans_up_before_terminating(ending: str) -> None:
-    with run(REDIS + TELL + ORDERLY[ending]) as child:
-        workspace, pids = told_by(child)
+    with run(REDIS + PRINT_PIDS + ORDERLY[ending]) as child:
+        workspace, pids = read_pids(child)
     assert not workspace.exists()
     assert all(map(has_ended, pids))
-    assert_nothing_is_left(workspace, pids)
+    assert_cleaned_up(workspace, pids)
 
 
 @pytest.mark.parametrize("ending", ABRUPT)
 def test_abrupt_exit_cleans_up(ending: str) -> None:
-    with run(REDIS + TELL + ABRUPT[ending]) as child:
-        workspace, pids = told_by(child)
-    assert_nothing_is_left(workspace, pids)
+    with run(REDIS + PRINT_PIDS + ABRUPT[ending]) as child:
+        workspace, pids = read_pids(child)
+    assert_cleaned_up(workspace, pids)
 
 
 @pytest.mark.parametrize("sent", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL, signal.SIGHUP])
 def test_exit_by_signal_cleans_up(sent: signal.Signals) -> None:
-    with run(REDIS + TELL + WAIT) as child:
-        workspace, pids = told_by(child)
+    with run(REDIS + PRINT_PIDS + WAIT) as child:
+        workspace, pids = read_pids(child)
         child.send_signal(sent)
-    assert_nothing_is_left(workspace, pids)
+    assert_cleaned_up(workspace, pids)
 
 
-@pytest.mark.parametrize("ending", [ORDERLY["falls off its end"], ABRUPT["kills itself"]], ids=["orderly", "abrupt"])
+@pytest.mark.parametrize("ending", [ORDERLY["returns"], ABRUPT["kills itself"]], ids=["orderly", "abrupt"])
 def test_ensemble_is_removed_on_interpreter_exit(ending: str) -> None:
-    with run(ZOOKEEPER + TELL + ending) as child:
-        workspace, pids = told_by(child)
-    assert_nothing_is_left(workspace, pids)
+    with run(ZOOKEEPER + PRINT_PIDS + ending) as child:
+        workspace, pids = read_pids(child)
+    assert_cleaned_up(workspace, pids)
 
 
 def test_interrupt_during_startup_cleans_up(tmp_path: Path) -> None:
@@ -133,11 +137,11 @@ if child == 0:
     sys.exit()  # with the exit handlers
 os.waitpid(child, 0)
 """
-    with run(REDIS + fork + TELL + "print(workspace.exists() and server.client().ping(), flush=True)") as child:
-        workspace, pids = told_by(child)
+    with run(REDIS + fork + PRINT_PIDS + "print(workspace.exists() and server.client().ping(), flush=True)") as child:
+        workspace, pids = read_pids(child)
         assert child.stdout is not None
         assert child.stdout.readline() == "True\n"
-    assert_nothing_is_left(workspace, pids)
+    assert_cleaned_up(workspace, pids)
 
 
 def test_surviving_fork_does_not_prevent_cleanup() -> None:
@@ -148,11 +152,11 @@ if fork == 0:
     os.close(1)
     time.sleep(60)
 """
-    with run(REDIS + fork + TELL + "print(fork, flush=True)" + ABRUPT["kills itself"]) as child:
-        workspace, pids = told_by(child)
+    with run(REDIS + fork + PRINT_PIDS + "print(fork, flush=True)" + ABRUPT["kills itself"]) as child:
+        workspace, pids = read_pids(child)
         assert child.stdout is not None
         fork_pid = int(child.stdout.readline())
-    assert_nothing_is_left(workspace, pids)
+    assert_cleaned_up(workspace, pids)
     os.kill(fork_pid, signal.SIGKILL)
 
 
@@ -172,11 +176,11 @@ if child == 0:
     os._exit(0)
 refused = os.waitpid(child, 0)[1] == 0
 """
-    with run(REDIS + fork + TELL + "print(refused, flush=True)" + ABRUPT["kills itself"]) as child:
-        workspace, pids = told_by(child)
+    with run(REDIS + fork + PRINT_PIDS + "print(refused, flush=True)" + ABRUPT["kills itself"]) as child:
+        workspace, pids = read_pids(child)
         assert child.stdout is not None
         assert child.stdout.readline() == "True\n"
-    assert_nothing_is_left(workspace, pids)
+    assert_cleaned_up(workspace, pids)
 
 
 def test_server_is_detached_from_terminal() -> None:

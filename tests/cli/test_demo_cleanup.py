@@ -84,7 +84,7 @@ class TestSigkill:
         assert wait_until(lambda: not demo.leftovers(), timeout=60.0), demo.leftovers()
 
 
-class TestWhatIsMissing:
+class TestMissingDependencies:
     @pytest.mark.parametrize(
         ("arguments", "environment", "advice"),
         [

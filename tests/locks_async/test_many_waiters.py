@@ -25,7 +25,7 @@ from zkfence._session._session import Session
 from zkfence.aio import FencedLock, FencedReadLock, Grant
 from zkfence.testing import LocalEnsemble
 
-from .conftest import Nodes, Ticker, eventually
+from .conftest import Nodes, StallMonitor, eventually
 
 PAUSE = 20.0  # seconds until a paused server is resumed if the event loop is blocked
 STALL = 10.0  # longest tolerated event loop stall in seconds; must be well below PAUSE
@@ -37,7 +37,7 @@ def threads() -> int:
 
 
 @asynccontextmanager
-async def deaf(ensemble: LocalEnsemble, client: KazooClient) -> AsyncIterator[None]:
+async def paused_server(ensemble: LocalEnsemble, client: KazooClient) -> AsyncIterator[None]:
     """Pause the server and shrink the send buffer, so that kazoo's connection thread soon blocks on writes."""
     connection = client._connection
     connection._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)  # type: ignore[attr-defined]
@@ -83,16 +83,16 @@ async def test_waiters_are_served_in_order_without_threads_or_stalls(
         before = threads()
         for number in range(400):
             group.create_task(wait(number))
-        await nodes.become(401)
+        await nodes.wait_for(401)
         assert threads() <= before + 1  # a background thread starts once the lock is held for over a second
-        async with deaf(zkfence_ensemble, zkfence_zk), Ticker() as ticker:
-            asking = [asyncio.create_task(lock.holder()) for _ in range(300)]
+        async with paused_server(zkfence_ensemble, zkfence_zk), StallMonitor() as monitor:
+            lookups = [asyncio.create_task(lock.holder()) for _ in range(300)]
             await asyncio.sleep(1.5)
-            for task in asking:
+            for task in lookups:
                 task.cancel()
-            await asyncio.gather(*asking, return_exceptions=True)
+            await asyncio.gather(*lookups, return_exceptions=True)
         assert not served
-    assert ticker.longest < STALL
+    assert monitor.longest < STALL
     assert served == list(range(400))
     assert tokens == sorted(tokens)
     assert most <= before + 1
@@ -104,12 +104,12 @@ async def test_plain_kazoo_client_does_not_block_loop_on_hung_server(
     """kazoo's wakeup pipe holds about 270 requests. Sending one more would block the event loop."""
     lock = FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
     async with lock:
-        async with deaf(zkfence_ensemble, zkfence_zk), Ticker() as ticker:
+        async with paused_server(zkfence_ensemble, zkfence_zk), StallMonitor() as monitor:
             results = await asyncio.gather(*await start(lock, 2000, timeout=1.5), return_exceptions=True)
         assert all(isinstance(result, LockTimeout) for result in results)
-        await nodes.become(1)
-        await eventually(lambda: not RequestLimit.of(lock._session)._in_use, "every answer has arrived")
-    assert ticker.longest < STALL
+        await nodes.wait_for(1)
+        await eventually(lambda: not RequestLimit.of(lock._session)._in_use, "every response has arrived")
+    assert monitor.longest < STALL
 
 
 async def test_pipe_filled_by_other_requests_does_not_block_loop(
@@ -117,14 +117,14 @@ async def test_pipe_filled_by_other_requests_does_not_block_loop(
 ) -> None:
     lock = FencedLock(zkfence_zk, "a", namespace=zkfence_namespace)
     async with lock:
-        async with deaf(zkfence_ensemble, zkfence_zk), Ticker() as ticker:
+        async with paused_server(zkfence_ensemble, zkfence_zk), StallMonitor() as monitor:
             stuck = [zkfence_zk.get_async("/" + "x" * 900_000)]  # larger than the kernel's socket buffer
             stuck += [zkfence_zk.get_async("/x") for _ in range(200)]
             tasks = await start(lock, 500, timeout=1.5)
             await asyncio.gather(*tasks, return_exceptions=True)
         await eventually(lambda: all(request.ready() for request in stuck), "the others' requests are answered")
-        await nodes.become(1)
-    assert ticker.longest < STALL
+        await nodes.wait_for(1)
+    assert monitor.longest < STALL
 
 
 async def test_simultaneous_waiters_cause_no_thundering_herd(
@@ -146,7 +146,7 @@ async def test_simultaneous_waiters_cause_no_thundering_herd(
     async with asyncio.TaskGroup() as group, lock:
         for _ in range(200):
             group.create_task(use())
-        await nodes.become(201)
+        await nodes.wait_for(201)
         monkeypatch.setattr(Kazoo, "send", record)
     # listing is cheaper when few waiters remain
     assert sum(isinstance(operation, Children) for operation in sent) <= 40
@@ -186,8 +186,8 @@ async def test_new_waiters_share_child_listings(
     async with asyncio.TaskGroup() as group, FencedLock(zkfence_zk, "a", namespace=zkfence_namespace) as grant:
         for _ in range(100):
             group.create_task(use(kind(zkfence_zk, "a", namespace=zkfence_namespace)))
-        await nodes.reach(101)
-        await eventually(lambda: listings() <= before, "who waits keeps no listing")
+        await nodes.wait_for_at_least(101)
+        await eventually(lambda: listings() <= before, "waiters retain no listing")
         counter = Children(grant.path.rpartition("/")[0], shared=True)
     assert requests.count(counter) < 50
 

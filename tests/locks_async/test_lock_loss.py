@@ -79,9 +79,9 @@ async def test_on_lost_fires_immediately_if_already_lost(lock: FencedLock, other
     await asyncio.to_thread(other_zk.delete, grant.path)
     await eventually(lambda: grant.remaining() == 0, "it is lost")
     assert grant.lost.is_set()
-    told: asyncio.Future[Grant] = asyncio.get_running_loop().create_future()
-    grant.on_lost(told.set_result)
-    assert await asyncio.wait_for(told, 60) is grant
+    notified: asyncio.Future[Grant] = asyncio.get_running_loop().create_future()
+    grant.on_lost(notified.set_result)
+    assert await asyncio.wait_for(notified, 60) is grant
 
 
 async def test_failing_on_lost_callback_is_logged(
@@ -93,7 +93,7 @@ async def test_failing_on_lost_callback_is_logged(
     async with lock as grant:
         grant.on_lost(fail)
         await asyncio.to_thread(other_zk.delete, grant.path)
-        await eventually(lambda: "on_lost callback of lock 'a' failed" in caplog.text, "the log tells")
+        await eventually(lambda: "on_lost callback of lock 'a' failed" in caplog.text, "the failure is logged")
 
 
 async def test_release_does_not_set_lost(lock: FencedLock) -> None:
@@ -112,13 +112,13 @@ async def test_session_expiry_loses_grant_and_requeues_waiters(
 ) -> None:
     async with other as held:
         waiting = asyncio.create_task(lock.acquire())
-        await nodes.become(2)
+        await nodes.wait_for(2)
         other_task = asyncio.create_task(other.acquire())
-        await nodes.become(3)
+        await nodes.wait_for(3)
         await asyncio.to_thread(end_session, zk, zkfence_ensemble.hosts)
         behind = held.token.sequence + 2
-        await eventually(lambda: int(nodes.now()[-1][-10:]) > behind, "it has queued anew")
-        await nodes.become(3)
+        await eventually(lambda: int(nodes.paths()[-1][-10:]) > behind, "the waiter has requeued")
+        await nodes.wait_for(3)
     grant = await asyncio.wait_for(other_task, 60)
     assert not waiting.done()
     await grant.release()
@@ -195,4 +195,4 @@ async def test_forked_child_does_not_inherit_grant(lock: FencedLock, nodes: Node
         _, status = await asyncio.to_thread(os.waitpid, child, 0)
         assert os.waitstatus_to_exitcode(status) == 0
         grant.check()
-        assert await nodes.number() == 1
+        assert await nodes.count() == 1

@@ -23,7 +23,7 @@ async def test_throttled_requests_are_retried(
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
         async with lock.acquire(timeout=60) as first:
             waiting = asyncio.create_task(lock.acquire(timeout=60))
-            await nodes.become(2)
+            await nodes.wait_for(2)
         async with await waiting as second:
             assert second.token > first.token
-        await nodes.become(0)
+        await nodes.wait_for(0)
