@@ -138,8 +138,8 @@ def run_kit(tests: list[str], directory: Path) -> Outcomes:
         receiver = case.attrib["classname"].rpartition(".Test")[2]
         passed = case.find("failure") is None and case.find("error") is None
         name = case.attrib["name"]
-        for known_as in {name, name.partition("[")[0]}:
-            found[receiver][known_as] = found[receiver].get(known_as, True) and passed
+        for key in {name, name.partition("[")[0]}:
+            found[receiver][key] = found[receiver].get(key, True) and passed
     return found
 
 

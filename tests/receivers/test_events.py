@@ -20,75 +20,75 @@ OLD, NEW = Stamp(Token(1), "lock", "old"), Stamp(Token(2), "lock", "new")
 
 
 @pytest.fixture
-def heard() -> Iterator[list[events.Event]]:
-    with hearing() as heard:
-        yield heard
+def received() -> Iterator[list[events.Event]]:
+    with hearing() as received:
+        yield received
 
 
-class Regressed(StampedClaimant):
+class RegressedGrant(StampedClaimant):
     """A grant issued after ZooKeeper was restored from a backup."""
 
     def diagnose(self, error: StaleToken) -> Refused:
         return TokenRegressed(error.resource, error.stamp, error.mark)
 
 
-def last(heard: list[events.Event], number: int) -> events.Requested:
-    eventually(lambda: len(heard) == number, "all was told")
-    event = heard[-1]
+def wait_for_event(received: list[events.Event], number: int) -> events.Requested:
+    eventually(lambda: len(received) == number, "all events are delivered")
+    event = received[-1]
     assert isinstance(event, events.Requested)
     return event
 
 
-def test_rejection_event_includes_both_tokens(heard: list[events.Event]) -> None:
+def test_rejection_event_includes_both_tokens(received: list[events.Event]) -> None:
     store = MemoryReceiver()
     store.claim("report", NEW)
     with pytest.raises(StaleToken):
         store.apply_stamped("report", b"late", OLD)
 
-    told = last(heard, 2)
-    assert (told.store, told.resource, told.action) == ("MemoryReceiver", "report", "write")
-    assert (told.error, told.token, told.mark) == (StaleToken, Token(1), Token(2))
+    event = wait_for_event(received, 2)
+    assert (event.store, event.resource, event.action) == ("MemoryReceiver", "report", "write")
+    assert (event.error, event.token, event.mark) == (StaleToken, Token(1), Token(2))
 
 
-def test_async_event_names_underlying_store(heard: list[events.Event]) -> None:
+def test_async_event_names_underlying_store(received: list[events.Event]) -> None:
     async def write() -> None:
         report = await in_threads(MemoryReceiver()).claim("report", NEW)
         await report.read()
 
     asyncio.run(write())
 
-    told = last(heard, 2)
-    assert (told.store, told.action, told.error) == ("MemoryReceiver", "read", None)
+    event = wait_for_event(received, 2)
+    assert (event.store, event.action, event.error) == ("MemoryReceiver", "read", None)
 
 
-def test_event_reports_same_error_as_caller_receives(heard: list[events.Event]) -> None:
+def test_event_reports_same_error_as_caller_receives(received: list[events.Event]) -> None:
     store = MemoryReceiver()
     store.claim("report", NEW)
     with pytest.raises(TokenRegressed):
-        store.claim("report", Regressed(OLD))
+        store.claim("report", RegressedGrant(OLD))
 
-    assert last(heard, 2).error is TokenRegressed
+    assert wait_for_event(received, 2).error is TokenRegressed
 
 
 def test_listener_runs_in_caller_context() -> None:
     request: ContextVar[str] = ContextVar("request")
     found: list[str] = []
-    end = events.listen(lambda _: found.append(request.get()))
+    unsubscribe = events.listen(lambda _: found.append(request.get()))
     request.set("number 7")
     MemoryReceiver().claim("report", NEW)
-    end()
+    unsubscribe()
 
     assert found == ["number 7"]
 
 
 def test_dropped_events_are_logged(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     monkeypatch.setattr(_listeners, "_MOST", 0)
-    end = events.listen(print)
+    unsubscribe = events.listen(print)
     store = MemoryReceiver()
     store.claim("report", NEW)
     monkeypatch.setattr(_listeners, "_MOST", 1)
     store.apply_stamped("report", b"", NEW.later(1))
-    end()
+    unsubscribe()
 
     assert "1 events were dropped" in caplog.text
 

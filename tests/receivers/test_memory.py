@@ -12,9 +12,9 @@ from tests.receivers.tools.variant import Variant
 from zkfence_receivers import MemoryReceiver, StoreFailed, aio
 from zkfence_receivers.conformance import HOOKS, Harness, ReceiverConformance
 
-FOR_OTHERS = "a dictionary of this process is in no file and no other process"
-NOT_THERE = {
-    **dict.fromkeys(["restart", "opener"], FOR_OTHERS),
+IN_PROCESS_ONLY = "the store exists only in this process"
+UNSUPPORTED_HOOKS = {
+    **dict.fromkeys(["restart", "opener"], IN_PROCESS_ONLY),
     **dict.fromkeys(["set_mark_version", "plant_older_mark", "corrupt_mark"], "its marks are objects"),
 }
 
@@ -27,7 +27,7 @@ class BrokenData(dict[str, bytes]):
 class MemoryHarness(Harness):
     """Harness in which a single shared receiver acts as the store."""
 
-    lacks: ClassVar = NOT_THERE
+    lacks: ClassVar = UNSUPPORTED_HOOKS
 
     def __init__(self) -> None:
         self.receiver = MemoryReceiver()
@@ -57,13 +57,13 @@ class MemoryHarness(Harness):
         return self.receiver.resets
 
 
-class InThreads(MemoryHarness):
+class AsyncHarness(MemoryHarness):
     async def open(self) -> aio.Receiver:
         return aio.in_threads(self.receiver)
 
 
 class TestMemory(ReceiverConformance):
-    required = HOOKS.keys() - NOT_THERE.keys() - {"change"}
+    required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys() - {"change"}
 
     @pytest.fixture
     def harness(self) -> Harness:
@@ -74,4 +74,4 @@ class TestMemory(ReceiverConformance):
 class TestMemoryInThreads(Variant, TestMemory):
     @pytest.fixture
     def harness(self) -> Harness:
-        return InThreads()
+        return AsyncHarness()

@@ -28,8 +28,8 @@ def mount(tmp_path, monkeypatch):
     table, lines = tmp_path / "mountinfo", ["1 0 8:1 / / rw - ext4 /dev/root rw"]
     monkeypatch.setattr("zkfence_receivers._mounts.MOUNTS", table)
 
-    def mount(place: Path, kind: str, options: str = "rw", parent: int = 1) -> int:
-        escaped = str(place).replace("\\", "\\134").replace(" ", "\\040")
+    def mount(mount_point: Path, kind: str, options: str = "rw", parent: int = 1) -> int:
+        escaped = str(mount_point).replace("\\", "\\134").replace(" ", "\\040")
         lines.append(f"{len(lines) + 1} {parent} 0:40 / {escaped} rw shared:1 - {kind} source {options}")
         table.write_text("\n".join(lines) + "\n")
         return len(lines)
@@ -37,7 +37,7 @@ def mount(tmp_path, monkeypatch):
     return mount
 
 
-def reaction(receiver, path: Path, **options) -> str:
+def open_outcome(receiver, path: Path, **options) -> str:
     with warnings.catch_warnings(action="error"):
         try:
             receiver(path, **options).close()
@@ -68,9 +68,9 @@ def test_file_system_is_checked_unless_durability_is_asserted(volume, mount, kin
     for receiver, name, expected in ((FileReceiver, "reports", files), (SqliteReceiver, "shop.db", sqlite)):
         path, link = volume / name, volume.with_name(name)
         link.symlink_to(path)
-        assert reaction(receiver, link) == expected
+        assert open_outcome(receiver, link) == expected
         assert path.exists() == (expected == "accepts")
-        assert reaction(receiver, link, durability="asserted") == "accepts"
+        assert open_outcome(receiver, link, durability="asserted") == "accepts"
         checked = run("check", str(link))
         assert (checked.status, "Healthy" in checked.stdout) == (0 if healthy else 1, healthy)
         assert kind in checked.stdout
@@ -81,12 +81,12 @@ def test_only_mount_containing_store_is_checked(volume, mount):
     store = volume / "data"
     mount(volume / "dat", "nfs")
     mount(volume / "database", "nfs")
-    assert reaction(FileReceiver, store) == "accepts"
+    assert open_outcome(FileReceiver, store) == "accepts"
     mount(store, "xfs", parent=mount(store, "nfs"))
-    assert reaction(FileReceiver, store) == "accepts"
+    assert open_outcome(FileReceiver, store) == "accepts"
     mount(volume, "nfs")  # Hides both earlier mounts.
-    assert reaction(FileReceiver, store) == "rejects"
-    assert reaction(FileReceiver, store, read_only=True) == "warns"
+    assert open_outcome(FileReceiver, store) == "rejects"
+    assert open_outcome(FileReceiver, store, read_only=True) == "warns"
 
 
 @pytest.mark.parametrize("name", ["shop.db", "shop.db-wal"])
@@ -94,7 +94,7 @@ def test_database_mounted_as_single_file_is_always_rejected(volume, mount, name)
     SqliteReceiver(volume / "shop.db").close()
     mount(volume / name, "ext4")
     for options in ({}, {"durability": "asserted"}, {"read_only": True}):
-        assert reaction(SqliteReceiver, volume / "shop.db", **options) == "rejects"
+        assert open_outcome(SqliteReceiver, volume / "shop.db", **options) == "rejects"
     checked = run("check", f"{volume}/shop.db")
     assert (checked.status, "Mount the directory" in checked.stdout) == (1, True)
 
@@ -108,7 +108,7 @@ def test_mount_point_is_rejected_as_resource(volume, mount):
                 claim("report", Grant(1))
     assert "cannot be resources: report" in run("check", str(volume)).stdout
     mount(volume / ".zkfence", "ext4")
-    assert reaction(FileReceiver, volume) == "rejects"
+    assert open_outcome(FileReceiver, volume) == "rejects"
 
 
 READER = """

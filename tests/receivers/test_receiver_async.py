@@ -63,27 +63,27 @@ def op(store: MemoryReceiver) -> int:
 
 
 def test_cancelled_request_completes_before_next_request_starts(gated: GatedStore) -> None:
-    async def scene() -> None:
+    async def main() -> None:
         handle = await aio.in_threads(gated).claim("r", Grant())
         slow = asyncio.create_task(handle.write(b"slow"))
         await asyncio.to_thread(gated.entered.wait, 30)
-        next_one = asyncio.create_task(handle.write(b"next"))
+        next_write = asyncio.create_task(handle.write(b"next"))
         for _ in range(3):  # Repeated cancellation has no further effect.
             slow.cancel()
             await asyncio.sleep(0)
         assert not slow.done()
-        assert not next_one.done()
+        assert not next_write.done()
         gated.leave.set()
         with pytest.raises(asyncio.CancelledError):
             await slow
-        await next_one
+        await next_write
         assert (gated._data["r"], op(gated)) == (b"next", 3)
 
-    asyncio.run(scene())
+    asyncio.run(main())
 
 
 def test_request_cancelled_before_start_is_never_sent(gated: GatedStore) -> None:
-    async def scene() -> None:
+    async def main() -> None:
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
         store = aio.in_threads(gated)
         handle, other = await store.claim("r", Grant()), await store.claim("other", Grant(9))
@@ -102,14 +102,14 @@ def test_request_cancelled_before_start_is_never_sent(gated: GatedStore) -> None
         await handle.write(b"next")
         assert (gated._data["r"], op(gated)) == (b"next", 3)
 
-    asyncio.run(scene())
+    asyncio.run(main())
 
 
 def test_cancelled_request_that_fails_raises_cancelled_and_unlocks(gated: GatedStore) -> None:
     def fail(data: bytes) -> None:
         raise StoreFailed("r", "broken")
 
-    async def scene() -> None:
+    async def main() -> None:
         handle = await aio.in_threads(gated).claim("r", Grant())
         slow = asyncio.create_task(handle.write(b"slow"))
         await asyncio.to_thread(gated.entered.wait, 30)
@@ -121,25 +121,25 @@ def test_cancelled_request_that_fails_raises_cancelled_and_unlocks(gated: GatedS
         with pytest.raises(MarkCorrupt):
             await handle.write(b"next")
 
-    asyncio.run(scene())
+    asyncio.run(main())
 
 
 def test_loop_shutdown_waits_for_running_request(gated: GatedStore) -> None:
     grant = Grant()
 
-    async def scene() -> None:
+    async def main() -> None:
         handle = await aio.in_threads(gated).claim("r", grant)
         task = asyncio.create_task(handle.write(b"slow"))
         await asyncio.to_thread(gated.entered.wait, 30)
         threading.Timer(0.05, gated.leave.set).start()
         assert not task.done()
 
-    asyncio.run(scene())  # Cancels the task on exit.
+    asyncio.run(main())  # Cancels the task on exit.
     assert gated._data["r"] == b"slow"
     gated.claim("r", grant).write(b"the turn is free")
 
 
-class Diagnosing(Grant):
+class DiagnosingGrant(Grant):
     def __init__(self, token: int, diagnosis: Callable[[StaleToken], Refused]) -> None:
         super().__init__(token)
         self._diagnosis = diagnosis
@@ -156,11 +156,11 @@ def regressed(error: StaleToken) -> Refused:
 
 @pytest.mark.parametrize("action", ["claim", "adopt"])
 def test_rejected_claim_is_diagnosed_outside_event_loop(action: str) -> None:
-    async def scene() -> None:
+    async def main() -> None:
         store = aio.in_threads(MemoryReceiver())
         await store.claim("r", Grant(9))
         for diagnosis, kind in ((regressed, TokenRegressed), (lambda error: error, StaleToken)):
-            grant = Diagnosing(7, diagnosis)
+            grant = DiagnosingGrant(7, diagnosis)
             with pytest.raises(Refused) as caught:
                 await getattr(store, action)("r", grant)
             assert type(caught.value) is kind
@@ -169,31 +169,31 @@ def test_rejected_claim_is_diagnosed_outside_event_loop(action: str) -> None:
             assert threading.get_ident() not in grant.threads
             await store.claim("other", grant)  # The request lock was released.
 
-    asyncio.run(scene())
+    asyncio.run(main())
 
 
 def test_only_claims_are_diagnosed() -> None:
-    async def scene() -> None:
-        store, grant = aio.in_threads(MemoryReceiver()), Diagnosing(7, regressed)
+    async def main() -> None:
+        store, grant = aio.in_threads(MemoryReceiver()), DiagnosingGrant(7, regressed)
         handle = await store.claim("r", grant)
         await store.claim("r", Grant(9))
         with pytest.raises(StaleToken):
             await handle.write(b"late")
         assert grant.threads == []
 
-    asyncio.run(scene())
+    asyncio.run(main())
 
 
 def test_cancelled_diagnosis_releases_request_lock() -> None:
     entered, leave = threading.Event(), threading.Event()
 
-    def slowly(error: StaleToken) -> Refused:
+    def slow_diagnosis(error: StaleToken) -> Refused:
         entered.set()
         leave.wait(30)
         return error
 
-    async def scene() -> None:
-        store, grant = aio.in_threads(MemoryReceiver()), Diagnosing(7, slowly)
+    async def main() -> None:
+        store, grant = aio.in_threads(MemoryReceiver()), DiagnosingGrant(7, slow_diagnosis)
         await store.claim("r", Grant(9))
         claiming = asyncio.create_task(store.claim("r", grant))
         await asyncio.to_thread(entered.wait, 30)
@@ -203,35 +203,35 @@ def test_cancelled_diagnosis_releases_request_lock() -> None:
         leave.set()
         await store.claim("other", grant)
 
-    asyncio.run(scene())
+    asyncio.run(main())
 
 
 def test_handle_of_expired_grant_sends_no_requests() -> None:
-    over = RuntimeError("over")
+    expired = RuntimeError("over")
     state: list[Exception] = []
 
     def check() -> None:
         for error in state:
             raise error
 
-    class Ending:
+    class ExpiringGrant:
         counter = Stamps(Stamp(Token(7), "n/l", "guid-7", op=1), check)
 
         def stamps(self, resource: str) -> Stamps:
             return self.counter
 
-    class Counting(MemoryReceiver):
+    class CountingStore(MemoryReceiver):
         performed = 0
 
         def perform(self, request: Request) -> Reply:
             self.performed += 1
             return super().perform(request)
 
-    async def scene() -> None:
-        blocking, grant = Counting(), Ending()
+    async def main() -> None:
+        blocking, grant = CountingStore(), ExpiringGrant()
         store = aio.in_threads(blocking)
         handle = await store.claim("r", grant)
-        state.append(over)
+        state.append(expired)
         attempts: list[Callable[[], Any]] = [
             handle.read,
             lambda: handle.write(b"late"),
@@ -243,7 +243,7 @@ def test_handle_of_expired_grant_sends_no_requests() -> None:
                 await attempt()
         assert blocking.performed == 1
 
-    asyncio.run(scene())
+    asyncio.run(main())
 
 
 def test_reset_mark_raises_if_unsupported() -> None:
@@ -257,30 +257,30 @@ def test_reset_mark_raises_if_unsupported() -> None:
         async def perform(self, request: Request) -> Reply:
             return self._store.perform(request)
 
-    async def scene() -> None:
+    async def main() -> None:
         async with Minimal() as store:
             await store.claim("r", Grant())
             with pytest.raises(ReceiverError, match="cannot reset marks"):
                 await store.reset_mark("r", expect=Token(7), to=Token(6), reason="a test")
 
-    asyncio.run(scene())
+    asyncio.run(main())
 
 
 def test_closing_async_wrapper_closes_blocking_receiver() -> None:
-    class Closing(MemoryReceiver):
+    class ClosingStore(MemoryReceiver):
         closed = 0
 
         def close(self) -> None:
             self.closed += 1
 
-    async def scene() -> None:
-        blocking = Closing()
+    async def main() -> None:
+        blocking = ClosingStore()
         async with aio.in_threads(blocking) as store:
             await store.claim("r", Grant())
             assert (await store.perform(Request("r", Action.READ, Stamp(Token(7), "n/l", "guid-7")))).data is None
         assert blocking.closed == 1
 
-    asyncio.run(scene())
+    asyncio.run(main())
 
 
 def test_in_threads_rejects_async_receiver() -> None:

@@ -124,12 +124,12 @@ def test_gateway_uses_rotated_key(password: Path, monkeypatch) -> None:
 
 
 def test_gateway_client_uses_renewed_certificates(tmp_path: Path) -> None:
-    authority, stranger = trustme.CA(), trustme.CA()
+    authority, other_authority = trustme.CA(), trustme.CA()
     ca, trusted, server, client = (tmp_path / f"{name}.pem" for name in ("ca", "trusted", "server", "client"))
     authority.cert_pem.write_to_path(ca)
-    stranger.cert_pem.write_to_path(trusted)
+    other_authority.cert_pem.write_to_path(trusted)
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(server)
-    stranger.issue_cert("worker").private_key_and_cert_chain_pem.write_to_path(client)
+    other_authority.issue_cert("worker").private_key_and_cert_chain_pem.write_to_path(client)
     tls = {"ssl_certfile": server, "ssl_ca_certs": ca, "ssl_cert_reqs": ssl.CERT_REQUIRED}
     with (
         serving(gateway(MemoryReceiver()), **tls) as url,

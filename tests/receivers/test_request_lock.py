@@ -62,7 +62,7 @@ def test_nested_request_raises_instead_of_deadlocking() -> None:
     assert data(store) == b"after it"
     mark = store.mark("r")
     assert mark is not None
-    assert mark.op == 2, "what was refused took no number"
+    assert mark.op == 2, "rejected requests must not consume an op"
 
 
 def test_other_thread_waits_for_block_to_exit() -> None:
@@ -88,7 +88,7 @@ def test_exception_in_block_releases_request_lock() -> None:
 
 
 def test_nested_async_request_raises_instead_of_deadlocking() -> None:
-    async def scene() -> None:
+    async def main() -> None:
         blocking, grant = MemoryReceiver(), Grant()
         store = aio.in_threads(blocking)
         handle, sync_handle = await store.claim("r", grant), blocking.claim("r", grant)
@@ -112,30 +112,30 @@ def test_nested_async_request_raises_instead_of_deadlocking() -> None:
         sync_handle.write(b"after it, too")
         assert data(blocking) == b"after it, too"
 
-    asyncio.run(scene())
+    asyncio.run(main())
 
 
 def test_task_started_in_block_can_write_after_exit() -> None:
-    async def scene() -> None:
+    async def main() -> None:
         blocking, grant = MemoryReceiver(), Grant()
         handle = await aio.in_threads(blocking).claim("r", grant)
-        over = asyncio.Event()
+        block_exited = asyncio.Event()
 
         async def write_later() -> None:
-            await over.wait()
+            await block_exited.wait()
             await handle.write(b"later")
 
         async with task_block(grant):
             task = asyncio.create_task(write_later())
-        over.set()
+        block_exited.set()
         await task
         assert data(blocking) == b"later"
 
-    asyncio.run(scene())
+    asyncio.run(main())
 
 
 def test_other_tasks_wait_for_block_in_fifo_order() -> None:
-    async def scene() -> None:
+    async def main() -> None:
         blocking, grant = MemoryReceiver(), Grant()
         handle = await aio.in_threads(blocking).claim("r", grant)
         entered, leave = asyncio.Event(), asyncio.Event()
@@ -158,26 +158,26 @@ def test_other_tasks_wait_for_block_in_fifo_order() -> None:
         assert data(blocking) == b"4"
         mark = blocking.mark("r")
         assert mark is not None
-        assert mark.op == 5, "the cancelled one took no number"
+        assert mark.op == 5, "the cancelled request must not consume an op"
 
-    asyncio.run(scene())
+    asyncio.run(main())
 
 
 def test_request_lock_is_shared_across_loops_and_threads() -> None:
     blocking, grant = MemoryReceiver(), Grant()
     sync_handle = blocking.claim("r", grant)
-    under_way: list[int] = []
+    in_flight: list[int] = []
     perform = blocking.perform
 
-    def alone(*arguments: object) -> object:
-        under_way.append(1)
-        assert len(under_way) == 1
+    def perform_exclusively(*arguments: object) -> object:
+        in_flight.append(1)
+        assert len(in_flight) == 1
         try:
             return perform(*arguments)  # type: ignore[arg-type]
         finally:
-            under_way.pop()
+            in_flight.pop()
 
-    blocking.perform = alone  # type: ignore[method-assign, assignment]
+    blocking.perform = perform_exclusively  # type: ignore[method-assign, assignment]
 
     async def write() -> None:
         handle = await aio.in_threads(blocking).claim("r", grant)
@@ -206,7 +206,7 @@ def test_event_loop_inside_sync_block_raises_instead_of_deadlocking() -> None:
 
 
 def test_task_waiting_for_thread_can_be_cancelled() -> None:
-    async def scene() -> None:
+    async def main() -> None:
         blocking, grant = MemoryReceiver(), Grant()
         handle = await aio.in_threads(blocking).claim("r", grant)
         entered, leave = threading.Event(), threading.Event()
@@ -227,4 +227,4 @@ def test_task_waiting_for_thread_can_be_cancelled() -> None:
         await holding
         await handle.write(b"right")
 
-    asyncio.run(scene())
+    asyncio.run(main())

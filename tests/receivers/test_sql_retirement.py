@@ -57,20 +57,20 @@ class Database:
     constructor: str  # Python expression that creates the receiver in a worker of an earlier release.
     bench: Any = None
 
-    def through(self, proxy):
+    def open_via_proxy(self, proxy):
         port = proxy.port
         return self.bench.open(self.bench.server.dsn_at(port) if self.kind == "postgres" else self.bench.url(port))
 
     def connect(self):
         return self.bench.server.connect() if self.kind == "postgres" else self.bench.connect()
 
-    def fence(self, connection, resource, given):
-        call = self.bench.filled("SELECT {}.fence") if self.kind == "postgres" else "CALL zkfence_fence"
-        connection.cursor().execute(call + "(%s, %s)", [resource, given.to_json()])
+    def fence(self, connection, resource, sent_stamp):
+        call = self.bench.qualify("SELECT {}.fence") if self.kind == "postgres" else "CALL zkfence_fence"
+        connection.cursor().execute(call + "(%s, %s)", [resource, sent_stamp.to_json()])
 
     @property
     def marks(self):
-        return self.bench.filled("{}.marks") if self.kind == "postgres" else "zkfence_resources"
+        return self.bench.qualify("{}.marks") if self.kind == "postgres" else "zkfence_resources"
 
 
 @pytest.fixture(params=["postgres", "mysql", "sqlite"])
@@ -240,10 +240,10 @@ def test_job_blocked_by_mark_deletion_is_checked_against_floor(db, level):
 @servers
 def test_lost_commit_outcome_is_unknown_if_mark_was_retired(db):
     with Proxy(db.bench.server.port) as proxy:
-        with pytest.raises(OutcomeUnknown), db.through(proxy).transaction("r", stamp(4, op=1)):
+        with pytest.raises(OutcomeUnknown), db.open_via_proxy(proxy).transaction("r", stamp(4, op=1)):
             proxy.lose_reply("COMMIT", then=lambda: retire(db.store))
         assert (proxy.lost, db.store.mark("r")) == (True, None)
-        job = db.through(proxy).transaction("r", stamp(5, op=1))
+        job = db.open_via_proxy(proxy).transaction("r", stamp(5, op=1))
         with pytest.raises(StoreFailed, match="nothing was changed"), job:
             proxy.lose_request("COMMIT")
 

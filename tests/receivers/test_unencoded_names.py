@@ -68,23 +68,23 @@ def test_invalid_file_names_are_valid_resource_names(tmp_path: Path, name: str) 
         assert handle.read() == b"data"
 
 
-@pytest.mark.parametrize("stranger", ["report 1.csv", ".hidden", "folder", "link"])
-def test_adopt_folder_rejects_unsupported_entries(tmp_path: Path, stranger: str) -> None:
+@pytest.mark.parametrize("entry_name", ["report 1.csv", ".hidden", "folder", "link"])
+def test_adopt_folder_rejects_unsupported_entries(tmp_path: Path, entry_name: str) -> None:
     folder = tmp_path / "job-7"
     folder.mkdir()
     (folder / "ok.csv").write_bytes(b"1")
-    match stranger:
+    match entry_name:
         case "folder":
-            (folder / stranger).mkdir()
+            (folder / entry_name).mkdir()
         case "link":
-            (folder / stranger).symlink_to("ok.csv")
+            (folder / entry_name).symlink_to("ok.csv")
         case _:
-            (folder / stranger).write_bytes(b"2")
+            (folder / entry_name).write_bytes(b"2")
     with FileReceiver(tmp_path) as store:
-        with pytest.raises(StoreFailed, match=stranger):
+        with pytest.raises(StoreFailed, match=entry_name):
             store.adopt_folder("job-7", stamp(7))
         assert store.mark("job-7") is None
-        (folder / stranger).rename(tmp_path / "aside")
+        (folder / entry_name).rename(tmp_path / "aside")
         assert store.adopt_folder("job-7", stamp(7)).names() == ["ok.csv"]
 
 
@@ -101,9 +101,9 @@ def test_existing_object_with_unencoded_name_is_reported(zkfence_moto: LocalMoto
     try:
         client.put_object(Bucket=zkfence_moto.bucket, Key=f"{prefix}/{name}", Body=b"old")
         with S3Receiver(client, zkfence_moto.bucket, prefix=prefix) as store:
-            for take in (store.claim, store.adopt):
+            for claim_or_adopt in (store.claim, store.adopt):
                 with pytest.raises(StoreFailed, match="adopt"):
-                    take(name, stamp(7))
+                    claim_or_adopt(name, stamp(7))
             assert store.mark(name) is None
             client.delete_object(Bucket=zkfence_moto.bucket, Key=f"{prefix}/{name}")
             store.claim(name, stamp(7)).write(b"new")

@@ -35,8 +35,8 @@ def secret_file(tmp_path: Path) -> Path:
 def test_every_keyword_argument_has_url_option(kind: str) -> None:
     parameters = inspect.signature(getattr(zkfence_receivers, _RECEIVERS[kind])).parameters.values()
     keywords = {each.name for each in parameters if each.kind is each.KEYWORD_ONLY and each.name[0] != "_"}
-    otherwise = {"s3": {"prefix"}, "objects": {"prefix"}, "gateway": {"key", "tls"}, "sqlite": {"on_connect"}}
-    assert keywords - set(_OPTIONS[kind].split()) == otherwise.get(kind, set())
+    exceptions = {"s3": {"prefix"}, "objects": {"prefix"}, "gateway": {"key", "tls"}, "sqlite": {"on_connect"}}
+    assert keywords - set(_OPTIONS[kind].split()) == exceptions.get(kind, set())
 
 
 def test_file_url_and_constructor_open_same_store(tmp_path: Path) -> None:
@@ -167,9 +167,9 @@ def test_postgres_separates_receiver_and_libpq_options(zkfence_postgres: LocalPo
 
 @pytest.mark.parametrize(("driver", "query"), [("psycopg", ""), ("psycopg2", ""), ("asyncpg", "?ssl=disable")])
 def test_postgres_accepts_sqlalchemy_urls(zkfence_postgres: LocalPostgres, driver: str, query: str) -> None:
-    place = "{user}:{password}@{host}:{port}/{dbname}".format_map(conninfo_to_dict(zkfence_postgres.dsn))
-    for opening in (open_receiver, zkfence_receivers.PostgresReceiver):
-        with opening(f"postgresql+{driver}://{place}{query}") as store:
+    address = "{user}:{password}@{host}:{port}/{dbname}".format_map(conninfo_to_dict(zkfence_postgres.dsn))
+    for open_store in (open_receiver, zkfence_receivers.PostgresReceiver):
+        with open_store(f"postgresql+{driver}://{address}{query}") as store:
             assert store.check() == "verified"
 
 
@@ -181,8 +181,8 @@ def test_asyncpg_ssl_option_is_enforced(zkfence_postgres: LocalPostgres) -> None
 
 @pytest.mark.parametrize("scheme", ["mysql+mysqldb", "mysql+aiomysql", "mariadb+pymysql"])
 def test_mysql_accepts_sqlalchemy_urls(zkfence_mariadb: LocalMariaDB, scheme: str) -> None:
-    for opening in (open_receiver, zkfence_receivers.MySQLReceiver):
-        with opening(zkfence_mariadb.url.replace("mysql", scheme, 1)) as store:
+    for open_store in (open_receiver, zkfence_receivers.MySQLReceiver):
+        with open_store(zkfence_mariadb.url.replace("mysql", scheme, 1)) as store:
             assert store.check()
 
 

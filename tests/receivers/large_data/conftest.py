@@ -10,7 +10,7 @@ from .tools.places import S3, Files, Obstore
 @pytest.fixture(
     params=["xattr", "sidecar", "s3", "obstore", *(pytest.param(n, marks=pytest.mark.long) for n in ("moto", "azure"))]
 )
-def place(request, tmp_path):
+def backend(request, tmp_path):
     if request.param in ("s3", "moto"):
         server = request.getfixturevalue(f"zkfence_{request.param}")
         with closing(server.client()) as client:
@@ -24,6 +24,6 @@ def place(request, tmp_path):
 
 
 @pytest.fixture
-def store(place):
-    with place.open() as store:
+def store(backend):
+    with backend.open() as store:
         yield store

@@ -18,9 +18,9 @@ from .tools.places import S3, Files, commit, contents
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("place", ["xattr", "sidecar", "s3"], indirect=True)
+@pytest.mark.parametrize("backend", ["xattr", "sidecar", "s3"], indirect=True)
 @pytest.mark.parametrize("kills", [3, pytest.param(100, marks=pytest.mark.long)])
-def test_reader_sees_consistent_version_while_writers_are_killed(place, store, kills):
+def test_reader_sees_consistent_version_while_writers_are_killed(backend, store, kills):
     def check():
         if stream := store.snapshot("stream"):
             data = contents(stream)[""]
@@ -32,10 +32,10 @@ def test_reader_sees_consistent_version_while_writers_are_killed(place, store, k
             assert int(files[NAMES[0]][:7]) == dataset.token >= stream.token
         return stream
 
-    if isinstance(place, S3):
-        arguments = ["s3", place.client.meta.endpoint_url, place.bucket, place.prefix]
+    if isinstance(backend, S3):
+        arguments = ["s3", backend.client.meta.endpoint_url, backend.bucket, backend.prefix]
     else:
-        arguments = [store.keeping, place.root]
+        arguments = [store.keeping, backend.root]
     command = [sys.executable, "-m", "tests.receivers.large_data.tools.killed_writer", *arguments]
     with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, text=True) as killer:
         with killer.stdin:
@@ -44,16 +44,16 @@ def test_reader_sees_consistent_version_while_writers_are_killed(place, store, k
             check()
     assert killer.returncode == 0
 
-    sweeper = place.open(retention=0)
+    sweeper = backend.open(retention=0)
     for claim, name in (store.claim, "stream"), (store.claim_dataset, "dataset"):
         claim(name, Grant(kills + 1))
         sweeper.sweep(name)
-    assert (check().token, place.versions()) == (kills, 2)
+    assert (check().token, backend.versions()) == (kills, 2)
 
 
-def publish(place, store, form, token, data):
+def publish(backend, store, form, token, data):
     if form.startswith("dataset"):
-        commit(place, store.claim_dataset("r", Grant(token)), {"a": data}, keep_path=form == "dataset-keep-path")
+        commit(backend, store.claim_dataset("r", Grant(token)), {"a": data}, keep_path=form == "dataset-keep-path")
     elif form == "seeking":
         with store.claim("r", Grant(token)).open("w+b") as file:
             file.write(bytes(len(data)))
@@ -66,15 +66,15 @@ def publish(place, store, form, token, data):
 
 
 @pytest.mark.parametrize(
-    ("place", "form"),
+    ("backend", "form"),
     [
         *itertools.product(["xattr", "sidecar"], ["stream", "dataset"]),
         ("sidecar", "seeking"),  # Sidecar recovery compares a hash of the content.
         ("xattr", "dataset-keep-path"),
     ],
-    indirect=["place"],
+    indirect=["backend"],
 )
-def test_outcome_is_accurate_for_failure_at_any_syscall(place, form, monkeypatch):
+def test_outcome_is_accurate_for_failure_at_any_syscall(backend, form, monkeypatch):
     def failing(call):
         def wrapper(*arguments, **options):
             if next(calls) >= step:
@@ -83,22 +83,22 @@ def test_outcome_is_accurate_for_failure_at_any_syscall(place, form, monkeypatch
 
         return wrapper
 
-    store = place.open(retention=0)
+    store = backend.open(retention=0)
     for step in itertools.count(1):
-        publish(place, store, form, 2 * step, b"old")
+        publish(backend, store, form, 2 * step, b"old")
         store.sweep("r")
-        assert place.versions() == 1
+        assert backend.versions() == 1
         calls, possible = itertools.count(), [b"new"]
         with monkeypatch.context() as patch:
             for name in ("fsync", "rename", "symlink", "link", "setxattr", "utime", "chmod"):
                 patch.setattr(os, name, failing(getattr(os, name)))
             try:
-                publish(place, store, form, 2 * step + 1, b"new")
+                publish(backend, store, form, 2 * step + 1, b"new")
             except OutcomeUnknown:
                 possible = [b"old", b"new"]
             except StoreFailed:
                 possible = [b"old"]
-        direct = place.root / "r" / ("a" if form.startswith("dataset") else "")
+        direct = backend.root / "r" / ("a" if form.startswith("dataset") else "")
         assert direct.read_bytes() in possible
         assert list(contents(store.snapshot("r")).values()) == [direct.read_bytes()]
         assert direct.read_bytes() in possible
@@ -110,14 +110,16 @@ def test_outcome_is_accurate_for_failure_at_any_syscall(place, form, monkeypatch
 
 @pytest.mark.parametrize("keep_path", [False, True])
 def test_dataset_is_synced_before_its_mark(tmp_path, monkeypatch, keep_path):
-    place, synced = Files(tmp_path), []
-    with place.open() as store:
+    backend, synced = Files(tmp_path), []
+    with backend.open() as store:
         dataset = store.claim_dataset("r", Grant(5))
         monkeypatch.setattr(os, "fsync", lambda fd: synced.append(os.fstat(fd).st_ino))
-        commit(place, dataset, dict.fromkeys(NAMES, b"data"), keep_path=keep_path)
-    ours = tmp_path / ".zkfence"
-    needed = {path.stat().st_ino for path in (ours, *ours.glob("r.*/**"), *ours.glob("r.*/**/*"))}
-    assert needed <= set(synced[: synced.index((ours / "r.mark").stat().st_ino)])
+        commit(backend, dataset, dict.fromkeys(NAMES, b"data"), keep_path=keep_path)
+    metadata_dir = tmp_path / ".zkfence"
+    needed = {
+        path.stat().st_ino for path in (metadata_dir, *metadata_dir.glob("r.*/**"), *metadata_dir.glob("r.*/**/*"))
+    }
+    assert needed <= set(synced[: synced.index((metadata_dir / "r.mark").stat().st_ino)])
 
 
 @pytest.mark.parametrize("form", ["stream", "seeking", "dataset"])
@@ -125,12 +127,12 @@ def test_full_disk_preserves_old_version(tmp_path, form):
     if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=2m", "none", tmp_path], capture_output=True).returncode:
         pytest.skip("mounting a file system needs root")
     try:
-        place = Files(tmp_path)
-        with place.open() as store:
-            publish(place, store, form, 1, b"old")
+        backend = Files(tmp_path)
+        with backend.open() as store:
+            publish(backend, store, form, 1, b"old")
             with pytest.raises(OSError if form == "dataset" else StoreFailed, match="No space left"):
-                publish(place, store, form, 2, bytes(3 * 2**20))
-            assert place.versions() == 1
+                publish(backend, store, form, 2, bytes(3 * 2**20))
+            assert backend.versions() == 1
             with pytest.raises(OSError, match="No space left"):
                 Path(tmp_path, ".filler").write_bytes(bytes(3 * 2**20))
             assert list(contents(store.snapshot("r")).values()) == [b"old"]

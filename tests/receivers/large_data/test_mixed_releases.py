@@ -23,12 +23,12 @@ with store.claim_dataset("eu/sales", old.Stamp(6)).stage() as stage:
 
 @pytest.mark.parametrize("keep_path", [False, True])
 def test_releases_read_replace_and_sweep_each_others_versions(tmp_path_factory, keep_path):
-    sources, place = sources_of("0.2.0", tmp_path_factory.mktemp("old")), Files(tmp_path_factory.mktemp("store"))
-    with place.open(retention=0) as store:
-        commit(place, store.claim_dataset("eu/sales", Stamp(5)), {"a": b"first"}, keep_path=keep_path)
+    sources, backend = sources_of("0.2.0", tmp_path_factory.mktemp("old")), Files(tmp_path_factory.mktemp("store"))
+    with backend.open(retention=0) as store:
+        commit(backend, store.claim_dataset("eu/sales", Stamp(5)), {"a": b"first"}, keep_path=keep_path)
         with store.claim_dataset("eu/sales", Stamp(6)).stage(keep_path=keep_path) as stage:
-            place.put(f"{stage.path}/a", b"third")
-            command = [sys.executable, "-W", "error", "-c", OLD, place.root]
+            backend.put(f"{stage.path}/a", b"third")
+            command = [sys.executable, "-W", "error", "-c", OLD, backend.root]
             subprocess.run(command, cwd=sources, env=environment_for(sources), check=True)
             assert contents(store.snapshot("eu/sales")) == {"a": b"second"}
-        assert (contents(store.snapshot("eu/sales")), place.versions()) == ({"a": b"third"}, 1)
+        assert (contents(store.snapshot("eu/sales")), backend.versions()) == ({"a": b"third"}, 1)

@@ -37,7 +37,7 @@ def parts():
 
 
 @pytest.fixture
-def place(request, parts, monkeypatch):
+def backend(request, parts, monkeypatch):
     """Yield a backend that records the size of each part and has no minimum part size."""
     if request.param == "obstore":
 
@@ -64,7 +64,7 @@ def place(request, parts, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("place", "mode", "size"),
+    ("backend", "mode", "size"),
     [
         ("s3", "wb", 100 * GIB),
         ("r2", "wb", 160_000),
@@ -72,7 +72,7 @@ def place(request, parts, monkeypatch):
         ("s3", "w+b", 1000 * GIB),
         ("obstore", "w+b", 1000 * GIB),
     ],
-    indirect=["place"],
+    indirect=["backend"],
 )
 def test_parts_have_equal_size(store, parts, mode, size):
     with store.claim("r", Grant(5)).open(mode) as file:
@@ -81,7 +81,7 @@ def test_parts_have_equal_size(store, parts, mode, size):
     assert len(parts) <= 10_000
 
 
-@pytest.mark.parametrize("place", ["s3"], indirect=True)
+@pytest.mark.parametrize("backend", ["s3"], indirect=True)
 def test_part_size_grows_for_large_streams_on_s3(store, parts):
     with store.claim("r", Grant(5)).open("wb") as file:
         file.write(bytes(8000 * GIB))
@@ -89,10 +89,10 @@ def test_part_size_grows_for_large_streams_on_s3(store, parts):
     assert len(parts) <= 10_000
 
 
-@pytest.mark.parametrize("place", ["r2", "obstore"], indirect=True)
-def test_stream_fails_immediately_at_part_limit(place, store):
+@pytest.mark.parametrize("backend", ["r2", "obstore"], indirect=True)
+def test_stream_fails_immediately_at_part_limit(backend, store):
     with pytest.raises(StoreFailed, match=r"10,000 parts.*w\+b"), store.claim("r", Grant(5)).open("wb") as file:
         file.write(bytes(160_001))
         file.flush()
         pytest.fail("the stream grew beyond the limit")
-    assert (store.snapshot("r"), place.versions()) == (None, 0)
+    assert (store.snapshot("r"), backend.versions()) == (None, 0)

@@ -14,19 +14,19 @@ from .tools.places import commit, contents
 
 
 @pytest.fixture(params=["write", "stream", "dataset"])
-def publish(request, place):
+def publish(request, backend):
     """Return a function that commits as a delegate, so that a sweep cannot rely on op numbers."""
 
-    def publish(data, token=5, meanwhile=lambda: None, **options):
-        store, delegate = place.open(**options), stamp(token, None)
+    def publish(data, token=5, before_commit=lambda: None, **options):
+        store, delegate = backend.open(**options), stamp(token, None)
         if request.param == "dataset":
             with store.claim_dataset("r", delegate).stage() as stage:
-                place.put(f"{stage.path}/a", data)
-                meanwhile()
+                backend.put(f"{stage.path}/a", data)
+                before_commit()
         elif request.param == "stream":
             with store.claim("r", delegate).open("wb") as file:
                 file.write(data)
-                meanwhile()
+                before_commit()
         else:
             store.claim("r", delegate).write(data)
         return store.snapshot("r")
@@ -39,12 +39,12 @@ def read(snapshot):
     return data
 
 
-def test_replaced_version_is_retained_until_later_writer_sweeps(place, store, publish):
+def test_replaced_version_is_retained_until_later_writer_sweeps(backend, store, publish):
     first = publish(b"1")
     publish(b"2", 6)
-    assert (store.sweep("r"), read(first), place.get(first.files[0])) == (0, b"1", b"1")
+    assert (store.sweep("r"), read(first), backend.get(first.files[0])) == (0, b"1", b"1")
     assert read(publish(b"3", 6, retention=0)) == b"3"
-    assert place.versions() == 1
+    assert backend.versions() == 1
     with pytest.raises(StoreFailed, match="retention"):
         read(first)
 
@@ -62,12 +62,12 @@ def test_retention_period_starts_at_replacement(store, publish):
         assert store.sweep("r") == 1
 
 
-def test_sweep_keeps_data_that_can_still_be_committed(place, publish):
+def test_sweep_keeps_data_that_can_still_be_committed(backend, publish):
     def overtake_and_sweep():
         publish(b"sibling")
-        place.open(retention=0).sweep("r")
+        backend.open(retention=0).sweep("r")
 
-    assert read(publish(b"slow", meanwhile=overtake_and_sweep)) == b"slow"
+    assert read(publish(b"slow", before_commit=overtake_and_sweep)) == b"slow"
 
 
 def test_version_replaced_during_sweep_is_retained(store, publish, monkeypatch):
@@ -78,15 +78,15 @@ def test_version_replaced_during_sweep_is_retained(store, publish, monkeypatch):
     assert read(first) == b"1"
 
 
-def test_version_committed_during_sweep_is_not_removed(place, store, monkeypatch):
+def test_version_committed_during_sweep_is_not_removed(backend, store, monkeypatch):
     block = store.claim_dataset("r", Grant(5)).stage()
-    place.put(f"{block.__enter__().path}/a", b"1")
+    backend.put(f"{block.__enter__().path}/a", b"1")
     versions = store._versions("r", staged=True)
 
     def commit_afterwards(current=versions.current):
         found = current()
         block.__exit__(None, None, None)
-        if hasattr(place, "prefix"):  # Simulate a writer that records the replacement and crashes before committing.
+        if hasattr(backend, "prefix"):  # Simulate a writer that records the replacement and crashes before committing.
             stored = store._stored("r")
             stored.retain(stored.pointer().body)
         return found
@@ -96,36 +96,36 @@ def test_version_committed_during_sweep_is_not_removed(place, store, monkeypatch
     assert read(store.snapshot("r")) == b"1"
 
 
-def test_delete_removes_retained_versions(place, store):
+def test_delete_removes_retained_versions(backend, store):
     handle = store.claim("r", Grant(5))
     for data in (b"1", b"2", b"3"):
         handle.write(data)
         store.snapshot("r")
     handle.delete()
-    assert (store.snapshot("r"), place.versions()) == (None, 0)
+    assert (store.snapshot("r"), backend.versions()) == (None, 0)
 
 
-@pytest.mark.parametrize("place", ["obstore"], indirect=True)
-def test_backlog_is_removed_in_bounded_batches(place, store):
+@pytest.mark.parametrize("backend", ["obstore"], indirect=True)
+def test_backlog_is_removed_in_bounded_batches(backend, store):
     handle = store.claim("r", Grant(5))
     for _ in range(1200):
         handle.write(b"x")
-    place.open().claim("r", Grant(6)).write(b"y")
-    assert place.versions() == 1201
+    backend.open().claim("r", Grant(6)).write(b"y")
+    assert backend.versions() == 1201
     for token, left in (7, 701), (8, 201), (9, 1):
-        place.open(retention=0).claim("r", Grant(token)).write(b"z")
-        assert place.versions() == left
+        backend.open(retention=0).claim("r", Grant(token)).write(b"z")
+        assert backend.versions() == left
 
 
-@pytest.mark.parametrize("place", ["s3"], indirect=True)
-def test_failed_delete_is_reported_without_failing_commit(place, caplog):
-    store = place.open(retention=0)
+@pytest.mark.parametrize("backend", ["s3"], indirect=True)
+def test_failed_delete_is_reported_without_failing_commit(backend, caplog):
+    store = backend.open(retention=0)
     dataset = store.claim_dataset("r", Grant(5))
-    commit(place, dataset, {"a": b"1"})
+    commit(backend, dataset, {"a": b"1"})
     denied = [lambda _: answer(403, "AccessDenied")] * 20
-    with closing(Wire(place.client)) as one, closing(Wire(place.client)) as many:  # noqa: SIM117
+    with closing(Wire(backend.client)) as one, closing(Wire(backend.client)) as many:  # noqa: SIM117
         with one.meddling("DeleteObject", "", *denied), many.meddling("DeleteObjects", "", *denied):
-            commit(place, dataset, {"a": b"2"})
+            commit(backend, dataset, {"a": b"2"})
             assert "AccessDenied" in caplog.text
             with pytest.raises(StoreFailed, match="AccessDenied"):
                 store.sweep("r")

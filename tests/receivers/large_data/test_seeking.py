@@ -122,14 +122,14 @@ def test_size_limit_is_enforced_while_writing(buffered, grow):
         pytest.fail("the stream grew beyond the limit")
 
 
-def test_stale_seekable_stream_changes_nothing(place, store):
+def test_stale_seekable_stream_changes_nothing(backend, store):
     with pytest.raises(StaleToken), store.claim("r", Grant(5)).open("w+b") as file:
         record(file)
         store.claim("r", Grant(6)).write(b"new")
-    assert (store.claim("r", Grant(7)).read(), place.versions()) == (b"new", 1)
+    assert (store.claim("r", Grant(7)).read(), backend.versions()) == (b"new", 1)
 
 
-@pytest.mark.parametrize("place", ["sidecar"], indirect=True)
+@pytest.mark.parametrize("backend", ["sidecar"], indirect=True)
 def test_seekable_stream_is_not_buffered_in_memory(store):
     tracemalloc.start()
     try:

@@ -33,7 +33,7 @@ from ..s3.tools.wire import Wire, answer
 
 LARGE = os.urandom(2**20 + 1) * 17  # Large enough for two upload parts.
 ROWS = {"day": [1, 2], "item": ["tea", "café"]}
-on_s3 = pytest.mark.parametrize("place", ["s3"], indirect=True)
+on_s3 = pytest.mark.parametrize("backend", ["s3"], indirect=True)
 
 
 @pytest.fixture
@@ -91,7 +91,7 @@ def test_any_size_round_trips(handle, size):
     assert {copy.getvalue(), handle.read()} == {LARGE[:size]}
 
 
-@pytest.mark.parametrize("place", ["xattr"], indirect=True)
+@pytest.mark.parametrize("backend", ["xattr"], indirect=True)
 @pytest.mark.parametrize("encoding", ["UTF16", "utf-32", "utf-16-be", "utf-8-sig"])
 def test_text_stream_writes_byte_order_mark_of_encoding(handle, encoding):
     with handle.open("w", encoding=encoding) as file:
@@ -99,17 +99,17 @@ def test_text_stream_writes_byte_order_mark_of_encoding(handle, encoding):
     assert handle.read() == "café".encode(encoding)
 
 
-def test_close_by_wrapper_neither_commits_nor_aborts(place, handle):
+def test_close_by_wrapper_neither_commits_nor_aborts(backend, handle):
     with suppress(KeyboardInterrupt), handle.open("wb") as file, io.TextIOWrapper(file) as text:
         file.write(LARGE)
         raise KeyboardInterrupt
-    assert (handle.read(), place.versions()) == (b"old", 1)
+    assert (handle.read(), backend.versions()) == (b"old", 1)
     with handle.open("wb") as file, io.TextIOWrapper(file) as text:
         text.write("new")
     assert handle.read() == b"new"
 
 
-def test_write_outside_with_block_raises(place, handle):
+def test_write_outside_with_block_raises(backend, handle):
     for misuse in (lambda file: file.write(b"x"), io.TextIOWrapper, lambda file: pickle.dump(1, file)):
         with pytest.raises(ValueError, match=r"with handle\.open"):
             misuse(handle.open("wb"))
@@ -117,7 +117,7 @@ def test_write_outside_with_block_raises(place, handle):
     dropped.__enter__().write(b"x")
     del dropped
     gc.collect()
-    assert (handle.read(), place.versions()) == (b"old", 1)
+    assert (handle.read(), backend.versions()) == (b"old", 1)
 
 
 def test_invalid_arguments_and_grants_fail_before_writing(store, handle):
@@ -131,13 +131,13 @@ def test_invalid_arguments_and_grants_fail_before_writing(store, handle):
             pytest.fail("the block ran")
 
 
-def test_stream_swept_by_successor_raises_stale_token(place, store, handle):
+def test_stream_swept_by_successor_raises_stale_token(backend, store, handle):
     with pytest.raises(StaleToken), handle.open("wb") as file:
         file.write(LARGE)
-        assert place.open(retention=0).sweep("r") == 0
+        assert backend.open(retention=0).sweep("r") == 0
         store.claim("r", Grant(6))
         store.sweep("r")
-    assert (handle.read(), place.versions()) == (b"old", 1)
+    assert (handle.read(), backend.versions()) == (b"old", 1)
 
 
 def test_size_limit_fails_early_and_prevents_commit_if_suppressed():
@@ -154,12 +154,12 @@ def test_size_limit_fails_early_and_prevents_commit_if_suppressed():
 
 
 @on_s3
-def test_failed_part_upload_preserves_old_version(place, handle):
+def test_failed_part_upload_preserves_old_version(backend, handle):
     full = [lambda _: answer(507, "InsufficientStorage")] * 20
-    with closing(Wire(place.client)) as wire, wire.meddling("UploadPart", "/body/", *full):  # noqa: SIM117
+    with closing(Wire(backend.client)) as wire, wire.meddling("UploadPart", "/body/", *full):  # noqa: SIM117
         with pytest.raises(StoreFailed), handle.open("wb") as file:
             file.write(LARGE)
-    assert (handle.read(), place.versions()) == (b"old", 1)
+    assert (handle.read(), backend.versions()) == (b"old", 1)
 
 
 @pytest.mark.parametrize("interrupted", [False, True])
@@ -175,14 +175,14 @@ def test_data_is_kept_if_commit_outcome_is_unknown(store, handle, monkeypatch, i
     assert handle.read() == b"new"
 
 
-@pytest.mark.parametrize("place", ["xattr", "sidecar"], indirect=True)
-def test_adoption_and_recovery_do_not_load_file_into_memory(place, store):
-    (place.root / "r").write_bytes(LARGE)
+@pytest.mark.parametrize("backend", ["xattr", "sidecar"], indirect=True)
+def test_adoption_and_recovery_do_not_load_file_into_memory(backend, store):
+    (backend.root / "r").write_bytes(LARGE)
     tracemalloc.start()
     try:
         store.adopt("r", Grant(5))
-        (place.root / ".zkfence" / "r.lock").write_bytes(b"")  # Simulate a power failure.
-        handle = place.open().claim("r", Grant(6))
+        (backend.root / ".zkfence" / "r.lock").write_bytes(b"")  # Simulate a power failure.
+        handle = backend.open().claim("r", Grant(6))
         assert tracemalloc.get_traced_memory()[1] < len(LARGE) / 2
     finally:
         tracemalloc.stop()
@@ -190,10 +190,10 @@ def test_adoption_and_recovery_do_not_load_file_into_memory(place, store):
 
 
 def test_subclass_payload_transform_applies_to_streams(tmp_path):
-    class Shouting(FileReceiver):
+    class UppercaseReceiver(FileReceiver):
         def perform(self, request):
             return super().perform(replace(request, payload=request.payload.upper()))
 
-    with Shouting(tmp_path).claim("r", Grant(5)).open("w") as file:
+    with UppercaseReceiver(tmp_path).claim("r", Grant(5)).open("w") as file:
         file.write("quiet")
     assert (tmp_path / "r").read_text() == "QUIET"

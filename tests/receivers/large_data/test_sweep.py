@@ -16,13 +16,13 @@ from zkfence_receivers.conformance import Grant, stamp
 from ..object_store.tools.google import google
 from .tools.places import Obstore, commit, contents
 
-in_memory = pytest.mark.parametrize("place", ["obstore"], indirect=True)
-on_files_and_in_memory = pytest.mark.parametrize("place", ["xattr", "obstore"], indirect=True)
+in_memory = pytest.mark.parametrize("backend", ["obstore"], indirect=True)
+on_files_and_in_memory = pytest.mark.parametrize("backend", ["xattr", "obstore"], indirect=True)
 
 
-def publish(place, store, form, claimant, data=b"x"):
+def publish(backend, store, form, claimant, data=b"x"):
     if form == "dataset":
-        commit(place, store.claim_dataset("r", claimant), {"a": data})
+        commit(backend, store.claim_dataset("r", claimant), {"a": data})
     elif form == "stream":
         with store.claim("r", claimant).open("wb") as file:
             file.write(data)
@@ -31,9 +31,9 @@ def publish(place, store, form, claimant, data=b"x"):
     return store.snapshot("r")
 
 
-def abandon(place, store, token):
+def abandon(backend, store, token):
     """Create an uncommitted stage, like one left by a killed holder."""
-    place.put(store._stage_dataset("r", stamp(token, None)).create(keep_path=False) + "/a", b"abandoned")
+    backend.put(store._stage_dataset("r", stamp(token, None)).create(keep_path=False) + "/a", b"abandoned")
 
 
 @pytest.fixture
@@ -77,62 +77,62 @@ def listed(monkeypatch):
 
 @in_memory
 @pytest.mark.parametrize(("form", "new_grants"), [("stream", False), ("write", True)])
-def test_storage_and_listing_cost_are_bounded_with_reversed_listings(place, clock, listed, form, new_grants):
-    store, retained, commits, snapshots = place.open(retention=6000), 600, 800, []
+def test_storage_and_listing_cost_are_bounded_with_reversed_listings(backend, clock, listed, form, new_grants):
+    store, retained, commits, snapshots = backend.open(retention=6000), 600, 800, []
     for number in range(commits):
-        snapshots.append(publish(place, store, form, stamp(5 + number * new_grants, None)))
+        snapshots.append(publish(backend, store, form, stamp(5 + number * new_grants, None)))
         clock.now += 10
     assert len(listed) <= 15 * commits
-    assert place.versions() <= 1.15 * retained
+    assert backend.versions() <= 1.15 * retained
     assert all(contents(each) == {"": b"x"} for each in snapshots[-retained:])
 
 
 @on_files_and_in_memory
 @pytest.mark.parametrize("form", ["write", "stream", "dataset"])
-def test_commit_by_new_process_does_not_list_retained_versions(place, clock, listed, form):
+def test_commit_by_new_process_does_not_list_retained_versions(backend, clock, listed, form):
     costs = []
     for token in range(1, 26):
         listed.clear()
-        with place.open() as store:
-            publish(place, store, form, Grant(token))
+        with backend.open() as store:
+            publish(backend, store, form, Grant(token))
         costs.append(len(listed))
     assert costs[-1] == costs[14]
 
 
 @on_files_and_in_memory
 @pytest.mark.parametrize("change", [361, -3600], ids=["a-tenth-of-the-retention", "clock-set-back"])
-def test_abandoned_stage_is_removed_after_sweep_interval(place, store, clock, change):
+def test_abandoned_stage_is_removed_after_sweep_interval(backend, store, clock, change):
     for token in range(1, 13):
-        publish(place, store, "dataset", Grant(token))
-    abandon(place, store, 12)
+        publish(backend, store, "dataset", Grant(token))
+    abandon(backend, store, 12)
     clock.now += change
-    publish(place, store, "dataset", Grant(13))
-    assert place.versions() == 13
+    publish(backend, store, "dataset", Grant(13))
+    assert backend.versions() == 13
 
 
-@pytest.mark.parametrize("place", ["xattr"], indirect=True)
-def test_abandoned_stage_is_removed_immediately_on_full_disk(place, store, clock, monkeypatch):
+@pytest.mark.parametrize("backend", ["xattr"], indirect=True)
+def test_abandoned_stage_is_removed_immediately_on_full_disk(backend, store, clock, monkeypatch):
     for token in range(1, 13):
-        publish(place, store, "dataset", Grant(token))
-    abandon(place, store, 12)
+        publish(backend, store, "dataset", Grant(token))
+    abandon(backend, store, 12)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=10**9, free=0))
     with store.claim_dataset("r", Grant(13)).stage(allow_empty=True):
-        assert place.versions() == 13
+        assert backend.versions() == 13
 
 
 @on_files_and_in_memory
 @pytest.mark.parametrize("form", ["write", "dataset"])
 @pytest.mark.parametrize("token", [5, 6])
 @pytest.mark.parametrize("moment", ["before", "after"])
-def test_versions_replaced_before_or_after_listing_are_retained(place, store, monkeypatch, form, token, moment):
-    snapshots = [publish(place, store, form, stamp(5, None))]
-    if isinstance(place, Obstore):  # Simulate an old writer that recorded the replacement but never committed.
+def test_versions_replaced_before_or_after_listing_are_retained(backend, store, monkeypatch, form, token, moment):
+    snapshots = [publish(backend, store, form, stamp(5, None))]
+    if isinstance(backend, Obstore):  # Simulate an old writer that recorded the replacement but never committed.
         marker = f"{store._keys('r').replaced}{snapshots[0].path.rpartition('/')[2]}.1"
-        obstore.put(place.store, marker, b"{}")
+        obstore.put(backend.store, marker, b"{}")
     versions = store._versions("r", staged=True)
 
     def replace_twice():
-        snapshots.extend(publish(place, store, form, stamp(token, None)) for _ in range(2))
+        snapshots.extend(publish(backend, store, form, stamp(token, None)) for _ in range(2))
 
     def find(find=versions.find):
         if moment == "before":
@@ -149,8 +149,8 @@ def test_versions_replaced_before_or_after_listing_are_retained(place, store, mo
 
 @in_memory
 @pytest.mark.parametrize("form", ["write", "dataset"])
-def test_sweep_continues_after_undeletable_version(place, store, monkeypatch, form):
-    held = [publish(place, store, form, Grant(token)) for token in range(1, 8)][3].path.rpartition("/")[2]
+def test_sweep_continues_after_undeletable_version(backend, store, monkeypatch, form):
+    held = [publish(backend, store, form, Grant(token)) for token in range(1, 8)][3].path.rpartition("/")[2]
 
     def delete(bucket, keys, delete=obstore.delete):
         if held in str(keys) and "/replaced/" not in str(keys):
@@ -160,15 +160,15 @@ def test_sweep_continues_after_undeletable_version(place, store, monkeypatch, fo
     with monkeypatch.context() as patch:
         patch.setattr(obstore, "delete", delete)
         with pytest.raises(StoreFailed, match="legal hold"):
-            place.open(retention=0).sweep("r")
-    assert place.versions() == 2
-    assert (place.open(retention=0).sweep("r"), place.versions()) == (1, 1)
+            backend.open(retention=0).sweep("r")
+    assert backend.versions() == 2
+    assert (backend.open(retention=0).sweep("r"), backend.versions()) == (1, 1)
 
 
 @in_memory
-def test_sweep_stops_when_store_is_unreachable(place, store, monkeypatch):
+def test_sweep_stops_when_store_is_unreachable(backend, store, monkeypatch):
     for token in range(1, 8):
-        publish(place, store, "write", Grant(token))
+        publish(backend, store, "write", Grant(token))
     attempts = []
 
     def delete(_, keys):
@@ -177,17 +177,17 @@ def test_sweep_stops_when_store_is_unreachable(place, store, monkeypatch):
 
     monkeypatch.setattr(obstore, "delete", delete)
     with pytest.raises(StoreFailed, match="timed out"):
-        place.open(retention=0).sweep("r")
+        backend.open(retention=0).sweep("r")
     assert len(attempts) <= 2
 
 
 def test_hierarchical_namespace_directories_are_removed(monkeypatch):
     """Azure Data Lake Storage lists directories only with a delimiter, and deletes them only when they are empty."""
-    place, directories = Obstore(MemoryStore()), set()
+    backend, directories = Obstore(MemoryStore()), set()
 
     def delete(bucket, keys, delete=obstore.delete):
         for key in [keys] if isinstance(keys, str) else keys:
-            if any(each.startswith(f"{key}/") for each in (*directories, *place.keys())):
+            if any(each.startswith(f"{key}/") for each in (*directories, *backend.keys())):
                 raise GenericError(
                     f"Generic MicrosoftAzure error: Bulk delete request failed for key {key}: not empty (code: 409)"
                 )
@@ -200,21 +200,21 @@ def test_hierarchical_namespace_directories_are_removed(monkeypatch):
 
     monkeypatch.setattr(obstore, "delete", delete)
     monkeypatch.setattr(obstore, "list_with_delimiter", children)
-    store = place.open(retention=0)
+    store = backend.open(retention=0)
     for token in (1, 2, 3):
         with store.claim_dataset("r", Grant(token)).stage() as stage:
-            place.put(f"{stage.path}/day=1/a", b"rows")
+            backend.put(f"{stage.path}/day=1/a", b"rows")
             root = stage.path.removeprefix("memory:///")
             own = {root, f"{root}/day=1", f"{root}/_temporary", f"{root}/_temporary/0"}
             directories |= own
-    assert (store.sweep("r"), place.versions(), directories) == (0, 1, own)
+    assert (store.sweep("r"), backend.versions(), directories) == (0, 1, own)
 
 
 def test_undeletable_directory_markers_do_not_slow_commits_or_hide_abandoned_stages():
     with google() as server:
-        place, requests, costs = Obstore(server.store()), [], []
+        backend, requests, costs = Obstore(server.store()), [], []
         server.meddler = requests.append
-        store = ObjectStoreReceiver(place.store, prefix="p", retention=0, durability="asserted")
+        store = ObjectStoreReceiver(backend.store, prefix="p", retention=0, durability="asserted")
         for token in range(1, 8):
             requests.clear()
             with store.claim_dataset("r", Grant(token)).stage() as stage:
@@ -222,7 +222,7 @@ def test_undeletable_directory_markers_do_not_slow_commits_or_hide_abandoned_sta
                 server.objects |= {f"{root}/": (b"", 1), f"{root}/day=1/": (b"", 1), f"{root}/day=1/a": (b"rows", 1)}
             costs.append(len(requests))
         assert costs[-1] == costs[3]
-        abandon(place, store, 7)
-        commit(place, store.claim_dataset("r", Grant(8)), {"a": b"last"})
+        abandon(backend, store, 7)
+        commit(backend, store.claim_dataset("r", Grant(8)), {"a": b"last"})
         assert [data for key, (data, _) in server.objects.items() if key.endswith("/a")] == [b"last"]
         assert store.sweep("r") == 0

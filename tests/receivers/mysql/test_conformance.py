@@ -18,14 +18,14 @@ from zkfence_receivers.testing import LocalMariaDB
 from zkfence_receivers.words import Action
 
 Execute = Callable[..., object]
-NOT_THERE = {"plant_older_mark": "there has been no earlier format"}
+UNSUPPORTED_HOOKS = {"plant_older_mark": "there has been no earlier format"}
 PUT = "INSERT INTO zkfence_resources (resource, data) VALUES (%s, %s) ON DUPLICATE KEY UPDATE data = VALUES(data)"
 
 
 class MySQLHarness(Harness):
     """Conformance harness that uses a dedicated database."""
 
-    lacks: ClassVar = NOT_THERE
+    lacks: ClassVar = UNSUPPORTED_HOOKS
 
     def __init__(self, server: LocalMariaDB) -> None:
         self._server = server
@@ -109,7 +109,7 @@ class MySQLHarness(Harness):
 
 class TestMySQL(ReceiverConformance):
     stops, seeds = 20, range(3)
-    required = HOOKS.keys() - NOT_THERE.keys()
+    required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys()
 
     @pytest.fixture
     def harness(self, zkfence_mariadb: LocalMariaDB) -> Iterator[Harness]:

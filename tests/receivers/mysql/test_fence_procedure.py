@@ -16,7 +16,7 @@ from zkfence_receivers.conformance import Grant
 from zkfence_receivers.conformance._grant import stamp
 from zkfence_receivers.words import Action, digest_of
 
-from .tools.guard import account, client, fence, number_of, rejected, run
+from .tools.guard import account, client, error_number, fence, rejected, run
 
 TABLE = json.loads(files("zkfence_receivers").joinpath("admit_vectors.json").read_text(encoding="utf-8"))
 CALL = "CALL zkfence_fence(%s, %s)"
@@ -58,7 +58,7 @@ def test_procedure_matches_all_change_vectors(bench, store, caller):
             return mark and json.dumps(mark).replace(vector["digest"], digest_of(Action.CHANGE, b""))
 
         bench.sql(PUT, text_of(vector["mark"]), "data" if vector["data_present"] else None)
-        expected = 0 if vector["verdict"] == "admitted" else number_of(vector["verdict"])
+        expected = 0 if vector["verdict"] == "admitted" else error_number(vector["verdict"])
         assert outcome(caller, "r", json.dumps(vector["stamp"])) == expected, vector["name"]
         after = vector["after"] and Mark.from_json(text_of(vector["after"]), "r")
         if vector["action"] == "delete" and not expected and "op" in vector["stamp"]:
@@ -78,9 +78,9 @@ def test_invalid_names_and_stamps_change_nothing(bench, caller):
     ]
     texts = [None, "", "7", "[]", "{}", "null", "{", '{"v":1}', '{"token":"7"}', '{"v":1,"token":"7"} x']
     for text in texts + [json.dumps(valid | change) for change in changes]:
-        assert outcome(caller, "r", text) == number_of("invalid"), text
+        assert outcome(caller, "r", text) == error_number("invalid"), text
     for name in (None, "", "é" * 128, "x" * 70000):
-        assert outcome(caller, name, json.dumps(valid)) == number_of("invalid")
+        assert outcome(caller, name, json.dumps(valid)) == error_number("invalid")
     assert bench.sql("SELECT * FROM zkfence_resources") == ()
     assert outcome(caller, "x" * 255, '{"token": "7", "v": 1, "op": null}') == 0
 
@@ -90,7 +90,7 @@ def test_corrupt_marks_are_rejected_and_preserved(bench, caller):
     changes = [{"v": 2}, {"token": 7}, {"written": "8"}, {"op": -1}, {"lock": None}, {"reply": 1}, {"extra": 1}]
     for text in ["", "null", "{}", "junk", *(json.dumps(valid | change) for change in changes)]:
         bench.sql(PUT, text, None)
-        assert outcome(caller, "r", Stamp(9).to_json()) == number_of("mark-corrupt"), text
+        assert outcome(caller, "r", Stamp(9).to_json()) == error_number("mark-corrupt"), text
         assert bench.sql("SELECT mark FROM zkfence_resources") == ((text.encode(),),)
 
 
@@ -168,7 +168,7 @@ def test_waiting_caller_is_checked_against_latest_mark(bench, store, caller, exi
         waiting = pool.submit(outcome, other, "r", stamp(7).to_json())
         eventually(bench.waiting, "the older caller waits")
         caller.commit()
-        assert waiting.result() == number_of("stale-token")
+        assert waiting.result() == error_number("stale-token")
 
 
 def test_racing_callers_commit_in_token_order(bench, store):
@@ -183,7 +183,7 @@ def test_racing_callers_commit_in_token_order(bench, store):
                     fence(connection, str(resource), token)
                     run(connection, "INSERT INTO history VALUES (NULL, %s, %s)", resource, token)
                 except pymysql.OperationalError as error:
-                    assert error.args[0] == number_of("stale-token")  # noqa: PT017
+                    assert error.args[0] == error_number("stale-token")  # noqa: PT017
                 connection.commit()
 
     with ThreadPoolExecutor(4) as pool:

@@ -130,8 +130,8 @@ def test_marks_of_rejected_job_do_not_leak_into_next_commit(bench, error, joined
     if error is MarkCorrupt:
         bench.sql("UPDATE zkfence_resources SET mark = 'damaged'")
     before = bench.sql("SELECT * FROM zkfence_resources")
-    with engine.connect() as given:
-        session = given if joined else None
+    with engine.connect() as sa_connection:
+        session = sa_connection if joined else None
         with bench.setting("innodb_flush_log_at_trx_commit", 2 if error is UnsafeStore else 1), pytest.raises(error):
             run(store, grants(7), session=session)
         with store.transaction("c", Grant(7), session):
@@ -247,7 +247,7 @@ def test_lost_commit_on_different_server_raises_outcome_unknown(bench):
     with Proxy(bench.server.port) as proxy:
         engine = engine_of(bench, proxy.port)
         unknown = pytest.raises(OutcomeUnknown, match="different servers")
-        with engine.connect() as given, unknown, store.transaction("a", Grant(7), given):
+        with engine.connect() as sa_connection, unknown, store.transaction("a", Grant(7), sa_connection):
             proxy.lose_request("COMMIT")
         engine.dispose()
 
@@ -259,12 +259,12 @@ def test_trigger_variable_lists_marks_only_inside_block(bench, end, joined):
     store, engine = bench.open(lambda: opened.append(bench.connect()) or opened[-1]), engine_of(bench)
     run(store, "ä", Grant({"rejection": 8, "delegate": 7}.get(end, 6)))
     grant = stamp(7, op=None) if end == "delegate" else Grant(7)  # A delegate keeps the mark's last op.
-    with engine.connect() as given:
+    with engine.connect() as sa_connection:
         with (
             contextlib.suppress(LookupError, StaleToken, TransactionEnded),
-            store.transaction({"a": Grant(7), "ä": grant}, session=given if joined else None) as block,
+            store.transaction({"a": Grant(7), "ä": grant}, session=sa_connection if joined else None) as block,
         ):
-            raw = given.connection.driver_connection if joined else block
+            raw = sa_connection.connection.driver_connection if joined else block
             marks = select(raw, "SELECT mark FROM zkfence_resources ORDER BY resource")
             first, second = (hashlib.sha256(mark).hexdigest() for mark in marks)
             assert select(raw, "SELECT @zkfence_fenced") == [f",61:{first},C3A4:{second}"]
@@ -272,28 +272,28 @@ def test_trigger_variable_lists_marks_only_inside_block(bench, end, joined):
                 raise LookupError
             if end == "hidden commit":
                 select(raw, "COMMIT")
-        for each in (given.connection.driver_connection, *opened):
+        for each in (sa_connection.connection.driver_connection, *opened):
             assert not each.open or select(each, "SELECT @zkfence_fenced") == [None]
     engine.dispose()
 
 
-class Counting(pymysql.Connection):
+class CountingConnection(pymysql.Connection):
     sent = 0
 
     def _execute_command(self, command, sql):
-        Counting.sent += 1
+        CountingConnection.sent += 1
         return super()._execute_command(command, sql)
 
 
 def test_round_trips_without_multi_statements(bench):
     server = bench.server
     options = {"host": server.host, "port": server.port, "user": "root", "password": server.password}
-    store = bench.open(lambda: Counting(**options, database=bench.database), idle_timeout=60, lock_timeout=70)
+    store = bench.open(lambda: CountingConnection(**options, database=bench.database), idle_timeout=60, lock_timeout=70)
 
     def count(function, *arguments):
-        before = Counting.sent
+        before = CountingConnection.sent
         function(*arguments)
-        return Counting.sent - before
+        return CountingConnection.sent - before
 
     handle = store.claim("a", Grant(6))
     run(store, "b", Grant(6))
@@ -333,7 +333,7 @@ def test_writes_after_driver_reconnect_are_not_committed(bench):
 def test_session_needs_no_default_database(bench):
     engine = sqlalchemy.create_engine("mysql+pymysql://", creator=lambda: bench.server.connect(database=None))
     store = bench.open()
-    with engine.connect() as given, store.transaction(grants(7), session=given):
+    with engine.connect() as sa_connection, store.transaction(grants(7), session=sa_connection):
         pass
     engine.dispose()
     assert tokens(store) == [7, 7]

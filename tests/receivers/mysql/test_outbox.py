@@ -6,7 +6,7 @@ import pytest
 
 from zkfence_receivers import Outbox, OutboxEntry, ReceiverError, StoreFailed, TransactionEnded, UnsafeStore
 
-from ..outbox.test_outbox import Term
+from ..outbox.test_outbox import FakeTerm
 from ..postgres.tools.bench import Grant
 from .tools.bench import Bench, add
 
@@ -38,14 +38,14 @@ def test_relay_retries_while_server_is_read_only(bench: Bench) -> None:
         calls.append(entry.body)
         bench.sql("SET GLOBAL read_only = 1")  # Simulate a failover.
 
-    class MendingTerm(Term):
+    class RecoveringTerm(FakeTerm):
         def lasts(self, seconds: float = 0.0) -> bool:
             [(read_only,)] = bench.sql("SELECT @@read_only")
             bench.sql("SET GLOBAL read_only = 0")
             return bool(read_only) or super().lasts(seconds)
 
     with bench.setting("read_only", 0):
-        Outbox(store).relay([MendingTerm(1)], send)
+        Outbox(store).relay([RecoveringTerm(1)], send)
     with bench.setting("read_only", 1), pytest.raises(UnsafeStore, match="Connect to the primary"):
         Outbox(store).relay([], send)
     assert calls == [b"mail"]
@@ -76,7 +76,7 @@ def test_oversized_body_is_rejected_and_response_is_truncated(bench: Bench) -> N
             outbox.add(connection, "r", bytes(packet))
         outbox.add(connection, "r", b"mail")
 
-    outbox.relay([Term(1)], lambda entry: bytes(packet))
+    outbox.relay([FakeTerm(1)], lambda entry: bytes(packet))
 
     [(size,)] = bench.sql("SELECT length(answer) FROM zkfence_outbox")
     assert 0 < size < packet

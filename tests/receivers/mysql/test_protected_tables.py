@@ -112,8 +112,8 @@ def test_unfenced_write_from_mysql_cli_is_rejected(bench, store):
     assert "31001 (ZK001)" in client(bench, script=UPDATE).stderr
     fenced = f"BEGIN; CALL zkfence_fence('order-1', '{{}}'); {UPDATE}; COMMIT;"
     assert client(bench, script=fenced.format(stamp(8).to_json())).stderr == ""
-    careless = client(bench, "--force", script=fenced.format(stamp(7).to_json()).replace(";", ";\n"))
-    assert "(ZK002)" in careless.stderr
+    forced = client(bench, "--force", script=fenced.format(stamp(7).to_json()).replace(";", ";\n"))
+    assert "(ZK002)" in forced.stderr
     assert orders(bench) == {1: 1, 2: 0}
 
 
@@ -234,10 +234,10 @@ def test_audit_mode_records_each_unfenced_statement_without_waiting(bench, store
     run(caller, UPDATE)
     caller.commit()
     assert orders(bench) == {1: 6, 2: 5, 3: 6}
-    who = "root@127.0.0.1", bench.connection.thread_id()
+    origin = "root@127.0.0.1", bench.connection.thread_id()
     assert bench.sql(
         "SELECT table_name, operation, resource, account, connection_id FROM zkfence_unfenced_writes ORDER BY id"
-    ) == (("orders", "UPDATE", "order-1", *who), ("orders", "INSERT", "order-3", *who))
+    ) == (("orders", "UPDATE", "order-1", *origin), ("orders", "INSERT", "order-3", *origin))
 
 
 def test_bypass_ends_with_transaction(bench, caller):
@@ -386,17 +386,17 @@ def test_dump_restores_rows_marks_and_protection(bench, store):
         assert orders(copy) == {1: 2, 2: 0}
 
 
-def follow(replica, primary):
+def start_replication(replica, primary):
     with primary.connect() as connection:
         mariadb = "MariaDB" in connection.get_server_info()
         [(file, position, *_)] = run(connection, "SHOW MASTER STATUS" if mariadb else "SHOW BINARY LOG STATUS")
     options = {"HOST": primary.host, "PORT": primary.port, "USER": "root", "PASSWORD": primary.password}
     options |= {"LOG_FILE": file, "LOG_POS": position}
-    given = ", ".join(f"SOURCE_{name} = {value!r}" for name, value in options.items())
+    settings = ", ".join(f"SOURCE_{name} = {value!r}" for name, value in options.items())
     if mariadb:
-        run(replica, f"CHANGE MASTER TO {given.replace('SOURCE_', 'MASTER_')}")
+        run(replica, f"CHANGE MASTER TO {settings.replace('SOURCE_', 'MASTER_')}")
     else:
-        run(replica, f"CHANGE REPLICATION SOURCE TO {given}, GET_SOURCE_PUBLIC_KEY = 1")
+        run(replica, f"CHANGE REPLICATION SOURCE TO {settings}, GET_SOURCE_PUBLIC_KEY = 1")
     run(replica, "START REPLICA")
 
 
@@ -406,7 +406,7 @@ def test_binary_logging_and_replication():
         primary = stack.enter_context(LocalMariaDB(config={"server_id": 1, "log_bin": "binlog"}))
         replica = stack.enter_context(LocalMariaDB(config={"server_id": 2}))
         reader = stack.enter_context(replica.connect(autocommit=True))
-        follow(reader, primary)
+        start_replication(reader, primary)
         bench = stack.enter_context(contextlib.closing(Bench(primary)))
         store = prepare(bench)
         with account(bench, f"ALL ON {bench.database}.*") as login, bench.open(lambda: bench.connect(**login)) as owner:

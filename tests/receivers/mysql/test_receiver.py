@@ -34,24 +34,24 @@ def test_names_equal_under_collation_are_distinct_resources(bench: Bench) -> Non
     ("name", "value"), [("innodb_flush_log_at_trx_commit", 2), ("read_only", 1), ("innodb_flush_log_at_trx_commit", 0)]
 )
 def test_non_durable_server_is_rejected(bench: Bench, name: str, value: int) -> None:
-    store, trusting = bench.open(), bench.open(durability="asserted")
+    store, asserted_store = bench.open(), bench.open(durability="asserted")
     handle = store.claim("r", Grant(7))
     with bench.setting(name, value):
         for request in (lambda: handle.write(b"data"), store.check, lambda: store.claim("r", Grant(8))):
             with pytest.raises(UnsafeStore, match=name):
                 request()
-        trusting.claim("s", Grant(1))
+        asserted_store.claim("s", Grant(1))
     handle.write(b"data")
 
 
 @pytest.mark.parametrize(
-    ("told", "name"), [((1, 1, 0, 1, 0), "sync_binlog"), ((1, 0, 0, "OFF", 0), "innodb_doublewrite")]
+    ("values", "name"), [((1, 1, 0, 1, 0), "sync_binlog"), ((1, 0, 0, "OFF", 0), "innodb_doublewrite")]
 )
-def test_settings_unsafe_on_power_failure_are_rejected(told: tuple[object, ...], name: str) -> None:
+def test_settings_unsafe_on_power_failure_are_rejected(values: tuple[object, ...], name: str) -> None:
     settings = Settings.of(15, 10, "verify")
     assert settings.judge("r", (1_000_000, 1, 0, 0, 1, 0)) > 400_000
     with pytest.raises(UnsafeStore, match=rf"{name} is .*in my.cnf"):
-        settings.judge("r", (1_000_000, *told))
+        settings.judge("r", (1_000_000, *values))
 
 
 def test_non_transactional_tables_are_rejected(bench: Bench) -> None:

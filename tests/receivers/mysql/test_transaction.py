@@ -61,18 +61,18 @@ def test_user_exception_rolls_back_and_propagates(bench: Bench) -> None:
 
 
 ENDS = {
-    "a table is made": ("CREATE TABLE other (n integer)", True),
-    "a table is emptied": ("TRUNCATE numbers", True),
-    "tables are locked": ("LOCK TABLES numbers WRITE", True),
+    "create table": ("CREATE TABLE other (n integer)", True),
+    "truncate": ("TRUNCATE numbers", True),
+    "lock tables": ("LOCK TABLES numbers WRITE", True),
     "commit": ("COMMIT", True),
     "rollback": ("ROLLBACK", False),
-    "another transaction": ("BEGIN", True),
+    "begin": ("BEGIN", True),
 }
 
 
-@pytest.mark.parametrize("goes_on", [True, False])
+@pytest.mark.parametrize("continues", [True, False])
 @pytest.mark.parametrize("end", ENDS)
-def test_ended_transaction_is_reported_and_later_writes_are_rejected(bench: Bench, end: str, goes_on: bool) -> None:
+def test_ended_transaction_is_reported_and_later_writes_are_rejected(bench: Bench, end: str, continues: bool) -> None:
     statement, committed = ENDS[end]
     store = bench.open()
     handle = store.claim("r", Grant(7))
@@ -80,11 +80,11 @@ def test_ended_transaction_is_reported_and_later_writes_are_rejected(bench: Benc
         add(connection, 1)
         with contextlib.suppress(pymysql.OperationalError):  # The statement may commit implicitly and then fail.
             connection.cursor().execute(statement)
-        if goes_on:
+        if continues:
             add(connection, 2)
             connection.commit()
     assert caught.value.committed is committed
-    stays_writable = goes_on and statement == "BEGIN" and not bench.is_mariadb  # The next test covers this case.
+    stays_writable = continues and statement == "BEGIN" and not bench.is_mariadb  # The next test covers this case.
     assert bench.numbers == ([1, 2] if stays_writable else [1] if committed else [])
     with handle.transaction() as connection:
         add(connection, 3)
@@ -136,12 +136,12 @@ def test_suppressed_deadlock_raises_transaction_ended(bench: Bench) -> None:
     with contextlib.closing(other), pytest.raises(TransactionEnded) as caught, handle.transaction() as connection:
         other.cursor().execute("DELETE FROM numbers WHERE n > 1")  # The server aborts the smaller transaction.
         connection.cursor().execute("DELETE FROM numbers WHERE n = 1")
-        waits = threading.Thread(target=other.cursor().execute, args=("DELETE FROM numbers WHERE n = 1",))
-        waits.start()
-        eventually(bench.waiting, "somebody waits for a lock")
+        waiter = threading.Thread(target=other.cursor().execute, args=("DELETE FROM numbers WHERE n = 1",))
+        waiter.start()
+        eventually(bench.waiting, "a session waits for a lock")
         with pytest.raises(pymysql.OperationalError, match="Deadlock"):
             connection.cursor().execute("DELETE FROM numbers WHERE n = 2")
-        waits.join()
+        waiter.join()
         other.rollback()
         add(connection, 101)
     assert not caught.value.committed
@@ -173,33 +173,33 @@ def test_waiting_block_sees_previous_commit(bench: Bench, level: Any) -> None:
     with handle.transaction() as connection:
         # Lock the mark of "s" directly, because the receiver would serialize two blocks of the same grant.
         connection.cursor().execute("UPDATE zkfence_resources SET changes = changes + 1 WHERE resource = 's'")
-        waits = threading.Thread(target=wait)
-        waits.start()
-        eventually(bench.waiting, "somebody waits for a lock")
+        waiter = threading.Thread(target=wait)
+        waiter.start()
+        eventually(bench.waiting, "a session waits for a lock")
         add(connection, 1)
-    waits.join()
+    waiter.join()
     assert seen == [(1,)]
 
 
-def say_nothing(_: pymysql.Connection[Any]) -> None:
+def stay_idle(_: pymysql.Connection[Any]) -> None:
     pass
 
 
-def take_nothing(connection: pymysql.Connection[Any]) -> None:
+def leave_result_unread(connection: pymysql.Connection[Any]) -> None:
     """Request a large result set without reading any of it."""
     large = "SELECT REPEAT('x', 10000000) FROM information_schema.collations LIMIT 10"
     connection._execute_command(COMMAND.COM_QUERY, large)  # type: ignore[attr-defined]
 
 
-@pytest.mark.parametrize("doing", [say_nothing, take_nothing])
+@pytest.mark.parametrize("stall", [stay_idle, leave_result_unread])
 def test_stalled_holder_is_disconnected_and_gets_stale_token(
-    bench: Bench, doing: Callable[[pymysql.Connection[Any]], object]
+    bench: Bench, stall: Callable[[pymysql.Connection[Any]], object]
 ) -> None:
     handle = bench.open(idle_timeout=1).claim("r", Grant(7))
     newer = bench.open(lock_timeout=30)  # Half of the server's default net_write_timeout.
     with pytest.raises(StaleToken), handle.transaction() as connection:
         add(connection, 1)
-        doing(connection)
+        stall(connection)
         newer.claim("r", Grant(8))
         connection.cursor().execute("SELECT 1")
     assert bench.numbers == []
@@ -207,17 +207,17 @@ def test_stalled_holder_is_disconnected_and_gets_stale_token(
 
 def test_idle_disconnect_error_mentions_idle_timeout(bench: Bench) -> None:
     handle = bench.open(idle_timeout=1).claim("r", Grant(7))
-    look = "SELECT 1 FROM information_schema.processlist WHERE id = %s"
-    for goes_on in (False, True):
+    find_session = "SELECT 1 FROM information_schema.processlist WHERE id = %s"
+    for continues in (False, True):
         with pytest.raises((StoreFailed, pymysql.Error)) as caught, handle.transaction() as connection:
             add(connection, 1)
-            eventually(lambda: not bench.sql(look, connection.thread_id()), "the server ends the session")
-            if goes_on:
+            eventually(lambda: not bench.sql(find_session, connection.thread_id()), "the server ends the session")
+            if continues:
                 add(connection, 2)
-        assert isinstance(caught.value, pymysql.Error) is goes_on
-        told = "".join(caught.value.__notes__) if goes_on else str(caught.value)
-        assert "nothing was changed" in told
-        assert "longer than idle_timeout" in told
+        assert isinstance(caught.value, pymysql.Error) is continues
+        expected_report = "".join(caught.value.__notes__) if continues else str(caught.value)
+        assert "nothing was changed" in expected_report
+        assert "longer than idle_timeout" in expected_report
     assert bench.numbers == []
 
 
@@ -230,8 +230,10 @@ def test_locked_mark_row_raises_store_busy(bench: Bench) -> None:
 def test_unacknowledged_commit_is_resolved(bench: Bench, applied: bool) -> None:
     with Proxy(bench.server.port) as proxy:
         handle = bench.open(bench.url(proxy.port)).claim("r", Grant(7))
-        told = contextlib.nullcontext() if applied else pytest.raises(StoreFailed, match="nothing was changed")
-        with told, handle.transaction() as connection:
+        expected_report = (
+            contextlib.nullcontext() if applied else pytest.raises(StoreFailed, match="nothing was changed")
+        )
+        with expected_report, handle.transaction() as connection:
             add(connection, 1)
             (proxy.lose_reply if applied else proxy.lose_request)("COMMIT")
         assert proxy.lost

@@ -21,7 +21,7 @@ INTEGRITY = (sqlalchemy.exc.IntegrityError, django.db.IntegrityError)
 def test_block_commits_with_mark_and_restores_settings(db, orm):
     before, handle = orm.settings(), orm.claim()
     with orm.block(handle) as same:
-        assert same is orm.given
+        assert same is orm.session
         orm.add(2)
         with orm.savepoint():
             orm.add(3)
@@ -63,10 +63,10 @@ def test_deferred_constraint_raises_orm_integrity_error(db, orm):
 def test_failed_flush_always_fails_block(db, orm):
     handle = orm.claim()
     with pytest.raises(INTEGRITY), orm.block(handle):
-        orm.given.add(Thing(id=1, value=1))
+        orm.session.add(Thing(id=1, value=1))
     with pytest.raises(TransactionEnded), orm.block(handle):
         orm.add(2)
-        orm.given.add(Thing(id=1, value=1))
+        orm.session.add(Thing(id=1, value=1))
         with pytest.raises(INTEGRITY):
             orm.end("flush")
     assert db.things == {1: 0}
@@ -103,8 +103,8 @@ def test_implicit_commit_inside_savepoint_is_reported(db, orm):
 @only(Core, *SESSIONS)
 @pytest.mark.parametrize("end", ["commit", "rollback"])
 def test_writes_after_manual_commit_or_rollback_are_rejected(db, orm, end):
-    def write_through_the_driver(given):
-        connection = given if type(orm) is Core else given.connection()
+    def write_through_the_driver(target):
+        connection = target if type(orm) is Core else target.connection()
         connection.execute(text("SELECT 1"))
         connection.connection.cursor().execute("UPDATE things SET value = 111")
 
@@ -213,7 +213,7 @@ def test_holder_superseded_during_block_gets_stale_token(db, orm, continues):
         orm.kill_connection()
         db.take_over()
         if continues:
-            orm.given.add(Thing(id=3, value=3)) if type(orm) in SESSIONS else orm.add(3)
+            orm.session.add(Thing(id=3, value=3)) if type(orm) in SESSIONS else orm.add(3)
     with orm.block(orm.claim(9)):
         orm.add(4)
     assert db.things == {1: 222, 4: 4}
@@ -269,11 +269,11 @@ def test_before_commit_hook_runs_inside_block(db, orm):
     with orm.block(handle):
         pass
 
-    def spoil(session):
+    def abort_transaction(session):
         with contextlib.suppress(sqlalchemy.exc.DataError):
             session.execute(text("SELECT 1 / 0" if type(db) is Postgres else "ROLLBACK"))
 
-    orm.listen("before_commit", spoil)
+    orm.listen("before_commit", abort_transaction)
     with pytest.raises((StoreFailed, TransactionEnded)), orm.block(handle):
         orm.add(3)
     assert set(db.things) == {1, 2}
@@ -294,10 +294,10 @@ def test_cancelled_block_is_rolled_back(db, orm):
     handle = orm.claim()
 
     async def work():
-        async with asyncio.timeout(None) as timeout, handle.transaction(orm.given):
-            await orm.given.execute(text("UPDATE things SET value = 111"))
+        async with asyncio.timeout(None) as timeout, handle.transaction(orm.session):
+            await orm.session.execute(text("UPDATE things SET value = 111"))
             timeout.reschedule(0)
-            await orm.given.execute(text("SELECT pg_sleep(1)"))
+            await orm.session.execute(text("SELECT pg_sleep(1)"))
 
     with pytest.raises(TimeoutError):
         orm.runner.run(work())
@@ -311,5 +311,5 @@ def test_outbox_entry_commits_with_unnumbered_stamp(db, orm):
     handle = orm.claim(Stamp(7))
     for _ in range(2):
         with orm.block(handle), orm.savepoint():
-            Outbox(db.store).add(orm.given, "r", b"mail")
+            Outbox(db.store).add(orm.session, "r", b"mail")
     assert list(db.sql(f"SELECT body FROM {db.outbox}")) == [(b"mail",)] * 2

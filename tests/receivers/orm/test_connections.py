@@ -51,8 +51,8 @@ def test_other_connections_are_read_only_unless_marked_unfenced(db, orm, open_or
 def test_write_to_other_bind_is_rejected_in_any_context(db, open_orm):
     orm = open_orm(binds={Thing: open_orm().engine})
     with pytest.raises(TypeError, match="not the fenced connection"), orm.block(orm.claim()):
-        orm.given.add(Thing(id=2, value=2))
-        contextvars.Context().run(orm.given.flush)
+        orm.session.add(Thing(id=2, value=2))
+        contextvars.Context().run(orm.session.flush)
     assert db.things == {1: 0}
 
 
@@ -60,19 +60,19 @@ def test_write_to_other_bind_is_rejected_in_any_context(db, open_orm):
 def test_unfenced_bind_commits_only_after_fenced_bind(db, open_orm):
     orm = open_orm(binds={Thing: open_orm(unfenced=True).engine})
     with pytest.raises(StaleToken), orm.block(orm.claim()):
-        orm.given.add(Thing(id=2, value=2))
+        orm.session.add(Thing(id=2, value=2))
         orm.kill_connection()
         db.take_over()
     with orm.block(orm.claim(9)):
-        orm.given.add(Thing(id=3, value=3))
+        orm.session.add(Thing(id=3, value=3))
     assert db.things == {1: 222, 3: 3}
 
 
 @only(Django)
 def test_write_after_reconnect_is_rejected(db, orm):
     with pytest.raises(TypeError, match="not the fenced connection"), orm.block(orm.claim()):
-        orm.given.close()
-        orm.given.connect()
+        orm.session.close()
+        orm.session.connect()
         db.take_over()
         orm.objects.update(value=111)
     with orm.block(orm.claim(9)):
@@ -123,7 +123,7 @@ def test_writes_before_block_are_rejected_and_rolled_back(db, orm):
     handle = orm.claim()
     orm.run("UPDATE things SET value = 111")
     with pytest.raises(TypeError, match="rolled back"), orm.block(handle):
-        pytest.fail("it must not begin")
+        pytest.fail("the block must not run")
     db.take_over("UPDATE things SET value = value + 1")
     assert db.things == {1: 1}
 
@@ -136,7 +136,7 @@ def test_transaction_started_before_newer_claim_is_rejected(db, open_orm, level)
     orm.get()
     orm.claim(8)
     with pytest.raises(TypeError if type(db) is MariaDB else (StaleToken, StoreFailed)), orm.block(handle):
-        pytest.fail("it must not begin")
+        pytest.fail("the block must not run")
 
 
 @only(Core, on=Postgres)
@@ -144,7 +144,7 @@ def test_transaction_started_before_newer_claim_is_rejected(db, open_orm, level)
 def test_session_in_outer_transaction_warns_and_commits_with_it(db, orm, mode):
     handle = orm.claim()
     orm.add(2)
-    with Session(orm.given, join_transaction_mode=mode) as session, pytest.warns(UnverifiedStore):  # noqa: PT031
+    with Session(orm.session, join_transaction_mode=mode) as session, pytest.warns(UnverifiedStore):  # noqa: PT031
         for key in (3, 4):
             with handle.transaction(session):
                 session.add(Thing(id=key, value=key))
@@ -161,35 +161,35 @@ def test_session_in_outer_transaction_warns_and_commits_with_it(db, orm, mode):
 def test_unsuitable_sessions_are_rejected(db, orm, stack):
     handle, sqlite = orm.claim(), create_engine("sqlite://")
     stack.callback(sqlite.dispose)
-    for given, complaint in (
+    for target, message in (
         (Session(sqlite), "uses sqlite3"),
         (Session(orm.engine.execution_options(isolation_level="AUTOCOMMIT")), "AUTOCOMMIT"),
         (scoped_session(sessionmaker(orm.engine)), "call it"),
         ("default", "got str"),
     ):
-        with pytest.raises(TypeError, match=complaint), handle.transaction(given):
-            pytest.fail("it must not begin")
+        with pytest.raises(TypeError, match=message), handle.transaction(target):
+            pytest.fail("the block must not run")
     with pytest.raises(ValueError, match="its own isolation level"):
-        handle.transaction(orm.given, isolation_level="SERIALIZABLE")
+        handle.transaction(orm.session, isolation_level="SERIALIZABLE")
     if type(db) is MariaDB:
         with (
             pytest.raises(TypeError, match="open transaction"),
             orm.engine.begin() as outer,
             handle.transaction(Session(outer)),
         ):
-            pytest.fail("it must not begin")
+            pytest.fail("the block must not run")
 
 
 @only(Django)
 def test_django_block_must_own_outermost_transaction(db, orm):
     handle = orm.claim()
     with orm.savepoint(), pytest.raises(TypeError, match="non_atomic_requests"), orm.block(handle):
-        pytest.fail("it must not begin")
+        pytest.fail("the block must not run")
     with handle.transaction(ConnectionProxy(django.db.connections, orm.alias)):
         orm.add(2)
-    orm.given.set_autocommit(False)
+    orm.session.set_autocommit(False)
     with pytest.raises(TypeError, match="autocommit off"), orm.block(handle):
-        pytest.fail("it must not begin")
+        pytest.fail("the block must not run")
     assert 2 in db.things
 
 
@@ -199,19 +199,19 @@ def test_connection_to_other_database_is_rejected(db, open_orm):
     orm = open_orm(NAME=db.schema)
     orm.run(PostgresReceiver.migration(schema=db.schema))
     with pytest.raises(MarkCorrupt), orm.block(orm.claim()):
-        pytest.fail("it must not begin")
+        pytest.fail("the block must not run")
 
 
 @only(Django, on=Postgres)
 def test_migration_runs_inside_django_transaction(db, orm):
     db.sql("DROP TABLE marks")
     step = migrations.RunSQL(PostgresReceiver.migration(schema=db.schema))
-    with pytest.raises(LookupError), orm.given.schema_editor() as editor:
+    with pytest.raises(LookupError), orm.session.schema_editor() as editor:
         orm.add(2)
         step.database_forwards("orm", editor, None, None)
         raise LookupError
     assert (db.things, db.sql("SELECT to_regclass('marks')")) == ({1: 0}, [(None,)])
-    with orm.given.schema_editor() as editor:
+    with orm.session.schema_editor() as editor:
         step.database_forwards("orm", editor, None, None)
     orm.claim().write(b"data")
 
@@ -219,9 +219,9 @@ def test_migration_runs_inside_django_transaction(db, orm):
 @only(Django, on=MariaDB)
 def test_django_can_create_tables_and_supply_connections(db, orm):
     db.sql("DROP TABLE zkfence_resources, zkfence_resets")
-    with orm.given.schema_editor() as editor:
+    with orm.session.schema_editor() as editor:
         migrations.RunSQL(MySQLReceiver.migration()).database_forwards("orm", editor, None, None)
-    handle = db.open(lambda: orm.given.get_new_connection(orm.given.get_connection_params())).claim("r", Grant(7))
+    handle = db.open(lambda: orm.session.get_new_connection(orm.session.get_connection_params())).claim("r", Grant(7))
     handle.write(b"\xff data")
     assert handle.read() == b"\xff data"
 
@@ -234,8 +234,8 @@ def test_forked_child_does_not_affect_parent_transaction(db, orm, joined):
     for expected, leave in ((SystemExit, sys.exit), (KeyError, {}.popitem), (ReceiverError, lambda: None)):
         before = db.things[1]
         try:
-            with handle.transaction(orm.given if joined else None) as given:
-                run = orm.run if joined else given.cursor().execute
+            with handle.transaction(orm.session if joined else None) as target:
+                run = orm.run if joined else target.cursor().execute
                 run("UPDATE things SET value = value + 1")
                 if child := os.fork():
                     assert os.waitpid(child, 0)[1] == 0

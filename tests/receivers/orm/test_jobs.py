@@ -33,7 +33,7 @@ def test_transfer_commits_atomically_with_both_claims(db, orm):
     assert (db.things, db.store.mark("a")) == ({1: 0}, None)
 
     with orm.job(grants(b=9)) as same:
-        assert same is orm.given
+        assert same is orm.session
         transfer(orm)
     assert (db.things, db.store.mark("a").written, db.store.mark("b").written) == ({1: -30, 2: 30}, 7, 9)
 
@@ -42,9 +42,9 @@ def test_transfer_commits_atomically_with_both_claims(db, orm):
 def test_outbox_accepts_entries_for_each_job_resource(db, orm):
     with orm.job(grants()):
         for resource in "ab":
-            Outbox(db.store).add(orm.given, resource, resource.encode())
+            Outbox(db.store).add(orm.session, resource, resource.encode())
         with pytest.raises(ReceiverError, match="not in a transaction"):
-            Outbox(db.store).add(orm.given, "c", b"c")
+            Outbox(db.store).add(orm.session, "c", b"c")
     assert list(db.sql(f"SELECT body FROM {db.outbox} ORDER BY id")) == [(b"a",), (b"b",)]
 
 
@@ -112,7 +112,7 @@ def test_django_test_database_with_regular_store_warns_before_claim(db, open_orm
     address = db.server.url_at(db.server.port, name) if isinstance(db, MariaDB) else f"{db.server.dsn} dbname={name}"
     with type(db.store)(address) as store:
         store.migrate()
-        with store.transaction(grants(), session=orm.given):
+        with store.transaction(grants(), session=orm.session):
             pass
 
 

@@ -20,7 +20,7 @@ from .tools.orms import SESSIONS, Asyncio, Django, SyncSession, Thing, only
 
 
 @pytest.fixture
-def kept(open_orm):
+def preloaded(open_orm):
     """Return a session with ``expire_on_commit=False``, and row 1 with its parts as loaded in an earlier
     transaction.
     """
@@ -37,17 +37,17 @@ def conflict():
 
 @only(*SESSIONS)
 @pytest.mark.parametrize("error", [LockLost, StaleToken])
-def test_rejection_discards_pending_changes(db, kept, error):
-    (orm, thing), grant = kept, Grant(7)
+def test_rejection_discards_pending_changes(db, preloaded, error):
+    (orm, thing), grant = preloaded, Grant(7)
     handle = orm.claim(grant)
     thing.value = 111
-    orm.given.add(Thing(id=2, value=111))
+    orm.session.add(Thing(id=2, value=111))
     db.take_over()
     if error is LockLost:
         grant.lost = LockLost("r", "its session has expired")
     with pytest.raises(error), orm.block(handle):
-        pytest.fail("it must not begin")
-    orm.given.add(Thing(id=3, value=3))
+        pytest.fail("the block must not run")
+    orm.session.add(Thing(id=3, value=3))
     with orm.block(orm.claim(9, "next job")):
         pass
     assert db.things == {1: 222, 3: 3}
@@ -55,22 +55,22 @@ def test_rejection_discards_pending_changes(db, kept, error):
 
 @only(*SESSIONS)
 def test_pending_changes_of_rejected_claim_are_not_committed_later(db, orm):
-    orm.given.add(Thing(id=2, value=111))
+    orm.session.add(Thing(id=2, value=111))
     db.take_over()
     with pytest.raises(StaleToken):
         orm.claim(7)
     handle = orm.claim(9, "next job")
     with pytest.raises(ReceiverError, match="not rolled back"), orm.block(handle):
         pass
-    orm.given.add(Thing(id=3, value=3))
+    orm.session.add(Thing(id=3, value=3))
     with orm.block(handle):
         pass
     assert db.things == {1: 222, 3: 3}
 
 
 @only(*SESSIONS)
-def test_outdated_columns_and_collections_are_refreshed_and_stay_readable(db, kept):
-    orm, thing = kept
+def test_outdated_columns_and_collections_are_refreshed_and_stay_readable(db, preloaded):
+    orm, thing = preloaded
     db.sql("INSERT INTO things (id, value, parent_id) VALUES (2, 1000, 1)")
     db.take_over()
     thing.parts.append(Thing(id=3, value=3))
@@ -90,8 +90,8 @@ def test_row_read_before_claim_is_refreshed(db, orm):
 
 
 @only(*SESSIONS)
-def test_deleted_row_is_not_served_from_identity_map(db, kept):
-    orm, _ = kept
+def test_deleted_row_is_not_served_from_identity_map(db, preloaded):
+    orm, _ = preloaded
     db.take_over("DELETE FROM things")
     with orm.block(orm.claim(9)):
         assert orm.get() is None
@@ -99,39 +99,39 @@ def test_deleted_row_is_not_served_from_identity_map(db, kept):
 
 @only(*SESSIONS)
 @pytest.mark.parametrize("how", ["update", "delete", "detached"])
-def test_change_based_on_outdated_value_is_rejected(db, kept, how):
-    orm, thing = kept
+def test_change_based_on_outdated_value_is_rejected(db, preloaded, how):
+    orm, thing = preloaded
     db.take_over("UPDATE things SET value = 1")  # Same value as ours, but still a lost update.
     if how == "update":
         thing.value += 1
     else:
         orm.call(lambda session: (session.delete if how == "delete" else session.expunge)(thing))
     with conflict(), orm.block(orm.claim(9)):
-        orm.given.add(thing)
+        orm.session.add(thing)
         thing.value += 1
     assert db.things == {1: 1}
 
 
 @only(*SESSIONS)
-def test_non_conflicting_pending_changes_are_committed(db, kept):
-    orm, thing = kept
+def test_non_conflicting_pending_changes_are_committed(db, preloaded):
+    orm, thing = preloaded
     thing.price = Decimal("1.005")  # The database rounds this value.
     with orm.block(orm.claim(7)):
         pass
     db.take_over()
     thing.price, thing.value = Decimal(2), Thing.value + 1
-    orm.given.add(incomplete := Thing(id=2))
+    orm.session.add(incomplete := Thing(id=2))
     with orm.block(orm.claim(9)):
         incomplete.value = 2
     assert list(db.sql("SELECT value, price FROM things ORDER BY id")) == [(223, 2), (2, None)]
 
 
 @only(*SESSIONS)
-def test_pending_change_is_not_dropped_silently(kept):
-    orm, thing = kept
+def test_pending_change_is_not_dropped_silently(preloaded):
+    orm, thing = preloaded
     thing.value = 5
     with pytest.raises(TypeError, match="expire_all"), orm.block(orm.claim()):
-        orm.given.expire_all()
+        orm.session.expire_all()
 
 
 @only(*SESSIONS)
@@ -153,18 +153,18 @@ def test_in_place_mutation_is_committed_unless_outdated(db, open_orm):
 
 @only(SyncSession)
 @pytest.mark.parametrize("method", ["merge", "bulk_save_objects"])
-def test_outdated_detached_object_is_not_written(db, kept, method):
-    orm, thing = kept
-    orm.given.expunge(thing)
+def test_outdated_detached_object_is_not_written(db, preloaded, method):
+    orm, thing = preloaded
+    orm.session.expunge(thing)
     db.take_over()
     thing.value += 1
     with conflict(), orm.block(orm.claim(9)):
-        getattr(orm.given, method)(thing if method == "merge" else [thing])
+        getattr(orm.session, method)(thing if method == "merge" else [thing])
 
 
 @only(SyncSession)
-def test_inserted_objects_are_checked_for_conflicts(db, kept):
-    orm, thing = kept
+def test_inserted_objects_are_checked_for_conflicts(db, preloaded):
+    orm, thing = preloaded
     thing.parts.append(part := Thing(id=2, value=0))
     orm.end("commit")
     db.take_over("UPDATE things SET price = 10")
@@ -185,7 +185,7 @@ def test_filtered_collection_keeps_its_filter(db, open_orm, how):
         query = query.options(selectinload(Thing.parts.and_(Thing.value == 2)))
     else:
         query = query.join(part, Thing.parts).where(part.value == 2).options(contains_eager(Thing.parts.of_type(part)))
-    thing = orm.given.scalars(query).unique().one()
+    thing = orm.session.scalars(query).unique().one()
     orm.end("commit")
     with pytest.warns(RuntimeWarning, match="filter"), orm.block(orm.claim()):
         thing.parts.clear()

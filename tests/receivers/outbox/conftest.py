@@ -26,5 +26,5 @@ def database(request: pytest.FixtureRequest, tmp_path: Path) -> Database:
     else:
         address = str(tmp_path / name)
     database = DATABASES[request.param](address)
-    database.make()
+    database.create()
     return database

@@ -24,14 +24,14 @@ from zkfence.testing import LocalEnsemble
 
 from .tools.databases import Database
 
-CREW = Path(__file__).parent / "tools" / "crew.py"
+KILL_RUNNER = Path(__file__).parent / "tools" / "kill_runner.py"
 
 
-class Called(ThreadingHTTPServer):
+class RecordingServer(ThreadingHTTPServer):
     """An HTTP server that records numbers per order: ``once`` deduplicates by idempotency key and ``each`` does not."""
 
     def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), Call)
+        super().__init__(("127.0.0.1", 0), Handler)
         self.once: dict[str, list[int]] = defaultdict(list)
         self.each: dict[str, list[int]] = defaultdict(list)
         self.keys: set[str] = set()
@@ -41,8 +41,8 @@ class Called(ThreadingHTTPServer):
         """Ignore errors from responding to a killed client."""
 
 
-class Call(BaseHTTPRequestHandler):
-    server: Called
+class Handler(BaseHTTPRequestHandler):
+    server: RecordingServer
 
     def do_POST(self) -> None:
         order, key = self.path[1:], self.headers["Idempotency-Key"]
@@ -61,8 +61,8 @@ class Call(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def called() -> Iterator[Called]:
-    with Called() as server:
+def destination() -> Iterator[RecordingServer]:
+    with RecordingServer() as server:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
         yield server
@@ -72,11 +72,15 @@ def called() -> Iterator[Called]:
 
 @pytest.mark.parametrize("kills", [5, pytest.param(200, marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
 def test_committed_entries_take_effect_exactly_once_despite_kills(
-    kills: int, database: Database, called: Called, zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
+    kills: int,
+    database: Database,
+    destination: RecordingServer,
+    zkfence_ensemble: LocalEnsemble,
+    zkfence_namespace: str,
 ) -> None:
     with zkfence_ensemble.client() as zk:
         zk.create(zkfence_namespace)
-    url = f"http://127.0.0.1:{called.server_port}"
+    url = f"http://127.0.0.1:{destination.server_port}"
     arguments = [
         type(database).__name__.lower(),
         database.address,
@@ -84,18 +88,18 @@ def test_committed_entries_take_effect_exactly_once_despite_kills(
         url,
         str(kills),
     ]
-    with subprocess.Popen([sys.executable, CREW, *arguments], start_new_session=True) as crew:
+    with subprocess.Popen([sys.executable, KILL_RUNNER, *arguments], start_new_session=True) as runner:
         try:
-            assert crew.wait() == 0
+            assert runner.wait() == 0
         finally:
             with contextlib.suppress(ProcessLookupError):
-                os.killpg(crew.pid, signal.SIGKILL)
+                os.killpg(runner.pid, signal.SIGKILL)
 
     committed = defaultdict(list)
     for order, number in database.sql("SELECT resource, n FROM numbers ORDER BY n"):
         committed[order].append(number)
-    assert called.once == committed
+    assert destination.once == committed
     for number, answer in database.sql("SELECT body, answer FROM {outbox}"):
         assert re.fullmatch(rb"order-\d %s" % number, answer)
-    entries, calls = (sum(map(len, orders.values())) for orders in (called.once, called.each))
+    entries, calls = (sum(map(len, orders.values())) for orders in (destination.once, destination.each))
     print(f"{kills} kills, {entries} entries, {calls - entries} of them sent twice")

@@ -12,9 +12,9 @@ import pytest
 from zkfence_receivers import OutboxEntry, StaleToken, _outbox
 
 from ..postgres.tools.bench import Grant
-from .test_outbox import Desk, Server, Term, desk
+from .test_outbox import FakeServer, FakeTerm, OutboxEnv, env
 
-__all__ = ["desk"]
+__all__ = ["env"]
 
 PAST, FUTURE = "'2001-01-01'", "'2999-01-01'"
 
@@ -36,62 +36,62 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 @pytest.fixture
-def queries(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> list[tuple[bool, int]]:
+def queries(env: OutboxEnv, monkeypatch: pytest.MonkeyPatch) -> list[tuple[bool, int]]:
     """Record each query as ``(is_scan, row_count)``. A scan is a query without keys."""
-    ask, seen = desk.outbox._database.ask, []
+    ask, seen = env.outbox._database.ask, []
 
     def spy(statement: str, *keys: str) -> Any:
         rows = ask(statement, *keys)
         seen.append((not keys, len(rows)))
         return rows
 
-    monkeypatch.setattr(desk.outbox._database, "ask", spy)
+    monkeypatch.setattr(env.outbox._database, "ask", spy)
     return seen
 
 
-def fill(desk: Desk, prefix: str, count: int, due: str = "NULL") -> None:
-    desk.outbox.failed()  # Creates the outbox table on SQLite.
-    key = "key" if "." in desk.database.outbox else "`key`"
+def fill(env: OutboxEnv, prefix: str, count: int, due: str = "NULL") -> None:
+    env.outbox.failed()  # Creates the outbox table on SQLite.
+    key = "key" if "." in env.database.outbox else "`key`"
     rows = ", ".join(f"('{uuid.uuid4()}', '{prefix}-{number}', %s, {PAST}, {due})" for number in range(count))
-    desk.sql(f"INSERT INTO {{outbox}} ({key}, resource, body, added, due) VALUES {rows}", *count * [prefix.encode()])
+    env.sql(f"INSERT INTO {{outbox}} ({key}, resource, body, added, due) VALUES {rows}", *count * [prefix.encode()])
 
 
-def crash_on_poison(desk: Desk, tokens: Iterable[int], tries: int) -> list[bytes]:
+def crash_on_poison(env: OutboxEnv, tokens: Iterable[int], tries: int) -> list[bytes]:
     """Run one relay per token and fence it out during a poison entry, which leaves the same state as a crash."""
     calls = []
 
     def send(entry: OutboxEntry) -> None:
         calls.append(entry.body)
         if entry.body == b"poison":
-            desk.store.claim("zkfence.outbox", Grant(token + 1))
+            env.store.claim("zkfence.outbox", Grant(token + 1))
 
     for token in tokens:
         with contextlib.suppress(StaleToken):
-            desk.relay(send, token=token, tries=tries)
-        desk.let_time_pass()
+            env.relay(send, token=token, tries=tries)
+        env.make_retries_due()
     return calls
 
 
-def test_due_retry_does_not_wait_for_backlog(desk: Desk, clock: Clock) -> None:
-    fill(desk, "retry", 1, FUTURE)
-    desk.add(b"follower", resource="retry-0")
-    fill(desk, "new", 25)
+def test_due_retry_does_not_wait_for_backlog(env: OutboxEnv, clock: Clock) -> None:
+    fill(env, "retry", 1, FUTURE)
+    env.add(b"follower", resource="retry-0")
+    fill(env, "new", 25)
     calls = []
 
     def send(entry: OutboxEntry) -> None:
         if not calls:
-            desk.let_time_pass()
+            env.make_retries_due()
         calls.append(entry.body)
         clock.now += 0.3
 
-    desk.relay(send)
+    env.relay(send)
     assert calls.index(b"retry") < calls.index(b"follower") < 8
     assert len(calls) == 27
 
 
-def test_slow_retries_do_not_starve_new_entries(desk: Desk, clock: Clock) -> None:
-    fill(desk, "down", 4, PAST)
-    fill(desk, "new", 20)
+def test_slow_retries_do_not_starve_new_entries(env: OutboxEnv, clock: Clock) -> None:
+    fill(env, "down", 4, PAST)
+    fill(env, "new", 20)
     calls = []
 
     def send(entry: OutboxEntry) -> None:
@@ -100,63 +100,63 @@ def test_slow_retries_do_not_starve_new_entries(desk: Desk, clock: Clock) -> Non
         if entry.body == b"down":
             raise TimeoutError
 
-    desk.relay(send, tries=1)
+    env.relay(send, tries=1)
     assert calls == [b"down", *20 * [b"new"], *3 * [b"down"]]
 
 
 @pytest.mark.parametrize(("tries", "attempts"), [(3, 3), (1, 2)])
-def test_entry_that_crashes_every_relay_is_dead_lettered(desk: Desk, tries: int, attempts: int) -> None:
-    desk.add(b"before", b"poison", b"after")
-    desk.add(b"other", resource="other")
+def test_entry_that_crashes_every_relay_is_dead_lettered(env: OutboxEnv, tries: int, attempts: int) -> None:
+    env.add(b"before", b"poison", b"after")
+    env.add(b"other", resource="other")
 
-    calls = crash_on_poison(desk, range(2, 14, 2), tries)
+    calls = crash_on_poison(env, range(2, 14, 2), tries)
 
     assert calls == [b"before", b"poison", b"other", *(attempts - 1) * [b"poison"]]
-    [poison] = desk.outbox.failed()
+    [poison] = env.outbox.failed()
     assert (poison.body, poison.tries, poison.set_aside) == (b"poison", attempts, True)
-    desk.outbox.retry()
-    desk.relay(server := Server(), token=20)
+    env.outbox.retry()
+    env.relay(server := FakeServer(), token=20)
     assert server.done == [b"poison", b"after"]
 
 
-def test_in_flight_entry_stays_eligible_for_older_relay(desk: Desk) -> None:
-    desk.add(b"poison", b"after")
-    crash_on_poison(desk, [1], tries=3)
-    assert desk.database.count("sent IS NULL AND due IS NULL AND answer IS NULL AND tries = 0") == 2
+def test_in_flight_entry_stays_eligible_for_older_relay(env: OutboxEnv) -> None:
+    env.add(b"poison", b"after")
+    crash_on_poison(env, [1], tries=3)
+    assert env.database.count("sent IS NULL AND due IS NULL AND answer IS NULL AND tries = 0") == 2
 
 
-def test_in_flight_retry_reports_last_error(desk: Desk) -> None:
-    fill(desk, "retry", 1, PAST)
-    desk.sql("UPDATE {outbox} SET error = '503'")
+def test_in_flight_retry_reports_last_error(env: OutboxEnv) -> None:
+    fill(env, "retry", 1, PAST)
+    env.sql("UPDATE {outbox} SET error = '503'")
     seen: list[OutboxEntry] = []
-    desk.relay(lambda entry: seen.extend([entry, *desk.outbox.failed()]))
+    env.relay(lambda entry: seen.extend([entry, *env.outbox.failed()]))
     assert [entry.error for entry in seen] == ["503", "503"]
 
 
-def test_graceful_stop_does_not_count_as_attempt(desk: Desk) -> None:
-    class EndsBeforeTheCall(Term):
+def test_graceful_stop_does_not_count_as_attempt(env: OutboxEnv) -> None:
+    class TermEndingBeforeSend(FakeTerm):
         def lasts(self, seconds: float = 0.0) -> bool:
-            self.over = self.over or bool(seconds or desk.database.count("error IS NOT NULL"))
-            return not self.over
+            self.ended = self.ended or bool(seconds or env.database.count("error IS NOT NULL"))
+            return not self.ended
 
-        over = False
+        ended = False
 
     def interrupt(entry: OutboxEntry) -> None:
         raise KeyboardInterrupt
 
-    desk.add(b"mail")
+    env.add(b"mail")
     seen: list[OutboxEntry] = []
-    desk.outbox.relay([EndsBeforeTheCall(1)], seen.append)
+    env.outbox.relay([TermEndingBeforeSend(1)], seen.append)
     with pytest.raises(KeyboardInterrupt):
-        desk.relay(interrupt, token=2)
-    desk.relay(seen.append, token=3)
+        env.relay(interrupt, token=2)
+    env.relay(seen.append, token=3)
     assert [(entry.tries, entry.error) for entry in seen] == [(0, None)]
 
 
-def test_failure_blocks_already_scanned_entries_until_deleted(desk: Desk) -> None:
-    desk.add(b"fails", b"first", resource="second-0")
-    fill(desk, "new", 12)
-    fill(desk, "second", 1)
+def test_failure_blocks_already_scanned_entries_until_deleted(env: OutboxEnv) -> None:
+    env.add(b"fails", b"first", resource="second-0")
+    fill(env, "new", 12)
+    fill(env, "second", 1)
     calls = []
 
     def send(entry: OutboxEntry) -> None:
@@ -164,29 +164,29 @@ def test_failure_blocks_already_scanned_entries_until_deleted(desk: Desk) -> Non
         if entry.body == b"fails":
             raise TimeoutError
         if len(calls) == 3:
-            desk.sql("DELETE FROM {outbox} WHERE due IS NOT NULL")
+            env.sql("DELETE FROM {outbox} WHERE due IS NOT NULL")
 
-    desk.relay(send, tries=1)
+    env.relay(send, tries=1)
     assert [body for body in calls if body != b"new"] == [b"fails", b"first", b"second"]
 
 
 @pytest.mark.parametrize("due", ["NULL", PAST], ids=["new", "retries"])
-def test_scan_count_does_not_grow_with_backlog(desk: Desk, queries: list[tuple[bool, int]], due: str) -> None:
+def test_scan_count_does_not_grow_with_backlog(env: OutboxEnv, queries: list[tuple[bool, int]], due: str) -> None:
     """Scans are expensive because each one has to skip all blocked entries."""
     scans = []
     for count in (1, 35):
-        fill(desk, "entry", count, due)
+        fill(env, "entry", count, due)
         queries.clear()
-        desk.relay(lambda entry: None, token=count)
+        env.relay(lambda entry: None, token=count)
         scans.append(sum(scan for scan, _ in queries))
     assert scans[0] == scans[1]
-    assert desk.database.count("sent IS NULL") == 0
+    assert env.database.count("sent IS NULL") == 0
 
 
-def test_retrying_one_entry_reads_no_others(desk: Desk, queries: list[tuple[bool, int]]) -> None:
-    fill(desk, "failed", 25, FUTURE)
-    key = desk.outbox.failed()[7].key
+def test_retrying_one_entry_reads_no_others(env: OutboxEnv, queries: list[tuple[bool, int]]) -> None:
+    fill(env, "failed", 25, FUTURE)
+    key = env.outbox.failed()[7].key
     queries.clear()
-    assert [desk.outbox.retry(each) for each in (key.upper(), key, "not a key", "")] == [1, 0, 0, 0]
+    assert [env.outbox.retry(each) for each in (key.upper(), key, "not a key", "")] == [1, 0, 0, 0]
     assert sum(rows for _, rows in queries) == 1
-    assert (desk.outbox.retry(), desk.outbox.failed()) == (24, [])
+    assert (env.outbox.retry(), env.outbox.failed()) == (24, [])

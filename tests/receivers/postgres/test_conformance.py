@@ -19,14 +19,14 @@ from zkfence_receivers.testing import LocalPostgres
 from zkfence_receivers.words import Action
 
 Execute = Callable[[str, tuple[object, ...]], object]
-NOT_THERE = {"plant_older_mark": "there has been no earlier format"}
+UNSUPPORTED_HOOKS = {"plant_older_mark": "there has been no earlier format"}
 PUT = "INSERT INTO {}.data VALUES (%s, %s) ON CONFLICT (resource) DO UPDATE SET data = excluded.data"
 
 
 class PostgresHarness(Harness):
     """Conformance harness that uses a dedicated schema."""
 
-    lacks: ClassVar = NOT_THERE
+    lacks: ClassVar = UNSUPPORTED_HOOKS
 
     def __init__(self, server: LocalPostgres) -> None:
         self._server = server
@@ -118,7 +118,7 @@ class AsyncHarness(PostgresHarness):
 
 
 class TestPostgres(ReceiverConformance):
-    required = HOOKS.keys() - NOT_THERE.keys()
+    required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys()
 
     @pytest.fixture
     def harness(self, zkfence_postgres: LocalPostgres) -> Iterator[Harness]:
@@ -127,7 +127,7 @@ class TestPostgres(ReceiverConformance):
 
 
 class TestPostgresForAsyncio(Variant):
-    required = HOOKS.keys() - NOT_THERE.keys()
+    required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys()
 
     @pytest.fixture
     def harness(self, zkfence_postgres: LocalPostgres) -> Iterator[Harness]:

@@ -16,7 +16,7 @@ from zkfence_receivers.testing._wait import wait_until
 from .tools.bench import LOCK, Grant
 
 
-def unrelated(call, *arguments):
+def in_new_context(call, *arguments):
     """Run ``call`` in a fresh context, so that it does not count as nested in the current transaction block."""
     return contextvars.Context().run(call, *arguments)
 
@@ -40,7 +40,7 @@ def test_task_burst_is_bounded_and_cancellation_frees_slots(bench):
 
             async def job(number):
                 async with store.transaction(f"r{number}", Grant(7)) as connection:
-                    await connection.execute(bench.filled("INSERT INTO {}.rows VALUES (%s)"), [number])
+                    await connection.execute(bench.qualify("INSERT INTO {}.rows VALUES (%s)"), [number])
                     return connection.info.backend_pid
 
             tasks = [asyncio.create_task(job(number)) for number in range(100)]
@@ -60,8 +60,8 @@ def test_queue_timeout_raises_store_busy_unless_nested(bench):
         with store.transaction("inner", Grant(7)) as inner:
             bench.add(inner, 1)
         with pytest.raises(StoreBusy, match="max_connections"):
-            unrelated(store.claim, "other", Grant(7))
-    unrelated(store.claim, "other", Grant(7))
+            in_new_context(store.claim, "other", Grant(7))
+    in_new_context(store.claim, "other", Grant(7))
     assert bench.rows == [1]
 
 
@@ -69,7 +69,7 @@ def test_stalled_resource_does_not_starve_others(bench):
     store = bench.open(max_connections=4, lock_timeout=100, idle_timeout=90)
     stalled = store.claim("stalled", Grant(6)).resource
     with ThreadPoolExecutor(10) as executor, bench.server.connect() as other:
-        other.execute(bench.filled("SELECT FROM {}.marks FOR UPDATE"))
+        other.execute(bench.qualify("SELECT FROM {}.marks FOR UPDATE"))
         claims = [executor.submit(store.claim, stalled, Stamp(7, LOCK, "guid")) for _ in range(10)]
         assert wait_until(lambda: bench.waiting() >= 3, timeout=60.0)
         with store.transaction("other", Grant(7)) as connection:
@@ -90,5 +90,5 @@ def test_user_pool_is_limited_only_by_its_size(bench):
             bench.open(pool, max_connections=5)
         store = bench.open(pool)
         for number in range(12):
-            bench.add(unrelated(blocks.enter_context, store.transaction(f"r{number}", Grant(7))), number)
+            bench.add(in_new_context(blocks.enter_context, store.transaction(f"r{number}", Grant(7))), number)
     assert bench.rows == list(range(12))

@@ -49,8 +49,8 @@ LOSE = {"request": Proxy.lose_request, "reply": Proxy.lose_reply}
 def test_unacknowledged_commit_is_resolved(bench: Bench, proxy: Proxy, store: PostgresReceiver, lost: str) -> None:
     handle = store.claim("r", Grant(7))
     applied = lost == "reply"
-    told = contextlib.nullcontext() if applied else pytest.raises(StoreFailed, match="nothing was changed")
-    with told, handle.transaction() as conn:
+    outcome = contextlib.nullcontext() if applied else pytest.raises(StoreFailed, match="nothing was changed")
+    with outcome, handle.transaction() as conn:
         bench.add(conn, 1)
         LOSE[lost](proxy, COMMIT)
     assert proxy.lost
@@ -76,8 +76,8 @@ def test_recovery_connection_sets_tcp_user_timeout(bench: Bench, proxy: Proxy, m
         opened.append(connection.info.get_parameters())
         return connection
 
-    with psycopg.connect(bench.server.dsn_at(proxy.port)) as own:
-        handle = bench.open(own).claim("r", Grant(7))
+    with psycopg.connect(bench.server.dsn_at(proxy.port)) as user_connection:
+        handle = bench.open(user_connection).claim("r", Grant(7))
         monkeypatch.setattr(psycopg, "connect", connect)
         with handle.transaction() as conn:
             bench.add(conn, 1)
@@ -90,7 +90,7 @@ def test_unreachable_server_at_begin_raises_store_failed(bench: Bench, proxy: Pr
     proxy.refusing = True
     proxy.lose_request(OPEN)
     with pytest.raises(StoreFailed, match="could not be reached"), handle.transaction():
-        pytest.fail("it must not begin")
+        pytest.fail("the block must not run")
 
 
 def test_unresolvable_commit_raises_outcome_unknown(bench: Bench, proxy: Proxy) -> None:
@@ -126,11 +126,11 @@ CHANGES: dict[str, tuple[str, Callable[[Handle], None], bytes | None]] = {
 def test_unacknowledged_change_is_applied_once(
     bench: Bench, proxy: Proxy, store: PostgresReceiver, change: str, lost: str
 ) -> None:
-    text, make, expected = CHANGES[change]
+    text, apply_change, expected = CHANGES[change]
     handle = store.claim("r", Grant(7))
     handle.write(b"first")
     LOSE[lost](proxy, text)
-    make(handle)
+    apply_change(handle)
     assert proxy.lost
     rows = bench.sql("SELECT data FROM {}.data")
     assert (rows, bench.op()) == ([] if expected is None else [(expected,)], 3)
@@ -174,12 +174,12 @@ def test_change_with_unknown_outcome_can_be_resent(bench: Bench, proxy: Proxy) -
 
 @pytest.mark.parametrize("change", CHANGES)
 def test_lost_response_then_newer_claim_raises_outcome_unknown(bench: Bench, proxy: Proxy, change: str) -> None:
-    text, make, expected = CHANGES[change]
+    text, apply_change, expected = CHANGES[change]
     handle = bench.open(bench.server.dsn_at(proxy.port)).claim("r", Grant(7))
     handle.write(b"first")
     proxy.lose_reply(text, then=lambda: bench.open().claim("r", Grant(8)))
     with pytest.raises(OutcomeUnknown) as caught:
-        make(handle)
+        apply_change(handle)
     assert caught.value.stamp.op == 3
     assert bench.sql("SELECT data FROM {}.data") == ([] if expected is None else [(expected,)])
 

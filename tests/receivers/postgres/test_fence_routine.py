@@ -151,7 +151,7 @@ def test_stale_call_fails_after_waiting_for_newer_holder(bench: Bench, level: st
         fence(bench, "r", stamp(8), newer)
         older.execute(f"SET TRANSACTION ISOLATION LEVEL {level}")
         waiting = threads.submit(fence, bench, "r", stamp(7), older)
-        bench.wait_for_a_waiting_session()
+        bench.wait_for_blocked_session()
         newer.commit()
         with rejected("ZK002" if level == "READ COMMITTED" else "40001"):
             waiting.result()
@@ -161,7 +161,7 @@ def test_stale_call_fails_after_waiting_for_newer_holder(bench: Bench, level: st
 def test_server_terminates_idle_caller(bench: Bench) -> None:
     stalled = bench.server.connect()
     stalled.execute(
-        bench.filled("SELECT {}.fence('r', '%s', idle_timeout => '50 ms'); INSERT INTO {}.rows VALUES (1)")
+        bench.qualify("SELECT {}.fence('r', '%s', idle_timeout => '50 ms'); INSERT INTO {}.rows VALUES (1)")
         % stamp(7).to_json()
     )
     with fenced(bench, "r", token=8):
@@ -174,14 +174,14 @@ def test_server_terminates_idle_caller(bench: Bench) -> None:
 def test_next_claim_terminates_caller_stalled_in_copy(bench: Bench) -> None:
     stalled = bench.server.connect()
     fence(bench, "r", stamp(7), stalled)
-    stalled.pgconn.exec_(bench.filled("COPY {}.rows FROM STDIN").encode())
+    stalled.pgconn.exec_(bench.qualify("COPY {}.rows FROM STDIN").encode())
     bench.open(lock_timeout=0.5, idle_timeout=0.01).claim("r", Grant(8))
     stalled.close()
 
 
 def test_settings_are_transaction_local_behind_pooler(bench: Bench) -> None:
     show = "SELECT current_setting('idle_in_transaction_session_timeout'), current_setting('synchronous_commit')"
-    bench.open().protect(bench.filled("{}.rows"), resource="r")
+    bench.open().protect(bench.qualify("{}.rows"), resource="r")
     with (
         LocalPgBouncer(bench.server, config={"default_pool_size": 1}) as pooler,
         psycopg.connect(pooler.dsn, prepare_threshold=None) as first,
@@ -201,7 +201,7 @@ def test_settings_are_transaction_local_behind_pooler(bench: Bench) -> None:
 
 
 def test_role_needs_only_execute_and_cannot_hijack_search_path(bench: Bench) -> None:
-    bench.open().protect(bench.filled("{}.rows"), resource="r")
+    bench.open().protect(bench.qualify("{}.rows"), resource="r")
     fence(bench, "r", stamp(7))
     bench.sql("CREATE ROLE {}; GRANT USAGE, CREATE ON SCHEMA {} TO {}; GRANT INSERT ON {}.rows TO {}; SET ROLE {}")
     for statement in ("SELECT {}.fence('r', '')", "SELECT {}.bypass()", "UPDATE {}.marks SET token = 1"):

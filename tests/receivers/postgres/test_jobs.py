@@ -164,13 +164,13 @@ def test_job_waits_for_previous_holder_and_sees_its_rows(bench, level, has_mark)
 
     def newer():
         with store.transaction({"a": Grant(8), "b": Grant(8)}, isolation_level=level) as connection:
-            return connection.execute(bench.filled("SELECT n FROM {}.rows")).fetchall()
+            return connection.execute(bench.qualify("SELECT n FROM {}.rows")).fetchall()
 
     with ThreadPoolExecutor(1) as executor:
         with store.transaction("b", Grant(7)) as connection:
             bench.add(connection, 1)
             seen = executor.submit(newer)
-            bench.wait_for_a_waiting_session()
+            bench.wait_for_blocked_session()
         assert seen.result() == [(1,)]
 
 
@@ -180,8 +180,8 @@ def test_concurrent_transfers_neither_deadlock_nor_lose_updates(bench):
 
     def job(names):
         with store.transaction(dict.fromkeys(names, delegate)) as connection:
-            [(number,)] = connection.execute(bench.filled("SELECT n FROM {}.rows"))
-            connection.execute(bench.filled("UPDATE {}.rows SET n = %s"), [number + 1])
+            [(number,)] = connection.execute(bench.qualify("SELECT n FROM {}.rows"))
+            connection.execute(bench.qualify("UPDATE {}.rows SET n = %s"), [number + 1])
 
     with ThreadPoolExecutor(6) as executor:
         list(executor.map(job, ["ab", "ba", "bc", "cb", "ca", "ac"] * 20))
@@ -256,19 +256,19 @@ class TestLostCommit:
         blocked = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'"
         finished = threading.Event()
 
-        def disconnect_during_commit(connection, obstacle):
+        def disconnect_during_commit(connection, blocker):
             assert wait_until(lambda: bench.sql(blocked) == [(1,)], timeout=60.0)
             with socket.socket(fileno=os.dup(connection.fileno())) as duplicate:
                 duplicate.shutdown(socket.SHUT_RDWR)
             assert wait_until(lambda: finished.is_set() or bench.sql(blocked) == [(2,)], timeout=60.0)
-            obstacle.rollback()
+            blocker.rollback()
 
-        with ThreadPoolExecutor(1) as executor, bench.server.connect() as obstacle:
-            obstacle.execute(bench.filled("LOCK {}.resets"))
+        with ThreadPoolExecutor(1) as executor, bench.server.connect() as blocker:
+            blocker.execute(bench.qualify("LOCK {}.resets"))
             try:
                 with job as connection:
                     bench.add(connection, 1)
-                    disconnecting = executor.submit(disconnect_during_commit, connection, obstacle)
+                    disconnecting = executor.submit(disconnect_during_commit, connection, blocker)
             finally:
                 finished.set()
             disconnecting.result()
@@ -276,7 +276,7 @@ class TestLostCommit:
 
 
 def test_async_job_is_all_or_nothing(bench):
-    insert = bench.filled("INSERT INTO {}.rows VALUES (%s)")
+    insert = bench.qualify("INSERT INTO {}.rows VALUES (%s)")
 
     async def main():
         async with aio.PostgresReceiver(bench.server.dsn, schema=bench.schema) as store:
@@ -298,7 +298,7 @@ def test_job_terminates_holder_stalled_in_copy(bench):
     with (
         pytest.raises(StaleToken),
         holder.transaction("b", Grant(7)) as connection,
-        connection.cursor().copy(bench.filled("COPY {}.rows FROM STDIN")) as copy,
+        connection.cursor().copy(bench.qualify("COPY {}.rows FROM STDIN")) as copy,
     ):
         copy.write_row([1])
         with bench.open(lock_timeout=1.0, idle_timeout=0.2).transaction({"a": Grant(8), "b": Grant(8)}) as newer:
@@ -310,7 +310,7 @@ def test_store_busy_names_locked_resource(bench):
     store = bench.open(lock_timeout=0.4, idle_timeout=0.2)
     store.claim("b", Grant(6))
     with bench.server.connect() as other:
-        other.execute(bench.filled("SELECT FROM {}.marks FOR UPDATE"))
+        other.execute(bench.qualify("SELECT FROM {}.marks FOR UPDATE"))
         with pytest.raises(StoreBusy) as caught, store.transaction({"a": Grant(7), "b": Grant(7)}):
             pytest.fail("the block must not run")
     assert (caught.value.resource, tokens(bench)) == ("b", {"b": 6})
@@ -321,15 +321,15 @@ def test_lost_commit_is_resolved_in_session_database(bench):
     bench.sql("CREATE DATABASE {}")
     with (
         Proxy(bench.server.port) as proxy,
-        bench.open(f"{bench.server.dsn} dbname={bench.schema}") as elsewhere,
+        bench.open(f"{bench.server.dsn} dbname={bench.schema}") as other_store,
         create_engine(
             "postgresql+psycopg://",
             creator=lambda: psycopg.connect(bench.server.dsn_at(proxy.port)),
             poolclass=NullPool,
         ).connect() as session,
     ):
-        elsewhere.migrate()
-        with elsewhere.transaction("r", Grant(7), session):
-            session.exec_driver_sql(bench.filled("INSERT INTO {}.rows VALUES (1)"))
+        other_store.migrate()
+        with other_store.transaction("r", Grant(7), session):
+            session.exec_driver_sql(bench.qualify("INSERT INTO {}.rows VALUES (1)"))
             proxy.lose_reply(COMMIT)
     assert (proxy.lost, bench.rows) == (True, [1])

@@ -42,7 +42,7 @@ def orders(bench: Bench) -> dict[int, int]:
     return dict(bench.sql("SELECT id, n FROM {}.orders"))
 
 
-def needs(bench: Bench, statement: str, *resources: str) -> None:
+def assert_requires(bench: Bench, statement: str, *resources: str) -> None:
     """Assert that the statement succeeds with all the resources fenced and fails if any one is missing."""
     for missing in resources:
         with rejected(), fenced(bench, "another", *(each for each in resources if each != missing)):
@@ -110,7 +110,7 @@ def url_of(server: LocalPostgres, scheme: str) -> str:
 def test_protection_applies_to_every_client_library(bench: Bench, store: PostgresReceiver, client) -> None:
     def write(*tokens: int) -> str | None:
         calls = [f"SELECT {bench.schema}.fence('order-1', '{stamp(token).to_json()}')" for token in tokens]
-        return client(bench.server, [*calls, bench.filled(UPDATE)])
+        return client(bench.server, [*calls, bench.qualify(UPDATE)])
 
     assert [write(8), write(), write(7)] == [None, "ZK001", "ZK002"]
     assert orders(bench) == {1: 1, 2: 0}
@@ -120,13 +120,13 @@ def test_block_covers_only_its_connection_and_resources(bench: Bench, store: Pos
     with store.transaction("order-1", Grant(7)) as connection:
         with rejected(match=r"'order-1': unfenced write. Use store.transaction\(\)"):
             bench.sql(UPDATE)
-        connection.execute(bench.filled(UPDATE))
+        connection.execute(bench.qualify(UPDATE))
     with rejected(match="'order-2'"), store.transaction("order-1", Grant(8)) as connection:
         connection.execute("UPDATE orders SET n = 9")
     with store.transaction({"order-1": Grant(9), "order-2": stamp(9)}) as connection, connection.transaction():
         connection.execute("UPDATE orders SET n = n + 1")
     with store.claim("order-1", Grant(10)).transaction(isolation_level="SERIALIZABLE") as connection:
-        connection.execute(bench.filled(UPDATE))
+        connection.execute(bench.qualify(UPDATE))
     assert orders(bench) == {1: 3, 2: 1}
 
 
@@ -134,7 +134,7 @@ def test_fence_in_other_store_is_not_accepted(bench: Bench, store: PostgresRecei
     with contextlib.closing(Bench(bench.server)) as other, rejected(), fenced(other, "order-1"):
         fence(bench, "order-1", stamp(7))  # Committed concurrently by a later transaction.
         other.sql("SELECT pg_advisory_xact_lock_shared(%s)", Tables(bench.schema).number("order-1"))
-        other.sql(bench.filled(UPDATE))
+        other.sql(bench.qualify(UPDATE))
 
 
 def test_fence_is_scoped_to_transaction_or_savepoint(bench: Bench, store: PostgresReceiver) -> None:
@@ -170,7 +170,7 @@ def test_earlier_release_passes_trigger_only_for_changes(
 def test_frozen_mark_is_rejected_after_xid_wraparound() -> None:
     with LocalPostgres() as server:
         with contextlib.closing(Bench(server)) as bench:
-            bench.open().protect(bench.filled("{}.rows"), resource="r")
+            bench.open().protect(bench.qualify("{}.rows"), resource="r")
             bench.sql("DO $$ BEGIN FOR i IN 1..3 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$")
             fence(bench, "r", stamp(7))
             [(writer,)] = bench.sql("SELECT xmin::text::integer FROM {}.marks")
@@ -190,15 +190,19 @@ def test_frozen_mark_is_rejected_after_xid_wraparound() -> None:
 
 
 def test_each_statement_type_requires_resources_of_affected_rows(bench: Bench, store: PostgresReceiver) -> None:
-    needs(bench, "INSERT INTO orders VALUES (5)", "order-5")
-    needs(bench, "UPDATE orders SET n = 1 WHERE id = 5; UPDATE orders SET id = 6 WHERE id = 5", "order-5", "order-6")
-    needs(bench, "INSERT INTO orders VALUES (6), (7) ON CONFLICT (id) DO UPDATE SET n = 1", "order-6", "order-7")
-    needs(bench, "DELETE FROM orders WHERE id = 7", "order-7")
+    assert_requires(bench, "INSERT INTO orders VALUES (5)", "order-5")
+    assert_requires(
+        bench, "UPDATE orders SET n = 1 WHERE id = 5; UPDATE orders SET id = 6 WHERE id = 5", "order-5", "order-6"
+    )
+    assert_requires(
+        bench, "INSERT INTO orders VALUES (6), (7) ON CONFLICT (id) DO UPDATE SET n = 1", "order-6", "order-7"
+    )
+    assert_requires(bench, "DELETE FROM orders WHERE id = 7", "order-7")
     bench.sql("CREATE VIEW recent AS SELECT * FROM orders WHERE id > 5")
-    needs(bench, "UPDATE recent SET n = 2", "order-6")
+    assert_requires(bench, "UPDATE recent SET n = 2", "order-6")
     if bench.connection.info.server_version >= 150000:
         merge = "MERGE INTO orders USING (VALUES (6), (8)) AS new (key) ON id = key WHEN MATCHED THEN DELETE "
-        needs(bench, merge + "WHEN NOT MATCHED THEN INSERT VALUES (key)", "order-6", "order-8")
+        assert_requires(bench, merge + "WHEN NOT MATCHED THEN INSERT VALUES (key)", "order-6", "order-8")
     # No rows change.
     bench.sql("INSERT INTO orders VALUES (1) ON CONFLICT DO NOTHING; DELETE FROM orders WHERE id = 99")
     for check, resource in (rejected(), "order-1"), (contextlib.nullcontext(), "order-9"):
@@ -213,11 +217,11 @@ def test_key_from_default_trigger_or_generated_column_is_checked(bench: Bench, s
         bench.sql("INSERT INTO orders DEFAULT VALUES")
     bench.sql("CREATE FUNCTION shift() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.id := 50; RETURN NEW; END'")
     bench.sql("CREATE TRIGGER zzz BEFORE UPDATE ON orders FOR EACH ROW EXECUTE FUNCTION shift()")
-    needs(bench, UPDATE, "order-1", "order-50")
+    assert_requires(bench, UPDATE, "order-1", "order-50")
     kind = "VIRTUAL" if bench.connection.info.server_version >= 180000 else "STORED"
     bench.sql(f"ALTER TABLE rows ADD bucket integer GENERATED ALWAYS AS (n / 10) {kind}")
     store.protect("rows", resource="bucket-{bucket}")
-    needs(bench, "INSERT INTO rows VALUES (42)", "bucket-4")
+    assert_requires(bench, "INSERT INTO rows VALUES (42)", "bucket-4")
 
 
 def test_null_key_is_always_rejected(bench: Bench, store: PostgresReceiver) -> None:
@@ -232,20 +236,20 @@ def test_truncate_requires_table_wide_resource(bench: Bench, store: PostgresRece
     with rejected(match="TRUNCATE"), fenced(bench, "order-1", "order-2"):
         bench.sql("TRUNCATE orders")
     store.protect("orders", resource="all orders")
-    needs(bench, "UPDATE orders SET n = 1", "all orders")
-    needs(bench, "TRUNCATE orders", "all orders")
+    assert_requires(bench, "UPDATE orders SET n = 1", "all orders")
+    assert_requires(bench, "TRUNCATE orders", "all orders")
 
 
 def test_cascade_requires_resources_of_affected_rows(bench: Bench, store: PostgresReceiver) -> None:
     bench.sql("CREATE TABLE lines (order_id integer REFERENCES orders ON DELETE CASCADE, item text)")
     bench.sql("INSERT INTO lines VALUES (1, 'a'), (2, 'b')")
     store.protect("lines", resource="order-{order_id}")
-    needs(bench, "DELETE FROM orders WHERE id = 1", "order-1")
+    assert_requires(bench, "DELETE FROM orders WHERE id = 1", "order-1")
     store.protect("lines", resource="item-{item}")
     store.unprotect("orders")
     with rejected():
         bench.sql("TRUNCATE orders CASCADE")
-    needs(bench, "DELETE FROM orders", "item-b")
+    assert_requires(bench, "DELETE FROM orders", "item-b")
 
 
 def test_existing_and_new_partitions_are_protected(bench: Bench, store: PostgresReceiver) -> None:
@@ -253,9 +257,9 @@ def test_existing_and_new_partitions_are_protected(bench: Bench, store: Postgres
     bench.sql("CREATE TABLE early PARTITION OF parts FOR VALUES IN (1)")
     store.protect("parts", resource="part-{id}")
     bench.sql("CREATE TABLE late (n integer, id integer); ALTER TABLE parts ATTACH PARTITION late DEFAULT")
-    needs(bench, "INSERT INTO early VALUES (1)", "part-1")
-    needs(bench, "INSERT INTO late (id) VALUES (2)", "part-2")
-    needs(bench, "UPDATE parts SET id = 3 WHERE id = 1", "part-1", "part-3")
+    assert_requires(bench, "INSERT INTO early VALUES (1)", "part-1")
+    assert_requires(bench, "INSERT INTO late (id) VALUES (2)", "part-2")
+    assert_requires(bench, "UPDATE parts SET id = 3 WHERE id = 1", "part-1", "part-3")
     problem = "trigger zkfence_truncate on late is missing. Protect the table again"
     assert store._protected_tables()[1:] == [ProtectedTable("parts", "part-{id}", False, problem)]
     store.protect("parts", resource="part-{id}")
@@ -272,7 +276,7 @@ def test_child_tables_are_protected_with_parent(bench: Bench, store: PostgresRec
     bench.sql("CREATE TABLE archived () INHERITS (orders); INSERT INTO archived VALUES (9)")
     assert "zkfence_update on archived is missing" in store._protected_tables()[0].problem
     store.protect("orders", resource="order-{id}")
-    needs(bench, "UPDATE orders SET n = 1 WHERE id = 9", "order-9")
+    assert_requires(bench, "UPDATE orders SET n = 1 WHERE id = 9", "order-9")
 
 
 def test_replication_bypasses_fence(bench: Bench, store: PostgresReceiver) -> None:
@@ -290,8 +294,8 @@ def test_restored_dump_is_complete_and_protected(bench: Bench, store: PostgresRe
     bench.sql("DROP SCHEMA {} CASCADE")
     assert with_psql(bench.server, [dump]) is None
     assert (orders(bench), store._protected_tables()) == ({1: 1, 2: 0}, protected)
-    needs(bench, UPDATE, "order-1")
-    needs(bench, "DELETE FROM part", "größe-1")
+    assert_requires(bench, UPDATE, "order-1")
+    assert_requires(bench, "DELETE FROM part", "größe-1")
     with rejected("ZK002"):
         fence(bench, "order-1", stamp(6))
 
@@ -299,7 +303,7 @@ def test_restored_dump_is_complete_and_protected(bench: Bench, store: PostgresRe
 def test_protection_survives_table_and_column_rename(bench: Bench, store: PostgresReceiver) -> None:
     bench.sql("ALTER TABLE orders RENAME id TO number; ALTER TABLE orders RENAME n TO id")
     bench.sql("ALTER TABLE orders RENAME TO sales")
-    needs(bench, "UPDATE sales SET id = 5 WHERE number = 1", "order-1")
+    assert_requires(bench, "UPDATE sales SET id = 5 WHERE number = 1", "order-1")
     with rejected("2BP01"):
         bench.sql("ALTER TABLE sales DROP number")
 
@@ -354,7 +358,7 @@ def test_audit_mode_records_each_unfenced_statement_once(bench: Bench, store: Po
         bench.sql("INSERT INTO orders VALUES (5), (6)")
         bench.sql("TRUNCATE orders")
     assert orders(bench) == {}
-    origin = (bench.filled("{}.orders"), "postgres", "backfill")
+    origin = (bench.qualify("{}.orders"), "postgres", "backfill")
     assert bench.sql("SELECT table_name, role, application, resource, query FROM unfenced_writes ORDER BY id") == [
         (*origin, "order-5", "INSERT INTO orders VALUES (5), (6)"),
         (*origin, None, "TRUNCATE orders"),
@@ -391,43 +395,43 @@ def test_invalid_input_keeps_existing_protection(bench: Bench, store: PostgresRe
     with pytest.raises(ValueError, match="not a table"):
         store.unprotect("missing")
     with PostgresReceiver(bench.server.dsn, schema="unmigrated") as other, pytest.raises(StoreFailed, match="migrate"):
-        other.protect(bench.filled("{}.orders"), resource="r")
-    needs(bench, UPDATE, "order-1")
+        other.protect(bench.qualify("{}.orders"), resource="r")
+    assert_requires(bench, UPDATE, "order-1")
 
 
 def test_protect_times_out_on_locked_table(bench: Bench) -> None:
     with bench.connection.transaction():
         assert bench.rows == []
         with pytest.raises(StoreBusy):
-            bench.open(lock_timeout=0.05, idle_timeout=0.01).protect(bench.filled("{}.rows"), resource="r")
+            bench.open(lock_timeout=0.05, idle_timeout=0.01).protect(bench.qualify("{}.rows"), resource="r")
 
 
 def test_exported_sql_runs_in_alembic_and_django_migrations(bench: Bench, store: PostgresReceiver) -> None:
-    table, migration = bench.filled("{}.orders"), PostgresReceiver.migration(schema=bench.schema)
+    table, migration = bench.qualify("{}.orders"), PostgresReceiver.migration(schema=bench.schema)
     protect = PostgresReceiver.protect_sql(table, resource="%s:{id}:lines", schema=bench.schema)
     engine = sqlalchemy.create_engine(url_of(bench.server, "postgresql+psycopg2"), poolclass=sqlalchemy.NullPool)
     with engine.begin() as connection:
         for statement in migration, protect:
             connection.execute(sqlalchemy.text(statement))  # Equivalent to Alembic's op.execute().
-    needs(bench, UPDATE, "%s:1:lines")
+    assert_requires(bench, UPDATE, "%s:1:lines")
     operation = RunSQL([migration, protect], PostgresReceiver.unprotect_sql(table, schema=bench.schema))
     with contextlib.closing(django_connection(bench.server)) as connection:
         editor = connection.schema_editor()
         operation.database_backwards("shop", editor, None, None)
         bench.sql(UPDATE)
         operation.database_forwards("shop", editor, None, None)
-    needs(bench, UPDATE, "%s:1:lines")
+    assert_requires(bench, UPDATE, "%s:1:lines")
 
 
 def test_async_receiver_protects_and_writes_table(bench: Bench) -> None:
     async def run() -> None:
         async with aio.PostgresReceiver(bench.server.dsn, schema=bench.schema) as store:
-            await store.protect(bench.filled("{}.rows"), resource="r")
+            await store.protect(bench.qualify("{}.rows"), resource="r")
             with rejected():
                 bench.add(bench.connection, 1)
             async with store.transaction("r", stamp(7)) as connection:
-                await connection.execute(bench.filled("INSERT INTO {}.rows VALUES (2)"))
-            await store.unprotect(bench.filled("{}.rows"))
+                await connection.execute(bench.qualify("INSERT INTO {}.rows VALUES (2)"))
+            await store.unprotect(bench.qualify("{}.rows"))
 
     asyncio.run(run())
     bench.add(bench.connection, 3)

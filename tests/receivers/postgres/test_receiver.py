@@ -47,8 +47,8 @@ def test_oversized_value_is_rejected_before_sending(bench: Bench, monkeypatch: p
 
 def test_connections_set_tcp_timeout_and_keepalive(bench: Bench) -> None:
     """With the OS defaults, TCP retransmits for about 15 minutes."""
-    for given, seconds in ((bench.server.dsn, 20), (make_conninfo(bench.server.dsn, tcp_user_timeout=7000), 7)):
-        with PostgresReceiver(given, schema=bench.schema) as store:
+    for conninfo, seconds in ((bench.server.dsn, 20), (make_conninfo(bench.server.dsn, tcp_user_timeout=7000), 7)):
+        with PostgresReceiver(conninfo, schema=bench.schema) as store:
             with store.claim(f"r-{seconds}", Grant(7)).transaction() as conn:
                 options = conn.info.get_parameters()
             assert options["tcp_user_timeout"] == str(1000 * seconds)
@@ -168,7 +168,7 @@ def test_invalid_mark_row_raises_mark_corrupt(bench: Bench, damage: str) -> None
     assert bench.sql("SELECT data FROM {}.data") == [(b"data",)]
 
 
-class Rounded(Loader):
+class FloatLoader(Loader):
     """A lossy user-defined loader, which must never be applied to tokens."""
 
     def load(self, data: Any) -> float:
@@ -178,7 +178,7 @@ class Rounded(Loader):
 def test_custom_loaders_do_not_affect_tokens(bench: Bench) -> None:
     with bench.server.connect() as conn:
         for kind in ("int8", "text", "bytea"):
-            conn.adapters.register_loader(kind, Rounded)
+            conn.adapters.register_loader(kind, FloatLoader)
         store = bench.open(conn)
         for token in (2**53, 2**53 + 1, 2**63 - 2, 2**63 - 1):
             store.claim("r", Grant(token)).write(b"data")
@@ -193,13 +193,13 @@ def test_custom_loaders_do_not_affect_tokens(bench: Bench) -> None:
 
 
 @pytest.fixture(scope="module")
-def unsafe() -> Iterator[LocalPostgres]:
+def dedicated_server() -> Iterator[LocalPostgres]:
     """Yield a dedicated server that tests may reconfigure."""
     with LocalPostgres() as server:
         yield server
 
 
-def settle(server: LocalPostgres, **settings: str) -> None:
+def reconfigure(server: LocalPostgres, **settings: str) -> None:
     with server.connect(autocommit=True) as conn:
         conn.execute("ALTER SYSTEM RESET ALL")
         for name, value in settings.items():
@@ -207,59 +207,59 @@ def settle(server: LocalPostgres, **settings: str) -> None:
     server.restart()
 
 
-def switch_off(server: LocalPostgres, setting: str) -> None:
+def disable_setting(server: LocalPostgres, setting: str) -> None:
     """Turn off a setting without a restart. Existing sessions apply it before their next command."""
 
-    def shown() -> object:
+    def current_value() -> object:
         with server.connect() as conn:
             return conn.execute(f"SHOW {setting}").fetchone()
 
     with server.connect(autocommit=True) as conn:
         conn.execute(f"ALTER SYSTEM SET {setting} = off")
         conn.execute("SELECT pg_reload_conf()")
-    assert wait_until(lambda: shown() == ("off",), timeout=60.0)
+    assert wait_until(lambda: current_value() == ("off",), timeout=60.0)
 
 
 @pytest.mark.parametrize(("setting", "safe_with"), [("fsync", "Neon"), ("full_page_writes", "ZFS")])
-def test_non_durable_server_is_rejected(unsafe: LocalPostgres, setting: str, safe_with: str) -> None:
-    settle(unsafe)
-    with PostgresReceiver(unsafe.dsn) as store:
+def test_non_durable_server_is_rejected(dedicated_server: LocalPostgres, setting: str, safe_with: str) -> None:
+    reconfigure(dedicated_server)
+    with PostgresReceiver(dedicated_server.dsn) as store:
         store.migrate()
         assert store.check() == "verified"
         grant = Grant(7)
         handle = store.claim(f"r {setting}", grant)
         handle.write(b"one")
-        switch_off(unsafe, setting)
+        disable_setting(dedicated_server, setting)
         requests = [lambda: handle.write(b"two"), handle.delete, lambda: store.claim("new", Grant(8)), store.check]
         for attempt in requests:
             with pytest.raises(UnsafeStore, match=f"{setting} is 'off'.*{safe_with}.*durability=.*--asserted"):
                 attempt()
         with pytest.raises(UnsafeStore), handle.transaction():
-            pytest.fail("it must not begin")
+            pytest.fail("the block must not run")
         assert handle.read() == b"one"
-    with PostgresReceiver(unsafe.dsn, durability="asserted") as store:
+    with PostgresReceiver(dedicated_server.dsn, durability="asserted") as store:
         assert store.check() == "asserted"
         store.claim(f"r {setting}", Grant(8)).write(b"three")
 
 
-def test_standby_is_rejected(unsafe: LocalPostgres) -> None:
-    settle(unsafe)
-    with PostgresReceiver(unsafe.dsn) as store:
+def test_standby_is_rejected(dedicated_server: LocalPostgres) -> None:
+    reconfigure(dedicated_server)
+    with PostgresReceiver(dedicated_server.dsn) as store:
         store.migrate()
         handle = store.claim("standby", Grant(7))
         handle.write(b"one")
-        signal = unsafe.folder / "data" / "standby.signal"
-        unsafe.stop()
+        signal = dedicated_server.folder / "data" / "standby.signal"
+        dedicated_server.stop()
         signal.touch()
-        unsafe.restart()
+        dedicated_server.restart()
         try:
             for attempt in (lambda: handle.write(b"two"), lambda: store.claim("new", Grant(8)), store.check):
                 with pytest.raises(UnsafeStore, match="standby"):
                     attempt()
         finally:
-            unsafe.stop()
+            dedicated_server.stop()
             signal.unlink()
-            unsafe.restart()
+            dedicated_server.restart()
         handle.write(b"two")
         assert handle.read() == b"two"
 
@@ -269,33 +269,33 @@ OTHERS = {"default_transaction_read_only": "on", "default_transaction_isolation"
 
 
 @pytest.mark.parametrize("settings", [ASYNCHRONOUS, ASYNCHRONOUS | OTHERS], ids=["asynchronous", "and others"])
-def test_unsafe_transaction_defaults_are_overridden(unsafe: LocalPostgres, settings: dict[str, str]) -> None:
-    settle(unsafe, **settings)
-    with unsafe.connect() as conn:
+def test_unsafe_transaction_defaults_are_overridden(dedicated_server: LocalPostgres, settings: dict[str, str]) -> None:
+    reconfigure(dedicated_server, **settings)
+    with dedicated_server.connect() as conn:
         conn.read_only = False
         conn.execute(PostgresReceiver.migration())
 
-    def lose_what_is_not_on_the_disk() -> None:
-        unsafe.kill()
-        unsafe.restart()
+    def crash_and_restart() -> None:
+        dedicated_server.kill()
+        dedicated_server.restart()
 
     table = f"kept_{len(settings)}"
-    with PostgresReceiver(unsafe.dsn) as store:
+    with PostgresReceiver(dedicated_server.dsn) as store:
         handle = store.claim(table, Grant(70))
-        lose_what_is_not_on_the_disk()
+        crash_and_restart()
         assert store.mark(table) is not None
         handle.write(b"one")
         handle.write(b"two")  # Uses the single-round-trip path.
-        lose_what_is_not_on_the_disk()
+        crash_and_restart()
         assert handle.read() == b"two"
         with handle.transaction() as conn:
             assert conn.execute("SHOW synchronous_commit").fetchone() == ("on",)
             conn.execute("SET synchronous_commit = off")
             conn.execute(f"CREATE TABLE {table} (n integer)")
-        lose_what_is_not_on_the_disk()
-        with unsafe.connect() as conn:
+        crash_and_restart()
+        with dedicated_server.connect() as conn:
             assert conn.execute(f"SELECT * FROM {table}").fetchall() == []
-    settle(unsafe)
+    reconfigure(dedicated_server)
 
 
 def test_commit_with_rollback_status_raises() -> None:
@@ -370,7 +370,7 @@ def test_all_operations_work_through_transaction_pooler(bench: Bench, pooler: Lo
             assert left == ("0", "0", 0, 0)
 
 
-def prepared(bench: Bench, database: Any, resource: str) -> int:
+def count_prepared(bench: Bench, database: Any, resource: str) -> int:
     """Return the number of prepared statements in the session after repeated writes."""
     handle = bench.open(database).claim(resource, Grant(7))
     for number in range(8):
@@ -382,10 +382,10 @@ def prepared(bench: Bench, database: Any, resource: str) -> int:
 
 def test_statements_are_prepared_only_without_pooler(bench: Bench, pooler: LocalPgBouncer) -> None:
     with ConnectionPool(bench.server.dsn, min_size=1) as direct, ConnectionPool(pooler.dsn, min_size=1) as pooled:
-        assert prepared(bench, direct, "a") > 0
-        assert prepared(bench, pooled, "b") == 0
-    assert prepared(bench, bench.server.dsn, "c") > 0
-    assert prepared(bench, pooler.dsn, "d") == 0
+        assert count_prepared(bench, direct, "a") > 0
+        assert count_prepared(bench, pooled, "b") == 0
+    assert count_prepared(bench, bench.server.dsn, "c") > 0
+    assert count_prepared(bench, pooler.dsn, "d") == 0
 
 
 def test_statements_are_not_prepared_with_client_cursor(bench: Bench) -> None:
@@ -402,7 +402,7 @@ def test_statements_are_not_prepared_with_client_cursor(bench: Bench) -> None:
 
 @pytest.mark.parametrize("receiver", ["threads", "tasks"])
 def test_forked_child_opens_new_connections(bench: Bench, receiver: str) -> None:
-    script = Path(__file__).with_name("tools") / "child.py"
+    script = Path(__file__).with_name("tools") / "forking_client.py"
     ran = subprocess.run(
         [
             sys.executable,
@@ -432,7 +432,7 @@ def test_newer_claim_waits_for_transaction_through_pooler(bench: Bench, pooler: 
         bench.add(conn, 1)
         thread = threading.Thread(target=lambda: newer.claim("r", Grant(8)))
         thread.start()
-        bench.wait_for_a_waiting_session()
+        bench.wait_for_blocked_session()
     thread.join()
     assert bench.rows == [1]
     with pytest.raises(StaleToken):
@@ -448,7 +448,7 @@ def test_suppressed_mark_update_is_never_acknowledged(bench: Bench) -> None:
         with pytest.raises(UnsafeStore, match="could not be updated"):
             attempt()
     with pytest.raises(UnsafeStore, match="could not be updated"), handle.transaction():
-        pytest.fail("entered")
+        pytest.fail("the block must not run")
     with pytest.raises(MarkCorrupt, match="cannot be inserted"):
         store.claim("new", Grant(8))
     assert handle.read() is None

@@ -22,22 +22,22 @@ from .tools.bench import Bench, Grant
 Body = Callable[[Any], Awaitable[None]]
 
 
-def run(bench: Bench, body: Body, *, given: str = "conninfo", dsn: str | None = None, **options: Any) -> None:
+def run(bench: Bench, body: Body, *, source: str = "conninfo", dsn: str | None = None, **options: Any) -> None:
     """Run ``body`` with an async receiver in a new event loop."""
-    where = dsn or bench.server.dsn
+    conninfo = dsn or bench.server.dsn
 
     async def main() -> None:
-        if given == "pool":
-            async with AsyncConnectionPool(where, min_size=2, open=False) as pool:
+        if source == "pool":
+            async with AsyncConnectionPool(conninfo, min_size=2, open=False) as pool:
                 await pool.wait()  # Open all connections first, so that they all take part from the start.
                 await body(aio.PostgresReceiver(pool, schema=bench.schema, **options))
-        elif given == "connection":
-            async with await psycopg.AsyncConnection.connect(where) as conn:
+        elif source == "connection":
+            async with await psycopg.AsyncConnection.connect(conninfo) as conn:
                 await body(aio.PostgresReceiver(conn, schema=bench.schema, **options))
                 assert not conn.autocommit
                 assert conn.pgconn.transaction_status == TransactionStatus.IDLE
         else:
-            async with aio.PostgresReceiver(where, schema=bench.schema, **options) as store:
+            async with aio.PostgresReceiver(conninfo, schema=bench.schema, **options) as store:
                 await body(store)
 
     asyncio.run(main())
@@ -45,11 +45,11 @@ def run(bench: Bench, body: Body, *, given: str = "conninfo", dsn: str | None = 
 
 async def insert(bench: Bench, conn: Any, *numbers: int) -> None:
     for number in numbers:
-        await conn.execute(bench.filled("INSERT INTO {}.rows VALUES (%s)"), [number])
+        await conn.execute(bench.qualify("INSERT INTO {}.rows VALUES (%s)"), [number])
 
 
-@pytest.mark.parametrize("given", ["conninfo", "pool", "connection"])
-def test_read_write_and_transaction(bench: Bench, given: str) -> None:
+@pytest.mark.parametrize("source", ["conninfo", "pool", "connection"])
+def test_read_write_and_transaction(bench: Bench, source: str) -> None:
     async def body(store: aio.PostgresReceiver) -> None:
         await store.migrate()
         assert await store.check() == "verified"
@@ -82,7 +82,7 @@ def test_read_write_and_transaction(bench: Bench, given: str) -> None:
         with pytest.raises(StaleToken):
             await handle.write(b"late")
 
-    run(bench, body, given=given)
+    run(bench, body, source=source)
     assert bench.rows == [1, 4, 6]
 
 
@@ -110,8 +110,8 @@ def test_connections_set_tcp_user_timeout(bench: Bench) -> None:
     run(bench, body)
 
 
-@pytest.mark.parametrize("given", ["conninfo", "pool"])
-def test_statements_are_prepared_only_without_pooler(bench: Bench, given: str) -> None:
+@pytest.mark.parametrize("source", ["conninfo", "pool"])
+def test_statements_are_prepared_only_without_pooler(bench: Bench, source: str) -> None:
     prepared = []
 
     async def body(store: aio.PostgresReceiver) -> None:
@@ -124,7 +124,7 @@ def test_statements_are_prepared_only_without_pooler(bench: Bench, given: str) -
 
     with LocalPgBouncer(bench.server) as pooler:
         for dsn in (bench.server.dsn, pooler.dsn):
-            run(bench, body, given=given, dsn=dsn)
+            run(bench, body, source=source, dsn=dsn)
     assert prepared == [(True,), (False,)]
 
 
@@ -177,12 +177,12 @@ def test_cancelled_block_rolls_back_and_connection_is_reusable(bench: Bench) -> 
         async with handle.transaction() as conn:
             await insert(bench, conn, 2)
 
-    run(bench, body, given="connection")
+    run(bench, body, source="connection")
     assert (bench.rows, bench.op()) == ([2], 3)
 
 
-@pytest.mark.parametrize("given", ["pool", "connection"])
-def test_cancellation_at_any_step_leaves_connections_usable(bench: Bench, given: str) -> None:
+@pytest.mark.parametrize("source", ["pool", "connection"])
+def test_cancellation_at_any_step_leaves_connections_usable(bench: Bench, source: str) -> None:
     async def body(store: aio.PostgresReceiver) -> None:
         handle = await store.claim("r", Grant(7))
         steps = 0
@@ -202,7 +202,7 @@ def test_cancellation_at_any_step_leaves_connections_usable(bench: Bench, given:
             assert await handle.read() is None
         assert steps > 10
 
-    run(bench, body, given=given)
+    run(bench, body, source=source)
 
 
 def test_claim_cancelled_while_waiting_changes_nothing(bench: Bench) -> None:
@@ -211,7 +211,7 @@ def test_claim_cancelled_while_waiting_changes_nothing(bench: Bench) -> None:
         newer = aio.PostgresReceiver(bench.server.dsn, schema=bench.schema)
         async with newer, handle.transaction() as conn:
             claim = asyncio.create_task(newer.claim("r", Grant(8)))
-            await asyncio.to_thread(bench.wait_for_a_waiting_session)
+            await asyncio.to_thread(bench.wait_for_blocked_session)
             claim.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await claim
@@ -239,15 +239,15 @@ def test_receivers_sharing_connection_are_serialized(bench: Bench) -> None:
     assert bench.rows == [1]
 
 
-@pytest.mark.parametrize("goes_on", [True, False])
-def test_holder_superseded_during_block_gets_stale_token(bench: Bench, goes_on: bool) -> None:
+@pytest.mark.parametrize("continues", [True, False])
+def test_holder_superseded_during_block_gets_stale_token(bench: Bench, continues: bool) -> None:
     async def body(store: aio.PostgresReceiver) -> None:
         handle = await store.claim("r", Grant(7))
         with pytest.raises(StaleToken):
             async with handle.transaction() as conn:
-                bench.end_session(conn)
+                bench.terminate_backend(conn)
                 await store.claim("r", Grant(8))
-                if goes_on:
+                if continues:
                     await conn.execute("SELECT 1")
 
     run(bench, body)
@@ -263,4 +263,4 @@ def test_nested_request_raises(bench: Bench) -> None:
                 await other.write(b"data")
         await other.write(b"data")
 
-    run(bench, body, given="connection")
+    run(bench, body, source="connection")

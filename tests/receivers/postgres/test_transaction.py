@@ -93,18 +93,18 @@ def test_user_exception_rolls_back_and_propagates(bench: Bench) -> None:
     assert (bench.rows, bench.op()) == ([2], 3)  # The failed block's op number is skipped.
 
 
-def own_error(_: psycopg.Connection[Any]) -> None:
+def raise_user_error(_: psycopg.Connection[Any]) -> None:
     raise LookupError
 
 
-def bad_value(conn: psycopg.Connection[Any]) -> None:
+def divide_by_zero(conn: psycopg.Connection[Any]) -> None:
     conn.execute("SELECT 1/0")
 
 
 @pytest.mark.parametrize(
     ("numbers", "expected"),
     [((1, 100), errors.CheckViolation), ((1, 1), errors.UniqueViolation)],
-    ids=["in the block", "at the commitment"],
+    ids=["in the block", "at commit"],
 )
 def test_constraint_violation_rolls_back_and_raises_psycopg_error(
     bench: Bench, numbers: tuple[int, ...], expected: type[Exception]
@@ -124,7 +124,7 @@ def test_suppressed_statement_error_raises_store_failed(bench: Bench) -> None:
     with pytest.raises(StoreFailed, match="a statement failed"), handle.transaction() as conn:
         bench.add(conn, 1)
         with pytest.raises(errors.DivisionByZero):
-            bad_value(conn)
+            divide_by_zero(conn)
     assert (bench.rows, bench.op()) == ([], 1)
 
 
@@ -138,7 +138,7 @@ def test_savepoints_are_supported(bench: Bench) -> None:
     assert bench.rows == [1]
 
 
-BY_HAND: dict[str, tuple[Change, bool]] = {
+MANUAL_ENDINGS: dict[str, tuple[Change, bool]] = {
     "COMMIT": (lambda conn: conn.execute("COMMIT"), True),
     "commit()": (lambda conn: conn.commit(), True),
     "COMMIT; BEGIN": (lambda conn: conn.execute("COMMIT; BEGIN"), True),
@@ -148,11 +148,11 @@ BY_HAND: dict[str, tuple[Change, bool]] = {
 }
 
 
-@pytest.mark.parametrize("then", [False, True], ids=["at its end", "and goes on"])
-@pytest.mark.parametrize("way", BY_HAND)
-def test_manual_commit_or_rollback_is_detected(bench: Bench, way: str, then: bool) -> None:
+@pytest.mark.parametrize("then", [False, True], ids=["then exits", "then continues"])
+@pytest.mark.parametrize("ending", MANUAL_ENDINGS)
+def test_manual_commit_or_rollback_is_detected(bench: Bench, ending: str, then: bool) -> None:
     handle = bench.open().claim("r", Grant(7))
-    change, committed = BY_HAND[way]
+    change, committed = MANUAL_ENDINGS[ending]
     with pytest.raises(TransactionEnded) as caught, handle.transaction() as conn:
         bench.add(conn, 1)
         change(conn)
@@ -165,16 +165,16 @@ def test_manual_commit_or_rollback_is_detected(bench: Bench, way: str, then: boo
     assert 3 in bench.rows
 
 
-@pytest.mark.parametrize("hidden", [False, True])
+@pytest.mark.parametrize("suppressed", [False, True])
 @pytest.mark.parametrize("end", ["commit", "rollback"])
-def test_stale_write_after_manual_commit_or_rollback_is_rejected(bench: Bench, end: str, hidden: bool) -> None:
+def test_stale_write_after_manual_commit_or_rollback_is_rejected(bench: Bench, end: str, suppressed: bool) -> None:
     store = bench.open()
     handle = store.claim("r", Grant(7))
     with pytest.raises(ReceiverError) as caught, handle.transaction() as conn:
         bench.add(conn, 1)
         getattr(conn, end)()
         bench.open().claim("r", Grant(8))
-        with contextlib.suppress(errors.ReadOnlySqlTransaction if hidden else ()):
+        with contextlib.suppress(errors.ReadOnlySqlTransaction if suppressed else ()):
             bench.add(conn, 2)
         conn.commit()
     assert type(caught.value) is (OutcomeUnknown if end == "commit" else TransactionEnded)
@@ -183,19 +183,19 @@ def test_stale_write_after_manual_commit_or_rollback_is_rejected(bench: Bench, e
     assert bench.rows == ([1, 3] if end == "commit" else [3])
 
 
-@pytest.mark.parametrize("way", ["COMMIT", "ROLLBACK"])
-def test_suppressed_error_after_manual_commit_reports_outcome(bench: Bench, way: str) -> None:
+@pytest.mark.parametrize("ending", ["COMMIT", "ROLLBACK"])
+def test_suppressed_error_after_manual_commit_reports_outcome(bench: Bench, ending: str) -> None:
     handle = bench.open().claim("r", Grant(7))
     with pytest.raises((TransactionEnded, StoreFailed)) as caught, handle.transaction() as conn:
         bench.add(conn, 1)
-        conn.execute(way)
+        conn.execute(ending)
         with contextlib.suppress(errors.DivisionByZero):
-            bad_value(conn)
-    assert isinstance(caught.value, TransactionEnded) is (way == "COMMIT")
-    assert bench.rows == ([1] if way == "COMMIT" else [])
+            divide_by_zero(conn)
+    assert isinstance(caught.value, TransactionEnded) is (ending == "COMMIT")
+    assert bench.rows == ([1] if ending == "COMMIT" else [])
 
 
-@pytest.mark.parametrize("fail", [own_error, bad_value], ids=["the user's own", "SQL"])
+@pytest.mark.parametrize("fail", [raise_user_error, divide_by_zero], ids=["user error", "SQL error"])
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK", "SELECT 1"])
 def test_error_after_manual_commit_notes_partial_commit(bench: Bench, end: str, fail: Change) -> None:
     handle = bench.open().claim("r", Grant(7))
@@ -230,10 +230,10 @@ def test_newer_claim_waits_for_older_transaction(bench: Bench, level: Any) -> No
         claimed.set()
 
     with older.transaction(isolation_level=level) as conn:
-        conn.execute(bench.filled("SELECT count(*) FROM {}.rows"))
+        conn.execute(bench.qualify("SELECT count(*) FROM {}.rows"))
         thread = threading.Thread(target=claim)
         thread.start()
-        bench.wait_for_a_waiting_session()
+        bench.wait_for_blocked_session()
         assert not claimed.is_set()
         bench.add(conn, 1)
         assert bench.rows == []
@@ -257,10 +257,10 @@ def test_older_transaction_is_rejected_after_waiting_for_newer_claim(bench: Benc
             refused.append(error)
 
     with bench.server.connect() as conn:
-        conn.execute(bench.filled("UPDATE {}.marks SET token = 8, holder = 'guid-8', op = 1 WHERE resource = 'r'"))
+        conn.execute(bench.qualify("UPDATE {}.marks SET token = 8, holder = 'guid-8', op = 1 WHERE resource = 'r'"))
         thread = threading.Thread(target=change)
         thread.start()
-        bench.wait_for_a_waiting_session()
+        bench.wait_for_blocked_session()
         conn.commit()
         thread.join()
     assert [type(error) for error in refused] == [StaleToken]
@@ -272,14 +272,14 @@ def test_transaction_sees_commits_of_previous_holder(bench: Bench, level: Any) -
     with bench.open().claim("r", Grant(7)).transaction() as conn:
         bench.add(conn, 1)
     with bench.open().claim("r", Grant(8)).transaction(isolation_level=level) as conn:
-        assert conn.execute(bench.filled("SELECT n FROM {}.rows")).fetchall() == [(1,)]
+        assert conn.execute(bench.qualify("SELECT n FROM {}.rows")).fetchall() == [(1,)]
 
 
 def test_transaction_fails_if_mark_was_deleted(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7))
     bench.sql("DELETE FROM {}.marks")
     with pytest.raises(MarkCorrupt), handle.transaction():
-        pytest.fail("it must not begin")
+        pytest.fail("the block must not run")
     assert bench.sql("SELECT * FROM {}.marks") == []
 
 
@@ -288,38 +288,38 @@ def test_out_of_order_transaction_is_rejected(bench: Bench) -> None:
     handle = bench.open().claim("r", first)
     bench.open().claim("r", later)
     with pytest.raises(OutOfOrder), handle.transaction():
-        pytest.fail("it must not begin")
+        pytest.fail("the block must not run")
 
 
 def test_reader_cannot_open_transaction(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7, Mode.READ))
     with pytest.raises(ReadOnlyStamp), handle.transaction():
-        pytest.fail("it must not begin")
+        pytest.fail("the block must not run")
 
 
-@pytest.mark.parametrize("goes_on", [True, False])
-def test_holder_superseded_during_block_gets_stale_token(bench: Bench, goes_on: bool) -> None:
+@pytest.mark.parametrize("continues", [True, False])
+def test_holder_superseded_during_block_gets_stale_token(bench: Bench, continues: bool) -> None:
     handle = bench.open().claim("r", Grant(7))
     with contextlib.ExitStack() as newer, pytest.raises(StaleToken) as caught, handle.transaction() as conn:
         bench.add(conn, 1)
-        bench.end_session(conn)
+        bench.terminate_backend(conn)
         bench.add(newer.enter_context(bench.open().claim("r", Grant(8)).transaction()), 2)
-        if goes_on:
+        if continues:
             conn.execute("SELECT 1")  # The newer holder still holds the mark's row lock.
     assert isinstance(caught.value.__cause__, psycopg.Error)
     assert bench.rows == [2]
 
 
-@pytest.mark.parametrize("goes_on", [True, False])
-def test_lock_lost_during_block_raises_lock_lost(bench: Bench, goes_on: bool) -> None:
+@pytest.mark.parametrize("continues", [True, False])
+def test_lock_lost_during_block_raises_lock_lost(bench: Bench, continues: bool) -> None:
     """The loss is reported even though no newer holder has claimed the resource yet."""
     grant = Grant(7)
     handle = bench.open().claim("r", grant)
     with pytest.raises(LockLost) as caught, handle.transaction() as conn:
         bench.add(conn, 1)
-        bench.end_session(conn)
+        bench.terminate_backend(conn)
         grant.lost = LockLost("reports", "the session ended")
-        if goes_on:
+        if continues:
             conn.execute("SELECT 1")
     assert isinstance(caught.value.__cause__, psycopg.Error)
     assert bench.rows == []
@@ -328,14 +328,14 @@ def test_lock_lost_during_block_raises_lock_lost(bench: Bench, goes_on: bool) ->
 def test_terminated_session_raises_psycopg_error_if_lock_is_held(bench: Bench) -> None:
     handle = bench.open().claim("r", Grant(7))
     with pytest.raises(psycopg.OperationalError), handle.transaction() as conn:
-        bench.end_session(conn)
+        bench.terminate_backend(conn)
         conn.execute("SELECT 1")
     with handle.transaction() as conn:
         bench.add(conn, 1)
     assert bench.rows == [1]
 
 
-STALLS = """
+STALLING_WORKER = """
 import sys
 from tests.receivers.postgres.tools.bench import Grant
 from zkfence_receivers import PostgresReceiver
@@ -379,28 +379,28 @@ def test_frozen_worker_does_not_block_next_holder(bench: Bench, how: str, lock_t
     root = Path(__file__).parents[3]
     with (
         subprocess.Popen(
-            [sys.executable, "-c", STALLS, bench.server.dsn, bench.schema, how],
+            [sys.executable, "-c", STALLING_WORKER, bench.server.dsn, bench.schema, how],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
             env={"PYTHONPATH": f"{root}:{root / 'receivers'}"},
         ) as worker,
-        contextlib.ExitStack() as ending,
+        contextlib.ExitStack() as cleanup,
     ):
-        ending.callback(worker.kill)  # Otherwise a failure would hang waiting for the frozen process.
+        cleanup.callback(worker.kill)  # Otherwise a failure would hang waiting for the frozen process.
         assert worker.stdout is not None
         assert worker.stdout.readline() == "in the block\n", worker.communicate()
         freeze(worker.pid)
-        impatient = f"{bench.server.dsn} options='-c statement_timeout=1000'"  # Like a per-role setting.
-        newer = bench.open(impatient, lock_timeout=lock_timeout, idle_timeout=min(10.0, lock_timeout / 2))
+        dsn_with_timeout = f"{bench.server.dsn} options='-c statement_timeout=1000'"  # Like a per-role setting.
+        newer = bench.open(dsn_with_timeout, lock_timeout=lock_timeout, idle_timeout=min(10.0, lock_timeout / 2))
         with newer.claim("r", Grant(8)).transaction(isolation_level=level) as conn:
             assert conn.execute("SHOW statement_timeout").fetchone() == ("1s",)
             bench.add(conn, 2)
         worker.send_signal(signal.SIGCONT)
-        _, complaint = worker.communicate("\n")
+        _, error_output = worker.communicate("\n")
     assert worker.returncode == 1
-    assert "StaleToken: 'r': token 0.7 is older than 0.8" in complaint
+    assert "StaleToken: 'r': token 0.7 is older than 0.8" in error_output
     assert bench.rows == [2]
 
 
@@ -408,20 +408,20 @@ def test_claim_does_not_terminate_active_or_unrelated_sessions(bench: Bench) -> 
     store = bench.open(lock_timeout=100, idle_timeout=90)
     handle, other = store.claim("r", Grant(7)), store.claim("other", Grant(7))
     work = "DO 'BEGIN WHILE NOT EXISTS (SELECT FROM {}.rows) LOOP PERFORM pg_sleep(0.01); END LOOP; END'"
-    with handle.transaction() as conn, other.transaction() as conn_of_other:
+    with handle.transaction() as conn, other.transaction() as other_conn:
         pid = conn.info.backend_pid
-        at_work = threading.Thread(target=lambda: conn.execute(bench.filled(work)))
-        at_work.start()
+        busy_thread = threading.Thread(target=lambda: conn.execute(bench.qualify(work)))
+        busy_thread.start()
         try:
-            is_at_work = "SELECT 1 FROM pg_stat_activity WHERE pid = %s AND state = 'active'"
-            eventually(lambda: bench.sql(is_at_work, pid), "it is at work")
+            is_active = "SELECT 1 FROM pg_stat_activity WHERE pid = %s AND state = 'active'"
+            eventually(lambda: bench.sql(is_active, pid), "the session is active")
             with pytest.raises(StoreBusy):
                 bench.open(lock_timeout=0.4, idle_timeout=0.2).claim("r", Grant(8))
         finally:
             bench.add(bench.connection, 0)  # Ends the polling loop.
-            at_work.join()
+            busy_thread.join()
         bench.add(conn, 1)
-        bench.add(conn_of_other, 2)
+        bench.add(other_conn, 2)
     assert bench.rows == [0, 1, 2]
 
 
@@ -437,9 +437,9 @@ def test_lock_timeout_limits_total_wait_of_queued_claim(bench: Bench) -> None:
         return watch.seconds
 
     with bench.server.connect() as conn, ThreadPoolExecutor(2) as executor:
-        conn.execute(bench.filled("SELECT 1 FROM {}.marks FOR UPDATE"))
+        conn.execute(bench.qualify("SELECT 1 FROM {}.marks FOR UPDATE"))
         executor.submit(wait, 8, 1.9)
-        bench.wait_for_a_waiting_session()
+        bench.wait_for_blocked_session()
         assert executor.submit(wait, 9, 2.0).result() < 3.4  # A restarted timeout would take 3.9 s.
 
 
@@ -448,7 +448,7 @@ def test_statement_timeout_raises_store_busy(bench: Bench) -> None:
     handle = store.claim("r", Grant(7))
     handle.write(b"data")
     with bench.server.connect() as conn:
-        conn.execute(bench.filled("SELECT 1 FROM {}.data FOR UPDATE"))
+        conn.execute(bench.qualify("SELECT 1 FROM {}.data FOR UPDATE"))
         with pytest.raises(StoreBusy, match="statement_timeout is too short"):
             handle.write(b"more")
     handle.write(b"more")
@@ -469,12 +469,12 @@ def test_locked_mark_row_raises_store_busy(bench: Bench) -> None:
     handle = store.claim("r", Grant(7))
     handle.write(b"data")
     with bench.server.connect() as conn:
-        conn.execute(bench.filled("SELECT 1 FROM {}.marks FOR UPDATE"))
+        conn.execute(bench.qualify("SELECT 1 FROM {}.marks FOR UPDATE"))
         for attempt in (lambda: handle.write(b"more"), handle.delete, lambda: store.claim("r", Grant(8))):
             with pytest.raises(StoreBusy):
                 attempt()
         with pytest.raises(StoreBusy), handle.transaction():
-            pytest.fail("it must not begin")
+            pytest.fail("the block must not run")
         assert handle.read() == b"data"
     handle.write(b"more")
 

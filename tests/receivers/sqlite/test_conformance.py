@@ -16,14 +16,14 @@ from tests.receivers.tools.variant import Variant
 from zkfence_receivers import Action, AlreadyApplied, Reply, Request, SqliteReceiver, Stamp, aio
 from zkfence_receivers.conformance import HOOKS, Harness, ReceiverConformance
 
-NOT_THERE = {
-    "restart": "there is no server: the tests of processes kill clients instead",
+UNSUPPORTED_HOOKS = {
+    "restart": "SQLite has no server; the multiprocess tests kill clients instead",
     "plant_older_mark": "there has been no earlier format",
 }
 
 
 class SqliteHarness(Harness):
-    lacks: ClassVar = NOT_THERE
+    lacks: ClassVar = UNSUPPORTED_HOOKS
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -64,8 +64,8 @@ class SqliteHarness(Harness):
     def failing(self, resource: str) -> Iterator[None]:
         before = limits.getrlimit(limits.RLIMIT_FSIZE)
         # Cause a real I/O error during the commit. The limit is high enough to commit only a mark.
-        most = Path(f"{self._path}-wal").stat().st_size + 100_000
-        limits.setrlimit(limits.RLIMIT_FSIZE, (most, before[1]))
+        max_size = Path(f"{self._path}-wal").stat().st_size + 100_000
+        limits.setrlimit(limits.RLIMIT_FSIZE, (max_size, before[1]))
         try:
             yield
         finally:
@@ -83,10 +83,10 @@ class SqliteHarness(Harness):
         return Reply()
 
 
-class InThreads(SqliteHarness):
+class AsyncHarness(SqliteHarness):
     lacks: ClassVar = {
-        **NOT_THERE,
-        "opener": "processes are proved by the blocking one",
+        **UNSUPPORTED_HOOKS,
+        "opener": "the sync receiver covers the multiprocess tests",
         "change": "the receiver for asyncio has no transaction()",
     }
 
@@ -95,7 +95,7 @@ class InThreads(SqliteHarness):
 
 
 class TestSqlite(ReceiverConformance):
-    required = HOOKS.keys() - NOT_THERE.keys()
+    required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys()
 
     @pytest.fixture
     def harness(self, tmp_path: Path) -> Harness:
@@ -103,8 +103,8 @@ class TestSqlite(ReceiverConformance):
 
 
 class TestSqliteInThreads(Variant):
-    required = HOOKS.keys() - InThreads.lacks.keys()
+    required = HOOKS.keys() - AsyncHarness.lacks.keys()
 
     @pytest.fixture
     def harness(self, tmp_path: Path) -> Harness:
-        return InThreads(tmp_path / "store.db")
+        return AsyncHarness(tmp_path / "store.db")

@@ -16,7 +16,7 @@ import pytest
 
 from zkfence_receivers import SqliteReceiver, Stamp, StoreBusy, StoreFailed
 
-SCRIPT = Path(__file__).with_name("tools") / "child.py"
+SCRIPT = Path(__file__).with_name("tools") / "scenarios.py"
 
 
 @pytest.fixture
@@ -28,9 +28,9 @@ def path(tmp_path: Path) -> Path:
 def start(path: Path) -> Iterator[Callable[[str], subprocess.Popen[str]]]:
     children: list[subprocess.Popen[str]] = []
 
-    def start(what: str) -> subprocess.Popen[str]:
+    def start(scenario: str) -> subprocess.Popen[str]:
         child = subprocess.Popen(
-            [sys.executable, "-W", "error", "-W", "ignore::DeprecationWarning", str(SCRIPT), what, str(path)],
+            [sys.executable, "-W", "error", "-W", "ignore::DeprecationWarning", str(SCRIPT), scenario, str(path)],
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
@@ -93,9 +93,9 @@ def test_fork_in_transaction_does_not_affect_database(
     finish(start("fork-in-a-block"))
     with SqliteReceiver(path) as store:
         assert store.claim("r", Stamp(9, op=1)).read() == b"of the parent again"
-    with contextlib.closing(sqlite3.connect(path)) as own:
-        assert own.execute("SELECT x FROM t").fetchall() == [(2,)]
-        assert own.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+    with contextlib.closing(sqlite3.connect(path)) as direct:
+        assert direct.execute("SELECT x FROM t").fetchall() == [(2,)]
+        assert direct.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
 
 
 def test_fork_while_threads_write(path: Path, start: Callable[[str], subprocess.Popen[str]]) -> None:
@@ -113,19 +113,19 @@ except ReceiverError:  # the database has lost its log
 """
 
 
-@pytest.mark.parametrize("gone", [["-wal"], ["-shm"], ["-wal", "-shm"]])
-def test_deleted_wal_or_shm_file_fails_requests(path: Path, gone: list[str]) -> None:
+@pytest.mark.parametrize("deleted", [["-wal"], ["-shm"], ["-wal", "-shm"]])
+def test_deleted_wal_or_shm_file_fails_requests(path: Path, deleted: list[str]) -> None:
     """Other processes would recreate these files and lock the new copies, so two writers could run concurrently."""
     with SqliteReceiver(path) as store:
         handle = store.claim("r", Stamp(7, op=1))
         handle.write(b"data")
-        for suffix in gone:
+        for suffix in deleted:
             path.with_name(path.name + suffix).unlink()
         for attempt in (1, 2):
             with pytest.raises(StoreFailed, match="moved, removed or replaced"):
                 handle.write(b"late")
             with pytest.raises(StoreFailed), handle.transaction():
-                pytest.fail("entered")
+                pytest.fail("the block must not run")
             with pytest.raises(StoreFailed, match="moved, removed or replaced"):
                 handle.read()
             if attempt == 1:

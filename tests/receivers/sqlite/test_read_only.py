@@ -29,8 +29,8 @@ def test_reader_creates_no_database_tables_or_wal(tmp_path):
     path = tmp_path / "shop.db"
     with SqliteReceiver(path, read_only=True) as reader:
         assert (reader.snapshot("r"), contents(tmp_path)) == (None, {})
-        with closing(sqlite3.connect(path)) as own:
-            own.execute("CREATE TABLE stock (item)")
+        with closing(sqlite3.connect(path)) as direct:
+            direct.execute("CREATE TABLE stock (item)")
         before = contents(tmp_path)
         assert (reader.mark("r"), reader.size("r"), contents(tmp_path)) == (None, None, before)
         write(path, 1, b"data")
@@ -45,13 +45,13 @@ def test_lock_free_read_is_retried_after_concurrent_write(tmp_path, monkeypatch)
     path, size_of, pending = tmp_path / "shop.db", _tables.size_of, [b"longer"]
     write(path, 1, b"old")
 
-    def overtaken(connection, resource):
+    def size_with_concurrent_write(connection, resource):
         size = size_of(connection, resource)
         if pending:
             write(path, 2, pending.pop())
         return size
 
-    monkeypatch.setattr(_tables, "size_of", overtaken)
+    monkeypatch.setattr(_tables, "size_of", size_with_concurrent_write)
     assert SqliteReceiver(path, read_only=True).size("r") == 6
 
 

@@ -47,7 +47,7 @@ def store(path: Path) -> Iterator[SqliteReceiver]:
 
 
 @pytest.fixture
-def own(path: Path, store: SqliteReceiver) -> Iterator[sqlite3.Connection]:
+def direct(path: Path, store: SqliteReceiver) -> Iterator[sqlite3.Connection]:
     """Yield a direct connection that bypasses the receiver."""
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as connection:
         yield connection
@@ -114,7 +114,7 @@ def test_read_only_database_is_rejected(path: Path, monkeypatch: pytest.MonkeyPa
     SqliteReceiver(path).close()
     real = os.access
     monkeypatch.setattr(
-        os, "access", lambda asked, mode: asked != path and real(asked, mode)
+        os, "access", lambda checked_path, mode: checked_path != path and real(checked_path, mode)
     )  # Patched because root can write to any file.
     with pytest.raises(UnsafeStore, match="read-only"):
         SqliteReceiver(path)
@@ -133,21 +133,21 @@ def test_database_without_wal_support_is_rejected(path: Path, monkeypatch: pytes
 
 def test_journal_mode_and_synchronous_are_restored(path: Path) -> None:
     SqliteReceiver(path).close()
-    with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as own:
-        own.execute("PRAGMA journal_mode = DELETE")
-        own.execute("PRAGMA synchronous = OFF")
+    with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as direct:
+        direct.execute("PRAGMA journal_mode = DELETE")
+        direct.execute("PRAGMA synchronous = OFF")
     with SqliteReceiver(path) as store, store.claim("r", Stamp(7, op=1)).transaction() as connection:
         found = [connection.execute(f"PRAGMA {name}").fetchone()[0] for name in ("journal_mode", "synchronous")]
     assert found == ["wal", 3]
 
 
 def test_weak_synchronous_setting_is_rejected(path: Path) -> None:
-    class Deaf(_database.Connection):
+    class WeakSyncConnection(_database.Connection):
         def execute(self, statement: str, *values: object) -> sqlite3.Cursor:
             return super().execute(statement.replace("synchronous = 3", "synchronous = 1"), *values)  # type: ignore[arg-type]
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(_database, "Connection", Deaf)
+        patch.setattr(_database, "Connection", WeakSyncConnection)
         with pytest.raises(UnsafeStore, match=r"synchronous .* from 1"):
             SqliteReceiver(path)
 
@@ -162,23 +162,23 @@ def test_non_database_file_is_rejected(path: Path) -> None:
 
 
 def test_exported_migration_matches_automatic_schema(tmp_path: Path) -> None:
-    shapes = []
+    schemas = []
     for name, make in (
         ("ours.db", lambda path: SqliteReceiver(path).close()),
         ("theirs.db", lambda path: run_script(path, SqliteReceiver.migration() * 2)),  # The script is idempotent.
     ):
         make(tmp_path / name)
-        with contextlib.closing(sqlite3.connect(tmp_path / name)) as own:
-            shapes.append(own.execute("SELECT name, sql FROM sqlite_master ORDER BY name").fetchall())
-            assert own.execute("SELECT version FROM zkfence_format").fetchall() == [(1,)]
-    assert shapes[0] == shapes[1]
+        with contextlib.closing(sqlite3.connect(tmp_path / name)) as direct:
+            schemas.append(direct.execute("SELECT name, sql FROM sqlite_master ORDER BY name").fetchall())
+            assert direct.execute("SELECT version FROM zkfence_format").fetchall() == [(1,)]
+    assert schemas[0] == schemas[1]
     with SqliteReceiver(tmp_path / "theirs.db") as store:
         store.claim("r", Stamp(7, op=1)).write(b"data")
 
 
 def run_script(path: Path, script: str) -> None:
-    with contextlib.closing(sqlite3.connect(path)) as own:
-        own.executescript(script)
+    with contextlib.closing(sqlite3.connect(path)) as direct:
+        direct.executescript(script)
 
 
 def test_concurrent_database_creation_succeeds(path: Path) -> None:
@@ -193,14 +193,14 @@ def test_user_tables_and_pragmas_are_preserved(path: Path) -> None:
     run_script(path, "PRAGMA user_version = 41; PRAGMA application_id = 42; CREATE TABLE stock (item)")
     with SqliteReceiver(path) as store:
         store.claim("r", Stamp(7, op=1)).write(b"data")
-    with contextlib.closing(sqlite3.connect(path)) as own:
-        assert own.execute("PRAGMA user_version").fetchone() == (41,)
-        assert own.execute("PRAGMA application_id").fetchone() == (42,)
-        assert own.execute("SELECT * FROM stock").fetchall() == []
+    with contextlib.closing(sqlite3.connect(path)) as direct:
+        assert direct.execute("PRAGMA user_version").fetchone() == (41,)
+        assert direct.execute("PRAGMA application_id").fetchone() == (42,)
+        assert direct.execute("SELECT * FROM stock").fetchall() == []
 
 
-def test_newer_table_format_is_rejected(path: Path, own: sqlite3.Connection) -> None:
-    own.execute("INSERT INTO zkfence_format (version) VALUES (2)")
+def test_newer_table_format_is_rejected(path: Path, direct: sqlite3.Connection) -> None:
+    direct.execute("INSERT INTO zkfence_format (version) VALUES (2)")
     with pytest.raises(UnsafeStore, match="format 2"):
         SqliteReceiver(path)
 
@@ -220,13 +220,13 @@ def test_newer_table_format_is_rejected(path: Path, own: sqlite3.Connection) -> 
         "v = 'one'",
     ],
 )
-def test_invalid_mark_row_raises_mark_corrupt(store: SqliteReceiver, own: sqlite3.Connection, change: str) -> None:
+def test_invalid_mark_row_raises_mark_corrupt(store: SqliteReceiver, direct: sqlite3.Connection, change: str) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     handle.write(b"data")
-    own.execute("PRAGMA ignore_check_constraints = ON")
-    own.execute("PRAGMA writable_schema = ON")  # Drop the column types, as an older build or another tool might.
-    own.execute("UPDATE sqlite_master SET sql = replace(replace(sql, ' TEXT NOT NULL,', ','), ' INTEGER', '')")
-    own.close()
+    direct.execute("PRAGMA ignore_check_constraints = ON")
+    direct.execute("PRAGMA writable_schema = ON")  # Drop the column types, as an older build or another tool might.
+    direct.execute("UPDATE sqlite_master SET sql = replace(replace(sql, ' TEXT NOT NULL,', ','), ' INTEGER', '')")
+    direct.close()
     with contextlib.closing(sqlite3.connect(store._database.path)) as without_types, without_types:
         without_types.execute("PRAGMA ignore_check_constraints = ON")
         without_types.execute(f"UPDATE zkfence_marks SET {change}")
@@ -263,37 +263,37 @@ def test_distinct_names_are_stored_as_distinct_resources(store: SqliteReceiver) 
         assert store.claim(name, Stamp(99, "n/\0lock\n", op=1)).read() == name.encode()
 
 
-def test_tokens_are_stored_as_sql_integers(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_tokens_are_stored_as_sql_integers(store: SqliteReceiver, direct: sqlite3.Connection) -> None:
     for token in (2**53 + 1, 2**63 - 1):
         store.claim("r", Stamp(token, op=1)).write(b"data")
-        assert own.execute("SELECT token, written, typeof(token) FROM zkfence_marks").fetchone() == (
+        assert direct.execute("SELECT token, written, typeof(token) FROM zkfence_marks").fetchone() == (
             token,
             token,
             "integer",
         )
 
 
-def test_data_is_readable_with_sql(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_data_is_readable_with_sql(store: SqliteReceiver, direct: sqlite3.Connection) -> None:
     store.claim("reports/7", Stamp(7, op=1)).write(b"\0\xff")
-    assert own.execute("SELECT data FROM zkfence_data WHERE resource = 'reports%2F7'").fetchone() == (b"\0\xff",)
+    assert direct.execute("SELECT data FROM zkfence_data WHERE resource = 'reports%2F7'").fetchone() == (b"\0\xff",)
 
 
 # Lock contention and failures
 
 
-def test_store_busy_names_lock_holder_and_reads_do_not_block(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_store_busy_names_lock_holder_and_reads_do_not_block(store: SqliteReceiver, direct: sqlite3.Connection) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     handle.write(b"data")
-    own.execute("BEGIN IMMEDIATE")
+    direct.execute("BEGIN IMMEDIATE")
     with pytest.raises(StoreBusy, match=r"locked by another thread or connection of this process after 0\.3 s"):
         handle.write(b"more")
     assert handle.read() == b"data"
-    own.execute("ROLLBACK")
+    direct.execute("ROLLBACK")
     handle.write(b"more")
 
 
-def test_thread_lock_and_database_lock_share_one_deadline(path: Path, own: sqlite3.Connection) -> None:
-    own.execute("BEGIN IMMEDIATE")
+def test_thread_lock_and_database_lock_share_one_deadline(path: Path, direct: sqlite3.Connection) -> None:
+    direct.execute("BEGIN IMMEDIATE")
     with SqliteReceiver(path, lock_timeout=2.0) as store:
         outcomes: list[float] = []
 
@@ -312,13 +312,13 @@ def test_thread_lock_and_database_lock_share_one_deadline(path: Path, own: sqlit
 
 
 def test_threads_share_receiver_without_losing_writes(store: SqliteReceiver, path: Path) -> None:
-    with SqliteReceiver(path) as patient:
+    with SqliteReceiver(path) as shared_store:
 
         def work(number: int) -> None:
-            handle = patient.claim(f"r{number % 3}-{number}", Stamp(number + 1, op=1))
-            for turn in range(10):
-                handle.write(b"%d" % turn)
-                assert handle.read() == b"%d" % turn
+            handle = shared_store.claim(f"r{number % 3}-{number}", Stamp(number + 1, op=1))
+            for iteration in range(10):
+                handle.write(b"%d" % iteration)
+                assert handle.read() == b"%d" % iteration
 
         with ThreadPoolExecutor(8) as pool:
             list(pool.map(work, range(16)))
@@ -348,15 +348,15 @@ def test_oversized_value_fails_without_changes(store: SqliteReceiver) -> None:
     assert handle.read() == b"data"
 
 
-class Failing(_database.Connection):
+class FailingConnection(_database.Connection):
     """A connection that, when armed, fails the next COMMIT either before or after executing it."""
 
     code, after = sqlite3.SQLITE_IOERR_FSYNC, False
     armed = False
 
     def execute(self, statement: str, *values: object) -> sqlite3.Cursor:
-        if statement == "COMMIT" and Failing.armed:
-            Failing.armed = False
+        if statement == "COMMIT" and FailingConnection.armed:
+            FailingConnection.armed = False
             if self.after:
                 super().execute(statement)
             error = sqlite3.OperationalError("disk I/O error")
@@ -369,16 +369,16 @@ class Failing(_database.Connection):
 def test_fsync_failure_raises_outcome_unknown_and_allows_resend(
     path: Path, monkeypatch: pytest.MonkeyPatch, after: bool
 ) -> None:
-    monkeypatch.setattr(_database, "Connection", Failing)
-    monkeypatch.setattr(Failing, "after", after)
+    monkeypatch.setattr(_database, "Connection", FailingConnection)
+    monkeypatch.setattr(FailingConnection, "after", after)
     with SqliteReceiver(path) as store:
         handle = store.claim("r", Stamp(7, op=1))
-        monkeypatch.setattr(Failing, "armed", True)
+        monkeypatch.setattr(FailingConnection, "armed", True)
         with pytest.raises(OutcomeUnknown) as caught:
             handle.write(b"data")
         assert store.apply_stamped("r", b"data", caught.value.stamp).duplicate is after
         assert handle.read() == b"data"
-        monkeypatch.setattr(Failing, "armed", True)
+        monkeypatch.setattr(FailingConnection, "armed", True)
         with pytest.raises(OutcomeUnknown, match="claim again"):
             store.claim("r", Stamp(8, op=1))
         store.claim("r", Stamp(8, op=2)).write(b"more")
@@ -386,11 +386,11 @@ def test_fsync_failure_raises_outcome_unknown_and_allows_resend(
 
 def test_connection_stays_open_after_fsync_failure(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the next process to open the database would treat unsynced WAL frames as committed."""
-    monkeypatch.setattr(_database, "Connection", Failing)
+    monkeypatch.setattr(_database, "Connection", FailingConnection)
     with SqliteReceiver(path) as store:
         handle = store.claim("r", Stamp(7, op=1))
         before = list(store._connections._idle)
-        monkeypatch.setattr(Failing, "armed", True)
+        monkeypatch.setattr(FailingConnection, "armed", True)
         with pytest.raises(OutcomeUnknown):
             handle.write(b"data")
         assert store._connections._idle == before
@@ -398,12 +398,12 @@ def test_connection_stays_open_after_fsync_failure(path: Path, monkeypatch: pyte
 
 
 def test_duplicate_is_acknowledged_only_once_durable(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_database, "Connection", Failing)
+    monkeypatch.setattr(_database, "Connection", FailingConnection)
     with SqliteReceiver(path) as store:
         store.apply_stamped("r", b"data", Stamp(7, op=1))
         for code in (sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_FULL):
-            monkeypatch.setattr(Failing, "code", code)
-            monkeypatch.setattr(Failing, "armed", True)
+            monkeypatch.setattr(FailingConnection, "code", code)
+            monkeypatch.setattr(FailingConnection, "armed", True)
             with pytest.raises(OutcomeUnknown, match="could not be made durable"):
                 store.apply_stamped("r", b"data", Stamp(7, op=1))
         assert store.apply_stamped("r", b"data", Stamp(7, op=1)).duplicate
@@ -460,10 +460,10 @@ def test_deleted_file_is_detected_with_cached_directory_state(path: Path, suffix
             handle.write(b"late")
 
 
-def test_reset_is_recorded(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_reset_is_recorded(store: SqliteReceiver, direct: sqlite3.Connection) -> None:
     store.claim("a b", Stamp(99, op=1))
     store.reset_mark("a b", expect=99, to=5, reason="forged")  # type: ignore[arg-type]
-    [(resource, record)] = own.execute("SELECT resource, record FROM zkfence_resets").fetchall()
+    [(resource, record)] = direct.execute("SELECT resource, record FROM zkfence_resets").fetchall()
     assert resource == "a%20b"
     assert '"reason":"forged"' in record
 

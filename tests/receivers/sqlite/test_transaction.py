@@ -37,7 +37,7 @@ def path(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def own(path: Path) -> Iterator[sqlite3.Connection]:
+def direct(path: Path) -> Iterator[sqlite3.Connection]:
     """Yield a direct connection that bypasses the receiver."""
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as connection:
         connection.execute("CREATE TABLE stock (item INTEGER PRIMARY KEY, amount INTEGER CHECK (amount >= 0))")
@@ -46,26 +46,26 @@ def own(path: Path) -> Iterator[sqlite3.Connection]:
 
 
 @pytest.fixture
-def store(path: Path, own: sqlite3.Connection) -> Iterator[SqliteReceiver]:
+def store(path: Path, direct: sqlite3.Connection) -> Iterator[SqliteReceiver]:
     with SqliteReceiver(path, lock_timeout=0.2) as receiver:
         yield receiver
 
 
-def amount(own: sqlite3.Connection) -> int:
-    [(found,)] = own.execute("SELECT amount FROM stock WHERE item = 1").fetchall()
+def amount(direct: sqlite3.Connection) -> int:
+    [(found,)] = direct.execute("SELECT amount FROM stock WHERE item = 1").fetchall()
     return int(found)
 
 
-TAKE = "UPDATE stock SET amount = amount - 1 WHERE item = 1"
+DECREMENT = "UPDATE stock SET amount = amount - 1 WHERE item = 1"
 
 
-def test_block_commits_with_mark_and_counts_as_write(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_block_commits_with_mark_and_counts_as_write(store: SqliteReceiver, direct: sqlite3.Connection) -> None:
     reader = store.claim("r", Stamp(6, holder="reader", mode=Mode.READ))
     handle = store.claim("r", Stamp(7, op=1))
     with handle.transaction() as connection:
-        connection.execute(TAKE)
-        assert amount(own) == 10  # Not committed yet.
-    assert amount(own) == 9
+        connection.execute(DECREMENT)
+        assert amount(direct) == 10  # Not committed yet.
+    assert amount(direct) == 9
     mark = store.mark("r")
     assert mark is not None
     assert (mark.token, mark.written, mark.op) == (7, 7, 2)
@@ -75,39 +75,39 @@ def test_block_commits_with_mark_and_counts_as_write(store: SqliteReceiver, own:
     assert handle.read() == b"and on"
 
 
-def test_user_exception_rolls_back_and_propagates(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_user_exception_rolls_back_and_propagates(store: SqliteReceiver, direct: sqlite3.Connection) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     before = store.mark("r")
     for error in (RuntimeError("theirs"), KeyboardInterrupt(), sqlite3.OperationalError("theirs")):
         with pytest.raises(type(error)) as caught, handle.transaction() as connection:
-            connection.execute(TAKE)
+            connection.execute(DECREMENT)
             raise error
         assert caught.value is error
-        assert (amount(own), store.mark("r")) == (10, before)
+        assert (amount(direct), store.mark("r")) == (10, before)
     with pytest.raises(sqlite3.IntegrityError, match="CHECK"), handle.transaction() as connection:
-        connection.execute(TAKE)
+        connection.execute(DECREMENT)
         connection.execute("UPDATE stock SET amount = -1")
-    assert (amount(own), store.mark("r")) == (10, before)
+    assert (amount(direct), store.mark("r")) == (10, before)
     with handle.transaction() as connection:
-        connection.execute(TAKE)
-    assert amount(own) == 9
+        connection.execute(DECREMENT)
+    assert amount(direct) == 9
 
 
-def test_stale_holder_and_reader_cannot_open_transaction(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_stale_holder_and_reader_cannot_open_transaction(store: SqliteReceiver, direct: sqlite3.Connection) -> None:
     zombie = store.claim("r", Stamp(7, op=1))
     store.claim("r", Stamp(8, op=1))
     with pytest.raises(StaleToken), zombie.transaction():
-        pytest.fail("entered")
+        pytest.fail("the block must not run")
     reader = store.claim("r", Stamp(9, mode=Mode.READ))
     with pytest.raises(ReadOnlyStamp), reader.transaction():
-        pytest.fail("entered")
+        pytest.fail("the block must not run")
 
 
 def test_open_transaction_blocks_newer_claim(store: SqliteReceiver, path: Path) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     with SqliteReceiver(path, lock_timeout=0.1) as other:
         with handle.transaction() as connection:
-            connection.execute(TAKE)
+            connection.execute(DECREMENT)
             with pytest.raises(StoreBusy):
                 other.claim("r", Stamp(8, op=1))
         other.claim("r", Stamp(8, op=1))
@@ -128,7 +128,7 @@ def test_nested_write_raises_but_nested_read_succeeds(store: SqliteReceiver) -> 
         lambda: store.apply_stamped("another", b"more", Stamp(7, op=1)),
     ]
     with handle.transaction() as connection:
-        connection.execute(TAKE)
+        connection.execute(DECREMENT)
         for attempt in within:
             with pytest.raises(TurnHeld):
                 attempt()
@@ -158,30 +158,30 @@ ENDS: dict[str, Callable[[sqlite3.Connection], object]] = {
 
 
 @pytest.mark.parametrize("end", ENDS)
-@pytest.mark.parametrize("passed_over", [True, False])
+@pytest.mark.parametrize("suppressed", [True, False])
 def test_ending_transaction_manually_raises_and_rolls_back(
-    store: SqliteReceiver, own: sqlite3.Connection, end: str, passed_over: bool
+    store: SqliteReceiver, direct: sqlite3.Connection, end: str, suppressed: bool
 ) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     before = store.mark("r")
-    quiet = contextlib.suppress(sqlite3.Error) if passed_over else contextlib.nullcontext()
-    theirs = {"OR ROLLBACK": sqlite3.IntegrityError, "close()": sqlite3.ProgrammingError}
-    expected: type[Exception] = TransactionEnded if passed_over else theirs.get(end, TransactionEnded)
+    error_handling = contextlib.suppress(sqlite3.Error) if suppressed else contextlib.nullcontext()
+    driver_errors = {"OR ROLLBACK": sqlite3.IntegrityError, "close()": sqlite3.ProgrammingError}
+    expected: type[Exception] = TransactionEnded if suppressed else driver_errors.get(end, TransactionEnded)
     with pytest.raises(expected) as caught, handle.transaction() as connection:
-        connection.execute(TAKE)
-        with quiet:
+        connection.execute(DECREMENT)
+        with error_handling:
             ENDS[end](connection)
-        with quiet:
-            connection.execute(TAKE)  # Continue with a statement that is already cached.
-        with quiet:
+        with error_handling:
+            connection.execute(DECREMENT)  # Continue with a statement that is already cached.
+        with error_handling:
             connection.execute("INSERT INTO stock VALUES (2, 2)")
     if expected is TransactionEnded:
         assert not caught.value.committed
-    assert own.execute("SELECT * FROM stock").fetchall() == [(1, 10)]
+    assert direct.execute("SELECT * FROM stock").fetchall() == [(1, 10)]
     assert store.mark("r") == before
     with handle.transaction() as connection:
-        connection.execute(TAKE)
-    assert amount(own) == 9
+        connection.execute(DECREMENT)
+    assert amount(direct) == 9
 
 
 def test_commit_is_detected_after_authorizer_is_removed(store: SqliteReceiver) -> None:
@@ -210,27 +210,27 @@ FORBIDDEN = [
 
 @pytest.mark.parametrize("statement", FORBIDDEN)
 def test_statements_that_bypass_fencing_are_denied(
-    store: SqliteReceiver, own: sqlite3.Connection, statement: str
+    store: SqliteReceiver, direct: sqlite3.Connection, statement: str
 ) -> None:
     handle = store.claim("r", Stamp(7, op=1))
-    before = store.mark("r"), own.execute("SELECT name, sql FROM sqlite_master").fetchall()
+    before = store.mark("r"), direct.execute("SELECT name, sql FROM sqlite_master").fetchall()
     with pytest.raises(StoreFailed, match=r"block (changed|attached)"), handle.transaction() as connection:
-        connection.execute(TAKE)
+        connection.execute(DECREMENT)
         with contextlib.suppress(sqlite3.Error):
             connection.execute(statement)
-    assert (store.mark("r"), own.execute("SELECT name, sql FROM sqlite_master").fetchall()) == before
-    assert amount(own) == 10
+    assert (store.mark("r"), direct.execute("SELECT name, sql FROM sqlite_master").fetchall()) == before
+    assert amount(direct) == 10
 
 
-def test_user_trigger_cannot_modify_marks(store: SqliteReceiver, own: sqlite3.Connection) -> None:
-    own.execute("CREATE TRIGGER mine AFTER UPDATE ON stock BEGIN DELETE FROM zkfence_marks; END")
+def test_user_trigger_cannot_modify_marks(store: SqliteReceiver, direct: sqlite3.Connection) -> None:
+    direct.execute("CREATE TRIGGER mine AFTER UPDATE ON stock BEGIN DELETE FROM zkfence_marks; END")
     handle = store.claim("r", Stamp(7, op=1))
     with pytest.raises(StoreFailed, match="own tables"), handle.transaction() as connection:
-        connection.execute(TAKE)
+        connection.execute(DECREMENT)
     assert store.mark("r") is not None
 
 
-def test_ddl_savepoints_and_safe_pragmas_are_allowed(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_ddl_savepoints_and_safe_pragmas_are_allowed(store: SqliteReceiver, direct: sqlite3.Connection) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     handle.write(b"data")
     with handle.transaction() as connection:
@@ -246,12 +246,12 @@ def test_ddl_savepoints_and_safe_pragmas_are_allowed(store: SqliteReceiver, own:
         assert [row[1] for row in connection.execute("PRAGMA table_info('more')")] == ["id", "item", "name"]
         assert connection.execute("SELECT data FROM zkfence_data").fetchall() == [(b"data",)]
         connection.execute("CREATE TEMP TABLE mine (x)")
-    assert own.execute("SELECT name FROM more ORDER BY id").fetchall() == [("one",), ("two",)]
+    assert direct.execute("SELECT name FROM more ORDER BY id").fetchall() == [("one",), ("two",)]
     with handle.transaction() as connection, pytest.raises(sqlite3.OperationalError, match="no such table"):
         connection.execute("SELECT * FROM mine")  # Each block uses a new connection.
 
 
-def test_on_connect_configures_connection(path: Path, own: sqlite3.Connection) -> None:
+def test_on_connect_configures_connection(path: Path, direct: sqlite3.Connection) -> None:
     def prepare(connection: sqlite3.Connection) -> None:
         connection.execute("PRAGMA foreign_keys = ON")
         connection.execute("PRAGMA synchronous = OFF")  # The receiver overrides this.
@@ -275,75 +275,75 @@ def test_on_connect_configures_connection(path: Path, own: sqlite3.Connection) -
     ],
 )
 def test_row_and_text_factories_do_not_affect_receiver(
-    path: Path, own: sqlite3.Connection, attribute: str, value: object
+    path: Path, direct: sqlite3.Connection, attribute: str, value: object
 ) -> None:
     with SqliteReceiver(path, on_connect=lambda connection: setattr(connection, attribute, value)) as store:
         handle = store.claim("r", Stamp(7, op=1))
         handle.write(b"data")
         with handle.transaction() as connection:
             assert getattr(connection, attribute) is value
-            connection.execute(TAKE)
-        assert amount(own) == 9
+            connection.execute(DECREMENT)
+        assert amount(direct) == 9
 
 
-def test_deferred_constraint_violation_fails_without_changes(path: Path, own: sqlite3.Connection) -> None:
-    own.execute("CREATE TABLE more (item REFERENCES stock DEFERRABLE INITIALLY DEFERRED)")
+def test_deferred_constraint_violation_fails_without_changes(path: Path, direct: sqlite3.Connection) -> None:
+    direct.execute("CREATE TABLE more (item REFERENCES stock DEFERRABLE INITIALLY DEFERRED)")
     with SqliteReceiver(path, on_connect=lambda connection: connection.execute("PRAGMA foreign_keys = ON")) as store:
         handle = store.claim("r", Stamp(7, op=1))
         before = store.mark("r")
         with pytest.raises(StoreFailed, match="FOREIGN KEY"), handle.transaction() as connection:
-            connection.execute(TAKE)
+            connection.execute(DECREMENT)
             connection.execute("INSERT INTO more VALUES (99)")
-        assert (amount(own), store.mark("r")) == (10, before)
+        assert (amount(direct), store.mark("r")) == (10, before)
         with handle.transaction() as connection:
-            connection.execute(TAKE)
-        assert amount(own) == 9
+            connection.execute(DECREMENT)
+        assert amount(direct) == 9
 
 
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
 def test_restarted_transaction_without_authorizer_is_detected(
-    store: SqliteReceiver, path: Path, own: sqlite3.Connection, end: str
+    store: SqliteReceiver, path: Path, direct: sqlite3.Connection, end: str
 ) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     outcome = OutcomeUnknown if end == "COMMIT" else TransactionEnded
     with pytest.raises(outcome), handle.transaction() as connection:
-        connection.execute(TAKE)
+        connection.execute(DECREMENT)
         connection.set_authorizer(None)
         connection.execute(end)
         with SqliteReceiver(path) as other:
             other.claim("r", Stamp(20, op=1))
         connection.execute("BEGIN")
-        connection.execute(TAKE)
+        connection.execute(DECREMENT)
     mark = store.mark("r")
     assert mark is not None
-    assert (mark.token, amount(own)) == (20, 9 if end == "COMMIT" else 10)
+    assert (mark.token, amount(direct)) == (20, 9 if end == "COMMIT" else 10)
 
 
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
 def test_transaction_ended_reports_whether_block_committed(
-    store: SqliteReceiver, own: sqlite3.Connection, end: str
+    store: SqliteReceiver, direct: sqlite3.Connection, end: str
 ) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     with pytest.raises(TransactionEnded) as caught, handle.transaction() as connection:
-        connection.execute(TAKE)
+        connection.execute(DECREMENT)
         connection.set_authorizer(None)
         connection.execute(end)
     assert caught.value.committed is (end == "COMMIT")
-    assert amount(own) == (9 if end == "COMMIT" else 10)
+    assert amount(direct) == (9 if end == "COMMIT" else 10)
 
 
-def test_transaction_opened_in_on_connect_is_rejected(path: Path, own: sqlite3.Connection) -> None:
+def test_transaction_opened_in_on_connect_is_rejected(path: Path, direct: sqlite3.Connection) -> None:
     with SqliteReceiver(path, on_connect=lambda connection: connection.execute("BEGIN")) as store:
         handle = store.claim("r", Stamp(7, op=1))
         with pytest.raises(ValueError, match="on_connect"), handle.transaction():
-            pytest.fail("entered")
+            pytest.fail("the block must not run")
         handle.write(b"data")
 
 
 def test_io_error_on_commit_raises_outcome_unknown(
-    path: Path, own: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch
+    path: Path, direct: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    class Failing(_database.Connection):
+    class FailingConnection(_database.Connection):
         def execute(self, statement: str, *values: object) -> sqlite3.Cursor:
             if statement == "COMMIT":
                 raise sqlite3.OperationalError("disk I/O error")
@@ -351,9 +351,9 @@ def test_io_error_on_commit_raises_outcome_unknown(
 
     with SqliteReceiver(path) as store:
         handle = store.claim("r", Stamp(7, op=1))
-        monkeypatch.setattr(_database, "Connection", Failing)
+        monkeypatch.setattr(_database, "Connection", FailingConnection)
         with pytest.raises(OutcomeUnknown), handle.transaction() as connection:
-            connection.execute(TAKE)
+            connection.execute(DECREMENT)
 
 
 class Base(DeclarativeBase):
@@ -376,7 +376,7 @@ def session_of(connection: sqlite3.Connection) -> Iterator[Session]:
             yield session
 
 
-def test_sqlalchemy_session_joins_transaction(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_sqlalchemy_session_joins_transaction(store: SqliteReceiver, direct: sqlite3.Connection) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     with handle.transaction() as connection, session_of(connection) as session:
         assert session.scalars(select(Stock.amount)).all() == [10]
@@ -388,16 +388,16 @@ def test_sqlalchemy_session_joins_transaction(store: SqliteReceiver, own: sqlite
         with session.begin_nested():
             session.add(Stock(item=4, amount=40))
         session.commit()
-        assert own.execute("SELECT item FROM stock").fetchall() == [(1,)]  # Not visible until the block exits.
-    assert own.execute("SELECT * FROM stock ORDER BY item").fetchall() == [(1, 10), (2, 20), (4, 40)]
+        assert direct.execute("SELECT item FROM stock").fetchall() == [(1,)]  # Not visible until the block exits.
+    assert direct.execute("SELECT * FROM stock ORDER BY item").fetchall() == [(1, 10), (2, 20), (4, 40)]
     with pytest.raises(RuntimeError), handle.transaction() as connection, session_of(connection) as session:
         session.add(Stock(item=5, amount=50))
         session.commit()
         raise RuntimeError
-    assert own.execute("SELECT count(*) FROM stock").fetchall() == [(3,)]
+    assert direct.execute("SELECT count(*) FROM stock").fetchall() == [(3,)]
 
 
-def test_sqlalchemy_session_commit_raises_transaction_ended(store: SqliteReceiver, own: sqlite3.Connection) -> None:
+def test_sqlalchemy_session_commit_raises_transaction_ended(store: SqliteReceiver, direct: sqlite3.Connection) -> None:
     handle = store.claim("r", Stamp(7, op=1))
     with pytest.raises(TransactionEnded, match="executed COMMIT"), handle.transaction() as connection:
         engine = create_engine(
@@ -406,7 +406,7 @@ def test_sqlalchemy_session_commit_raises_transaction_ended(store: SqliteReceive
         with Session(engine) as session:
             session.add(Stock(item=2, amount=20))
             session.commit()
-    assert own.execute("SELECT count(*) FROM stock").fetchall() == [(1,)]
+    assert direct.execute("SELECT count(*) FROM stock").fetchall() == [(1,)]
 
 
 def test_transactions_emit_events(store: SqliteReceiver) -> None:

@@ -14,7 +14,7 @@ from zkfence_receivers.conformance import Harness
 class BucketHarness(Harness):
     lacks: ClassVar = {
         "plant_older_mark": "there has been no earlier format",
-        "change": "an object store has no operations of its own to be put together",
+        "change": "object stores have no transactions or pipelines",
     }
 
     def __init__(self) -> None:

@@ -16,29 +16,29 @@ from .places import S3, Files, commit
 NAMES = ["day=1/a", "day=1/b", "day=2/a"]
 
 
-def write_forever(place, token, ready):
-    store = place.open()
+def write_forever(backend, token, ready):
+    store = backend.open()
     stream, dataset = store.claim("stream", Grant(token)), store.claim_dataset("dataset", Grant(token))
     for number in itertools.count():
         began, line = time.monotonic(), b"%07d %07d\n" % (token, number)
-        commit(place, dataset, dict.fromkeys(NAMES, line))
+        commit(backend, dataset, dict.fromkeys(NAMES, line))
         with stream.open("wb") as file:
-            file.writelines([line * 2**16] * (9 if isinstance(place, S3) else 1))  # Two upload parts on S3.
+            file.writelines([line * 2**16] * (9 if isinstance(backend, S3) else 1))  # Two upload parts on S3.
             file.write(b"end")
         if number == 0:
             os.write(ready, b"%f" % (time.monotonic() - began))
 
 
 def main(kind, address, bucket="", prefix=""):
-    place = Files(address, kind == "xattr")
+    backend = Files(address, kind == "xattr")
     if bucket:
         keys = {"aws_access_key_id": "dummy", "aws_secret_access_key": "dummy", "region_name": "us-east-1"}
-        place = S3(boto3.client("s3", endpoint_url=address, **keys), bucket)
-        place.prefix = prefix
+        backend = S3(boto3.client("s3", endpoint_url=address, **keys), bucket)
+        backend.prefix = prefix
     for line in sys.stdin:
         waiting, ready = os.pipe()
         if (pid := os.fork()) == 0:
-            write_forever(place, int(line), ready)
+            write_forever(backend, int(line), ready)
         os.close(ready)
         time.sleep(random.uniform(0, 1.2) * float(os.read(waiting, 100)))
         os.kill(pid, signal.SIGKILL)

@@ -24,9 +24,14 @@ class Files:
 
     def versions(self):
         """Return the number of complete or partial versions on disk."""
-        ours = self.root / ".zkfence"
-        paths = [*ours.glob("*.versions/*"), *ours.glob("*.temp"), *ours.glob("*.next"), *self.root.glob("[!.]*")]
-        extra = {path.name for path in ours.glob("*.plain/*")} - {path.name for path in paths}
+        metadata_dir = self.root / ".zkfence"
+        paths = [
+            *metadata_dir.glob("*.versions/*"),
+            *metadata_dir.glob("*.temp"),
+            *metadata_dir.glob("*.next"),
+            *self.root.glob("[!.]*"),
+        ]
+        extra = {path.name for path in metadata_dir.glob("*.plain/*")} - {path.name for path in paths}
         return len({path.stat().st_ino for path in paths if not path.is_symlink()}) + len(extra)
 
 
@@ -72,10 +77,10 @@ class Obstore(Bucket):
         return [each["path"] for each in obstore.list(self.store, self.prefix).collect()]
 
 
-def commit(place, dataset, files, **options):
+def commit(backend, dataset, files, **options):
     with dataset.stage(**options) as stage:
         for name, data in files.items():
-            place.put(f"{stage.path}/{name}", data)
+            backend.put(f"{stage.path}/{name}", data)
     return stage
 
 

@@ -23,7 +23,7 @@ def fence(connection, resource, token, op=None, **changes):
     run(connection, "CALL zkfence_fence(%s, %s)", resource, stamp(token, op, **changes).to_json())
 
 
-def number_of(reason):
+def error_number(reason):
     return 31000 + int(REJECTIONS[reason].sqlstate[2:])
 
 
@@ -32,20 +32,20 @@ def rejected(reason="not-fenced"):
     with pytest.raises((pymysql.OperationalError, MySQLdb.OperationalError)) as caught:
         yield caught
     number, message = caught.value.args
-    assert (number, message.endswith(REJECTIONS[reason].text)) == (number_of(reason), True), message
+    assert (number, message.endswith(REJECTIONS[reason].text)) == (error_number(reason), True), message
 
 
 @contextlib.contextmanager
 def account(bench, *grants):
     """Create a temporary user with only the given privileges and yield its connection options."""
-    who = f"{bench.database}@'127.0.0.1'"
-    bench.sql(f"CREATE USER {who} IDENTIFIED BY 'secret'")
+    user_spec = f"{bench.database}@'127.0.0.1'"
+    bench.sql(f"CREATE USER {user_spec} IDENTIFIED BY 'secret'")
     try:
         for grant in grants:
-            bench.sql(f"GRANT {grant} TO {who}")
+            bench.sql(f"GRANT {grant} TO {user_spec}")
         yield {"user": bench.database, "password": "secret"}
     finally:
-        bench.sql(f"DROP USER {who}")
+        bench.sql(f"DROP USER {user_spec}")
 
 
 def client(bench, *arguments, script="", program="mysql"):

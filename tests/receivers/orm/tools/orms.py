@@ -59,14 +59,14 @@ class Orm:
         return store.claim(resource, Grant(grant) if isinstance(grant, int) else grant)
 
     def block(self, handle):
-        return handle.transaction(self.given)
+        return handle.transaction(self.session)
 
     def job(self, grants):
-        return self.database.store.transaction(grants, session=self.given)
+        return self.database.store.transaction(grants, session=self.session)
 
     def call(self, function):
         """Call ``function`` with the synchronous session or connection."""
-        return function(self.given)
+        return function(self.session)
 
     def add(self, *ids):
         for each in ids:
@@ -81,7 +81,7 @@ class Orm:
         return found
 
     def end(self, how):
-        self.call(lambda given: getattr(given, how)())
+        self.call(lambda session: getattr(session, how)())
 
 
 class Core(Orm):
@@ -95,20 +95,20 @@ class Core(Orm):
             execution_options={"zkfence_unfenced": True} if unfenced else {},
             **{"pool_size": 1, "max_overflow": 0, **(engine_options or {})},
         )
-        self.given = self.open(**options)
+        self.session = self.open(**options)
 
     def open(self):
         return self.engine.connect()
 
     def run(self, statement):
-        result = self.call(lambda given: given.execute(text(statement)))
+        result = self.call(lambda session: session.execute(text(statement)))
         return result.all() if result.returns_rows else None
 
     def savepoint(self):
-        return self.given.begin_nested()
+        return self.session.begin_nested()
 
     def close(self):
-        self.given.close()
+        self.session.close()
         self.engine.dispose()
 
 
@@ -142,14 +142,14 @@ class Asyncio(SyncSession):
         return self.runner.run(self.stores[-1].claim(resource, Grant(grant) if isinstance(grant, int) else grant))
 
     def call(self, function):
-        return self.runner.run(self.given.run_sync(function))
+        return self.runner.run(self.session.run_sync(function))
 
     def block(self, handle):
         return self._blocking(super().block(handle))
 
     def job(self, grants):
         self.stores.append(aio.PostgresReceiver(self.database.server.dsn, schema=self.database.schema))
-        return self._blocking(self.stores[-1].transaction(grants, session=self.given))
+        return self._blocking(self.stores[-1].transaction(grants, session=self.session))
 
     def savepoint(self):
         return self._blocking(super().savepoint())
@@ -162,7 +162,7 @@ class Asyncio(SyncSession):
             yield entered
 
     def close(self):
-        for close in (self.given.close, self.engine.dispose, *(store.aclose for store in self.stores)):
+        for close in (self.session.close, self.engine.dispose, *(store.aclose for store in self.stores)):
             self.runner.run(close())
         self.runner.close()
 
@@ -173,11 +173,11 @@ class Django(Orm):
         self.alias = uuid.uuid4().hex
         configured = {**database.django_settings(port), "ZKFENCE_UNFENCED": unfenced, **options}
         connections.databases[self.alias] = connections.configure_settings({"default": configured})["default"]
-        self.given = connections[self.alias]
+        self.session = connections[self.alias]
         self.objects = DjangoThing.objects.using(self.alias)
 
     def run(self, statement):
-        with self.given.cursor() as cursor:
+        with self.session.cursor() as cursor:
             cursor.execute(statement)
             return cursor.fetchall() if cursor.description else None
 
@@ -188,7 +188,7 @@ class Django(Orm):
         transaction.on_commit(hook, using=self.alias)
 
     def close(self):
-        self.given.close()
+        self.session.close()
         del connections[self.alias], connections.databases[self.alias]
 
 

@@ -23,7 +23,7 @@ class Database(ABC):
         self.address = address
         self.broken = False
 
-    def make(self) -> None:
+    def create(self) -> None:
         with self.open() as store:
             if hasattr(store, "migrate"):
                 store.migrate()
@@ -47,18 +47,18 @@ class Database(ABC):
         cursor.execute(statement.replace("{outbox}", self.outbox), parameters)
         return list(cursor.fetchall()) if cursor.description else []
 
-    def count(self, which: str, connection: Any = None) -> int:
+    def count(self, condition: str, connection: Any = None) -> int:
         """Return the number of outbox entries that match the SQL condition."""
-        statement = f"SELECT count(*) FROM {{outbox}} WHERE {which}"
+        statement = f"SELECT count(*) FROM {{outbox}} WHERE {condition}"
         [(entries,)] = self.sql(statement) if connection is None else self.run(connection, statement)
         return int(entries)
 
-    def break_down(self) -> None:
+    def start_outage(self) -> None:
         """Make every request fail until `end_outage` is called."""
         self.sql(f"ALTER TABLE {self.marks} RENAME TO away")
         self.broken = True
 
-    def mend(self) -> None:
+    def end_outage(self) -> None:
         schema, dot, name = self.marks.rpartition(".")
         self.sql(f"ALTER TABLE {schema}{dot}away RENAME TO {name}")
         self.broken = False

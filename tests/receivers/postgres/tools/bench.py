@@ -49,11 +49,11 @@ class Bench:
             store.close()
         self.connection.close()
 
-    def filled(self, statement: str) -> str:
+    def qualify(self, statement: str) -> str:
         return statement.replace("{}", self.schema)
 
     def sql(self, statement: str, *parameters: object) -> list[tuple[Any, ...]]:
-        cursor = self.connection.execute(self.filled(statement), parameters or None)
+        cursor = self.connection.execute(self.qualify(statement), parameters or None)
         return cursor.fetchall() if cursor.description else []
 
     def open(self, database: Any = None, **options: Any) -> PostgresReceiver:
@@ -63,7 +63,7 @@ class Bench:
 
     def add(self, connection: psycopg.Connection[Any], *numbers: int) -> None:
         for number in numbers:
-            connection.execute(self.filled("INSERT INTO {}.rows VALUES (%s)"), [number])
+            connection.execute(self.qualify("INSERT INTO {}.rows VALUES (%s)"), [number])
 
     @property
     def rows(self) -> list[int]:
@@ -73,7 +73,7 @@ class Bench:
         [(op,)] = self.sql("SELECT op FROM {}.marks WHERE resource = %s", resource)
         return int(op)
 
-    def end_session(self, connection: psycopg.Connection[Any] | psycopg.AsyncConnection[Any]) -> None:
+    def terminate_backend(self, connection: psycopg.Connection[Any] | psycopg.AsyncConnection[Any]) -> None:
         """Terminate the connection's backend, as the server does after ``idle_timeout``."""
         assert self.sql("SELECT pg_terminate_backend(%s, 60000)", connection.info.backend_pid) == [(True,)]
 
@@ -84,7 +84,7 @@ class Bench:
         )
         return int(waiting)
 
-    def wait_for_a_waiting_session(self) -> None:
+    def wait_for_blocked_session(self) -> None:
         assert wait_until(self.waiting, timeout=60.0)
 
 

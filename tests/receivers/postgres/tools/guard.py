@@ -26,7 +26,7 @@ def fence(
     bench: Bench, resource: str | None, sender: Stamp | str | None, on: psycopg.Connection[Any] | None = None, more=""
 ) -> None:
     text = sender.to_json() if isinstance(sender, Stamp) else sender
-    (on or bench.connection).execute(bench.filled(f"SELECT {{}}.fence(%s, %s{more})"), [resource, text])
+    (on or bench.connection).execute(bench.qualify(f"SELECT {{}}.fence(%s, %s{more})"), [resource, text])
 
 
 @contextlib.contextmanager

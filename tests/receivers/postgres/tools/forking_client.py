@@ -1,4 +1,4 @@
-"""Script that uses a receiver and then forks: ``child.py threads|tasks DSN SCHEMA``.
+"""Script that uses a receiver and then forks: ``forking_client.py threads|tasks DSN SCHEMA``.
 
 Prints the backend PID of the receiver's connection before the fork, in the child, and in the parent afterwards.
 """
@@ -13,37 +13,37 @@ from zkfence_receivers import PostgresReceiver, Stamp, aio
 
 KIND, DSN, SCHEMA = sys.argv[1:]
 store = PostgresReceiver(DSN, schema=SCHEMA)
-store_of_tasks = aio.PostgresReceiver(DSN, schema=SCHEMA)
+async_store = aio.PostgresReceiver(DSN, schema=SCHEMA)
 
 
-def answering(token: int) -> int:
+def backend_pid(token: int) -> int:
     with store.claim("r", Stamp(token, op=1)).transaction() as conn:
         return conn.info.backend_pid
 
 
-async def answering_tasks(token: int) -> int:
-    async with (await store_of_tasks.claim("r", Stamp(token, op=1))).transaction() as conn:
+async def async_backend_pid(token: int) -> int:
+    async with (await async_store.claim("r", Stamp(token, op=1))).transaction() as conn:
         return conn.info.backend_pid
 
 
-def tell(token: int) -> None:
-    print(asyncio.run(answering_tasks(token)) if KIND == "tasks" else answering(token), flush=True)
+def print_backend_pid(token: int) -> None:
+    print(asyncio.run(async_backend_pid(token)) if KIND == "tasks" else backend_pid(token), flush=True)
 
 
 async def close() -> None:
-    await store_of_tasks.aclose()
+    await async_store.aclose()
 
 
-tell(7)
+print_backend_pid(7)
 child = os.fork()
 if not child:
     status = 1
     try:
-        tell(8)
+        print_backend_pid(8)
         status = 0
     finally:
         os._exit(status)
 assert os.waitpid(child, 0)[1] == 0
-tell(9)
+print_backend_pid(9)
 store.close()
 asyncio.run(close())

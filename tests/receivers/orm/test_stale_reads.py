@@ -19,7 +19,7 @@ def test_outdated_object_from_other_session_is_not_written(db, orm, open_orm, me
     db.take_over()
     thing.value += 1
     with conflict(), orm.block(orm.claim(9)):
-        getattr(orm.given, method)(thing if method == "merge" else [thing])
+        getattr(orm.session, method)(thing if method == "merge" else [thing])
     assert db.things == {1: 222}
 
 
@@ -33,7 +33,7 @@ def test_object_from_old_snapshot_is_not_merged(db, orm, open_orm, detached):
         thing = reader.get()
         if detached:
             reader.end("close")
-        orm.given.merge(thing).value += 1
+        orm.session.merge(thing).value += 1
     assert db.things == {1: 222}
 
 
@@ -41,12 +41,12 @@ def test_object_from_old_snapshot_is_not_merged(db, orm, open_orm, detached):
 @pytest.mark.parametrize("known", [False, True])
 def test_object_from_earlier_result_is_written_only_if_current(db, orm, known):
     held = orm.get() if known else None
-    outdated = orm.given.scalars(select(Thing))
+    outdated = orm.session.scalars(select(Thing))
     orm.end("commit")
     db.take_over()
     with conflict(), orm.block(orm.claim(9)):
         outdated.one().value += 1
-    current = orm.given.scalars(select(Thing))
+    current = orm.session.scalars(select(Thing))
     orm.end("commit")
     with orm.block(orm.claim(10)):
         thing = current.one()

@@ -175,8 +175,8 @@ def test_concurrent_duplicate_calls_commit_once_despite_retry(calls, database):
 
 def test_call_applies_multiple_changes_and_retry_applies_none(calls, redis_store):
     def serve(headers):
-        who = caller(headers)
-        return [increment(redis_store.claim("r", who)) for _ in range(2)]
+        claimant = caller(headers)
+        return [increment(redis_store.claim("r", claimant)) for _ in range(2)]
 
     for headers, counts in zip(calls, ([1, 2], [3, 4], [5, 6]), strict=True):
         assert serve(headers) == counts

@@ -75,16 +75,16 @@ def kill(child: int) -> None:
 with DATABASE.open() as first:
     Outbox(first).failed()  # SQLite creates the outbox table on first use.
 jobs = [work, work, relay, relay]
-crew = [start(job) for job in jobs]
+children = [start(job) for job in jobs]
 for _ in range(int(KILLS)):
     before = DATABASE.count("sent IS NOT NULL")
     wait_until(lambda before=before: DATABASE.count("sent IS NOT NULL") > before)  # Wait for progress between kills.
     time.sleep(random.uniform(0, 0.3))
-    place = random.randrange(len(crew))
-    kill(crew[place])
-    crew[place] = start(jobs[place])
-for worker in crew[:2]:
+    index = random.randrange(len(children))
+    kill(children[index])
+    children[index] = start(jobs[index])
+for worker in children[:2]:
     kill(worker)
 wait_until(lambda: not DATABASE.count("sent IS NULL"))
-for last in crew[2:]:
+for last in children[2:]:
     kill(last)

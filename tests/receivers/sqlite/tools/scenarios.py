@@ -1,4 +1,4 @@
-"""Subprocess scenarios for the SQLite tests: ``child.py SCENARIO PATH``."""
+"""Subprocess scenarios for the SQLite tests: ``scenarios.py SCENARIO PATH``."""
 
 from __future__ import annotations
 
@@ -46,21 +46,21 @@ def fork_between_requests(path: str) -> None:
     store = SqliteReceiver(path)
     handle = store.claim("r", Stamp(7, op=1))
     handle.write(b"of the parent")
-    go, gone = os.pipe()
+    read_fd, write_fd = os.pipe()
 
     def work() -> None:
         child = store.claim("r", Stamp(8, op=1))
         child.write(b"one")
-        os.close(gone)
-        os.read(go, 1)  # Wait until the parent has closed its receiver.
+        os.close(write_fd)
+        os.read(read_fd, 1)  # Wait until the parent has closed its receiver.
         child.write(b"two")
 
     pid = in_child(work)
-    os.close(go)
+    os.close(read_fd)
     while store.mark("r").written != 8:  # type: ignore[union-attr]
         pass
     store.close()
-    os.close(gone)
+    os.close(write_fd)
     wait(pid)
 
 
@@ -79,9 +79,9 @@ def fork_in_a_block(path: str) -> None:
             except StoreFailed as error:
                 assert "forked" in str(error), error  # noqa: PT017
             else:
-                raise AssertionError("the child went on")
+                raise AssertionError("the forked child used the database")
 
-    leaving: list[str] = []
+    child_errors: list[str] = []
     try:
         with handle.transaction() as connection:
             connection.execute("CREATE TABLE t (x)")
@@ -92,15 +92,15 @@ def fork_in_a_block(path: str) -> None:
                 try:
                     connection.execute("INSERT INTO t VALUES (1)")
                 except sqlite3.DatabaseError:
-                    leaving.append("denied")
+                    child_errors.append("denied")
             else:
                 wait(pid)
                 connection.execute("INSERT INTO t VALUES (2)")
     except ReceiverError as error:
-        leaving.append(str(error))
-    if leaving:
-        assert len(leaving) == 2, leaving
-        assert "forked process" in leaving[1]
+        child_errors.append(str(error))
+    if child_errors:
+        assert len(child_errors) == 2, child_errors
+        assert "forked process" in child_errors[1]
         sys.exit(0)  # Exit normally, so that Python runs all finalizers.
     handle.write(b"of the parent again")
     store.close()
@@ -108,21 +108,21 @@ def fork_in_a_block(path: str) -> None:
 
 def fork_while_threads_write(path: str) -> None:
     store = SqliteReceiver(path, lock_timeout=60)
-    ended = threading.Event()
+    stop = threading.Event()
     # SQLite's write lock is not fair. Without the barrier, a thread may still be waiting to claim after the children
     # exit.
     all_have_written = threading.Barrier(4, timeout=60)
 
     def write(number: int) -> None:
         handle = store.claim(f"thread-{number}", Stamp(7, op=1))
-        turn = 0
+        iteration = 0
         handle.write(b"0")
         all_have_written.wait()
-        while not ended.is_set():
-            turn += 1
-            handle.write(b"%d" % turn)
-            assert handle.read() == b"%d" % turn
-        assert handle.read() == b"%d" % turn
+        while not stop.is_set():
+            iteration += 1
+            handle.write(b"%d" % iteration)
+            assert handle.read() == b"%d" % iteration
+        assert handle.read() == b"%d" % iteration
 
     threads = [threading.Thread(target=write, args=(number,)) for number in range(3)]
     for thread in threads:
@@ -131,13 +131,13 @@ def fork_while_threads_write(path: str) -> None:
 
     def work(number: int) -> None:
         handle = store.claim(f"child-{number}", Stamp(7, op=1))
-        for turn in range(5):
-            handle.write(b"%d" % turn)
+        for iteration in range(5):
+            handle.write(b"%d" % iteration)
 
     children = [in_child(lambda number=number: work(number)) for number in range(6)]  # type: ignore[misc]
     for pid in children:
         wait(pid)
-    ended.set()
+    stop.set()
     for thread in threads:
         thread.join()
     print(json.dumps([store.claim(f"child-{number}", Stamp(8, op=1)).read() == b"4" for number in range(6)]))
