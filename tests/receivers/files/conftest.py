@@ -16,7 +16,7 @@ from zkfence_receivers._files._root import Keeping
 
 
 @pytest.fixture(scope="session")
-def memory() -> Path | None:
+def memory_dir() -> Path | None:
     """Return an in-memory directory that supports extended attributes, or None."""
     folder = Path(tempfile.gettempdir())  # the `servers_in_memory` fixture points this at tmpfs
     try:
@@ -28,11 +28,11 @@ def memory() -> Path | None:
 
 
 @pytest.fixture
-def tmp_path(memory: Path | None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    if memory is None:
+def tmp_path(memory_dir: Path | None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    if memory_dir is None:
         yield tmp_path_factory.mktemp("files")
         return
-    with tempfile.TemporaryDirectory(dir=memory, prefix="zkfence-test-") as folder:
+    with tempfile.TemporaryDirectory(dir=memory_dir, prefix="zkfence-test-") as folder:
         yield Path(folder)
 
 

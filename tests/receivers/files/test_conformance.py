@@ -18,7 +18,7 @@ from zkfence_receivers import Action, FileReceiver, Mark, Receiver, Reply, Reque
 from zkfence_receivers._files._folder_files import encode_changes
 from zkfence_receivers.conformance import HOOKS, Harness, ReceiverConformance
 
-NOT_THERE = {
+UNSUPPORTED_HOOKS = {
     "restart": "there is no server: the tests of processes kill clients instead",
     "change": "several operations in one step are for folders, which are tested below",
     "plant_older_mark": "there has been no earlier format",
@@ -26,7 +26,7 @@ NOT_THERE = {
 
 
 class FileHarness(Harness):
-    lacks: ClassVar = NOT_THERE
+    lacks: ClassVar = UNSUPPORTED_HOOKS
 
     def __init__(self, root: Path, *, xattrs: bool) -> None:
         self._root, self._xattrs = root, xattrs
@@ -99,7 +99,7 @@ class OneFileFolders(Receiver):
 
 class FolderHarness(FileHarness):
     lacks: ClassVar = {
-        **NOT_THERE,
+        **UNSUPPORTED_HOOKS,
         "change": "every change is one",
         "opener": "the adapter is this module's; file_writers and folder_steps kill processes",
     }
@@ -121,7 +121,7 @@ class FolderHarness(FileHarness):
 
 
 class TestFiles(ReceiverConformance):
-    required = HOOKS.keys() - NOT_THERE.keys()
+    required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys()
 
     @pytest.fixture
     def harness(self, tmp_path: Path) -> Harness:
@@ -129,7 +129,7 @@ class TestFiles(ReceiverConformance):
 
 
 class TestFilesWithSidecars(Variant):
-    required = HOOKS.keys() - NOT_THERE.keys()
+    required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys()
 
     @pytest.fixture
     def harness(self, tmp_path: Path) -> Harness:

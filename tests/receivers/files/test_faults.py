@@ -97,7 +97,7 @@ def test_full_disk_rejects_writes_but_allows_delete(store: FileReceiver, monkeyp
     assert newest.read() == b"two" * 10_000
 
 
-def count_of_fsyncs(
+def count_fsyncs(
     store: FileReceiver, monkeypatch: pytest.MonkeyPatch, request: Callable[[], object]
 ) -> tuple[int, int]:
     """Run the request and return the number of file fsyncs and of directory fsyncs."""
@@ -114,7 +114,7 @@ def test_fsync_counts_match_documentation(
     store: FileReceiver, keeping: Keeping, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def cost(request: Callable[[], object]) -> tuple[int, int]:
-        return count_of_fsyncs(store, monkeypatch, request)
+        return count_fsyncs(store, monkeypatch, request)
 
     xattr = keeping is Keeping.XATTR
     assert cost(lambda: store.claim("report", stamp(7))) == (1, 1)

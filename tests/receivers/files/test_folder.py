@@ -49,7 +49,7 @@ def victim(tmp_path: Path) -> Path:
     return path
 
 
-def in_a_batch(job: Folder, changes: dict[str, Any], error: Exception | None = None) -> None:
+def apply_batch(job: Folder, changes: dict[str, Any], error: Exception | None = None) -> None:
     """Apply the changes in one batch. If ``error`` is given, raise it before the batch commits."""
     with job.batch() as files:
         for name, content in changes.items():
@@ -85,7 +85,7 @@ def test_folder_handle_keeps_receiver_alive(root: Path) -> None:
 def test_folder_size_is_sum_of_file_sizes(store: FileReceiver) -> None:
     job = store.claim_folder("jobs/7", stamp(7))
     assert store.size("jobs/7") is None
-    in_a_batch(job, {"a.csv": b"12345", "b.csv": b"123"})
+    apply_batch(job, {"a.csv": b"12345", "b.csv": b"123"})
     assert store.size("jobs/7") == 8
 
 
@@ -109,9 +109,9 @@ def test_exception_discards_batch(store: FileReceiver) -> None:
     job.write("a", b"old")
     mark = store.mark("job")
     with pytest.raises(ZeroDivisionError):
-        in_a_batch(job, {"a": b"new", "b": None}, ZeroDivisionError())
+        apply_batch(job, {"a": b"new", "b": None}, ZeroDivisionError())
     with pytest.raises(TypeError):
-        in_a_batch(job, {"a": b"new", "b": "text"})
+        apply_batch(job, {"a": b"new", "b": "text"})
     with job.batch():
         pass
     assert (job.names(), job.read("a"), store.mark("job")) == (["a"], b"old", mark)
@@ -135,7 +135,7 @@ def test_stale_holder_is_rejected(store: FileReceiver) -> None:
     new = store.claim_folder("job", stamp(8))
     assert new.read("a") == b"old"
     with pytest.raises(StaleToken):
-        in_a_batch(old, {"a": b"late", "b": b"late"})
+        apply_batch(old, {"a": b"late", "b": b"late"})
     with pytest.raises(StaleToken):
         old.delete("a")
     new.write("b", b"new")
@@ -189,7 +189,7 @@ def test_invalid_file_name_is_rejected(store: FileReceiver, wrong: Any) -> None:
         with pytest.raises(InvalidName):
             refused()
     with pytest.raises(InvalidName):
-        in_a_batch(job, {"a": b"x", wrong: None})
+        apply_batch(job, {"a": b"x", wrong: None})
     assert (store.mark("job"), job.names()) == (mark, [])
 
 
@@ -319,7 +319,7 @@ def test_full_disk_changes_nothing(store: FileReceiver, root: Path, monkeypatch:
     with monkeypatch.context() as patch:
         patch.setattr(os, "write", full)
         with pytest.raises(StoreFailed, match="No space left"):
-            in_a_batch(job, {"a": b"small", "b": b"large" * 10_000})
+            apply_batch(job, {"a": b"small", "b": b"large" * 10_000})
     assert (store.mark("job"), job.names(), job.read("a")) == (mark, ["a"], b"one")
     assert list((root / ".zkfence" / "job.next").iterdir()) == []
 
@@ -341,7 +341,7 @@ def test_files_are_rewritten_after_directory_fsync_failure(
     monkeypatch.setattr(os, "fsync", failing)
     changes = {"a": b"new", "b": b"new"}
     with pytest.raises(OutcomeUnknown) as unknown:
-        in_a_batch(job, changes)
+        apply_batch(job, changes)
     for refused in (job.names, lambda: store.mark("job"), lambda: store.claim_folder("job", stamp(8))):
         with pytest.raises(StoreFailed):
             refused()

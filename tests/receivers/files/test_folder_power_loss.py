@@ -16,7 +16,7 @@ from zkfence_receivers._files._folder_files import Changes, encode_changes
 from zkfence_receivers._receiver import Request
 from zkfence_receivers.words import Action, Mark
 
-from .tools.disk import Answered, Disk, Event, Layout, Recorder, Sent, fsyncs_of, put
+from .tools.disk import Acknowledged, Disk, Event, Layout, Recorder, Sent, fsyncs_of, put
 
 RESOURCE: Final = "job"
 
@@ -56,7 +56,7 @@ INTERRUPTED: Final = {"interruptions": {2}}  # indexes of the requests to interr
 
 
 @dataclass
-class Trial:
+class Scenario:
     root: Path
     requests: list[Request]
     interrupted: set[int]
@@ -76,10 +76,10 @@ class Trial:
                 if number in self.interrupted:
                     self._interrupt(sent, monkeypatch)
                     self.states.append(self._state())
-                    recorder.events.append(Answered())
+                    recorder.events.append(Acknowledged())
                 else:
                     self.store._folders.perform(sent)
-                    recorder.events.append(Answered())
+                    recorder.events.append(Acknowledged())
                     self.states.append(self._state())
                 self.headers.append((self.root / ".zkfence" / f"{RESOURCE}.lock").read_bytes())
         self.events = recorder.events
@@ -99,51 +99,51 @@ class Trial:
             with pytest.raises(KeyboardInterrupt):
                 self.store._folders.perform(sent)
 
-    def broken(self, events: list[Event], since: int = 0) -> Iterator[str]:
-        disk, sent, answered = Disk(), 0, 0
+    def violations(self, events: list[Event], since: int = 0) -> Iterator[str]:
+        disk, sent, acked = Disk(), 0, 0
         seen: set[tuple[int, int, Layout]] = set()
         for number, event in enumerate(events):
             disk.apply(event)
             sent += isinstance(event, Sent)
-            answered += isinstance(event, Answered)
+            acked += isinstance(event, Acknowledged)
             if number < since:
                 continue
             for layout in disk.after_power_loss():
-                if (sent, answered, layout) in seen:
+                if (sent, acked, layout) in seen:
                     continue
-                seen.add((sent, answered, layout))
-                for header in {None, self.headers[answered]}:
+                seen.add((sent, acked, layout))
+                for header in {None, self.headers[acked]}:
                     try:
-                        self._check(layout, sent, answered, header)
+                        self._check(layout, sent, acked, header)
                     except (AssertionError, ZkfenceError) as error:
-                        yield f"after {event}, {answered} of {sent} answered, {layout}: {error}"
+                        yield f"after {event}, {acked} of {sent} acknowledged, {layout}: {error}"
 
-    def _check(self, layout: Layout, sent: int, answered: int, header: bytes | None) -> None:
-        self._lay_out(layout, header)
-        allowed = self.states[answered : sent + 1]
-        for name, content in self._plain().items():
+    def _check(self, layout: Layout, sent: int, acked: int, header: bytes | None) -> None:
+        self._write_layout(layout, header)
+        allowed = self.states[acked : sent + 1]
+        for name, content in self._read_files().items():
             assert any(files.get(name) == content for _, files in allowed), "a file is not whole"
         sidecar = self.root / ".zkfence" / f"{RESOURCE}.mark"
         assert sidecar.exists() or not (self.root / RESOURCE).exists(), "a folder in the way of a file of that name"
-        if sent > answered:
-            allowed = [*allowed, *self._raised_ahead(answered)]
+        if sent > acked:
+            allowed = [*allowed, *self._states_with_raised_token(acked)]
         assert self._state() in allowed
-        if sent > answered:
-            self.store._folders.perform(self.requests[answered])
+        if sent > acked:
+            self.store._folders.perform(self.requests[acked])
             assert self._state() == self.states[sent]
-        elif answered > 0:
-            assert self.store._folders.perform(self.requests[answered - 1]).duplicate
-            assert self._state() == self.states[answered]
+        elif acked > 0:
+            assert self.store._folders.perform(self.requests[acked - 1]).duplicate
+            assert self._state() == self.states[acked]
         newest = self.store.claim_folder(RESOURCE, claim(99).stamp)
         newest.write("newest", b"newest")
         assert newest.read("newest") == b"newest"
         assert not list((self.root / ".zkfence" / f"{RESOURCE}.next").iterdir())
 
-    def _raised_ahead(self, answered: int) -> list[State]:
-        (mark, files), stamp = self.states[answered], self.requests[answered].stamp
+    def _states_with_raised_token(self, acked: int) -> list[State]:
+        (mark, files), stamp = self.states[acked], self.requests[acked].stamp
         return [(Mark(stamp.token, None, stamp.lock, stamp.holder), files)] if mark is None else []
 
-    def _lay_out(self, layout: Layout, header: bytes | None) -> None:
+    def _write_layout(self, layout: Layout, header: bytes | None) -> None:
         ours = self.root / ".zkfence"
         for folder in (self.root / RESOURCE, ours / f"{RESOURCE}.next"):
             shutil.rmtree(folder, ignore_errors=True)
@@ -155,33 +155,35 @@ class Trial:
         if header is not None:
             (ours / f"{RESOURCE}.lock").write_bytes(header)
 
-    def _plain(self) -> dict[str, bytes]:
+    def _read_files(self) -> dict[str, bytes]:
         folder = self.root / RESOURCE
         return {path.name: path.read_bytes() for path in folder.iterdir()} if folder.exists() else {}
 
     def _state(self) -> State:
         mark = self.store.mark(RESOURCE)
-        return mark, self._plain() if mark is not None else {}
+        return mark, self._read_files() if mark is not None else {}
 
 
 @pytest.fixture(params=list(HISTORIES))
-def trial(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Trial]:
+def scenario(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scenario]:
     monkeypatch.setattr(os, "fsync", lambda fd: None)  # fsync calls only need to be recorded, so skip the real ones
-    trial = Trial(tmp_path, HISTORIES[request.param], INTERRUPTED.get(request.param, set()))
-    trial.run(monkeypatch)
-    yield trial
-    trial.store.close()
+    scenario = Scenario(tmp_path, HISTORIES[request.param], INTERRUPTED.get(request.param, set()))
+    scenario.run(monkeypatch)
+    yield scenario
+    scenario.store.close()
 
 
-def test_acknowledged_changes_survive_power_loss(trial: Trial) -> None:
-    broken = next(trial.broken(trial.events), None)
-    assert broken is None, broken
+def test_acknowledged_changes_survive_power_loss(scenario: Scenario) -> None:
+    violation = next(scenario.violations(scenario.events), None)
+    assert violation is None, violation
 
 
-@pytest.mark.parametrize("trial", ["writes"], indirect=True)
-def test_every_fsync_is_needed(trial: Trial) -> None:
+@pytest.mark.parametrize("scenario", ["writes"], indirect=True)
+def test_every_fsync_is_needed(scenario: Scenario) -> None:
     """Omitting any one fsync must violate a guarantee. This also validates the disk model."""
-    fsyncs = fsyncs_of(trial.events)
+    fsyncs = fsyncs_of(scenario.events)
     for number in fsyncs[:-1]:  # the last fsync matters only to a subsequent change
-        without = trial.events[:number] + trial.events[number + 1 :]
-        assert next(trial.broken(without, since=number), None) is not None, f"{trial.events[number]} is not needed"
+        without = scenario.events[:number] + scenario.events[number + 1 :]
+        assert next(scenario.violations(without, since=number), None) is not None, (
+            f"{scenario.events[number]} is not needed"
+        )

@@ -27,7 +27,7 @@ def victim(tmp_path: Path) -> Path:
     return path
 
 
-def place_of(store: FileReceiver, which: str) -> Path:
+def path_of(store: FileReceiver, which: str) -> Path:
     root = Path(store._root.data.path)
     return root / "report" if which == "data" else root / ".zkfence" / f"report.{which}"
 
@@ -64,7 +64,7 @@ def test_non_regular_file_is_rejected_and_left_unchanged(
     report = store.claim("report", Stamp(7, op=1))
     report.write(b"one")
     mark = store.mark("report")
-    place = place_of(store, which)
+    place = path_of(store, which)
     kept = place.rename(place.with_name("kept")) if place.exists() else None
     plant(place, victim)
     for refused in (lambda: report.write(b"two"), report.delete, lambda: store.claim("report", Stamp(8, op=1))):
@@ -91,7 +91,7 @@ def test_first_claim_rejects_non_regular_file(
     store: FileReceiver, victim: Path, plant: Callable[[Path, Path], None]
 ) -> None:
     for which in ("lock", "data", "mark", "temp"):  # lock first, because any attempt creates the lock file
-        place = place_of(store, which)
+        place = path_of(store, which)
         plant(place, victim)
         with pytest.raises(UnsafeStore):
             store.claim("report", Stamp(7, op=1))
@@ -108,22 +108,22 @@ def test_hard_linked_file_is_not_modified(store: FileReceiver, victim: Path, whi
     report = store.claim("report", Stamp(7, op=1))
     report.write(b"one")
     if which == "lock":
-        place_of(store, which).unlink()
-        os.link(victim, place_of(store, which))
+        path_of(store, which).unlink()
+        os.link(victim, path_of(store, which))
         with pytest.raises(UnsafeStore, match="hard link"):  # lock files are written in place
             report.write(b"two")
         assert victim.read_bytes() == VICTIM
     elif which in ("temp", "next"):
-        os.link(victim, place_of(store, which))
+        os.link(victim, path_of(store, which))
         report.write(b"two")
         assert report.read() == b"two"
         report.delete()
         assert victim.read_bytes() == VICTIM
         assert os.listxattr(victim) == []
     else:
-        inode = place_of(store, which).stat().st_ino
+        inode = path_of(store, which).stat().st_ino
         second_name = victim.with_name("second name")
-        os.link(place_of(store, which), second_name)
+        os.link(path_of(store, which), second_name)
         before = second_name.read_bytes()
         report.write(b"two")
         store.claim("report", Stamp(8, op=1))

@@ -39,7 +39,7 @@ def store(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
         yield receiver
 
 
-def answer(receiver: Receiver, request: Request) -> Reply | tuple[type[Exception], object]:
+def outcome_of(receiver: Receiver, request: Request) -> Reply | tuple[type[Exception], object]:
     try:
         return receiver.perform(request)
     except (Refused, AlreadyApplied) as error:
@@ -55,6 +55,6 @@ def test_request_sequences_match_memory_receiver(
     with mock.patch.object(os, "fsync"):  # skip fsync for speed; durability is not tested here
         for action, sent, payload in sequence:
             request = Request(resource, action, sent, payload if action is Action.WRITE else b"")
-            assert answer(store, request) == answer(model, request)
+            assert outcome_of(store, request) == outcome_of(model, request)
             assert store.mark(resource) == model.mark(resource)
             assert (path.read_bytes() if path.exists() else None) == model._data.get(resource)

@@ -19,7 +19,7 @@ from zkfence_receivers._files._root import Keeping
 from zkfence_receivers._receiver import Request
 from zkfence_receivers.words import Action, Mark
 
-from .tools.disk import TAG, Answered, Disk, Event, File, Layout, Recorder, Sent, fsyncs_of, put
+from .tools.disk import TAG, Acknowledged, Disk, Event, File, Layout, Recorder, Sent, fsyncs_of, put
 
 RESOURCE: Final = "report"
 FOREIGN: Final = b"foreign"
@@ -66,7 +66,7 @@ INTERRUPTED: Final = {"interruptions": {2, 4}}
 
 
 @dataclass
-class Trial:
+class Scenario:
     """A sequence of requests with its recorded system calls and intermediate states."""
 
     folder: Path
@@ -99,10 +99,10 @@ class Trial:
                 if number in self.interrupted:
                     self._interrupt(sent, monkeypatch)
                     self.states.append(self._state())
-                    recorder.events.append(Answered())
+                    recorder.events.append(Acknowledged())
                 else:
                     self.store.perform(sent)
-                    recorder.events.append(Answered())
+                    recorder.events.append(Acknowledged())
                     self.states.append(self._state())
                 self.headers.append((self.folder / ".zkfence" / f"{RESOURCE}.lock").read_bytes())
         self.events = recorder.events
@@ -120,9 +120,9 @@ class Trial:
             with pytest.raises(KeyboardInterrupt):
                 self.store.perform(sent)
 
-    def broken(self, events: list[Event], since: int = 0) -> Iterator[str]:
+    def violations(self, events: list[Event], since: int = 0) -> Iterator[str]:
         """Yield the guarantees violated by a power loss after any of ``events``, starting at index ``since``."""
-        disk, sent, answered = Disk(), 0, 0
+        disk, sent, acked = Disk(), 0, 0
         if self.states[0][1] is not None:
             disk.now[0] = disk.safe[0] = File(FOREIGN)
             disk.visible["data"][RESOURCE] = disk.durable["data"][RESOURCE] = 0
@@ -130,45 +130,45 @@ class Trial:
         for number, event in enumerate(events):
             disk.apply(event)
             sent += isinstance(event, Sent)
-            answered += isinstance(event, Answered)
+            acked += isinstance(event, Acknowledged)
             if number < since:
                 continue
             for layout in disk.after_power_loss():
-                if (sent, answered, layout) in seen:
+                if (sent, acked, layout) in seen:
                     continue
-                seen.add((sent, answered, layout))
+                seen.add((sent, acked, layout))
                 # After the crash, the lock file can be missing, truncated or intact.
-                for header in {None, b"*1 host", self.headers[answered]}:
+                for header in {None, b"*1 host", self.headers[acked]}:
                     try:
-                        self._check(layout, sent, answered, header)
+                        self._check(layout, sent, acked, header)
                     except (AssertionError, ZkfenceError, pytest.fail.Exception) as error:
-                        yield f"after {event}, {answered} of {sent} answered, {layout}: {error}"
+                        yield f"after {event}, {acked} of {sent} acknowledged, {layout}: {error}"
 
-    def _check(self, layout: Layout, sent: int, answered: int, header: bytes | None) -> None:
-        self._lay_out(layout, header)
-        allowed = self.states[answered : sent + 1]
+    def _check(self, layout: Layout, sent: int, acked: int, header: bytes | None) -> None:
+        self._write_layout(layout, header)
+        allowed = self.states[acked : sent + 1]
         assert self._content() in [data for _, data in allowed], "what those see who read the file past the receiver"
-        if sent > answered:
-            allowed = [*allowed, *self._raised_ahead(answered)]
+        if sent > acked:
+            allowed = [*allowed, *self._states_with_raised_token(acked)]
         mark, data = self._state()
         assert (mark, data) in allowed
-        acknowledged = self.states[answered][0]
+        acknowledged = self.states[acked][0]
         if data is not None and acknowledged is not None:
-            self._lose_the_tag(acknowledged)
-        if sent > answered:
-            self.store.perform(self.requests[answered])
+            self._check_tag_loss(acknowledged)
+        if sent > acked:
+            self.store.perform(self.requests[acked])
             assert self._state() == self.states[sent]
-        elif answered > 0:
-            last = self.requests[answered - 1]
+        elif acked > 0:
+            last = self.requests[acked - 1]
             assert self.store.perform(last).duplicate
-            assert self._state() == self.states[answered]
+            assert self._state() == self.states[acked]
         newest = self.store.claim(RESOURCE, request(Action.CLAIM, 99, 1).stamp)
         newest.write(b"newest")
         assert newest.read() == b"newest"
-        if sent == answered > 0 and self.requests[answered - 1].action is Action.DELETE:
-            self._find_foreign_data(layout, answered, header)
+        if sent == acked > 0 and self.requests[acked - 1].action is Action.DELETE:
+            self._check_foreign_data(layout, acked, header)
 
-    def _lay_out(self, layout: Layout, header: bytes | None) -> None:
+    def _write_layout(self, layout: Layout, header: bytes | None) -> None:
         ours = self.folder / ".zkfence"
         for old in (self.folder / RESOURCE, *ours.glob(f"{RESOURCE}.*")):
             old.unlink(missing_ok=True)
@@ -177,7 +177,7 @@ class Trial:
         if header is not None:
             (ours / f"{RESOURCE}.lock").write_bytes(header)
 
-    def _lose_the_tag(self, acknowledged: Mark) -> None:
+    def _check_tag_loss(self, acknowledged: Mark) -> None:
         """Check that the mark is not lowered if the data file loses its xattr tag, for example in a restore."""
         path = self.folder / RESOURCE
         if TAG not in os.listxattr(path):
@@ -189,19 +189,19 @@ class Trial:
         assert mark.token >= acknowledged.token
         os.setxattr(path, TAG, tag)
 
-    def _raised_ahead(self, answered: int) -> list[tuple[Mark, bytes | None]]:
-        (mark, data), stamp = self.states[answered], self.requests[answered].stamp
+    def _states_with_raised_token(self, acked: int) -> list[tuple[Mark, bytes | None]]:
+        (mark, data), stamp = self.states[acked], self.requests[acked].stamp
         if mark is not None and mark.token == stamp.token:
             return []
         return [(Mark(stamp.token, None if mark is None else mark.written, stamp.lock, stamp.holder), data)]
 
-    def _find_foreign_data(self, layout: Layout, answered: int, header: bytes | None) -> None:
+    def _check_foreign_data(self, layout: Layout, acked: int, header: bytes | None) -> None:
         """Check that a file created externally after an acknowledged delete is unfenced, even if it is a copy of the
         deleted file.
         """
-        deleted = [file for number, file in self.deleted.items() if number < answered]
+        deleted = [file for number, file in self.deleted.items() if number < acked]
         for file in (File(FOREIGN), *deleted):
-            self._lay_out(layout, header)
+            self._write_layout(layout, header)
             put(self.folder / RESOURCE, file)
             with pytest.raises(Unfenced):
                 self.store.claim(RESOURCE, request(Action.CLAIM, 99, 1).stamp)
@@ -216,27 +216,29 @@ class Trial:
 
 
 @pytest.fixture(params=list(HISTORIES))
-def trial(
+def scenario(
     request: pytest.FixtureRequest, keeping: Keeping, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[Trial]:
+) -> Iterator[Scenario]:
     monkeypatch.setattr(os, "fsync", lambda fd: None)  # fsync calls only need to be recorded, so skip the real ones
-    trial = Trial(tmp_path, keeping, HISTORIES[request.param], INTERRUPTED.get(request.param, set()))
-    trial.run(monkeypatch)
-    yield trial
-    trial.store.close()
+    scenario = Scenario(tmp_path, keeping, HISTORIES[request.param], INTERRUPTED.get(request.param, set()))
+    scenario.run(monkeypatch)
+    yield scenario
+    scenario.store.close()
 
 
-def test_acknowledged_changes_survive_power_loss(trial: Trial) -> None:
-    broken = next(trial.broken(trial.events), None)
-    assert broken is None, broken
+def test_acknowledged_changes_survive_power_loss(scenario: Scenario) -> None:
+    violation = next(scenario.violations(scenario.events), None)
+    assert violation is None, violation
 
 
 # adoption rewrites identical content, which would hide a missing fsync
-@pytest.mark.parametrize("trial", ["a life"], indirect=True)
-def test_every_fsync_is_needed(trial: Trial) -> None:
+@pytest.mark.parametrize("scenario", ["a life"], indirect=True)
+def test_every_fsync_is_needed(scenario: Scenario) -> None:
     """Omitting any one fsync must violate a guarantee. This also validates the disk model."""
-    fsyncs = fsyncs_of(trial.events)
-    assert len(fsyncs) >= 2 * len(trial.requests)
+    fsyncs = fsyncs_of(scenario.events)
+    assert len(fsyncs) >= 2 * len(scenario.requests)
     for number in fsyncs:
-        without = trial.events[:number] + trial.events[number + 1 :]
-        assert next(trial.broken(without, since=number), None) is not None, f"{trial.events[number]} is not needed"
+        without = scenario.events[:number] + scenario.events[number + 1 :]
+        assert next(scenario.violations(without, since=number), None) is not None, (
+            f"{scenario.events[number]} is not needed"
+        )

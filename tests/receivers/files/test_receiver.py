@@ -600,8 +600,8 @@ def test_tilde_is_expanded_and_empty_path_is_rejected(tmp_path: Path, monkeypatc
     FileReceiver("~/store").close()
     SqliteReceiver("~/store.db").close()
     assert sorted(os.listdir("../home"))[:2] == ["store", "store.db"]  # noqa: PTH208  # only names are needed
-    for path, said in (("", "empty"), ("~nobody-of-this-name/store", "nobody-of-this-name")):
-        with pytest.raises(ValueError, match=said):
+    for path, message in (("", "empty"), ("~nobody-of-this-name/store", "nobody-of-this-name")):
+        with pytest.raises(ValueError, match=message):
             FileReceiver(path)
     assert not any(Path().iterdir())
     Path("~").mkdir()  # an earlier release advised creating a literal "~" directory

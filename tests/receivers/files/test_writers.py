@@ -17,7 +17,7 @@ from zkfence_receivers._files._root import Keeping
 
 SCRIPT = Path(__file__).with_name("tools") / "writers.py"
 
-Answers = list[tuple[int, str, bool, float, float]]
+Outcomes = list[tuple[int, str, bool, float, float]]
 
 
 @pytest.fixture(scope="module")
@@ -32,27 +32,27 @@ def writers() -> ModuleType:
     return module
 
 
-def check_order(answers: Answers) -> None:
+def check_order(outcomes: Outcomes) -> None:
     """Assert that no request was accepted if it started after an accepted request with a higher token had returned."""
-    accepted = [answer for answer in answers if answer[2]]
-    by_return = sorted(accepted, key=lambda answer: answer[4])
+    accepted = [outcome for outcome in outcomes if outcome[2]]
+    by_return = sorted(accepted, key=lambda outcome: outcome[4])
     highest = returned = 0
-    for token, action, _, invoked, _ in sorted(accepted, key=lambda answer: answer[3]):
+    for token, action, _, invoked, _ in sorted(accepted, key=lambda outcome: outcome[3]):
         while by_return[returned][4] < invoked:
             highest = max(highest, by_return[returned][0])
             returned += 1
         assert token >= highest, f"the {action} of {token} was accepted after {highest}"
 
 
-def check_outcome(store: FileReceiver, answers: Answers) -> None:
-    check_order(answers)
-    accepted = [(token, action) for token, action, accepted, *_ in answers if accepted]
+def check_final_state(store: FileReceiver, outcomes: Outcomes) -> None:
+    check_order(outcomes)
+    accepted = [(token, action) for token, action, accepted, *_ in outcomes if accepted]
     mark = store.mark("report")
     assert mark is not None
     assert mark.token == max(token for token, _ in accepted)
     assert mark.written == max(token for token, action in accepted if action == "write")
     assert (Path(store._root.data.path) / "report").read_bytes() == b"%d" % mark.written
-    assert 20 < len(accepted) < len(answers) - 20, "too few of one kind to tell anything"
+    assert 20 < len(accepted) < len(outcomes) - 20, "too few of one kind to tell anything"
 
 
 def test_check_order_detects_violation() -> None:
@@ -75,17 +75,17 @@ def test_fifty_processes_never_get_stale_token_accepted(keeping: Keeping, tmp_pa
     )
     assert run.returncode == 0, run.stderr
     with FileReceiver(root) as store:
-        check_outcome(store, [tuple(answer) for answer in json.loads(run.stdout)])  # type: ignore[misc]
+        check_final_state(store, [tuple(outcome) for outcome in json.loads(run.stdout)])  # type: ignore[misc]
 
 
 def test_fifty_threads_never_get_stale_token_accepted(keeping: Keeping, tmp_path: Path, writers: ModuleType) -> None:
     with writers.open_store(str(tmp_path / "store"), keeping) as store:
-        answers: Answers = []
+        outcomes: Outcomes = []
         start = threading.Barrier(writers.WRITERS)
 
         def contend(number: int) -> None:
             start.wait(30)
-            answers.extend(writers.contend(store, number))
+            outcomes.extend(writers.contend(store, number))
 
         threads = [threading.Thread(target=contend, args=(number,)) for number in range(writers.WRITERS)]
         for thread in threads:
@@ -93,7 +93,7 @@ def test_fifty_threads_never_get_stale_token_accepted(keeping: Keeping, tmp_path
         for thread in threads:
             thread.join(120)
         assert not any(thread.is_alive() for thread in threads)
-        check_outcome(store, answers)
+        check_final_state(store, outcomes)
         assert not any(file.held for file in store._locks._files.values())
 
 

@@ -17,7 +17,7 @@ from tests.tools.gateway_server import LocalGateways
 from zkfence_receivers import HttpReceiver
 from zkfence_receivers.conformance import HOOKS, Harness
 
-NOT_THERE = {
+UNSUPPORTED_HOOKS = {
     "change": "a gateway passes single requests on",
     "plant_older_mark": "there has been no earlier format",
     "resets": "marks are reset where the store is",
@@ -25,7 +25,7 @@ NOT_THERE = {
 
 
 class GatewayHarness(FileHarness):
-    lacks: ClassVar = NOT_THERE
+    lacks: ClassVar = UNSUPPORTED_HOOKS
 
     def __init__(self, server: LocalGateways) -> None:
         self._server, self._name = server, f"kit-{os.urandom(6).hex()}"
@@ -60,7 +60,7 @@ def server() -> Iterator[LocalGateways]:
 
 
 class TestHttp(Variant):
-    required = HOOKS.keys() - NOT_THERE.keys()
+    required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys()
 
     @pytest.fixture
     def harness(self, server: LocalGateways) -> Harness:

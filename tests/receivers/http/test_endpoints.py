@@ -147,6 +147,6 @@ def test_passing_request_instead_of_headers_raises_type_error() -> None:
 
 
 def test_other_errors_propagate_to_framework(call: Call) -> None:
-    answer = call("/bug")
-    assert answer.status_code == 500
-    assert answer.headers["Content-Type"] != "application/problem+json"
+    response = call("/bug")
+    assert response.status_code == 500
+    assert response.headers["Content-Type"] != "application/problem+json"

@@ -31,11 +31,11 @@ from zkfence_receivers import (
 from .tools.http_server import serving
 
 STAMP = {"Fencing-Token": "7", "Fencing-Lock": "n%2Fl", "Fencing-Holder": "guid-7"}
-Send = Callable[..., "Answer"]
+Send = Callable[..., "Response"]
 
 
 @dataclass(frozen=True)
-class Answer:
+class Response:
     status: int
     headers: http.client.HTTPMessage
     body: bytes
@@ -49,14 +49,14 @@ class Answer:
 
 
 def sender(url: str) -> Send:
-    def send(method: str, target: str, body: bytes | None = None, **headers: str) -> Answer:
+    def send(method: str, target: str, body: bytes | None = None, **headers: str) -> Response:
         """Send a request. ``headers`` override the default stamp headers, and an empty value removes one."""
         connection = http.client.HTTPConnection(urlsplit(url).netloc, timeout=30)
         given = {name: value for name, value in {**STAMP, **_named(headers)}.items() if value}
         try:
             connection.request(method, target, body, given)
-            answer = connection.getresponse()
-            return Answer(answer.status, answer.headers, answer.read())
+            response = connection.getresponse()
+            return Response(response.status, response.headers, response.read())
         finally:
             connection.close()
 
@@ -109,9 +109,9 @@ def test_x_fencing_token_header_is_enforced(send: Send) -> None:
 
 def test_numbered_request_is_applied_once(send: Send) -> None:
     for existed, duplicate in (("no", "no"), ("no", "yes")):
-        answer = send("PUT", "/data?resource=r", b"one", Fencing_Op="1")
-        assert (answer.status, answer.headers["Fencing-Duplicate"]) == (204, duplicate)
-        assert answer.headers["Fencing-Existed"] == existed
+        response = send("PUT", "/data?resource=r", b"one", Fencing_Op="1")
+        assert (response.status, response.headers["Fencing-Duplicate"]) == (204, duplicate)
+        assert response.headers["Fencing-Existed"] == existed
 
 
 @pytest.mark.parametrize(
@@ -143,9 +143,9 @@ def test_numbered_request_is_applied_once(send: Send) -> None:
 def test_invalid_request_changes_nothing(
     send: Send, store: MemoryReceiver, status: int, method: str, target: str, body: bytes | None, headers: Any
 ) -> None:
-    answer = send(method, target, body, **headers)
-    assert answer.status == status
-    assert answer.problem["detail"]
+    response = send(method, target, body, **headers)
+    assert response.status == status
+    assert response.problem["detail"]
     assert store.__dict__["_marks"] == {}
 
 

@@ -78,8 +78,8 @@ def test_zookeeper_outage_fails_writes_but_not_reads(
 ) -> None:
     with (
         Proxy(zkfence_ensemble.nodes[0].address) as network,
-        zkfence.connect(network.address, session_timeout=4.0) as asking,
-        gated(functools.partial(zkfence.is_current, asking, namespace=zkfence_namespace)) as receiver,
+        zkfence.connect(network.address, session_timeout=4.0) as checker,
+        gated(functools.partial(zkfence.is_current, checker, namespace=zkfence_namespace)) as receiver,
         FencedLock(zk, "r", namespace=zkfence_namespace) as grant,
     ):
         handle = receiver.claim("r", grant)
@@ -95,19 +95,19 @@ def test_zookeeper_outage_fails_writes_but_not_reads(
 
 
 def test_slow_lease_check_does_not_block_other_requests() -> None:
-    asked, answer = threading.Event(), threading.Event()
+    started, finish = threading.Event(), threading.Event()
 
     def is_current(_: Stamp) -> bool:
-        asked.set()
-        return answer.wait(60)
+        started.set()
+        return finish.wait(60)
 
     with gated(is_current) as receiver, ThreadPoolExecutor() as threads:
         claiming = threads.submit(receiver.claim, "r", Grant(7))
         try:
-            assert asked.wait(60)
+            assert started.wait(60)
             assert receiver.mark("r") is None
         finally:
-            answer.set()
+            finish.set()
         claiming.result().write(b"data")
 
 
@@ -118,7 +118,7 @@ def test_lease_check_in_forked_child_raises(is_current: IsCurrent, monkeypatch: 
     monkeypatch.undo()
 
 
-async def an_async_function(_: Stamp) -> bool:
+async def async_check(_: Stamp) -> bool:
     return True
 
 
@@ -126,21 +126,21 @@ def test_broken_lease_check_fails_closed() -> None:
     def fails(_: Stamp) -> bool:
         raise OSError("no route")
 
-    coroutine = an_async_function(stamp(7))
+    coroutine = async_check(stamp(7))
     coroutine.close()  # avoid a "never awaited" warning in an unrelated test
-    for is_current, said in ((fails, "OSError: no route"), (lambda _: coroutine, "must be synchronous")):
+    for is_current, message in ((fails, "OSError: no route"), (lambda _: coroutine, "must be synchronous")):
         with serving(gateway(MemoryReceiver(), is_current=is_current)) as url:
-            answer = urllib3.request("POST", f"{url}/claim?resource=r", headers=stamp(7).to_headers(), retries=False)
-        assert (answer.status, answer.headers["Retry-After"]) == (503, "1")
-        assert said in answer.json()["detail"]
+            response = urllib3.request("POST", f"{url}/claim?resource=r", headers=stamp(7).to_headers(), retries=False)
+        assert (response.status, response.headers["Retry-After"]) == (503, "1")
+        assert message in response.json()["detail"]
 
 
 def test_stamp_for_unknown_lock_is_rejected(is_current: IsCurrent, zk: zkfence.Client, zkfence_namespace: str) -> None:
     with FencedLock(zk, "r", namespace=zkfence_namespace) as grant:
         namespace_id = grant.stamp("r").lock.partition("/")[0]
     with gated(is_current) as receiver:
-        for lock, told in (("", "no Fencing-Lock"), ("elsewhere/r", "another ZooKeeper or namespace")):
-            with pytest.raises(InvalidStamp, match=told):
+        for lock, expected in (("", "no Fencing-Lock"), ("elsewhere/r", "another ZooKeeper or namespace")):
+            with pytest.raises(InvalidStamp, match=expected):
                 receiver.claim("r", Stamp(Token(7), lock, "me"))
         for lock in ("", "/", "/../..", "/never used", "/r"):
             for token in (1, 7, 2**62):

@@ -125,7 +125,7 @@ def test_mark_lookup_propagates_mark_corrupt(receiver: HttpReceiver, store: Memo
         receiver.mark("r")
 
 
-class TestLostAnswers:
+class TestLostResponses:
     """Lost responses. The proxy matches a write by its body, because the headers are sent in a separate packet."""
 
     @pytest.fixture
@@ -196,26 +196,26 @@ class TestLostAnswers:
 
 def test_timeout_is_not_retried(store: MemoryReceiver) -> None:
     """A retry would double the caller's timeout."""
-    asked, go_on = list[object](), threading.Event()
+    received, resume = list[object](), threading.Event()
 
-    class Silent(MemoryReceiver):
+    class Hanging(MemoryReceiver):
         def perform(self, request: Request) -> Reply:
-            asked.append(request)
-            go_on.wait(60)
+            received.append(request)
+            resume.wait(60)
             return store.perform(request)
 
         def size(self, resource: str) -> int | None:
-            asked.append(resource)
-            go_on.wait(60)
+            received.append(resource)
+            resume.wait(60)
             return store.size(resource)
 
-    with serving(gateway(Silent())) as url, HttpReceiver(url, timeout=0.5) as receiver:
+    with serving(gateway(Hanging())) as url, HttpReceiver(url, timeout=0.5) as receiver:
         with pytest.raises(OutcomeUnknown):
             receiver.apply_stamped("r", b"data", SENT)
         with pytest.raises(StoreFailed):
             receiver.size("r")
-        go_on.set()
-    assert len(asked) == 2
+        resume.set()
+    assert len(received) == 2
 
 
 def test_connection_pool_is_lock_free(receiver: HttpReceiver, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -264,10 +264,10 @@ def test_unreachable_gateway_raises_store_failed(nobody: str) -> None:
 def test_non_gateway_response_raises(status: int, change: Any, reading: Any) -> None:
     """Such responses come from a wrong URL, or from a proxy whose gateway is down."""
 
-    async def answer(_: HttpRequest) -> Response:
+    async def respond(_: HttpRequest) -> Response:
         return Response("<html>", status, {"Location": "/"})
 
-    routes = [Route("/{path:path}", answer, methods=["GET", "PUT", "POST", "DELETE"])]
+    routes = [Route("/{path:path}", respond, methods=["GET", "PUT", "POST", "DELETE"])]
     with serving(Starlette(routes=routes)) as url, HttpReceiver(url) as receiver:
         with pytest.raises(change, match="not a gateway's response"):
             receiver.apply_stamped("r", b"data", SENT)
@@ -326,17 +326,17 @@ def test_tls_error_after_handshake_raises_outcome_unknown(tmp_path: Path) -> Non
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(certificate)
 
-    def answer(listener: socket.socket) -> None:
+    def respond(listener: socket.socket) -> None:
         with server.wrap_socket(listener.accept()[0], server_side=True) as client:
             assert client.recv(1 << 16).startswith(b"DELETE ")
             os.write(client.fileno(), b"HTTP/1.1 502 Bad Gateway\r\n\r\n")  # write to the raw socket, bypassing TLS
 
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as threads:
-        answering = threads.submit(answer, listener)
+        responding = threads.submit(respond, listener)
         url = f"https://127.0.0.1:{listener.getsockname()[1]}"
         with HttpReceiver(url, tls=trusting) as receiver, pytest.raises(OutcomeUnknown, match="SSL"):
             receiver.apply_stamped("r", None, SENT)
-        answering.result()
+        responding.result()
     with pytest.raises(ValueError, match="https"):
         HttpReceiver("http://gateway", tls=trusting)
 

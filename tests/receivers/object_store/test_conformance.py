@@ -16,7 +16,7 @@ from zkfence_receivers.conformance import HOOKS, Harness, ReceiverConformance
 
 from ..tools.variant import Variant
 from .tools.azurite import Azurite, azure_store
-from .tools.google import Google, google, google_store
+from .tools.google import FakeGcs, google, google_store
 from .tools.harness import ObstoreHarness
 
 REQUIRED = HOOKS.keys() - ObstoreHarness.lacks.keys() - {"restart"}
@@ -40,7 +40,7 @@ def open_google(port: int, prefix: str) -> ObjectStoreReceiver:
 
 
 class GoogleHarness(ObstoreHarness):
-    def __init__(self, server: Google) -> None:
+    def __init__(self, server: FakeGcs) -> None:
         super().__init__(server.store())
         self._port = server.server_port
 

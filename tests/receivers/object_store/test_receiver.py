@@ -25,11 +25,11 @@ from zkfence_receivers import (
 from zkfence_receivers.conformance import stamp
 
 from .tools.azurite import Azurite, azure_store
-from .tools.google import Google, Request, google
+from .tools.google import FakeGcs, Request, google
 
 
 @pytest.fixture
-def cloud() -> Iterator[Google]:
+def cloud() -> Iterator[FakeGcs]:
     with google() as server:
         yield server
 
@@ -75,13 +75,13 @@ def test_existing_data_requires_adoption(store: Any) -> None:
 
 
 @pytest.mark.parametrize("name", ["..", "a//b", "a\0b", "\U0001f512", "%7B", "x" * 255])
-def test_unusual_resource_names_are_supported(cloud: Google, name: str) -> None:
+def test_unusual_resource_names_are_supported(cloud: FakeGcs, name: str) -> None:
     receiver = ObjectStoreReceiver(cloud.store(), durability="asserted")
     receiver.claim(name, stamp(7)).write(name.encode())
     assert receiver.claim(name, stamp(8)).read() == name.encode()
 
 
-def test_store_ignoring_preconditions_is_rejected(cloud: Google) -> None:
+def test_store_ignoring_preconditions_is_rejected(cloud: FakeGcs) -> None:
     def ignore(request: Request) -> None:
         del request.headers["x-goog-if-generation-match"]
 
@@ -91,7 +91,7 @@ def test_store_ignoring_preconditions_is_rejected(cloud: Google) -> None:
     assert cloud.objects == {}
 
 
-def test_rate_limited_store_is_verified_and_usable(cloud: Google) -> None:
+def test_rate_limited_store_is_verified_and_usable(cloud: FakeGcs) -> None:
     written = set[str]()
 
     def every_other(request: Request) -> int | None:
@@ -108,24 +108,24 @@ def test_rate_limited_store_is_verified_and_usable(cloud: Google) -> None:
 
 
 @pytest.mark.parametrize("retries", [0, 3])
-def test_lost_write_response_is_resolved(cloud: Google, retries: int) -> None:
+def test_lost_write_response_is_resolved(cloud: FakeGcs, retries: int) -> None:
     receiver = ObjectStoreReceiver(cloud.store(max_retries=retries), durability="asserted")
     handle = receiver.claim("r", stamp(7))
-    deaf = list[str]()
+    dropped = list[str]()
 
-    def first_is_lost(request: Request) -> None:
-        to_repeat = request.key.endswith("pointer.json") or retries > 0  # only obstore retries body uploads
-        if request.command == "PUT" and to_repeat and request.key not in deaf:
-            deaf.append(request.key)
-            request.deaf = True
+    def drop_first_response(request: Request) -> None:
+        is_retried = request.key.endswith("pointer.json") or retries > 0  # only obstore retries body uploads
+        if request.command == "PUT" and is_retried and request.key not in dropped:
+            dropped.append(request.key)
+            request.drop_response = True
 
-    cloud.meddler = first_is_lost
+    cloud.meddler = drop_first_response
     handle.write(b"data")
-    assert len(deaf) == (2 if retries else 1)
+    assert len(dropped) == (2 if retries else 1)
     assert handle.read() == b"data"
 
 
-def test_rejected_retry_raises_outcome_unknown(cloud: Google) -> None:
+def test_rejected_retry_raises_outcome_unknown(cloud: FakeGcs) -> None:
     receiver = ObjectStoreReceiver(cloud.store(max_retries=1), durability="asserted")
     handle = receiver.claim("r", stamp(7))
     statuses = [500, 403]  # obstore retries after the 500 and reports only the 403
@@ -134,33 +134,33 @@ def test_rejected_retry_raises_outcome_unknown(cloud: Google) -> None:
         handle.write(b"data")
 
 
-def test_store_outage_during_write_raises_outcome_unknown(cloud: Google) -> None:
+def test_store_outage_during_write_raises_outcome_unknown(cloud: FakeGcs) -> None:
     receiver = ObjectStoreReceiver(cloud.store(), durability="asserted", timeout=0)
     handle = receiver.claim("r", stamp(7))
-    silent = False
+    is_down = False
 
-    def fall_silent(request: Request) -> None:
-        nonlocal silent
-        silent |= request.command == "PUT" and request.key.endswith("pointer.json")
-        request.deaf = silent
+    def drop_from_pointer_write(request: Request) -> None:
+        nonlocal is_down
+        is_down |= request.command == "PUT" and request.key.endswith("pointer.json")
+        request.drop_response = is_down
 
-    cloud.meddler = fall_silent
+    cloud.meddler = drop_from_pointer_write
     with pytest.raises(OutcomeUnknown):
         handle.write(b"data")
 
 
 @pytest.mark.parametrize(
-    ("status", "said"),
+    ("status", "message"),
     [(401, "credentials"), (403, "denied"), (500, "failed")],
 )
-def test_http_errors_have_actionable_messages(cloud: Google, status: int, said: str) -> None:
+def test_http_errors_have_actionable_messages(cloud: FakeGcs, status: int, message: str) -> None:
     cloud.meddler = lambda request: status if request.command == "PUT" else None
-    with pytest.raises(StoreFailed, match=f"{said}.*nothing was changed") as caught:
+    with pytest.raises(StoreFailed, match=f"{message}.*nothing was changed") as caught:
         ObjectStoreReceiver(cloud.store(), timeout=0).claim("r", stamp(7))
     assert "Debug source" not in str(caught.value)
 
 
-def test_missing_bucket_is_reported(cloud: Google) -> None:
+def test_missing_bucket_is_reported(cloud: FakeGcs) -> None:
     with pytest.raises(StoreFailed, match="the bucket does not exist"):
         ObjectStoreReceiver(cloud.store("other")).claim("r", stamp(7))
 

@@ -8,7 +8,7 @@ import pytest
 
 from zkfence_receivers.testing import LocalRedis
 
-from .tools.places import WITHOUT_FUNCTIONS, Place
+from .tools.backends import WITHOUT_FUNCTIONS, Backend
 from .tools.wire import valkey
 
 
@@ -19,9 +19,9 @@ def server() -> Iterator[LocalRedis]:
 
 
 @pytest.fixture(scope="module", params=["redis, function", "redis, script", "valkey, function"])
-def place(request: pytest.FixtureRequest) -> Iterator[Place]:
+def backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
     kind, _, how = request.param.partition(", ")
     with LocalRedis(executable=valkey() if kind == "valkey" else None) as server:
         with server.client() as client:
             client.execute_command("ACL", "SETUSER", "scripts", *WITHOUT_FUNCTIONS)
-        yield Place(server, "scripts" if how == "script" else "default")
+        yield Backend(server, "scripts" if how == "script" else "default")

@@ -25,15 +25,15 @@ DIGEST = "ab" * 32
 
 
 @pytest.fixture(scope="module", params=["redis, function", "redis, script", "valkey, function"])
-def place(request: pytest.FixtureRequest) -> Iterator[tuple[redis.Redis, bool]]:
+def connection(request: pytest.FixtureRequest) -> Iterator[tuple[redis.Redis, bool]]:
     kind, _, how = request.param.partition(", ")
     with serving(kind) as client:
         yield client, how == "script"
 
 
 @pytest.fixture
-def wire(place: tuple[redis.Redis, bool]) -> Wire:
-    client, scripts = place
+def wire(connection: tuple[redis.Redis, bool]) -> Wire:
+    client, scripts = connection
     return Wire(client, f"vectors-{os.urandom(6).hex()}", scripts=scripts)
 
 
@@ -46,10 +46,10 @@ def test_server_matches_test_vectors(wire: Wire, action: str) -> None:
     base = wire.prefix
     for index, vector in enumerate(vector for vector in VECTORS if vector["action"] == action):
         fresh = Wire(wire.client, f"{base}-{index}", scripts=wire.scripts)
-        judge_vector(fresh, vector)
+        check_vector(fresh, vector)
 
 
-def judge_vector(wire: Wire, vector: Fields) -> None:
+def check_vector(wire: Wire, vector: Fields) -> None:
     name, action, stamp = vector["name"], vector["action"], vector["stamp"]
     if vector["mark"] is not None:
         wire.put_mark(vector["mark"])
@@ -58,7 +58,7 @@ def judge_vector(wire: Wire, vector: Fields) -> None:
     if vector["data_present"]:
         wire.client.set(wire.data_key, "old")
     op = stamp.get("op")
-    answer = wire.call(
+    response = wire.call(
         CALLS[action],
         mode=stamp["mode"],
         sender=sender(stamp["token"], stamp["lock"], stamp["holder"]),
@@ -71,50 +71,50 @@ def judge_vector(wire: Wire, vector: Fields) -> None:
     if vector["verdict"] == "admitted":
         existed = b"1" if vector["data_present"] else b"0"
         rest = {"read": [before], "delete": [existed]}.get(action, [])
-        assert answer == [b"admitted", *rest], name
+        assert response == [b"admitted", *rest], name
         assert data == {"write": vector["payload"].encode(), "delete": None}.get(action, before), name
         if action == "delete" and op is not None:
             expected = {**expected, "reply": base64.b64encode(existed).decode()}
     else:
-        assert answer[0] == vector["verdict"].encode(), name
+        assert response[0] == vector["verdict"].encode(), name
         if vector["mark"] is None and vector["verdict"] == "stale-token":
-            assert answer[1:] == [None, vector["floor"].encode()], name
+            assert response[1:] == [None, vector["floor"].encode()], name
         else:
-            assert len(answer) == (1 if vector["mark"] is None else 2), name
+            assert len(response) == (1 if vector["mark"] is None else 2), name
         assert data == before, name
     assert wire.store.mark(RESOURCE) == read_mark(expected), name
 
 
 def test_server_matches_admit_for_random_requests(wire: Wire) -> None:
     """After each random request, the server's verdict, mark and data must match the Python implementation."""
-    chance = random.Random(7)
+    rng = random.Random(7)
     tokens = [1, 9, 10, 99, 2**53, 2**53 + 1, 9_999_999_999, 10**10, 10**18, 2**63 - 2, 2**63 - 1]
     for _ in range(25):
-        fresh = Wire(wire.client, f"{wire.prefix}-{chance.getrandbits(64):x}", scripts=wire.scripts)
+        fresh = Wire(wire.client, f"{wire.prefix}-{rng.getrandbits(64):x}", scripts=wire.scripts)
         mark: Mark | None = None
         data: bytes | None = None
         for _ in range(30):
             near = [mark.token] * 3 + [t for t in (mark.token - 1, mark.token + 1) if 0 < t < 2**63] if mark else []
             stamp = Stamp(
-                Token(chance.choice([*near, chance.choice(tokens)])),
-                chance.choice(["n/l"] * 12 + ["n/m", "m/l", "", "n/ l 3"]),
-                chance.choice(["guid a", "guid a"] * 6 + ["guid a 1 x = +", "g\0\né", ""]),
-                chance.choice([Mode.WRITE] * 6 + [Mode.READ]),
-                chance.choice([None, 1, 2, 3, 4, 2**53 - 1] + ([mark.op + 1] * 6 if mark and mark.op < 2**50 else [])),
+                Token(rng.choice([*near, rng.choice(tokens)])),
+                rng.choice(["n/l"] * 12 + ["n/m", "m/l", "", "n/ l 3"]),
+                rng.choice(["guid a", "guid a"] * 6 + ["guid a 1 x = +", "g\0\né", ""]),
+                rng.choice([Mode.WRITE] * 6 + [Mode.READ]),
+                rng.choice([None, 1, 2, 3, 4, 2**53 - 1] + ([mark.op + 1] * 6 if mark and mark.op < 2**50 else [])),
             )
-            action = chance.choice(list(Action))
-            payload = chance.choice(["", "one", "two"])
+            action = rng.choice(list(Action))
+            payload = rng.choice(["", "one", "two"])
             digest = hashlib.sha256(f"{action}\0{payload}".encode()).hexdigest()
             decision = admit(mark, stamp, action, digest, data_present=data is not None)
-            answer = fresh.call(
+            response = fresh.call(
                 CALLS[action], mode=stamp.mode, sender=stamp_sender(stamp), number=number(stamp.op, digest),
                 payload=payload,
             )  # fmt: skip
-            assert answer[0] == decision.verdict.encode(), (mark, stamp, action)
+            assert response[0] == decision.verdict.encode(), (mark, stamp, action)
             if decision.verdict is Verdict.ADMITTED:
                 after = decision.mark
                 if action is Action.READ:
-                    assert answer[1] == data
+                    assert response[1] == data
                 elif action is Action.WRITE:
                     data = payload.encode()
                 elif action is Action.DELETE:
@@ -133,13 +133,13 @@ def test_invalid_token_changes_nothing(wire: Wire, action: str) -> None:
     assert wire.call() == [b"admitted"]
     before = wire.contents()
     for text in [*TABLE["invalid_tokens"], b"7\xff", b"\x00"]:
-        word = wire.call(action, sender=sender(text), number=f"2 {DIGEST}")[0]
-        assert word == b"invalid-token" or (word == b"invalid-stamp" and " " in text), text
+        verdict = wire.call(action, sender=sender(text), number=f"2 {DIGEST}")[0]
+        assert verdict == b"invalid-token" or (verdict == b"invalid-stamp" and " " in text), text
     assert wire.contents() == before
 
 
 @pytest.mark.parametrize(
-    ("changes", "word"),
+    ("changes", "verdict"),
     [
         ({"mode": "rw"}, b"invalid-stamp"),
         ({"mode": ""}, b"invalid-stamp"),
@@ -168,11 +168,11 @@ def test_invalid_token_changes_nothing(wire: Wire, action: str) -> None:
         ({"sender": "7 3 6 n/l guid-a 1"}, b"invalid-stamp"),
     ],
 )
-def test_malformed_request_changes_nothing(wire: Wire, changes: dict[str, str], word: bytes) -> None:
+def test_malformed_request_changes_nothing(wire: Wire, changes: dict[str, str], verdict: bytes) -> None:
     assert wire.call() == [b"admitted"]
     before = wire.contents()
     for action in ("write", "claim"):
-        assert wire.call(action, **({"number": f"2 {DIGEST}"} | changes))[0] == word
+        assert wire.call(action, **({"number": f"2 {DIGEST}"} | changes))[0] == verdict
     assert wire.contents() == before
 
 
@@ -196,12 +196,12 @@ def test_too_few_arguments_are_rejected(wire: Wire) -> None:
     assert wire.client.keys(f"{wire.prefix}*") == []
 
 
-def refuses_everything(wire: Wire, reason: bytes) -> None:
+def assert_all_rejected(wire: Wire, reason: bytes) -> None:
     before = wire.contents()
     for action in ("claim", "adopt", "read", "write", "delete", "own"):
         for token in ("7", "99"):
-            word, why = wire.call(action, sender=sender(token), number=f"2 {DIGEST}")
-            assert word == b"mark-corrupt"
+            verdict, why = wire.call(action, sender=sender(token), number=f"2 {DIGEST}")
+            assert verdict == b"mark-corrupt"
             assert why is not None
             assert reason in why
     assert wire.contents() == before
@@ -234,12 +234,12 @@ def refuses_everything(wire: Wire, reason: bytes) -> None:
 )
 def test_corrupt_mark_rejects_all_requests(wire: Wire, text: str, reason: bytes) -> None:
     wire.client.set(wire.mark_key, text)
-    refuses_everything(wire, reason)
+    assert_all_rejected(wire, reason)
 
 
 def test_mark_key_of_wrong_type_rejects_all_requests(wire: Wire) -> None:
     wire.client.rpush(wire.mark_key, "7")
-    refuses_everything(wire, b"not hold a string")
+    assert_all_rejected(wire, b"not hold a string")
     assert wire.client.get(wire.data_key) is None
 
 
@@ -247,8 +247,8 @@ def test_replies_up_to_256_bytes_are_stored_for_duplicates(wire: Wire) -> None:
     for op, reply in ((1, "x" * 256), (2, "x" * 257), (3, ""), (4, " = +\n")):
         request = {"number": f"{op} {DIGEST}", "payload": reply}
         assert wire.call("own", **request) == [b"admitted"]
-        word, mark = wire.call("own", **request)
-        assert word == b"duplicate"
+        verdict, mark = wire.call("own", **request)
+        assert verdict == b"duplicate"
         assert mark is not None
         assert mark.endswith(b" -" if len(reply) > 256 else b" +" + reply.encode())
         known = wire.store.mark(RESOURCE)

@@ -289,31 +289,31 @@ def test_receiver_reconnects_after_node_restart(cluster: LocalRedisCluster, clie
 
 
 @pytest.fixture(scope="module")
-def watched() -> Iterator[LocalRedisSentinel]:
-    with LocalRedisSentinel() as watched:
-        yield watched
+def sentinel_setup() -> Iterator[LocalRedisSentinel]:
+    with LocalRedisSentinel() as sentinel_setup:
+        yield sentinel_setup
 
 
 @pytest.mark.filterwarnings("ignore:this Redis master has replicas")
-def test_failover_is_followed_and_new_master_is_verified(watched: LocalRedisSentinel) -> None:
-    with watched.client(socket_timeout=5, retry=Retry(NoBackoff(), 3)) as client:
+def test_failover_is_followed_and_new_master_is_verified(sentinel_setup: LocalRedisSentinel) -> None:
+    with sentinel_setup.client(socket_timeout=5, retry=Retry(NoBackoff(), 3)) as client:
         store = RedisReceiver(client, replicas=1, replicas_timeout=5)
         handle = store.claim("r", stamp(7))
         handle.write(b"one")
-        with watched.replica.client() as replica:
+        with sentinel_setup.replica.client() as replica:
             replica.config_set("appendfsync", "everysec")
-        watched.fail_over()
+        sentinel_setup.fail_over()
         with pytest.raises(UnsafeStore, match="appendfsync is 'everysec'"):
             handle.write(b"two")
-        with watched.replica.client() as master:
+        with sentinel_setup.replica.client() as master:
             master.config_set("appendfsync", "always")
         RedisReceiver(client).claim("r", stamp(8, holder="guid-b")).write(b"three")
         with pytest.raises(StaleToken):
             handle.write(b"late")
-        with watched.replica.client() as master:
+        with sentinel_setup.replica.client() as master:
             assert master.get("zkfence:{r}:data") == b"three"
 
 
-def test_direct_sentinel_connection_is_rejected(watched: LocalRedisSentinel) -> None:
-    with redis.Redis(port=watched.port) as client, pytest.raises(UnsafeStore, match="is a Sentinel"):
+def test_direct_sentinel_connection_is_rejected(sentinel_setup: LocalRedisSentinel) -> None:
+    with redis.Redis(port=sentinel_setup.port) as client, pytest.raises(UnsafeStore, match="is a Sentinel"):
         RedisReceiver(client).claim("r", stamp(7))

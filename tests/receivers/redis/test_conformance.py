@@ -21,10 +21,10 @@ from zkfence_receivers.words import Stamps
 
 from .tools.wire import valkey
 
-NOT_THERE = {"plant_older_mark": "there has been no earlier format"}
+UNSUPPORTED_HOOKS = {"plant_older_mark": "there has been no earlier format"}
 
 
-class OwnClient(RedisReceiver):
+class ClientOwningReceiver(RedisReceiver):
     """Receiver that creates its own client and closes it."""
 
     def __init__(self, port: int, prefix: str) -> None:
@@ -35,7 +35,7 @@ class OwnClient(RedisReceiver):
         self._own.close()
 
 
-class OwnAsyncClient(aio.RedisReceiver):
+class AsyncClientOwningReceiver(aio.RedisReceiver):
     """Async receiver that creates its own client and closes it."""
 
     def __init__(self, port: int, prefix: str) -> None:
@@ -47,7 +47,7 @@ class OwnAsyncClient(aio.RedisReceiver):
 
 
 class RedisHarness(Harness):
-    lacks: ClassVar = NOT_THERE
+    lacks: ClassVar = UNSUPPORTED_HOOKS
     mark_version: ClassVar = 2
 
     def __init__(self, server: LocalRedis) -> None:
@@ -62,7 +62,7 @@ class RedisHarness(Harness):
         return self.opener()()
 
     def opener(self) -> Callable[[], RedisReceiver | aio.Receiver]:
-        return functools.partial(OwnClient, self._server.port, self._prefix)
+        return functools.partial(ClientOwningReceiver, self._server.port, self._prefix)
 
     def _key(self, resource: str, kind: str = "data") -> str:
         return f"{self._prefix}:{{{resource}}}:{kind}"
@@ -98,7 +98,7 @@ class RedisHarness(Harness):
 
     def change(self, receiver: Any, resource: str, stamp: Stamp, payload: bytes) -> Reply | None:
         del receiver  # use a new sync client, so that this also works for the async receiver
-        with OwnClient(self._server.port, self._prefix) as store:
+        with ClientOwningReceiver(self._server.port, self._prefix) as store:
             pipe = store._handle(resource, Stamps(stamp)).pipeline()
             pipe._begin()
             pipe.set(self._key(resource), payload)
@@ -116,7 +116,7 @@ class RedisHarness(Harness):
 
 class AsyncHarness(RedisHarness):
     def opener(self) -> Callable[[], aio.Receiver]:
-        return functools.partial(OwnAsyncClient, self._server.port, self._prefix)
+        return functools.partial(AsyncClientOwningReceiver, self._server.port, self._prefix)
 
 
 # Dedicated servers, because the tests kill them.
@@ -139,7 +139,7 @@ def other_server(request: pytest.FixtureRequest) -> Iterator[LocalRedis]:
 
 
 class TestRedis(ReceiverConformance):
-    required = HOOKS.keys() - NOT_THERE.keys()
+    required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys()
 
     @pytest.fixture
     def harness(self, server: LocalRedis) -> Iterator[Harness]:
@@ -148,7 +148,7 @@ class TestRedis(ReceiverConformance):
 
 
 class TestOtherServers(Variant):
-    required = HOOKS.keys() - NOT_THERE.keys()
+    required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys()
 
     @pytest.fixture
     def harness(self, other_server: LocalRedis) -> Iterator[Harness]:
@@ -157,7 +157,7 @@ class TestOtherServers(Variant):
 
 
 class TestRedisForAsyncio(Variant):
-    required = HOOKS.keys() - NOT_THERE.keys()
+    required = HOOKS.keys() - UNSUPPORTED_HOOKS.keys()
 
     @pytest.fixture
     def harness(self, server: LocalRedis) -> Iterator[Harness]:

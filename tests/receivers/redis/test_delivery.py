@@ -30,7 +30,7 @@ from zkfence_receivers.conformance import stamp
 from zkfence_receivers.testing import LocalRedis
 
 from .tools.documented import WORKER, make_worker
-from .tools.hanging import PATIENT, hanging
+from .tools.hanging import LONG_TIMEOUT, hanging
 
 CLAIM_CALL = "zkfence_1_claim_with_floors\r\n"
 
@@ -50,7 +50,7 @@ def proxy(server: LocalRedis) -> Iterator[Proxy]:
 
 
 @contextlib.contextmanager
-def through(proxy: Proxy, retries: int) -> Iterator[RedisReceiver]:
+def proxied_receiver(proxy: Proxy, retries: int) -> Iterator[RedisReceiver]:
     with redis.Redis(port=proxy.port, retry=Retry(NoBackoff(), retries), socket_timeout=10) as client:
         yield RedisReceiver(client)
 
@@ -60,7 +60,7 @@ def calls(client: redis.Redis, command: str) -> int:
 
 
 def test_lost_response_raises_outcome_unknown_and_retry_is_safe(proxy: Proxy, direct: redis.Redis) -> None:
-    with through(proxy, retries=0) as store:
+    with proxied_receiver(proxy, retries=0) as store:
         handle = store.claim("r", stamp(7))
         proxy.lose_reply("FCALL\r\n")
         with pytest.raises(OutcomeUnknown) as caught:
@@ -76,7 +76,7 @@ def test_lost_response_raises_outcome_unknown_and_retry_is_safe(proxy: Proxy, di
 
 
 def test_claim_can_be_retried_after_lost_response(proxy: Proxy, direct: redis.Redis) -> None:
-    with through(proxy, retries=0) as store:
+    with proxied_receiver(proxy, retries=0) as store:
         proxy.lose_reply(CLAIM_CALL)
         with pytest.raises(OutcomeUnknown):
             store.claim("r", stamp(7))
@@ -85,7 +85,7 @@ def test_claim_can_be_retried_after_lost_response(proxy: Proxy, direct: redis.Re
 
 
 def test_redis_py_retry_is_applied_once(proxy: Proxy, direct: redis.Redis) -> None:
-    with through(proxy, retries=1) as store:
+    with proxied_receiver(proxy, retries=1) as store:
         handle = store.claim("r", stamp(7))
         handle.write(b"one")
         before = calls(direct, "fcall")
@@ -100,7 +100,7 @@ def test_redis_py_retry_is_applied_once(proxy: Proxy, direct: redis.Redis) -> No
 
 def test_rejected_retry_raises_outcome_unknown(proxy: Proxy, direct: redis.Redis) -> None:
     newer = RedisReceiver(direct)
-    with through(proxy, retries=1) as store:
+    with proxied_receiver(proxy, retries=1) as store:
         handle = store.claim("r", stamp(7))
         seen: list[bytes | None] = []
         proxy.lose_reply("FCALL\r\n", then=lambda: seen.append(newer.claim("r", stamp(8, holder="guid-b")).read()))
@@ -113,14 +113,14 @@ def test_rejected_retry_raises_outcome_unknown(proxy: Proxy, direct: redis.Redis
 
 
 def test_rejected_claim_retry_raises_stale_token(proxy: Proxy, direct: redis.Redis) -> None:
-    with through(proxy, retries=1) as store:
+    with proxied_receiver(proxy, retries=1) as store:
         proxy.lose_reply(CLAIM_CALL, then=lambda: RedisReceiver(direct).claim("r", stamp(8, holder="guid-b")))
         with pytest.raises(StaleToken):
             store.claim("r", stamp(7))
 
 
 def test_unnumbered_change_is_never_retried(proxy: Proxy, direct: redis.Redis) -> None:
-    with through(proxy, retries=3) as store:
+    with proxied_receiver(proxy, retries=3) as store:
         handle = store.claim("r", stamp(7, None))
         handle.write(b"zero")
         before = calls(direct, "fcall")
@@ -132,7 +132,7 @@ def test_unnumbered_change_is_never_retried(proxy: Proxy, direct: redis.Redis) -
 
 
 def test_lost_read_response_raises_store_failed(proxy: Proxy) -> None:
-    with through(proxy, retries=0) as store:
+    with proxied_receiver(proxy, retries=0) as store:
         handle = store.claim("r", stamp(7))
         handle.write(b"data")
         proxy.lose_reply("FCALL\r\n")
@@ -145,7 +145,7 @@ def test_lost_read_response_raises_store_failed(proxy: Proxy) -> None:
 
 
 def test_read_follows_client_retry_policy(proxy: Proxy) -> None:
-    with through(proxy, retries=1) as store:
+    with proxied_receiver(proxy, retries=1) as store:
         handle = store.claim("r", stamp(7))
         handle.write(b"data")
         proxy.lose_reply("FCALL\r\n")
@@ -154,7 +154,7 @@ def test_read_follows_client_retry_policy(proxy: Proxy) -> None:
 
 
 def test_timeout_raises_outcome_unknown_only_for_writes(server: LocalRedis, direct: redis.Redis) -> None:
-    with server.client(**PATIENT, retry=Retry(NoBackoff(), 0)) as client:
+    with server.client(**LONG_TIMEOUT, retry=Retry(NoBackoff(), 0)) as client:
         store = RedisReceiver(client)
         handle = store.claim("r", stamp(7))
         with hanging(server, client):
@@ -175,7 +175,7 @@ def test_timeout_retries_are_limited_by_client_policy(server: LocalRedis) -> Non
             pauses.append(failures)
             return 0
 
-    with server.client(**PATIENT, retry=Retry(Counted(), 5)) as client:
+    with server.client(**LONG_TIMEOUT, retry=Retry(Counted(), 5)) as client:
         handle = RedisReceiver(client).claim("r", stamp(7))
         pauses.clear()
         with hanging(server, client), pytest.raises(OutcomeUnknown):
@@ -184,7 +184,7 @@ def test_timeout_retries_are_limited_by_client_policy(server: LocalRedis) -> Non
 
 
 def test_preflight_timeout_raises_store_failed(server: LocalRedis, direct: redis.Redis) -> None:
-    with server.client(**PATIENT, retry=Retry(NoBackoff(), 0)) as client:
+    with server.client(**LONG_TIMEOUT, retry=Retry(NoBackoff(), 0)) as client:
         client.ping()
         with hanging(server, client), pytest.raises(StoreFailed, match="nothing was sent"):
             RedisReceiver(client).apply_stamped("r", b"data", stamp(7))
@@ -192,7 +192,7 @@ def test_preflight_timeout_raises_store_failed(server: LocalRedis, direct: redis
 
 
 def test_failed_health_check_raises_store_failed(server: LocalRedis, direct: redis.Redis) -> None:
-    with server.client(**PATIENT, health_check_interval=1, retry=Retry(NoBackoff(), 0)) as client:
+    with server.client(**LONG_TIMEOUT, health_check_interval=1, retry=Retry(NoBackoff(), 0)) as client:
         store = RedisReceiver(client)
         handle = store.claim("r", stamp(7))
         connection = client.connection_pool.get_connection()
@@ -251,7 +251,7 @@ CHANGES: list[Attempt] = [
 CLAIM: Attempt = lambda store: store.claim("r", stamp(7, op=9))  # noqa: E731
 
 
-def refuse(store: RedisReceiver, attempts: list[Attempt], error: type[ZkfenceError], match: str) -> None:
+def assert_all_fail(store: RedisReceiver, attempts: list[Attempt], error: type[ZkfenceError], match: str) -> None:
     for attempt in attempts:
         with pytest.raises(error, match=match) as caught:
             attempt(store)
@@ -264,13 +264,13 @@ def test_maxmemory_rejects_writes_but_allows_claims(server: LocalRedis, direct: 
     mark = store.mark("r")
     direct.config_set("maxmemory", 1)
     try:
-        refuse(store, CHANGES[:1], StoreFailed, "maxmemory")
+        assert_all_fail(store, CHANGES[:1], StoreFailed, "maxmemory")
         assert store.mark("r") == mark
         handle = store.claim("r", stamp(8, holder="guid-b"))
         store.claim("fresh", stamp(7))
         assert handle.read() == b"old"
-        refuse(store, [lambda _: handle.write(b"new")], StoreFailed, "maxmemory")
-        refuse(store, [lambda _: store.apply_stamped("r", b"late", stamp(7, op=3))], StoreFailed, "maxmemory")
+        assert_all_fail(store, [lambda _: handle.write(b"new")], StoreFailed, "maxmemory")
+        assert_all_fail(store, [lambda _: store.apply_stamped("r", b"late", stamp(7, op=3))], StoreFailed, "maxmemory")
         assert handle.delete() is True  # deletes are allowed because they free memory
     finally:
         direct.config_set("maxmemory", 0)
@@ -299,17 +299,17 @@ def test_oversized_value_changes_nothing(server: LocalRedis, direct: redis.Redis
 
 
 def test_invalid_bulk_length_error_names_setting() -> None:
-    told = translate("r", redis.ResponseError("Protocol error: invalid bulk length"), unclear=False)
-    assert isinstance(told, StoreFailed)
-    assert "raise proto-max-bulk-len" in str(told)
+    translated = translate("r", redis.ResponseError("Protocol error: invalid bulk length"), unclear=False)
+    assert isinstance(translated, StoreFailed)
+    assert "raise proto-max-bulk-len" in str(translated)
 
 
 def test_missing_or_wrong_password_raises_store_failed() -> None:
     with LocalRedis(config={"requirepass": "secret"}) as server:
         for password, match in ((None, "password"), ("wrong", "password")):
             with server.client(password=password, retry=Retry(NoBackoff(), 0)) as client:
-                refuse(RedisReceiver(client, durability="asserted"), [*CHANGES, CLAIM], StoreFailed, match)
-                refuse(RedisReceiver(client), [*CHANGES, CLAIM], StoreFailed, match)
+                assert_all_fail(RedisReceiver(client, durability="asserted"), [*CHANGES, CLAIM], StoreFailed, match)
+                assert_all_fail(RedisReceiver(client), [*CHANGES, CLAIM], StoreFailed, match)
         with server.client() as client:
             RedisReceiver(client).claim("r", stamp(7)).write(b"data")
 
@@ -319,7 +319,7 @@ def test_user_without_scripting_permission_is_rejected(server: LocalRedis, direc
         "ACL", "SETUSER", "worker", "reset", "on", ">secret", "~*", "+@all", "-eval", "-evalsha", "-fcall"
     )
     with server.client(username="worker", password="secret") as client:
-        refuse(RedisReceiver(client), [*CHANGES, CLAIM], StoreFailed, "lacks a permission")
+        assert_all_fail(RedisReceiver(client), [*CHANGES, CLAIM], StoreFailed, "lacks a permission")
     assert direct.dbsize() == 0
 
 
@@ -330,13 +330,13 @@ def test_unread_response_on_pooled_connection_is_discarded(server: LocalRedis, l
         handle = RedisReceiver(client).claim("r", stamp(7))
         pool = client.connection_pool
         changes: list[Callable[[], object]] = [lambda: handle.write(b"new"), handle.read, handle.delete, handle.read]
-        answers = []
+        results = []
         for change in changes:
             connection = pool.get_connection()
             connection.send_command(*left)
             pool.release(connection)
-            answers.append(change())
-        assert answers == [None, b"new", True, None]
+            results.append(change())
+        assert results == [None, b"new", True, None]
 
 
 def test_documented_acl_user_works_with_client_options(server: LocalRedis, direct: redis.Redis) -> None:
@@ -354,14 +354,14 @@ COMMANDS = ["get", "set", "mset", "del", "exists", "strlen", "type", "persist", 
 
 
 @pytest.mark.parametrize("call", [["fcall"], ["fcall", "function|list"], ["evalsha", "eval"]])
-@pytest.mark.parametrize("asked", [["info", "config|get"], []], ids=["verified", "asserted"])
+@pytest.mark.parametrize("probing", [["info", "config|get"], []], ids=["verified", "asserted"])
 def test_minimal_acl_permissions_are_sufficient(
-    server: LocalRedis, direct: redis.Redis, call: list[str], asked: list[str]
+    server: LocalRedis, direct: redis.Redis, call: list[str], probing: list[str]
 ) -> None:
     RedisReceiver(direct).check()  # load the library as an administrator
-    words = [f"+{command}" for command in [*COMMANDS, *call, *asked]]
+    words = [f"+{command}" for command in [*COMMANDS, *call, *probing]]
     direct.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~zkfence:*", *words)
-    durability: Literal["verify", "asserted"] = "verify" if asked else "asserted"
+    durability: Literal["verify", "asserted"] = "verify" if probing else "asserted"
     with server.client(username="worker", password="secret") as client:
         store = RedisReceiver(client, durability=durability)
         handle = store.claim("r", stamp(7))
@@ -369,9 +369,9 @@ def test_minimal_acl_permissions_are_sufficient(
         assert handle.read() == b"data"
         assert handle.delete() is True
         assert store.mark("r") is not None
-        assert store.durability == ("verified" if asked else "asserted")
+        assert store.durability == ("verified" if probing else "asserted")
         other = RedisReceiver(client, prefix="other", durability=durability)
-        refuse(other, [*CHANGES, CLAIM], StoreFailed, "permission")
+        assert_all_fail(other, [*CHANGES, CLAIM], StoreFailed, "permission")
     assert direct.keys("other*") == []
     used = call[0]
     assert calls(direct, used) > 0
@@ -404,7 +404,7 @@ def test_fcall_permission_alone_is_insufficient(server: LocalRedis, direct: redi
     RedisReceiver(direct).check()
     direct.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~zkfence:*", "+fcall")
     with server.client(username="worker", password="secret") as client:
-        refuse(RedisReceiver(client, durability="asserted"), [*CHANGES, CLAIM], StoreFailed, "permission")
+        assert_all_fail(RedisReceiver(client, durability="asserted"), [*CHANGES, CLAIM], StoreFailed, "permission")
 
 
 def test_failed_change_is_not_recorded_in_mark(server: LocalRedis, direct: redis.Redis) -> None:
@@ -413,7 +413,7 @@ def test_failed_change_is_not_recorded_in_mark(server: LocalRedis, direct: redis
     mark = store.mark("r")
     direct.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~*", "+@all", "-mset", "-del")
     with server.client(username="worker", password="secret") as client:
-        refuse(RedisReceiver(client), CHANGES, StoreFailed, "permission")
+        assert_all_fail(RedisReceiver(client), CHANGES, StoreFailed, "permission")
     assert store.mark("r") == mark
     assert direct.get("zkfence:{r}:data") == b"old"
     reply = store.apply_stamped("r", b"data", stamp(7, op=9))
@@ -427,13 +427,13 @@ def test_failed_mark_update_is_not_reported_as_success(server: LocalRedis, direc
     mark = store.mark("r")
     direct.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~*", "+@all", "-set")
     with server.client(username="worker", password="secret") as client:
-        crippled = RedisReceiver(client)
-        refuse(crippled, [CLAIM], StoreFailed, "permission")
-        refuse(crippled, CHANGES[1:], OutcomeUnknown, "HALFDONE")
+        restricted = RedisReceiver(client)
+        assert_all_fail(restricted, [CLAIM], StoreFailed, "permission")
+        assert_all_fail(restricted, CHANGES[1:], OutcomeUnknown, "HALFDONE")
     assert store.mark("r") == mark  # the op was not recorded
 
 
-def answers(client: redis.Redis) -> bool:
+def responds(client: redis.Redis) -> bool:
     try:
         return bool(client.ping())
     except redis.ResponseError:
@@ -453,8 +453,8 @@ def test_busy_server_raises_store_failed(server: LocalRedis, direct: redis.Redis
         endless = threading.Thread(target=loop)
         endless.start()
         try:
-            eventually(lambda: not answers(direct), "the server is at work")
-            refuse(store, [*CHANGES, CLAIM, lambda _: store.mark("r")], StoreFailed, "busy")
+            eventually(lambda: not responds(direct), "the server is at work")
+            assert_all_fail(store, [*CHANGES, CLAIM, lambda _: store.mark("r")], StoreFailed, "busy")
         finally:
             direct.script_kill()
             endless.join(60)
@@ -495,7 +495,7 @@ def test_demoted_master_raises_unsafe_store(server: LocalRedis, direct: redis.Re
     store.claim("r", stamp(7)).write(b"data")
     direct.execute_command("REPLICAOF", *nobody.split(":"))
     try:
-        refuse(store, [*CHANGES, CLAIM], UnsafeStore, "connect to the master")
+        assert_all_fail(store, [*CHANGES, CLAIM], UnsafeStore, "connect to the master")
     finally:
         direct.execute_command("REPLICAOF", "NO", "ONE")
     assert direct.get("zkfence:{r}:data") == b"data"

@@ -15,8 +15,8 @@ from zkfence_receivers._redis._library import LIBRARY
 from zkfence_receivers.conformance import stamp
 from zkfence_receivers.testing import LocalRedis
 
+from .tools.backends import Backend
 from .tools.documented import WORKER, make_worker
-from .tools.places import Place
 
 FAILS = "INCR text"
 FUTURE = 4 * 10**12  # Unix time in milliseconds
@@ -95,8 +95,8 @@ end
 
 
 @pytest.fixture
-def client(place: Place) -> Iterator[redis.Redis]:
-    with place.client(protocol=2) as client:
+def client(backend: Backend) -> Iterator[redis.Redis]:
+    with backend.client(protocol=2) as client:
         client.flushdb()
         yield client
 
@@ -166,10 +166,10 @@ def test_random_pipelines_match_multi_exec_or_change_nothing(
     client: redis.Redis, handle: RedisHandle, kind: str, rounds: int
 ) -> None:
     """The keys are tiny, so that commands empty them. A low limit makes the server treat them as large."""
-    chance, applied = random.Random(kind), 0
+    rng, applied = random.Random(kind), 0
     for _ in range(rounds):
-        commands = chance.choices(CHANGES[kind].split("; ") * 4 + OTHERS[kind].split("; "), k=chance.randint(1, 5))
-        limit = chance.choice([0, 0, 60, 2000])
+        commands = rng.choices(CHANGES[kind].split("; ") * 4 + OTHERS[kind].split("; "), k=rng.randint(1, 5))
+        limit = rng.choice([0, 0, 60, 2000])
         client.eval(FILL, 0, 4, FUTURE)
         with client.pipeline() as transaction:
             for command in [*commands, "INCR n"]:
@@ -207,12 +207,12 @@ def test_hash_field_expiry_is_rolled_back(client: redis.Redis, handle: RedisHand
 
 
 def test_denied_inverse_command_falls_back_to_copy_or_fails(
-    place: Place, client: redis.Redis, handle: RedisHandle
+    backend: Backend, client: redis.Redis, handle: RedisHandle
 ) -> None:
     client.eval(FILL, 0, 600, FUTURE)
     client.execute_command("ACL", "SETUSER", "limited", "reset", "on", "nopass", "~*", "+@all", "-srem")
     before = client.eval(CONTENT, 0)
-    with place.server.client(username="limited", password="-") as limited:
+    with backend.server.client(username="limited", password="-") as limited:
         handle = RedisReceiver(limited).claim("r", stamp(8))
         for limit, reason in ((0, "permission to run SREM"), (2**20, "INCR, ERR")):
             with pytest.raises(StoreFailed, match=reason):
@@ -220,12 +220,12 @@ def test_denied_inverse_command_falls_back_to_copy_or_fails(
             assert client.eval(CONTENT, 0) == before
 
 
-def test_documented_acl_permissions_are_sufficient(place: Place, client: redis.Redis) -> None:
+def test_documented_acl_permissions_are_sufficient(backend: Backend, client: redis.Redis) -> None:
     client.eval(FILL, 0, 600, FUTURE)
     make_worker(client)
     rules = "~z ~text +incr +hget +dump +restore +memory|usage +pexpiretime +pexpireat +time +@sortedset"
     client.execute_command("ACL", "SETUSER", "worker", *rules.split())
-    with place.server.client(**WORKER) as worker:
+    with backend.server.client(**WORKER) as worker:
         handle = RedisReceiver(worker).claim("r", stamp(7))
         with pytest.raises(StoreFailed, match="INCR, ERR"):
             run(handle, "ZINCRBY z 1 3", FAILS, undo_limit=0)

@@ -45,7 +45,7 @@ def calls(client: redis.Redis, command: str) -> int:
     return int(client.info("commandstats").get(f"cmdstat_{command}", {}).get("calls", 0))
 
 
-def works(store: RedisReceiver) -> bool:
+def round_trips(store: RedisReceiver) -> bool:
     handle = store.claim("works", stamp(next(TOKENS)))
     handle.write(b"data")
     return handle.read() == b"data" and handle.delete()
@@ -58,7 +58,7 @@ def test_library_is_loaded_once(server: LocalRedis, client: redis.Redis, protoco
             assert RedisReceiver(worker).check() == "verified"
     assert code(client) == LIBRARY
     assert calls(client, "function|load") == 1
-    assert works(RedisReceiver(client))
+    assert round_trips(RedisReceiver(client))
     assert calls(client, "eval") == calls(client, "evalsha") == 0
 
 
@@ -67,10 +67,10 @@ def test_library_is_upgraded_but_never_downgraded(client: redis.Redis) -> None:
     older = LIBRARY.replace(revision % REVISION, revision % (REVISION - 1))
     newer = LIBRARY.replace(revision % REVISION, revision % (REVISION + 1))
     client.function_load(older)
-    assert works(RedisReceiver(client))
+    assert round_trips(RedisReceiver(client))
     assert code(client) == LIBRARY
     client.function_load(newer, replace=True)
-    assert works(RedisReceiver(client))
+    assert round_trips(RedisReceiver(client))
     assert code(client) == newer
 
 
@@ -79,7 +79,7 @@ def test_older_library_is_used_if_upgrade_is_denied(server: LocalRedis, client: 
     client.function_load(earlier)
     client.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~*", "+@all", "-function")
     with server.client(username="worker", password="secret") as worker:
-        assert works(RedisReceiver(worker))
+        assert round_trips(RedisReceiver(worker))
     assert code(client) == earlier.encode()
     assert calls(client, "eval") == 0
 
@@ -87,13 +87,13 @@ def test_older_library_is_used_if_upgrade_is_denied(server: LocalRedis, client: 
 def test_library_of_another_protocol_version_is_kept(client: redis.Redis) -> None:
     other = LIBRARY.replace(b"zkfence_1", b"zkfence_2")
     client.function_load(other)
-    assert works(RedisReceiver(client))
+    assert round_trips(RedisReceiver(client))
     assert len(client.function_list()) == 2
 
 
 def test_foreign_library_with_same_name_is_not_replaced(client: redis.Redis) -> None:
-    strange = "redis.register_function('zkfence_1_claim', function() return 'admitted' end)"
-    client.function_load(f"#!lua name=zkfence_1\n{strange}")
+    foreign = "redis.register_function('zkfence_1_claim', function() return 'admitted' end)"
+    client.function_load(f"#!lua name=zkfence_1\n{foreign}")
     before = code(client)
     for durability in ("verify", "asserted"):
         with pytest.raises(StoreFailed, match="not zkfence's"):
@@ -113,10 +113,10 @@ def test_flushed_library_is_reloaded(client: redis.Redis) -> None:
 def test_falls_back_to_scripts_without_function_support() -> None:
     nothing = {"rename-command": 'FCALL ""'}
     with LocalRedis(config={**nothing}) as server, server.client() as client:
-        assert works(RedisReceiver(client))
+        assert round_trips(RedisReceiver(client))
         assert calls(client, "evalsha") > 0
         client.script_flush()
-        assert works(RedisReceiver(client))
+        assert round_trips(RedisReceiver(client))
 
 
 @pytest.mark.parametrize("forbidden", [["-fcall"], ["-function"], ["-function", "-config", "-info"]])
@@ -125,7 +125,7 @@ def test_falls_back_to_scripts_without_function_permission(
 ) -> None:
     client.execute_command("ACL", "SETUSER", "worker", "reset", "on", ">secret", "~*", "+@all", *forbidden)
     with server.client(username="worker", password="secret") as worker:
-        assert works(RedisReceiver(worker, durability="asserted"))
+        assert round_trips(RedisReceiver(worker, durability="asserted"))
     assert calls(client, "eval") > 0
 
 
@@ -155,7 +155,7 @@ def test_library_works_on_valkey() -> None:
     with LocalRedis(executable=valkey()) as server, server.client() as client:
         store = RedisReceiver(client)
         assert store.check() == "verified"
-        assert works(store)
+        assert round_trips(store)
         assert calls(client, "fcall") > 0
 
 
@@ -184,15 +184,15 @@ def test_replica_timeout_raises_outcome_unknown(executable: str) -> None:
         assert before > 0
         assert handle.read() == b"one"
         assert calls(client, wait) == before
-        impatient, again = (RedisReceiver(each, replicas=1, replicas_timeout=0.05) for each in (client, elsewhere))
+        short_timeout, again = (RedisReceiver(each, replicas=1, replicas_timeout=0.05) for each in (client, elsewhere))
         other.pause()
         try:
             with pytest.raises(OutcomeUnknown, match="only 0 of 1 replicas") as caught:
-                impatient.apply_stamped("r", b"two", stamp(7, op=3))
+                short_timeout.apply_stamped("r", b"two", stamp(7, op=3))
             # A retry on another connection must also wait, because the write is still not replicated.
             with pytest.raises(OutcomeUnknown, match="only 0 of 1 replicas"):
                 again.apply_stamped("r", b"two", caught.value.stamp)
-            for each in (impatient, again):
+            for each in (short_timeout, again):
                 with pytest.raises(OutcomeUnknown, match="claim again"):
                     each.claim("r", stamp(8, None, holder="guid-b", mode=Mode.READ))
         finally:
@@ -248,7 +248,7 @@ def test_reset_and_log_record_are_atomic(client: redis.Redis) -> None:
 
 
 def test_reset_fails_if_mark_changed_concurrently(client: redis.Redis) -> None:
-    class Overtaken(RedisReceiver):
+    class RacingReceiver(RedisReceiver):
         def mark(self, resource: str):
             found = super().mark(resource)
             RedisReceiver(client).claim(resource, stamp(11, holder="guid-c"))
@@ -256,7 +256,7 @@ def test_reset_fails_if_mark_changed_concurrently(client: redis.Redis) -> None:
 
     RedisReceiver(client).claim("r", stamp(10))
     with pytest.raises(ReceiverError, match="just changed"):
-        Overtaken(client).reset_mark("r", expect=Token(10), to=Token(9), reason="too late")
+        RacingReceiver(client).reset_mark("r", expect=Token(10), to=Token(9), reason="too late")
     mark = RedisReceiver(client).mark("r")
     assert mark is not None
     assert mark.token == 11

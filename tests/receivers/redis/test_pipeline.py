@@ -34,14 +34,14 @@ from zkfence_receivers.testing import LocalRedis
 from zkfence_receivers.testing._wait import wait_until
 from zkfence_receivers.words import Token
 
-from .tools.places import WITHOUT_FUNCTIONS, Place
+from .tools.backends import WITHOUT_FUNCTIONS, Backend
 
 Step = Callable[[Any], object]
 
 
 @pytest.fixture
-def client(place: Place) -> Iterator[redis.Redis]:
-    with place.client() as client:
+def client(backend: Backend) -> Iterator[redis.Redis]:
+    with backend.client() as client:
         client.flushdb()
         yield client
 
@@ -70,7 +70,7 @@ def contents(client: redis.Redis) -> dict[bytes, object]:
     return {key: (client.dump(key), client.pexpiretime(key)) for key in client.scan_iter()}
 
 
-def carry_out(handle: RedisHandle, *steps: Step) -> Pipeline:
+def run_pipeline(handle: RedisHandle, *steps: Step) -> Pipeline:
     with handle.pipeline() as pipe:
         for step in steps:
             step(pipe)
@@ -128,15 +128,15 @@ ALL_KINDS: list[Step] = [
 
 @pytest.mark.parametrize("options", [{}, {"protocol": 2}, {"protocol": 3}, {"decode_responses": True}], ids=str)
 def test_results_and_effects_match_redis_py_pipeline(
-    place: Place, prefix: str, client: redis.Redis, options: dict[str, Any]
+    backend: Backend, prefix: str, client: redis.Redis, options: dict[str, Any]
 ) -> None:
-    with place.client(**{**options, "protocol": 2}) as plain, plain.pipeline() as theirs:
+    with backend.client(**{**options, "protocol": 2}) as plain, plain.pipeline() as theirs:
         for step in ALL_KINDS:
             step(theirs)
         expected = theirs.execute()
         effects = {key: dump for key, (dump, _) in contents(client).items()}
         client.flushdb()
-    with place.client(**options) as using:
+    with backend.client(**options) as using:
         handle = RedisReceiver(using, prefix=prefix).claim("r", stamp(7))
         with handle.pipeline() as pipe:
             for step in ALL_KINDS:
@@ -192,7 +192,7 @@ def test_failing_command_rolls_back_and_is_named_in_error(
     prepare(client)
     before = contents(client)
     with pytest.raises(StoreFailed, match=message):
-        carry_out(handle, change_everything, step)
+        run_pipeline(handle, change_everything, step)
     assert contents(client) == before
 
 
@@ -232,7 +232,7 @@ def test_multi_key_commands_are_rolled_back(client: redis.Redis, handle: RedisHa
     before = contents(client)
     for step in TWO_KEYS:
         with pytest.raises(StoreFailed, match="command 2 of 2, INCRBY"):
-            carry_out(handle, step, lambda pipe: pipe.incr("u"))
+            run_pipeline(handle, step, lambda pipe: pipe.incr("u"))
         assert contents(client) == before
 
 
@@ -262,7 +262,7 @@ def test_pfcount_cache_update_is_rolled_back(client: redis.Redis, handle: RedisH
     client.set("text", "x")
     before = client.get("hll")
     with pytest.raises(StoreFailed):
-        carry_out(handle, lambda pipe: pipe.pfcount("hll").incr("text"))
+        run_pipeline(handle, lambda pipe: pipe.pfcount("hll").incr("text"))
     assert client.get("hll") == before
 
 
@@ -278,7 +278,7 @@ def test_failed_pipeline_can_be_resent(client: redis.Redis, handle: RedisHandle)
     assert client.get("b") == b"1"
 
 
-class Chance:
+class RandomCommands:
     """Generator of random commands on a few keys, some of which fail."""
 
     KEYS = ("k1", "k2", "k3")
@@ -318,34 +318,36 @@ class Chance:
 
 
 def test_random_pipelines_match_multi_exec_or_change_nothing(
-    place: Place, client: redis.Redis, handle: RedisHandle
+    backend: Backend, client: redis.Redis, handle: RedisHandle
 ) -> None:
     outcomes = {True: 0, False: 0}
-    with place.client(db=1) as twin:
+    with backend.client(db=1) as twin:
         for seed in range(60):
-            chance = Chance(seed)
+            generator = RandomCommands(seed)
             twin.flushdb()
-            client.delete(*Chance.KEYS)
+            client.delete(*RandomCommands.KEYS)
             for _ in range(3):
-                kind, key = seed % 3, Chance.KEYS[_]
+                kind, key = seed % 3, RandomCommands.KEYS[_]
                 for each in (twin, client):
                     {0: each.set, 1: each.sadd, 2: each.lpush}[kind](key, "7")
             before = contents(client)
             with twin.pipeline() as theirs:
                 pipe = handle.pipeline()
                 pipe.__enter__()
-                for _ in range(chance._random.randint(1, 6)):
-                    state = chance._random.getstate()
-                    chance.step(theirs)
-                    chance._random.setstate(state)
-                    chance.step(pipe)
+                for _ in range(generator._random.randint(1, 6)):
+                    state = generator._random.getstate()
+                    generator.step(theirs)
+                    generator._random.setstate(state)
+                    generator.step(pipe)
                 expected = theirs.execute(raise_on_error=False)
             worked = not any(isinstance(result, Exception) for result in expected)
             outcomes[worked] += 1
             if worked:
                 pipe.__exit__(None, None, None)
                 assert pipe.results == expected, seed
-                assert [client.dump(key) for key in Chance.KEYS] == [twin.dump(key) for key in Chance.KEYS], seed
+                assert [client.dump(key) for key in RandomCommands.KEYS] == [
+                    twin.dump(key) for key in RandomCommands.KEYS
+                ], seed
             else:
                 with pytest.raises(StoreFailed):
                     pipe.__exit__(None, None, None)
@@ -353,21 +355,21 @@ def test_random_pipelines_match_multi_exec_or_change_nothing(
     assert min(outcomes.values()) > 10
 
 
-def used(client: redis.Redis, command: str) -> int:
+def call_count(client: redis.Redis, command: str) -> int:
     stats = client.info("commandstats").get(f"cmdstat_{command}")
     return int(stats["calls"]) if stats else 0
 
 
 def test_no_undo_copy_if_no_command_can_fail(client: redis.Redis, handle: RedisHandle) -> None:
     prepare(client)
-    dumps = used(client, "dump")
+    dumps = call_count(client, "dump")
     with handle.pipeline() as pipe:
         pipe.set("s", 1, ex=10).delete("l").hset("h", mapping={"f": 1, "g": 2}).sadd("set", 1).zadd("z", {"m": 1.5})
         pipe.expire("z", 10).mset({"a": 1}).rpush("l", 1).unlink("x").exists("x").hgetall("h").smembers("set")
-    assert used(client, "dump") == dumps
+    assert call_count(client, "dump") == dumps
     with handle.pipeline() as pipe:
         pipe.set("s", 1).incr("n")
-    assert used(client, "dump") == dumps + 1, "the one key that is written before the last command that can fail"
+    assert call_count(client, "dump") == dumps + 1, "the one key that is written before the last command that can fail"
 
 
 REFUSED: dict[str, Step] = {
@@ -401,7 +403,7 @@ REFUSED: dict[str, Step] = {
 def test_unsupported_command_is_rejected_before_sending(client: redis.Redis, handle: RedisHandle, refused: str) -> None:
     before = contents(client)
     with pytest.raises(ReceiverError, match="Nothing was sent"):
-        carry_out(handle, lambda pipe: pipe.set("a", 1), REFUSED[refused])
+        run_pipeline(handle, lambda pipe: pipe.set("a", 1), REFUSED[refused])
     assert contents(client) == before
 
 
@@ -434,7 +436,7 @@ RESERVED: dict[str, Step] = {
 def test_reserved_and_foreign_keys_are_rejected(
     client: redis.Redis, handle: RedisHandle, prefix: str, key: str
 ) -> None:
-    class Elsewhere:
+    class KeySubstituter:
         """Pipeline wrapper that replaces the placeholder "MARK" with the key under test."""
 
         def __init__(self, pipe: Pipeline) -> None:
@@ -457,7 +459,7 @@ def test_reserved_and_foreign_keys_are_rejected(
     before = contents(client)
     for step in RESERVED.values():
         with pytest.raises(ReceiverError, match=r"is reserved|another resource"):
-            carry_out(handle, lambda pipe, step=step: step(Elsewhere(pipe)))
+            run_pipeline(handle, lambda pipe, step=step: step(KeySubstituter(pipe)))
     assert contents(client) == before
 
 
@@ -508,7 +510,7 @@ def test_stale_holder_changes_nothing(client: redis.Redis, store: RedisReceiver,
 def test_lost_mark_raises_mark_corrupt(client: redis.Redis, handle: RedisHandle) -> None:
     client.flushdb()
     with pytest.raises(MarkCorrupt, match="forgotten"):
-        carry_out(handle, lambda pipe: pipe.set("a", 1))
+        run_pipeline(handle, lambda pipe: pipe.set("a", 1))
     assert not client.exists("a")
 
 
@@ -586,7 +588,7 @@ def test_pipeline_is_atomic_at_maxmemory(client: redis.Redis, handle: RedisHandl
     before = contents(client)
     client.config_set("maxmemory", 1)
     try:
-        carry_out(handle, first, lambda pipe: pipe.lpush("l", 1).incr("n"))
+        run_pipeline(handle, first, lambda pipe: pipe.lpush("l", 1).incr("n"))
     except StoreFailed as error:
         assert "maxmemory" in str(error)  # noqa: PT017  # the outcome depends on the server version
         assert contents(client) == before
@@ -609,7 +611,7 @@ def test_server_rejecting_writes_fails_with_known_outcome(
     client: redis.Redis, handle: RedisHandle, steps: list[Step], trouble: str, nobody: str
 ) -> None:
     """The server does not start a function at all. It starts a script, but rejects the script's first write."""
-    carry_out(handle, *steps)  # caches the script: a cache miss would stop at the settings check instead
+    run_pipeline(handle, *steps)  # caches the script: a cache miss would stop at the settings check instead
     client.mset({"a": "old", "b": "old"})
     before = contents(client)
     if trouble == "maxmemory":
@@ -618,21 +620,21 @@ def test_server_rejecting_writes_fails_with_known_outcome(
         client.execute_command("REPLICAOF", *nobody.split(":"))
     try:
         with pytest.raises(StoreFailed if trouble == "maxmemory" else UnsafeStore, match=trouble):
-            carry_out(handle, *steps)
+            run_pipeline(handle, *steps)
         assert contents(client) == before
     finally:
         client.config_set("maxmemory", 0)
         client.execute_command("REPLICAOF", "NO", "ONE")
-    assert carry_out(handle, *steps).results[0] == b"old"
+    assert run_pipeline(handle, *steps).results[0] == b"old"
 
 
 @pytest.mark.parametrize("denied", ["-hset", "-lpush", "-restore"])
-def test_missing_permission_changes_nothing(place: Place, client: redis.Redis, prefix: str, denied: str) -> None:
-    rules = WITHOUT_FUNCTIONS if place.user == "scripts" else WITHOUT_FUNCTIONS[:5]
+def test_missing_permission_changes_nothing(backend: Backend, client: redis.Redis, prefix: str, denied: str) -> None:
+    rules = WITHOUT_FUNCTIONS if backend.user == "scripts" else WITHOUT_FUNCTIONS[:5]
     client.execute_command("ACL", "SETUSER", "poor", "reset", *rules, denied)
     client.set("s", "old")
-    with place.server.client(username="poor", password="-") as poor:
-        handle = RedisReceiver(poor, prefix=prefix).claim("r", stamp(7))
+    with backend.server.client(username="poor", password="-") as limited:
+        handle = RedisReceiver(limited, prefix=prefix).claim("r", stamp(7))
         before = contents(client)
         with pytest.raises(StoreFailed, match="NOPERM"), handle.pipeline() as pipe:
             pipe.set("s", 1).hset("h", "f", 1).lpush("l", 1).incr("n")
@@ -652,10 +654,10 @@ def test_rollback_works_without_plan_or_acl_check_cmd(client: redis.Redis, handl
         return client.eval(script, len(keys), *keys, "write+", "7 3 6 n/l guid-a", f"{op} {'ab' * 32}", payload)
 
     good = [[b"SET", b"s", b"x"], [b"HSET", b"h", b"f", b"2"], [b"DEL", b"l"], [b"SET", b"new", b"1"]]
-    nothing_endangered = (pack_list([]), pack_list([]), pack_integer(1))
-    for script, plan in ((source, ()), (source, nothing_endangered), (SCRIPTS["change"].source, ())):
-        answer = call(2, *good, [b"LPUSH", b"h", b"x"], script=script, plan=plan)
-        assert answer[:2] == [b"not-done", b"5"]
+    empty_plan = (pack_list([]), pack_list([]), pack_integer(1))
+    for script, plan in ((source, ()), (source, empty_plan), (SCRIPTS["change"].source, ())):
+        response = call(2, *good, [b"LPUSH", b"h", b"x"], script=script, plan=plan)
+        assert response[:2] == [b"not-done", b"5"]
         assert contents(client) == before
     assert call(2, [b"SET", f"{prefix}:{{r}}:mark".encode(), b"x"])[0] == b"invalid-request"
     word, replies = call(2, *good, [b"GET", b"s"])
@@ -696,9 +698,9 @@ def test_cluster_keys_must_share_mark_slot() -> None:
 
 def test_unpack_matches_server_on_random_bytes(client: redis.Redis) -> None:
     """Any accepted input is exactly one value, and the server's MessagePack decoder returns the same value."""
-    chance, accepted = random.Random(7), 0
+    rng, accepted = random.Random(7), 0
     for size in [*range(1, 6), 29] * 100:
-        packed = chance.randbytes(size)
+        packed = rng.randbytes(size)
         try:
             value = unpack(packed)
         except ValueError:
@@ -715,10 +717,10 @@ def test_unpack_matches_server_on_random_bytes(client: redis.Redis) -> None:
 
 
 def test_listener_receives_pipeline_events(store: RedisReceiver, handle: RedisHandle) -> None:
-    with hearing() as heard:
+    with hearing() as events:
         with handle.pipeline() as pipe:
             pipe.set(handle.key("a"), 1)
         store.claim("r", stamp(8))
         with pytest.raises(StaleToken), handle.pipeline() as pipe:
             pipe.set(handle.key("a"), 2)
-    assert errors_in(heard) == [None, None, StaleToken]
+    assert errors_in(events) == [None, None, StaleToken]

@@ -34,7 +34,7 @@ from zkfence_receivers.aio import RedisHandle, RedisReceiver
 from zkfence_receivers.conformance import stamp
 from zkfence_receivers.testing import LocalRedis, LocalRedisCluster, LocalRedisSentinel
 
-from .tools.hanging import PATIENT, hanging
+from .tools.hanging import LONG_TIMEOUT, hanging
 from .tools.slots import move
 
 
@@ -242,7 +242,7 @@ def test_failed_health_check_raises_store_failed(server: LocalRedis, prefix: str
             await handle.write(b"data")
         assert await handle.read() is None
 
-    with_client(server.port, test, **PATIENT, health_check_interval=1, retry=Retry(NoBackoff(), 0))
+    with_client(server.port, test, **LONG_TIMEOUT, health_check_interval=1, retry=Retry(NoBackoff(), 0))
 
 
 def test_unreachable_server_raises_store_failed(nobody: str) -> None:
@@ -263,9 +263,9 @@ def cluster() -> Iterator[LocalRedisCluster]:
 
 
 @pytest.fixture(scope="module")
-def watched() -> Iterator[LocalRedisSentinel]:
-    with LocalRedisSentinel() as watched:
-        yield watched
+def sentinel_setup() -> Iterator[LocalRedisSentinel]:
+    with LocalRedisSentinel() as sentinel_setup:
+        yield sentinel_setup
 
 
 @pytest.mark.parametrize("kind", ["server", "few connections", "cluster", "sentinel"])
@@ -277,8 +277,8 @@ def test_receiver_works_across_successive_event_loops(kind: str, prefix: str, re
             case "cluster":
                 return RedisCluster(host="127.0.0.1", port=request.getfixturevalue("cluster").nodes[0].port)
             case "sentinel":
-                watched = request.getfixturevalue("watched")
-                return Sentinel([("127.0.0.1", watched.port)]).master_for(watched.name)  # type: ignore[no-untyped-call]
+                sentinel_setup = request.getfixturevalue("sentinel_setup")
+                return Sentinel([("127.0.0.1", sentinel_setup.port)]).master_for(sentinel_setup.name)  # type: ignore[no-untyped-call]
         port = request.getfixturevalue("server").port
         if kind == "server":
             return redis.asyncio.Redis(port=port)
@@ -353,15 +353,15 @@ def test_cluster_works_with_older_redis_py(
 
 
 @pytest.mark.filterwarnings("ignore:this Redis master has replicas")
-def test_requests_follow_sentinel_failover(watched: LocalRedisSentinel) -> None:
+def test_requests_follow_sentinel_failover(sentinel_setup: LocalRedisSentinel) -> None:
     async def run() -> None:
-        sentinel = Sentinel([("127.0.0.1", watched.port)])  # type: ignore[no-untyped-call]
+        sentinel = Sentinel([("127.0.0.1", sentinel_setup.port)])  # type: ignore[no-untyped-call]
         options: dict[str, Any] = {"socket_timeout": 5, "retry": Retry(NoBackoff(), 3)}
-        async with sentinel.sentinels[0], sentinel.master_for(watched.name, **options) as client:
+        async with sentinel.sentinels[0], sentinel.master_for(sentinel_setup.name, **options) as client:
             store = RedisReceiver(client, replicas=1, replicas_timeout=5)
             handle = await store.claim("r", stamp(7))
             await handle.write(b"one")
-            await asyncio.to_thread(watched.fail_over)
+            await asyncio.to_thread(sentinel_setup.fail_over)
             new = RedisReceiver(client)
             await (await new.claim("r", stamp(8, holder="guid-b"))).write(b"two")
             with pytest.raises(StaleToken):

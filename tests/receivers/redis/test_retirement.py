@@ -15,8 +15,8 @@ from zkfence_receivers import MarkCorrupt, Mode, ReceiverError, RedisReceiver, S
 from zkfence_receivers.testing import LocalRedis
 from zkfence_receivers.words import Stamp
 
+from .tools.backends import Backend
 from .tools.documented import WORKER, make_worker
-from .tools.places import Place
 
 FLOOR = Token.of(5, 0)  # its decimal form ends with a zero
 FLOORS = "zkfence:{}:floors"
@@ -46,19 +46,19 @@ def client(server: LocalRedis) -> Iterator[redis.Redis]:
 
 
 @pytest.fixture
-def store(place: Place) -> Iterator[RedisReceiver]:
-    with place.client() as client:
+def store(backend: Backend) -> Iterator[RedisReceiver]:
+    with backend.client() as client:
         client.flushall()
         yield RedisReceiver(client)
 
 
 @pytest.fixture
-def admin(place: Place) -> Iterator[RedisReceiver]:
-    with place.server.client() as client:
+def admin(backend: Backend) -> Iterator[RedisReceiver]:
+    with backend.server.client() as client:
         yield RedisReceiver(client)
 
 
-def test_all_requests_of_retired_holder_are_stale(store: RedisReceiver, admin: RedisReceiver, place: Place) -> None:
+def test_all_requests_of_retired_holder_are_stale(store: RedisReceiver, admin: RedisReceiver, backend: Backend) -> None:
     handle = store.claim("r", stamp(7))
     handle.run_script("redis.call('SET', KEYS[1], 'kept')", ["own"])
     assert retire(admin) == 1
@@ -68,7 +68,7 @@ def test_all_requests_of_retired_holder_are_stale(store: RedisReceiver, admin: R
             pipe.set("own", "stale")
 
     async def claim() -> None:
-        async with redis.asyncio.Redis(host=place.server.host, port=place.server.port, protocol=3) as client:
+        async with redis.asyncio.Redis(host=backend.server.host, port=backend.server.port, protocol=3) as client:
             await aio.RedisReceiver(client).claim("r", stamp(7))
 
     for request in (
@@ -101,8 +101,8 @@ def test_recreated_mark_still_rejects_old_holders(store: RedisReceiver, admin: R
         handle.write(b"stale")
 
 
-def test_deletes_only_matching_marks_below_floor_without_data(place: Place) -> None:
-    with place.server.client() as client:
+def test_deletes_only_matching_marks_below_floor_without_data(backend: Backend) -> None:
+    with backend.server.client() as client:
         client.flushall()
         store, neighbor = RedisReceiver(client, prefix="[a]*"), RedisReceiver(client, prefix="a")
         for number in range(450):

@@ -28,15 +28,15 @@ from zkfence_receivers import (
 )
 from zkfence_receivers.conformance import stamp
 
-from .tools.places import Place
+from .tools.backends import Backend
 
 COUNT = "return redis.call('INCRBY', KEYS[1], ARGV[1])"
 FIRST = "redis.call('INCR', 'n')\n"
 
 
 @pytest.fixture
-def client(place: Place) -> Iterator[redis.Redis]:
-    with place.client() as client:
+def client(backend: Backend) -> Iterator[redis.Redis]:
+    with backend.client() as client:
         client.flushdb()
         yield client
 
@@ -47,20 +47,20 @@ def handle(client: redis.Redis) -> RedisHandle:
 
 
 @pytest.fixture
-def proxy(place: Place, client: redis.Redis) -> Iterator[Proxy]:
+def proxy(backend: Backend, client: redis.Redis) -> Iterator[Proxy]:
     client.script_flush()  # force an EVAL, which is the command that the tests intercept
-    with Proxy(place.server.port) as proxy:
+    with Proxy(backend.server.port) as proxy:
         yield proxy
 
 
-def through(proxy: Proxy, retries: int, **options: Any) -> redis.Redis:
+def proxied_client(proxy: Proxy, retries: int, **options: Any) -> redis.Redis:
     return redis.Redis("127.0.0.1", proxy.port, retry=Retry(NoBackoff(), retries), socket_timeout=30, **options)
 
 
 @pytest.mark.parametrize("options", [{"protocol": 2}, {"protocol": 3, "decode_responses": True}], ids=str)
 def test_results_match_eval_even_after_lost_response(proxy: Proxy, options: dict[str, Any]) -> None:
     values = "nil; false; true; -3.9; 2^53; ''; {}; {1, false, {'a'}, nil, 2}; {KEYS, ARGV}; {ok='FINE'}; {map={a='b'}}"
-    with through(proxy, 1, **options) as client:
+    with proxied_client(proxy, 1, **options) as client:
         handle = RedisReceiver(client).claim("r", stamp(7))
         for number, value in enumerate(values.split("; "), 1):
             script = f"{FIRST}return {value} -- a comment"
@@ -95,7 +95,7 @@ def test_only_current_writer_can_run_script(client: redis.Redis, handle: RedisHa
     ],
 )
 def test_failed_script_keeps_partial_writes_and_is_not_rerun(proxy: Proxy, ending: str, message: str) -> None:
-    with through(proxy, 1) as client:
+    with proxied_client(proxy, 1) as client:
         store = RedisReceiver(client)
         reader, handle = store.claim("r", stamp(6, mode=Mode.READ)), store.claim("r", stamp(7))
         proxy.lose_reply("EVAL\r\n")
@@ -128,7 +128,7 @@ def test_script_that_cannot_start_changes_nothing(client: redis.Redis, handle: R
 
 
 def test_unknown_outcome_can_be_retried_with_same_arguments(proxy: Proxy) -> None:
-    with through(proxy, 0) as client:
+    with proxied_client(proxy, 0) as client:
         store = RedisReceiver(client)
         handle = store.claim("r", stamp(7))
         proxy.lose_reply("EVAL\r\n")
@@ -144,7 +144,7 @@ def test_unknown_outcome_can_be_retried_with_same_arguments(proxy: Proxy) -> Non
 
 
 def test_lost_large_result_raises_already_applied(proxy: Proxy) -> None:
-    with through(proxy, 1) as client:
+    with proxied_client(proxy, 1) as client:
         handle = RedisReceiver(client).claim("r", stamp(7))
         proxy.lose_reply("EVAL\r\n")
         with pytest.raises(AlreadyApplied):
@@ -153,7 +153,7 @@ def test_lost_large_result_raises_already_applied(proxy: Proxy) -> None:
 
 
 def test_unnumbered_script_is_never_retried(proxy: Proxy) -> None:
-    with through(proxy, 3) as client:
+    with proxied_client(proxy, 3) as client:
         handle = RedisReceiver(client).claim("r", stamp(7, None))
         proxy.lose_reply("EVAL\r\n")
         with pytest.raises(OutcomeUnknown) as lost:

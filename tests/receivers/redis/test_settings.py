@@ -17,7 +17,7 @@ from zkfence_receivers import RedisReceiver, Stamp, StoreFailed, Token, UnsafeSt
 from zkfence_receivers._redis import _settings
 from zkfence_receivers.testing import LocalRedis
 
-from .tools.hanging import PATIENT, set_patience
+from .tools.hanging import LONG_TIMEOUT, set_socket_timeout
 
 STAMP = Stamp(Token(7), "n/l", "guid-a", op=1)
 SAFE = {
@@ -225,12 +225,12 @@ def test_health_check_reconnect_verifies_new_server(server: LocalRedis) -> None:
     """The address now points to another server, and redis-py reconnects in the middle of a request."""
     with LocalRedis(config={"appendfsync": "everysec"}) as other, other.client() as client:
         RedisReceiver(client, durability="asserted").claim("r", STAMP)  # load the function library on the other server
-        with server.client(**PATIENT, health_check_interval=1, retry=Retry(NoBackoff(), 1)) as moving:
+        with server.client(**LONG_TIMEOUT, health_check_interval=1, retry=Retry(NoBackoff(), 1)) as moving:
             store = RedisReceiver(moving)
             store.claim("r", STAMP)
             connection = moving.connection_pool.get_connection()
             connection.port, connection.next_health_check = other.port, -1
-            set_patience(connection, 0.1)  # applies only until the connection is reopened
+            set_socket_timeout(connection, 0.1)  # applies only until the connection is reopened
             moving.connection_pool.release(connection)
             server.pause()
             try:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.long  # takes minutes: thousands of requests of at least 10 ms each
 
 
-class OwnClient(S3Receiver):
+class ClientOwningReceiver(S3Receiver):
     """Receiver that creates its own client and closes it."""
 
     def __init__(self, url: str, bucket: str, prefix: str) -> None:
@@ -48,7 +48,7 @@ class S3Harness(BucketHarness):
         super().__init__()
         self._server = server
         self._client = server.client()
-        self._opened: list[OwnClient] = []
+        self._opened: list[ClientOwningReceiver] = []
 
     def close(self) -> None:
         self._client.close()
@@ -57,8 +57,8 @@ class S3Harness(BucketHarness):
         self._opened.append(self.opener()())
         return self._opened[-1]
 
-    def opener(self) -> Callable[[], OwnClient]:
-        return functools.partial(OwnClient, self._server.url, self._server.bucket, self.prefix)
+    def opener(self) -> Callable[[], ClientOwningReceiver]:
+        return functools.partial(ClientOwningReceiver, self._server.url, self._server.bucket, self.prefix)
 
     def get(self, key: str) -> bytes | None:
         try:

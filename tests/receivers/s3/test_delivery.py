@@ -12,8 +12,8 @@ from zkfence_receivers import OutcomeUnknown, StaleToken, StoreBusy, StoreFailed
 from zkfence_receivers._object_store._pointer import HISTORY
 from zkfence_receivers.testing import LocalMoto
 
-from .tools.bench import Bucket, stamp
-from .tools.wire import Handler, Raw, Wire, answer, silence
+from .tools.bucket import Bucket, stamp
+from .tools.wire import Handler, Raw, Wire, answer, time_out
 
 POINTER, BODY = "/pointer.json", "/body/"
 
@@ -26,7 +26,7 @@ def moto(zkfence_moto: LocalMoto) -> Iterator[Bucket]:
 
 
 @pytest.fixture
-def patient(zkfence_moto: LocalMoto) -> Iterator[Bucket]:
+def retrying(zkfence_moto: LocalMoto) -> Iterator[Bucket]:
     """Yield a bucket whose client has boto3's retries enabled."""
     with closing(Bucket(zkfence_moto, retries={"total_max_attempts": 3, "mode": "standard"})) as bucket:
         yield bucket
@@ -47,37 +47,37 @@ def other(zkfence_moto: LocalMoto, moto: Bucket) -> Iterator[Bucket]:
         yield bucket
 
 
-def applied_but(wire: Wire, told: Handler, *meanwhile: Callable[[], object]) -> Handler:
+def forward_then(wire: Wire, respond: Handler, *steps: Callable[[], object]) -> Handler:
     """Return a handler that forwards the request, runs ``steps``, and then fakes the response with ``respond``."""
 
     def handle(request: AWSPreparedRequest) -> AWSResponse | None:
         assert wire.send(request).status_code == 200
-        for step in meanwhile:
+        for step in steps:
             step()
-        return told(request)
+        return respond(request)
 
     return handle
 
 
-def instead(told: Handler, *meanwhile: Callable[[], object]) -> Handler:
+def respond_after(respond: Handler, *steps: Callable[[], object]) -> Handler:
     """Return a handler that runs ``steps`` and then calls ``respond``, without forwarding the request first."""
 
     def handle(request: AWSPreparedRequest) -> AWSResponse | None:
-        for step in meanwhile:
+        for step in steps:
             step()
-        return told(request)
+        return respond(request)
 
     return handle
 
 
-TOLD = {
+FAULTS = {
     # older botocore versions can report a 412 as 200
     "412 as 200": lambda _: AWSResponse("http://test", 200, {}, Raw(b"")),
     "409": lambda _: answer(409, "ConditionalRequestConflict"),
     "412": lambda _: answer(412, "PreconditionFailed"),
     "500": lambda _: answer(500, "InternalError"),
     "503": lambda _: answer(503, "SlowDown"),
-    "nothing": silence,
+    "nothing": time_out,
 }
 ACTIONS: dict[str, Callable[[Bucket], object]] = {
     "write": lambda bucket: bucket.store.apply_stamped("r", b"new", stamp(8)),
@@ -86,30 +86,30 @@ ACTIONS: dict[str, Callable[[Bucket], object]] = {
 }
 
 
-@pytest.mark.parametrize("told", TOLD)
+@pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("action", ACTIONS)
-def test_applied_change_with_lost_response_is_not_repeated(moto: Bucket, wire: Wire, told: str, action: str) -> None:
+def test_applied_change_with_lost_response_is_not_repeated(moto: Bucket, wire: Wire, fault: str, action: str) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
-    with wire.meddling("PutObject", POINTER, applied_but(wire, TOLD[told])):
+    with wire.meddling("PutObject", POINTER, forward_then(wire, FAULTS[fault])):
         ACTIONS[action](moto)
     assert moto.pointer()["mark"]["token"] == "8"
     assert len(moto.pointer()["history"]) == 4  # the initial entry, two for token 7 and one for token 8
     assert moto.data() == {"write": b"new", "delete": None, "claim": b"old"}[action]
 
 
-@pytest.mark.parametrize("told", TOLD)
-def test_lost_request_is_retried(moto: Bucket, wire: Wire, told: str) -> None:
+@pytest.mark.parametrize("fault", FAULTS)
+def test_lost_request_is_retried(moto: Bucket, wire: Wire, fault: str) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
-    with wire.meddling("PutObject", POINTER, TOLD[told], TOLD[told]) as met:
+    with wire.meddling("PutObject", POINTER, FAULTS[fault], FAULTS[fault]) as intercepted:
         assert not moto.store.apply_stamped("r", b"new", stamp(8)).duplicate
-    assert len(met) == 2
+    assert len(intercepted) == 2
     assert (moto.data(), len(moto.bodies())) == (b"new", 1)
 
 
 def test_delayed_duplicate_request_changes_nothing(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     late: list[AWSPreparedRequest] = []
-    with wire.meddling("PutObject", POINTER, lambda request: late.append(request) or silence(request)):
+    with wire.meddling("PutObject", POINTER, lambda request: late.append(request) or time_out(request)):
         moto.store.apply_stamped("r", b"new", stamp(8))
     moto.store.apply_stamped("r", b"newer", stamp(8, 2))
     pointer = moto.pointer()
@@ -119,7 +119,7 @@ def test_delayed_duplicate_request_changes_nothing(moto: Bucket, wire: Wire) -> 
 
 def test_lost_response_is_resolved_despite_newer_claim(moto: Bucket, wire: Wire, other: Bucket) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
-    overtake = applied_but(wire, silence, lambda: other.store.claim("r", stamp(9)))
+    overtake = forward_then(wire, time_out, lambda: other.store.claim("r", stamp(9)))
     with wire.meddling("PutObject", POINTER, overtake):
         assert not moto.store.apply_stamped("r", b"new", stamp(8)).duplicate
     assert moto.data() == b"new"
@@ -127,7 +127,7 @@ def test_lost_response_is_resolved_despite_newer_claim(moto: Bucket, wire: Wire,
 
 def test_lost_request_then_newer_write_raises_stale_token(moto: Bucket, wire: Wire, other: Bucket) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
-    lost = instead(silence, lambda: other.store.apply_stamped("r", b"theirs", stamp(9)))
+    lost = respond_after(time_out, lambda: other.store.apply_stamped("r", b"theirs", stamp(9)))
     with wire.meddling("PutObject", POINTER, lost), pytest.raises(StaleToken):
         moto.store.apply_stamped("r", b"new", stamp(8))
     assert moto.data() == b"theirs"
@@ -142,7 +142,7 @@ def test_history_overflow_raises_outcome_unknown(moto: Bucket, wire: Wire, other
         for op in range(1, HISTORY + 2):
             other.store.claim("r", stamp(9, op))
 
-    handler = applied_but(wire, silence, many) if applied else instead(silence, many)
+    handler = forward_then(wire, time_out, many) if applied else respond_after(time_out, many)
     with wire.meddling("PutObject", POINTER, handler), pytest.raises(OutcomeUnknown):
         moto.store.apply_stamped("r", b"new", stamp(8))
     assert moto.data() == (b"new" if applied else b"old")
@@ -150,11 +150,11 @@ def test_history_overflow_raises_outcome_unknown(moto: Bucket, wire: Wire, other
 
 def test_token_is_rechecked_after_write_conflict(moto: Bucket, wire: Wire, other: Bucket) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
-    race = instead(lambda _: None, lambda: other.store.claim("r", stamp(8)))
+    race = respond_after(lambda _: None, lambda: other.store.claim("r", stamp(8)))
     with wire.meddling("PutObject", POINTER, race):
         moto.store.apply_stamped("r", b"new", stamp(9))
     assert moto.data() == b"new"
-    race = instead(lambda _: None, lambda: other.store.claim("r", stamp(11)))
+    race = respond_after(lambda _: None, lambda: other.store.claim("r", stamp(11)))
     with wire.meddling("PutObject", POINTER, race), pytest.raises(StaleToken):
         moto.store.apply_stamped("r", b"late", stamp(10))
     assert (moto.data(), len(moto.bodies())) == (b"new", 1)
@@ -164,7 +164,7 @@ def test_interrupted_first_write_does_not_block_claims(moto: Bucket, wire: Wire)
     def interrupt(request: AWSPreparedRequest) -> AWSResponse | None:
         raise KeyboardInterrupt
 
-    with wire.meddling("PutObject", BODY, applied_but(wire, interrupt)), pytest.raises(KeyboardInterrupt):
+    with wire.meddling("PutObject", BODY, forward_then(wire, interrupt)), pytest.raises(KeyboardInterrupt):
         moto.store.apply_stamped("r", b"data", stamp(7))
     assert len(moto.bodies()) == 1
     assert moto.store.claim("r", stamp(8)).read() is None
@@ -172,20 +172,20 @@ def test_interrupted_first_write_does_not_block_claims(moto: Bucket, wire: Wire)
 
 
 def test_first_claim_is_rechecked_after_conflict(moto: Bucket, wire: Wire, other: Bucket) -> None:
-    race = instead(lambda _: None, lambda: other.store.apply_stamped("r", b"theirs", stamp(8)))
+    race = respond_after(lambda _: None, lambda: other.store.apply_stamped("r", b"theirs", stamp(8)))
     with wire.meddling("PutObject", POINTER, race), pytest.raises(StaleToken):
         moto.store.claim("r", stamp(7))
 
 
 def test_unanswered_write_raises_outcome_unknown_and_keeps_body(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
-    hasty = moto.receiver(durability="asserted", timeout=0)
+    zero_timeout = moto.receiver(durability="asserted", timeout=0)
     late: list[AWSPreparedRequest] = []
     with (
-        wire.meddling("PutObject", POINTER, lambda request: late.append(request) or silence(request)),
+        wire.meddling("PutObject", POINTER, lambda request: late.append(request) or time_out(request)),
         pytest.raises(OutcomeUnknown) as caught,
     ):
-        hasty.apply_stamped("r", b"new", stamp(8))
+        zero_timeout.apply_stamped("r", b"new", stamp(8))
     assert len(moto.bodies()) == 2
     assert wire.send(late[0]).status_code == 200  # the delayed request finally arrives
     assert moto.data() == b"new"
@@ -194,13 +194,13 @@ def test_unanswered_write_raises_outcome_unknown_and_keeps_body(moto: Bucket, wi
 
 def test_retry_after_unknown_outcome_is_applied_once(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
-    hasty = moto.receiver(durability="asserted", timeout=0)
+    zero_timeout = moto.receiver(durability="asserted", timeout=0)
     late: list[AWSPreparedRequest] = []
     with (
-        wire.meddling("PutObject", POINTER, lambda request: late.append(request) or silence(request)),
+        wire.meddling("PutObject", POINTER, lambda request: late.append(request) or time_out(request)),
         pytest.raises(OutcomeUnknown),
     ):
-        hasty.apply_stamped("r", b"new", stamp(8))
+        zero_timeout.apply_stamped("r", b"new", stamp(8))
     # The delayed first attempt arrives just before the retry.
     with wire.meddling("PutObject", POINTER, lambda request: wire.send(late[0]) and None):
         assert moto.store.apply_stamped("r", b"new", stamp(8)).duplicate
@@ -209,15 +209,15 @@ def test_retry_after_unknown_outcome_is_applied_once(moto: Bucket, wire: Wire) -
 
 def test_persistent_conflicts_raise_store_busy(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
-    hasty = moto.receiver(durability="asserted", timeout=0)
-    with wire.meddling("PutObject", POINTER, *[TOLD["409"]] * 99), pytest.raises(StoreBusy):
-        hasty.apply_stamped("r", b"new", stamp(8))
+    zero_timeout = moto.receiver(durability="asserted", timeout=0)
+    with wire.meddling("PutObject", POINTER, *[FAULTS["409"]] * 99), pytest.raises(StoreBusy):
+        zero_timeout.apply_stamped("r", b"new", stamp(8))
     assert (moto.data(), len(moto.bodies())) == (b"old", 1)
     assert moto.pointer()["mark"]["token"] == "7"
 
 
 @pytest.mark.parametrize(
-    ("status", "code", "said"),
+    ("status", "code", "message"),
     [
         (403, "AccessDenied", "s3:ListBucket"),
         (403, "SignatureDoesNotMatch", "secret key"),
@@ -227,22 +227,22 @@ def test_persistent_conflicts_raise_store_busy(moto: Bucket, wire: Wire) -> None
 )
 @pytest.mark.parametrize("part", [POINTER, BODY])
 def test_permanent_error_is_not_retried_and_changes_nothing(
-    moto: Bucket, wire: Wire, part: str, status: int, code: str, said: str
+    moto: Bucket, wire: Wire, part: str, status: int, code: str, message: str
 ) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     with (
-        wire.meddling("PutObject", part, *[lambda _: answer(status, code)] * 9) as met,
-        pytest.raises(StoreFailed, match=said),
+        wire.meddling("PutObject", part, *[lambda _: answer(status, code)] * 9) as intercepted,
+        pytest.raises(StoreFailed, match=message),
     ):
         moto.store.apply_stamped("r", b"new", stamp(8))
-    assert len(met) == 1
+    assert len(intercepted) == 1
     assert (moto.data(), len(moto.bodies())) == (b"old", 1)
     assert not moto.store.apply_stamped("r", b"new", stamp(8)).duplicate  # the failed write was not recorded
 
 
 def test_failed_body_upload_changes_nothing(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
-    with wire.meddling("PutObject", BODY, applied_but(wire, TOLD["500"])), pytest.raises(StoreFailed):
+    with wire.meddling("PutObject", BODY, forward_then(wire, FAULTS["500"])), pytest.raises(StoreFailed):
         moto.store.apply_stamped("r", b"new", stamp(8))
     assert (moto.data(), len(moto.bodies())) == (b"old", 1)
     assert not moto.store.apply_stamped("r", b"new", stamp(8)).duplicate
@@ -251,8 +251,8 @@ def test_failed_body_upload_changes_nothing(moto: Bucket, wire: Wire) -> None:
 def test_throttled_requests_are_retried(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     with (
-        wire.meddling("GetObject", POINTER, TOLD["503"], TOLD["503"]) as reading,
-        wire.meddling("PutObject", BODY, TOLD["503"], applied_but(wire, TOLD["503"])) as writing,
+        wire.meddling("GetObject", POINTER, FAULTS["503"], FAULTS["503"]) as reading,
+        wire.meddling("PutObject", BODY, FAULTS["503"], forward_then(wire, FAULTS["503"])) as writing,
     ):
         assert not moto.store.apply_stamped("r", b"new", stamp(8)).duplicate
     assert (len(reading), len(writing)) == (2, 2)
@@ -264,9 +264,9 @@ def test_timeouts_are_not_retried(moto: Bucket, wire: Wire, part: str, error: ty
     """boto3 already retries timeouts. The receiver only rereads the pointer once to resolve the outcome."""
     moto.store.apply_stamped("r", b"old", stamp(7))
     with (
-        wire.meddling("PutObject", part, *[silence] * 9) as written,
-        wire.meddling("GetObject", POINTER, lambda _: None, *[silence] * 9) as read,
-        wire.meddling("DeleteObject", BODY, *[silence] * 9) as removed,
+        wire.meddling("PutObject", part, *[time_out] * 9) as written,
+        wire.meddling("GetObject", POINTER, lambda _: None, *[time_out] * 9) as read,
+        wire.meddling("DeleteObject", BODY, *[time_out] * 9) as removed,
         pytest.raises(error),
     ):
         moto.store.apply_stamped("r", b"new", stamp(8))
@@ -278,57 +278,57 @@ def test_interrupted_write_keeps_body(moto: Bucket, wire: Wire) -> None:
         raise KeyboardInterrupt
 
     moto.store.apply_stamped("r", b"old", stamp(7))
-    with wire.meddling("PutObject", POINTER, applied_but(wire, interrupt)), pytest.raises(KeyboardInterrupt):
+    with wire.meddling("PutObject", POINTER, forward_then(wire, interrupt)), pytest.raises(KeyboardInterrupt):
         moto.store.apply_stamped("r", b"new", stamp(8))
     assert moto.data() == b"new"
 
 
-@pytest.mark.parametrize("told", ["412", "500", "nothing"])
-def test_boto3_retry_is_applied_once(patient: Bucket, told: str) -> None:
-    patient.store.apply_stamped("r", b"old", stamp(7))
+@pytest.mark.parametrize("fault", ["412", "500", "nothing"])
+def test_boto3_retry_is_applied_once(retrying: Bucket, fault: str) -> None:
+    retrying.store.apply_stamped("r", b"old", stamp(7))
     with (
-        closing(Wire(patient.client)) as wire,
-        wire.meddling("PutObject", POINTER, applied_but(wire, TOLD[told])) as met,
+        closing(Wire(retrying.client)) as wire,
+        wire.meddling("PutObject", POINTER, forward_then(wire, FAULTS[fault])) as intercepted,
     ):
-        assert not patient.store.apply_stamped("r", b"new", stamp(8)).duplicate
-    assert met
-    assert (patient.data(), len(patient.bodies())) == (b"new", 1)
-    assert len(patient.pointer()["history"]) == 4
+        assert not retrying.store.apply_stamped("r", b"new", stamp(8)).duplicate
+    assert intercepted
+    assert (retrying.data(), len(retrying.bodies())) == (b"new", 1)
+    assert len(retrying.pointer()["history"]) == 4
 
 
 def test_read_is_retried_after_concurrent_write(moto: Bucket, wire: Wire, other: Bucket) -> None:
     handle = moto.store.claim("r", stamp(7))
     handle.write(b"old")
-    overtake = instead(lambda _: None, lambda: other.store.apply_stamped("r", b"new", stamp(7, 9)))
+    overtake = respond_after(lambda _: None, lambda: other.store.apply_stamped("r", b"new", stamp(7, 9)))
     with wire.meddling("GetObject", BODY, overtake):
         assert handle.read() == b"new"
-    overtake = instead(lambda _: None, lambda: other.store.apply_stamped("r", b"theirs", stamp(8)))
+    overtake = respond_after(lambda _: None, lambda: other.store.apply_stamped("r", b"theirs", stamp(8)))
     with wire.meddling("GetObject", BODY, overtake), pytest.raises(StaleToken):
         handle.read()
 
 
 def test_pointer_read_timeout_raises_store_failed(moto: Bucket, wire: Wire) -> None:
     handle = moto.store.claim("r", stamp(7))
-    with wire.meddling("GetObject", POINTER, silence), pytest.raises(StoreFailed, match="nothing was changed"):
+    with wire.meddling("GetObject", POINTER, time_out), pytest.raises(StoreFailed, match="nothing was changed"):
         handle.read()
-    with wire.meddling("GetObject", POINTER, silence), pytest.raises(StoreFailed, match="nothing was changed"):
+    with wire.meddling("GetObject", POINTER, time_out), pytest.raises(StoreFailed, match="nothing was changed"):
         handle.write(b"data")
 
 
 def test_adopt_picks_up_concurrent_object_change(moto: Bucket, wire: Wire, other: Bucket) -> None:
     moto.put("r", b"old")
-    change = instead(lambda _: None, lambda: other.put("r", b"changed"))
+    change = respond_after(lambda _: None, lambda: other.put("r", b"changed"))
     with wire.meddling("CopyObject", BODY, change):
         assert moto.store.adopt("r", stamp(7)).read() == b"changed"
 
 
-def test_rejected_boto3_retry_raises_outcome_unknown(patient: Bucket) -> None:
-    patient.store.apply_stamped("r", b"old", stamp(7))
+def test_rejected_boto3_retry_raises_outcome_unknown(retrying: Bucket) -> None:
+    retrying.store.apply_stamped("r", b"old", stamp(7))
     denied: Handler = lambda _: answer(403, "AccessDenied")  # noqa: E731
     with (
-        closing(Wire(patient.client)) as wire,
-        wire.meddling("PutObject", POINTER, TOLD["500"], denied),
+        closing(Wire(retrying.client)) as wire,
+        wire.meddling("PutObject", POINTER, FAULTS["500"], denied),
         pytest.raises(OutcomeUnknown),
     ):
-        patient.store.apply_stamped("r", b"new", stamp(8))
-    assert len(patient.bodies()) == 2
+        retrying.store.apply_stamped("r", b"new", stamp(8))
+    assert len(retrying.bodies()) == 2

@@ -109,16 +109,16 @@ def test_rejected_retry_leaves_outcome_in_doubt() -> None:
     sent = Pointer.after(old, mark, None)
 
     def error(status: int) -> Failed:
-        answer: Any = {"Error": {"Code": "x"}, "ResponseMetadata": {"HTTPStatusCode": status, "RetryAttempts": 0}}
-        return failed_call(ClientError(answer, "PutObject"))
+        response: Any = {"Error": {"Code": "x"}, "ResponseMetadata": {"HTTPStatusCode": status, "RetryAttempts": 0}}
+        return failed_call(ClientError(response, "PutObject"))
 
     class Store:
         backoff = Backoff(5)
-        answers = [error(503), error(412)]  # noqa: RUF012
+        errors = [error(503), error(412)]  # noqa: RUF012
         pointers = [old, others]  # noqa: RUF012
 
         def replace(self, key: str, data: bytes, etag: str | None) -> None:
-            raise self.answers.pop(0)
+            raise self.errors.pop(0)
 
         def get(self, key: str) -> Found:
             return Found(self.pointers.pop(0).to_json(), '"etag"', 0)

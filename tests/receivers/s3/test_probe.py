@@ -16,8 +16,8 @@ from botocore.awsrequest import AWSPreparedRequest, AWSResponse
 from zkfence_receivers import S3Receiver, StoreFailed, UnsafeStore, UnverifiedStore
 from zkfence_receivers.testing import LocalMoto, LocalS3
 
-from .tools.bench import Bucket, stamp
-from .tools.wire import Handler, Raw, Wire, answer, silence
+from .tools.bucket import Bucket, stamp
+from .tools.wire import Handler, Raw, Wire, answer, time_out
 
 if TYPE_CHECKING:
     from types_boto3_s3 import S3Client
@@ -35,7 +35,7 @@ def wire(moto: Bucket) -> Iterator[Wire]:
         yield wire
 
 
-def without(client: S3Client, *headers: str) -> None:
+def strip_headers(client: S3Client, *headers: str) -> None:
     """Strip these headers from PutObject requests to simulate a store that ignores them."""
 
     def strip(request: Any, **_: Any) -> None:
@@ -45,10 +45,10 @@ def without(client: S3Client, *headers: str) -> None:
     client.meta.events.register("before-sign.s3.PutObject", strip)
 
 
-def refused(store: S3Receiver, said: str) -> None:
+def assert_unsafe(store: S3Receiver, message: str) -> None:
     """Assert that both check() and a subsequent claim raise UnsafeStore."""
     for attempt in (store.check, lambda: store.claim("r", stamp(7))):
-        with pytest.raises(UnsafeStore, match=said):
+        with pytest.raises(UnsafeStore, match=message):
             attempt()
     assert store.durability == "unverified"
 
@@ -75,39 +75,39 @@ def test_probe_runs_once_and_is_skipped_if_asserted(moto: Bucket, wire: Wire) ->
 
 
 @pytest.mark.parametrize(
-    ("headers", "said"),
+    ("headers", "message"),
     [
         (["If-None-Match"], "ignores If-None-Match"),
         (["If-Match"], "ignores If-Match"),
         (["If-Match", "If-None-Match"], "ignores If-None-Match"),
     ],
 )
-def test_store_ignoring_preconditions_is_rejected(moto: Bucket, headers: list[str], said: str) -> None:
-    without(moto.client, *headers)
-    refused(moto.receiver(), said)
+def test_store_ignoring_preconditions_is_rejected(moto: Bucket, headers: list[str], message: str) -> None:
+    strip_headers(moto.client, *headers)
+    assert_unsafe(moto.receiver(), message)
     assert moto.listed() == []
 
 
 @pytest.mark.parametrize("condition", ["If-None-Match", "If-Match"])
 def test_non_atomic_conditional_writes_are_rejected(moto: Bucket, wire: Wire, condition: str) -> None:
-    told = Counter[str]()
+    winners = Counter[str]()
 
     def two_steps(request: AWSPreparedRequest, **_: Any) -> AWSResponse | None:
         # Let two concurrent writes succeed, as if both preconditions had been checked before either write.
         in_burst = threading.current_thread() is not threading.main_thread() and condition in request.headers
-        if in_burst and told[request.url] < 2:
-            told[request.url] += 1
+        if in_burst and winners[request.url] < 2:
+            winners[request.url] += 1
             return AWSResponse(request.url, 200, {"ETag": '"0"'}, Raw())
         return None
 
     moto.client.meta.events.register_first("before-send.s3.PutObject", two_steps)
-    refused(moto.receiver(), "not atomic")
+    assert_unsafe(moto.receiver(), "not atomic")
 
 
 def test_store_without_conditional_writes_is_rejected(moto: Bucket, wire: Wire) -> None:
     unknown = [lambda _: answer(501, "NotImplemented")] * 99
     with wire.meddling("PutObject", ".probe", *unknown):
-        refused(moto.receiver(), "conditional writes.*when_required")
+        assert_unsafe(moto.receiver(), "conditional writes.*when_required")
 
 
 def test_unsupported_checksum_error_suggests_client_config(moto: Bucket) -> None:
@@ -154,7 +154,7 @@ def test_policy_requiring_conditional_writes_is_supported(moto: Bucket) -> None:
 
 def test_unreachable_store_is_not_reported_as_unsafe(moto: Bucket, wire: Wire) -> None:
     store = moto.receiver()
-    with wire.meddling("PutObject", ".probe", silence), pytest.raises(StoreFailed):
+    with wire.meddling("PutObject", ".probe", time_out), pytest.raises(StoreFailed):
         store.claim("r", stamp(7))
     store.claim("r", stamp(7))
     assert store.durability == "verified"
@@ -177,7 +177,7 @@ def set_rule(moto: Bucket) -> Iterator[Any]:
 @pytest.mark.parametrize("prefix", ["", "{}", "{}/.zkfence/", "{}/.zkfence/r/"])
 def test_lifecycle_rule_expiring_marks_is_rejected(moto: Bucket, set_rule: Any, prefix: str) -> None:
     set_rule(Filter={"Prefix": prefix.format(moto.prefix)})
-    refused(moto.receiver(), "'tidy'")
+    assert_unsafe(moto.receiver(), "'tidy'")
 
 
 @pytest.mark.parametrize(
@@ -210,29 +210,31 @@ def larger_than(size: int) -> str:
 
 
 @pytest.mark.parametrize(
-    "told", [rules(ARCHIVING), rules(larger_than(0) + ARCHIVING, "all_storage_classes_128K")], ids=["all", "from 0 on"]
+    "handler",
+    [rules(ARCHIVING), rules(larger_than(0) + ARCHIVING, "all_storage_classes_128K")],
+    ids=["all", "from 0 on"],
 )
-def test_lifecycle_rule_archiving_marks_is_rejected(moto: Bucket, wire: Wire, told: Handler) -> None:
+def test_lifecycle_rule_archiving_marks_is_rejected(moto: Bucket, wire: Wire, handler: Handler) -> None:
     with (
-        wire.meddling("GetBucketLifecycleConfiguration", "lifecycle", told),
+        wire.meddling("GetBucketLifecycleConfiguration", "lifecycle", handler),
         pytest.raises(UnsafeStore, match="'tidy', that archives marks"),
     ):
         moto.receiver().check()
 
 
 @pytest.mark.parametrize(
-    ("told", "said"),
+    ("handler", "message"),
     [
         (rules(larger_than(1_000_000) + REMOVING), "removes data of more than 1,000,000 bytes"),
         (rules(ARCHIVING, "all_storage_classes_128K"), "archives data of more than 131,072 bytes"),
     ],
     ids=["removing", "archiving"],
 )
-def test_lifecycle_rule_for_large_objects_only_warns(moto: Bucket, wire: Wire, told: Handler, said: str) -> None:
+def test_lifecycle_rule_for_large_objects_only_warns(moto: Bucket, wire: Wire, handler: Handler, message: str) -> None:
     store = moto.receiver()
     with (
-        wire.meddling("GetBucketLifecycleConfiguration", "lifecycle", told),
-        pytest.warns(UnverifiedStore, match=said),
+        wire.meddling("GetBucketLifecycleConfiguration", "lifecycle", handler),
+        pytest.warns(UnverifiedStore, match=message),
     ):
         store.claim("r", stamp(7))
     assert store.durability == "unverified"

@@ -31,7 +31,7 @@ from zkfence_receivers import (
 )
 from zkfence_receivers.testing import LocalMoto, LocalS3
 
-from .tools.bench import Bucket, stamp
+from .tools.bucket import Bucket, stamp
 
 
 @pytest.fixture(params=["seaweedfs", "moto"])
@@ -207,8 +207,8 @@ def test_missing_credentials_are_reported(monkeypatch: pytest.MonkeyPatch, tmp_p
 def test_put_options_apply_only_to_bodies(moto: Bucket) -> None:
     options = {"ContentType": "text/csv", "Metadata": {"made-by": "test"}}
     moto.receiver(durability="asserted", put_options=options).apply_stamped("r", b"a,b", stamp(7))
-    answer = moto.client.head_object(Bucket=moto.name, Key=moto.pointer()["body"]["key"])
-    assert (answer["ContentType"], answer["Metadata"]) == ("text/csv", {"made-by": "test"})
+    body = moto.client.head_object(Bucket=moto.name, Key=moto.pointer()["body"]["key"])
+    assert (body["ContentType"], body["Metadata"]) == ("text/csv", {"made-by": "test"})
     pointer = moto.client.head_object(Bucket=moto.name, Key=f"{moto.prefix}/.zkfence/r/pointer.json")
     assert pointer["ContentType"] == "application/json"
 

@@ -34,7 +34,7 @@ def stop_before_a_write(root: str, resource: str, token: str) -> None:
         print(json.dumps({"error": type(error).__name__, "token": error.stamp.token, "mark": mark}), flush=True)
 
 
-def _in_a_thread_that_holds(store: FileReceiver, resource: str) -> None:
+def _hold_lock_in_thread(store: FileReceiver, resource: str) -> None:
     held, never = threading.Event(), threading.Event()
 
     def hold() -> None:
@@ -48,7 +48,7 @@ def _in_a_thread_that_holds(store: FileReceiver, resource: str) -> None:
 
 def fork_with_a_lock(root: str, resource: str) -> None:
     store = FileReceiver(root)
-    _in_a_thread_that_holds(store, resource)
+    _hold_lock_in_thread(store, resource)
     child = os.fork()
     if child == 0:
         # Redirect stdout, so that the test's pipe reaches EOF when this child's parent exits.
@@ -60,12 +60,12 @@ def fork_with_a_lock(root: str, resource: str) -> None:
 
 def use_after_fork(root: str, resource: str) -> None:
     store = FileReceiver(root)
-    held, go_on, done = threading.Event(), threading.Event(), threading.Event()
+    held, resume, done = threading.Event(), threading.Event(), threading.Event()
 
     def hold() -> None:
         with store._locks.hold(f"{resource}.lock", resource):
             held.set()
-            go_on.wait()
+            resume.wait()
         done.set()
 
     threading.Thread(target=hold).start()
@@ -74,7 +74,7 @@ def use_after_fork(root: str, resource: str) -> None:
     if child == 0:
         store.claim(resource, Stamp(7, op=1)).write(b"by the child")
         os._exit(0)
-    go_on.set()
+    resume.set()
     assert done.wait(60)
     status = os.waitpid(child, 0)[1]
     assert status == 0, status

@@ -78,12 +78,12 @@ class Sent:
 
 
 @dataclass(frozen=True)
-class Answered:
+class Acknowledged:
     pass
 
 
 NameChange = Create | MakeFolder | Rename | Unlink
-Event = NameChange | Write | SetTag | SyncFile | SyncFolder | Sent | Answered
+Event = NameChange | Write | SetTag | SyncFile | SyncFolder | Sent | Acknowledged
 
 
 class Recorder:
@@ -210,7 +210,7 @@ class Disk:
                 (folder, name, inode)
                 for folder, names in sorted(folders.items())
                 for name, inode in names.items()
-                if _is_there(folders, folder)
+                if _exists(folders, folder)
             ]
             for versions in itertools.product(*(self._versions(inode) for _, _, inode in places)):
                 yield tuple(
@@ -224,7 +224,7 @@ class Disk:
         return {safe} if safe == now else {safe, now, now.half}
 
 
-def _is_there(folders: Folders, folder: str) -> bool:
+def _exists(folders: Folders, folder: str) -> bool:
     parent, _, name = folder.rpartition("/")
     return not parent or folders[parent].get(name) == _FOLDER
 

@@ -94,7 +94,7 @@ CASES: Final[dict[str, tuple[Sequence[Request | Killed | bytes], Request]]] = {
 Interrupt = Callable[[Callable[..., Any], tuple[Any, ...], dict[str, Any]], Any]
 
 
-class Calls:
+class FaultInjector:
     """Fault injector that counts the given system calls and interrupts the n-th one."""
 
     def __init__(self, at: int, interrupt: Interrupt, names: Sequence[str]) -> None:
@@ -104,17 +104,17 @@ class Calls:
         self._names = names
 
     @contextmanager
-    def watched(self) -> Iterator[None]:
+    def installed(self) -> Iterator[None]:
         originals = {name: getattr(os, name) for name in self._names}
         for name, original in originals.items():
-            setattr(os, name, self._watch(name, original))
+            setattr(os, name, self._wrap(name, original))
         try:
             yield
         finally:
             for name, original in originals.items():
                 setattr(os, name, original)
 
-    def _watch(self, name: str, original: Callable[..., Any]) -> Callable[..., Any]:
+    def _wrap(self, name: str, original: Callable[..., Any]) -> Callable[..., Any]:
         def call(*arguments: Any, **options: Any) -> Any:
             self.left -= 1
             if self.left == 0:
@@ -133,13 +133,13 @@ def kill_self(original: Callable[..., Any], arguments: tuple[Any, ...], options:
 
 
 def perform_in_child(
-    store: FileReceiver, sent: Request, calls: Calls, before: Callable[[], None] = lambda: None
+    store: FileReceiver, sent: Request, injector: FaultInjector, before: Callable[[], None] = lambda: None
 ) -> bool:
     """Run the request in a forked child. Return whether it finished before the child killed itself."""
     child = os.fork()
     if child == 0:
         before()
-        with calls.watched():
+        with injector.installed():
             store.perform(sent)
         os._exit(0)
     status = os.waitpid(child, 0)[1]
@@ -147,7 +147,7 @@ def perform_in_child(
     return status == 0
 
 
-class Bench:
+class Scenario:
     """One test case, with its initial files and the expected states before and after the request."""
 
     def __init__(self, store: FileReceiver, name: str, *, is_warm: bool = False) -> None:
@@ -164,7 +164,9 @@ class Bench:
             elif isinstance(earlier, Request):
                 store.perform(earlier)
             else:
-                done = perform_in_child(store, earlier.request, Calls(earlier.number, kill_self, [earlier.name]))
+                done = perform_in_child(
+                    store, earlier.request, FaultInjector(earlier.number, kill_self, [earlier.name])
+                )
                 # With xattrs some requests make fewer calls and finish before the kill, which is a valid case too.
                 assert not done or store._root.keeping is Keeping.XATTR
         for path in self._paths():
@@ -199,7 +201,7 @@ class Bench:
         return mark, path.read_bytes() if path.exists() else None
 
     @property
-    def not_done(self) -> list[State]:
+    def unapplied_states(self) -> list[State]:
         """The valid states if the request was not applied. The token may be raised, but the op must not be recorded."""
         mark, data = self.before
         sent = self.request.stamp
@@ -224,18 +226,20 @@ class Bench:
         assert names == [RESOURCE, f"{RESOURCE}.lock", f"{RESOURCE}.mark"], names
 
 
-def kill(bench: Bench) -> int:
+def kill(scenario: Scenario) -> int:
     at = 0
     while True:
         at += 1
-        bench.restore()
-        done = perform_in_child(bench.store, bench.request, Calls(at, kill_self, CHANGES), bench.warm_up)
-        bench.check([bench.after] if done else [*bench.not_done, bench.after])
+        scenario.restore()
+        done = perform_in_child(
+            scenario.store, scenario.request, FaultInjector(at, kill_self, CHANGES), scenario.warm_up
+        )
+        scenario.check([scenario.after] if done else [*scenario.unapplied_states, scenario.after])
         if done:
             return at - 1
 
 
-def fail(bench: Bench) -> int:
+def fail(scenario: Scenario) -> int:
     def fails(original: Callable[..., Any], arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
         if original.__name__ == "close":
             original(*arguments)
@@ -247,32 +251,32 @@ def fail(bench: Bench) -> int:
             os.close(result)
         raise OSError(5, "Input/output error")
 
-    return fail_each(bench, fails, CALLS) + fail_each(bench, fails_after, CHANGES)
+    return fail_each(scenario, fails, CALLS) + fail_each(scenario, fails_after, CHANGES)
 
 
-def fail_each(bench: Bench, interrupt: Interrupt, names: Sequence[str]) -> int:
+def fail_each(scenario: Scenario, interrupt: Interrupt, names: Sequence[str]) -> int:
     at = 0
     while True:
         at += 1
-        bench.restore()
-        calls = Calls(at, interrupt, names)
-        bench.warm_up()
+        scenario.restore()
+        injector = FaultInjector(at, interrupt, names)
+        scenario.warm_up()
         descriptors = open_files()
         try:
-            with calls.watched():
-                bench.store.perform(bench.request)
-            allowed = [bench.after]
+            with injector.installed():
+                scenario.store.perform(scenario.request)
+            allowed = [scenario.after]
         except StoreFailed:
-            allowed = bench.not_done
+            allowed = scenario.unapplied_states
         except OutcomeUnknown as unknown:
-            assert unknown.stamp == bench.request.stamp  # noqa: PT017  # not a pytest test
-            allowed = [*bench.not_done, bench.after]
+            assert unknown.stamp == scenario.request.stamp  # noqa: PT017  # not a pytest test
+            allowed = [*scenario.unapplied_states, scenario.after]
         try:
             assert open_files() == descriptors, "a descriptor leaks"
-            bench.check(allowed)
+            scenario.check(allowed)
         except AssertionError as error:
-            raise AssertionError(f"call {at}, {calls.name}, {interrupt.__name__}: {error}") from error
-        if calls.left > 0:
+            raise AssertionError(f"call {at}, {injector.name}, {interrupt.__name__}: {error}") from error
+        if injector.left > 0:
             return at - 1
 
 
@@ -285,7 +289,7 @@ def open_files() -> list[str]:
     return sorted(link for link in links if ".lock" not in link)
 
 
-def quick_folder(keeping: Keeping) -> str | None:
+def memory_directory(keeping: Keeping) -> str | None:
     """Return an in-memory directory that supports this storage mode, or None. A run creates thousands of files."""
     memory = Path("/dev/shm")
     if not memory.is_dir():
@@ -299,7 +303,7 @@ def main(how: str, keeping: str) -> None:
     how, _, warm = how.partition("-")
     sweep, kind, interruptions = {"kill": kill, "fail": fail}[how], Keeping(keeping), 0
     with (
-        tempfile.TemporaryDirectory(dir=quick_folder(kind)) as folder,
+        tempfile.TemporaryDirectory(dir=memory_directory(kind)) as folder,
         FileReceiver(folder, _xattrs=kind is Keeping.XATTR) as store,
     ):
         assert store._root.keeping is kind, "this needs a folder for temporary files with extended attributes"
@@ -307,7 +311,7 @@ def main(how: str, keeping: str) -> None:
             if warm and not (history and all(isinstance(earlier, Request) for earlier in history)):
                 continue
             try:
-                interruptions += sweep(Bench(store, name, is_warm=bool(warm)))
+                interruptions += sweep(Scenario(store, name, is_warm=bool(warm)))
             except BaseException as error:
                 raise AssertionError(f"{how} {keeping} {name!r}: {error}") from error
     print(interruptions)

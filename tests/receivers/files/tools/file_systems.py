@@ -75,8 +75,8 @@ def overlay(folder: Path) -> Path:
     with FileReceiver(merged / "store") as store:
         for token, late in ((6, StaleToken), (8, None)):
             if late is not None:
-                refused(late, lambda token=token: store.claim("from below", stamp(token)))
-                refused(late, lambda token=token: store.claim_folder("folder from below", stamp(token)))
+                expect_error(late, lambda token=token: store.claim("from below", stamp(token)))
+                expect_error(late, lambda token=token: store.claim_folder("folder from below", stamp(token)))
                 continue
             report = store.claim("from below", stamp(token))
             assert report.read() == b"below"
@@ -91,7 +91,7 @@ def overlay(folder: Path) -> Path:
     return merged
 
 
-def refused(error: type[Exception], request: Callable[[], object]) -> Exception:
+def expect_error(error: type[Exception], request: Callable[[], object]) -> Exception:
     try:
         request()
     except error as caught:
@@ -113,7 +113,7 @@ def use(root: Path, keeping: Keeping) -> None:
         with FileReceiver(root) as other:
             newer = other.claim("report", stamp(8))
             assert newer.read() == b"last"
-            refused(StaleToken, lambda: report.write(b"late"))
+            expect_error(StaleToken, lambda: report.write(b"late"))
             newer.write(b"newest")
     with FileReceiver(root) as store:
         mark = store.mark("report")
@@ -130,18 +130,18 @@ def fill(root: Path) -> None:
         report.write(b"one")
         job.write("a", b"one")
         before = store.mark("full"), store.mark("full job")
-        litter = sorted(path.name for path in (root / ".zkfence").iterdir())
+        entries = sorted(path.name for path in (root / ".zkfence").iterdir())
         for _ in range(3):
             for request in (
                 lambda: store.apply_stamped("full", bytes(3 * SIZE), stamp(7, 9)),
                 lambda: store.apply_stamped_files("full job", {"a": b"x", "b": bytes(3 * SIZE)}, stamp(7, 9)),
             ):
-                full = refused(StoreFailed, request)
+                full = expect_error(StoreFailed, request)
                 assert isinstance(full.__cause__, OSError)
                 assert full.__cause__.errno == errno.ENOSPC, full
             assert (store.mark("full"), store.mark("full job")) == before
             assert (report.read(), job.names(), job.read("a")) == (b"one", ["a"], b"one")
-            assert sorted(path.name for path in (root / ".zkfence").iterdir()) == litter
+            assert sorted(path.name for path in (root / ".zkfence").iterdir()) == entries
         with (root / ".ballast").open("wb", buffering=0) as ballast:  # use up all remaining space
             size = 65536
             while size:
@@ -149,7 +149,7 @@ def fill(root: Path) -> None:
                     ballast.write(bytes(size))
                 except OSError:
                     size //= 2
-        refused(StoreFailed, lambda: report.write(b"x" * 65536))
+        expect_error(StoreFailed, lambda: report.write(b"x" * 65536))
         assert report.read() == b"one"
         with FileReceiver(root) as another:  # a full store can still be opened and read
             assert another.mark("full") == store.mark("full")

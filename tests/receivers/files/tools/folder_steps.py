@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import file_steps
-from file_steps import LOCK, Calls, Interrupt, kill_self, open_files, stamp
+from file_steps import LOCK, FaultInjector, Interrupt, kill_self, open_files, stamp
 
 from zkfence_receivers import FileReceiver, OutcomeUnknown, StoreFailed
 from zkfence_receivers._files._folder_files import Changes, encode_changes
@@ -48,7 +48,7 @@ CASES: Final[dict[str, tuple[Sequence[Request], Request]]] = {
 }
 
 
-class Bench:
+class Scenario:
     def __init__(self, store: FileReceiver, name: str, *, is_warm: bool) -> None:
         self.store = store
         self.history, self.request = CASES[name]
@@ -78,7 +78,7 @@ class Bench:
         return mark, {path.name: path.read_bytes() for path in folder.iterdir()} if folder.exists() else {}
 
     @property
-    def not_done(self) -> list[State]:
+    def unapplied_states(self) -> list[State]:
         mark, files = self.before
         sent = self.request.stamp
         ahead = [] if mark is not None else [(Mark(sent.token, None, LOCK, sent.holder), files)]
@@ -102,25 +102,25 @@ class Bench:
         assert not list((self.root / ".zkfence" / f"{RESOURCE}.next").iterdir())
 
 
-def kill(bench: Bench) -> int:
+def kill(scenario: Scenario) -> int:
     at = 0
     while True:
         at += 1
-        bench.restore()
+        scenario.restore()
         child = os.fork()
         if child == 0:
-            if bench.is_warm:
-                bench.warm_up()
-            with Calls(at, kill_self, CHANGES).watched():
-                bench.store._folders.perform(bench.request)
+            if scenario.is_warm:
+                scenario.warm_up()
+            with FaultInjector(at, kill_self, CHANGES).installed():
+                scenario.store._folders.perform(scenario.request)
             os._exit(0)
         done = os.waitpid(child, 0)[1] == 0
-        bench.check([bench.after] if done else [*bench.not_done, bench.after])
+        scenario.check([scenario.after] if done else [*scenario.unapplied_states, scenario.after])
         if done:
             return at - 1
 
 
-def fail(bench: Bench) -> int:
+def fail(scenario: Scenario) -> int:
     def fails(original: Callable[..., Any], arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
         if original.__name__ == "close":
             original(*arguments)
@@ -132,31 +132,31 @@ def fail(bench: Bench) -> int:
             os.close(result)
         raise OSError(5, "Input/output error")
 
-    return fail_each(bench, fails, CALLS) + fail_each(bench, fails_after, CHANGES)
+    return fail_each(scenario, fails, CALLS) + fail_each(scenario, fails_after, CHANGES)
 
 
-def fail_each(bench: Bench, interrupt: Interrupt, names: Sequence[str]) -> int:
+def fail_each(scenario: Scenario, interrupt: Interrupt, names: Sequence[str]) -> int:
     at = 0
     while True:
         at += 1
-        bench.restore()
-        if bench.is_warm:
-            bench.warm_up()
-        calls, descriptors = Calls(at, interrupt, names), open_files()
+        scenario.restore()
+        if scenario.is_warm:
+            scenario.warm_up()
+        injector, descriptors = FaultInjector(at, interrupt, names), open_files()
         try:
-            with calls.watched():
-                bench.store._folders.perform(bench.request)
-            allowed = [bench.after]
+            with injector.installed():
+                scenario.store._folders.perform(scenario.request)
+            allowed = [scenario.after]
         except StoreFailed:
-            allowed = bench.not_done
+            allowed = scenario.unapplied_states
         except OutcomeUnknown:
-            allowed = [*bench.not_done, bench.after]
+            allowed = [*scenario.unapplied_states, scenario.after]
         try:
             assert open_files() == descriptors, "a descriptor leaks"
-            bench.check(allowed)
+            scenario.check(allowed)
         except AssertionError as error:
-            raise AssertionError(f"call {at}, {calls.name}: {error}") from error
-        if calls.left > 0:
+            raise AssertionError(f"call {at}, {injector.name}: {error}") from error
+        if injector.left > 0:
             return at - 1
 
 
@@ -165,12 +165,12 @@ def main(how: str, keeping: str) -> None:
     how, _, warm = how.partition("-")
     kind, interruptions = Keeping(keeping), 0
     with (
-        tempfile.TemporaryDirectory(dir=file_steps.quick_folder(kind)) as folder,
+        tempfile.TemporaryDirectory(dir=file_steps.memory_directory(kind)) as folder,
         FileReceiver(folder, _xattrs=kind is Keeping.XATTR) as store,
     ):
         for name in CASES:
             try:
-                interruptions += {"kill": kill, "fail": fail}[how](Bench(store, name, is_warm=bool(warm)))
+                interruptions += {"kill": kill, "fail": fail}[how](Scenario(store, name, is_warm=bool(warm)))
             except BaseException as error:
                 raise AssertionError(f"{how} {keeping} {name!r}: {error}") from error
     print(interruptions)

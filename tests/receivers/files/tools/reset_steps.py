@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import file_steps
-from file_steps import CALLS, CHANGES, Calls, kill_self, open_files
+from file_steps import CALLS, CHANGES, FaultInjector, kill_self, open_files
 
 from zkfence_receivers import FileReceiver, Reset, Stamp, StoreFailed, Token
 from zkfence_receivers._files._root import Keeping
@@ -74,7 +74,7 @@ def kill(root: Path, keeping: Keeping, resource: str) -> int:
             reset = reset_of(store, resource)
             child = os.fork()
             if child == 0:
-                with Calls(at, kill_self, CHANGES).watched():
+                with FaultInjector(at, kill_self, CHANGES).installed():
                     store.put_reset(reset)
                 os._exit(0)
             done = os.waitpid(child, 0)[1] == 0
@@ -93,24 +93,24 @@ def fail(root: Path, keeping: Keeping, resource: str) -> int:
     while True:
         at += 1
         with arrange(root, keeping) as store:
-            reset, calls = reset_of(store, resource), Calls(at, fails, CALLS)
+            reset, injector = reset_of(store, resource), FaultInjector(at, fails, CALLS)
             descriptors = open_files()
             allowed: list[object] = [reset.after]
             try:
-                with calls.watched():
+                with injector.installed():
                     store.put_reset(reset)
             except StoreFailed:
                 allowed = [reset.before, reset.after]
             assert open_files() == descriptors, "a descriptor leaks"
         check(root, reset, allowed)
-        if calls.left > 0:
+        if injector.left > 0:
             return at - 1
 
 
 def main(how: str, keeping: str) -> None:
     os.fsync = lambda fd: None  # type: ignore[assignment]  # power loss is not simulated, so skip fsync
     kind, interruptions = Keeping(keeping), 0
-    with tempfile.TemporaryDirectory(dir=file_steps.quick_folder(kind)) as folder:
+    with tempfile.TemporaryDirectory(dir=file_steps.memory_directory(kind)) as folder:
         for resource in RESOURCES:
             interruptions += {"kill": kill, "fail": fail}[how](Path(folder) / "store", kind, resource)
     print(interruptions)

@@ -27,7 +27,7 @@ class Interrupted(BaseException):
     pass
 
 
-class Storm:
+class Interrupter:
     """Timer that interrupts a call once, by raising from a SIGALRM handler."""
 
     def __init__(self) -> None:
@@ -39,7 +39,7 @@ class Storm:
             self.is_armed = False
             raise Interrupted
 
-    def hits(self, call: Callable[[], object], seconds: float) -> bool:
+    def run(self, call: Callable[[], object], seconds: float) -> bool:
         """Run the call with an interrupt scheduled after ``seconds``. Return whether it was interrupted."""
         try:
             self.is_armed = True
@@ -62,7 +62,7 @@ def open_files() -> list[str]:
 def main(root: str, keeping: str, count: str) -> None:
     os.fsync = lambda fd: None  # type: ignore[assignment]  # skip fsync so that signals land in Python code
     warnings.simplefilter("error")
-    moments, storm, interrupts, requests = random.Random(1), Storm(), 0, 0
+    rng, interrupter, interrupts, requests = random.Random(1), Interrupter(), 0, 0
     with (
         FileReceiver(root, lock_timeout=0, _xattrs=keeping == Keeping.XATTR) as store,
         FileReceiver(root, lock_timeout=0) as other,
@@ -75,7 +75,7 @@ def main(root: str, keeping: str, count: str) -> None:
             op += 1
             name, sent = f"report {op % RESOURCES}", Stamp(1, "n/l", "h", op=op)
             payload = None if op % 7 == 0 else b"%d" % op
-            if storm.hits(partial(store.apply_stamped, name, payload, sent), moments.uniform(0.00001, 0.0004)):
+            if interrupter.run(partial(store.apply_stamped, name, payload, sent), rng.uniform(0.00001, 0.0004)):
                 interrupts += 1
             else:
                 requests += 1

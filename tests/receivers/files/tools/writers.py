@@ -32,7 +32,7 @@ RESOURCE: Final = "report"
 WRITERS: Final = 50
 TURNS: Final = 6
 
-Answers = list[tuple[int, str, bool, float, float]]
+Outcomes = list[tuple[int, str, bool, float, float]]
 
 
 def stamp(token: int, op: int) -> Stamp:
@@ -52,14 +52,14 @@ def payload_of(token: int, op: int) -> bytes:
 # The "race" command
 
 
-def contend(store: FileReceiver, number: int) -> Answers:
+def contend(store: FileReceiver, number: int) -> Outcomes:
     """Send claims and writes, and return the outcome and timing of each.
 
     Tokens increase with time, so that many are accepted. Each one is backdated by up to a quarter of the previous
     request's duration, so that many are also rejected, regardless of the machine's speed.
     """
-    answers: Answers = []
-    chance = random.Random(number)
+    outcomes: Outcomes = []
+    rng = random.Random(number)
 
     def send(token: int, action: str, request: Callable[[], object]) -> None:
         invoked, accepted = time.monotonic(), True
@@ -67,17 +67,17 @@ def contend(store: FileReceiver, number: int) -> Answers:
             request()
         except Refused:
             accepted = False
-        answers.append((token, action, accepted, invoked, time.monotonic()))
+        outcomes.append((token, action, accepted, invoked, time.monotonic()))
 
     for turn in range(TURNS):
-        *_, invoked, returned = answers[-1] if answers else (0.0, 0.002)
-        age = chance.uniform(0, (returned - invoked) / 4)
+        *_, invoked, returned = outcomes[-1] if outcomes else (0.0, 0.002)
+        age = rng.uniform(0, (returned - invoked) / 4)
         token = int((time.monotonic() - age) * 1e6) * 64 + number
         claim, write = stamp(token, 1), stamp(token, 2)
         if turn % 2:  # on even turns, write without claiming first
             send(token, "claim", partial(store.claim, RESOURCE, claim))
         send(token, "write", partial(store.apply_stamped, RESOURCE, b"%d" % token, write))
-    return answers
+    return outcomes
 
 
 def race(root: str, keeping: str) -> None:
@@ -95,19 +95,19 @@ def race(root: str, keeping: str) -> None:
         os.close(result_write)
         results.append(result_read)
     os.close(start_write)
-    answers = []
+    outcomes = []
     for result in results:
         with os.fdopen(result) as lines:
-            answers += json.load(lines)
+            outcomes += json.load(lines)
     for _ in results:
         assert os.wait()[1] == 0
-    print(json.dumps(answers))
+    print(json.dumps(outcomes))
 
 
 # The "kill" command
 
 
-def write_for_ever(store: FileReceiver, number: int, acknowledgements: int) -> None:
+def write_forever(store: FileReceiver, number: int, acknowledgements: int) -> None:
     """Claim and write twice in an endless loop, with clock-based tokens instead of a real lock."""
     while True:
         token = time.monotonic_ns() * 16 + number
@@ -131,7 +131,7 @@ class Acknowledged:
     count: int = 0
     highest: int = 0
     written: tuple[int, int] = (0, 0)
-    at_work: set[int] = field(default_factory=set)
+    active_pids: set[int] = field(default_factory=set)
     _rest: bytes = b""
 
     def read(self, seconds: float) -> None:
@@ -141,7 +141,7 @@ class Acknowledged:
             *lines, self._rest = (self._rest + os.read(self.pipe, 65536)).split(b"\n")
             for line in lines:
                 pid, token, op = map(int, line.split())
-                self.at_work.add(pid)
+                self.active_pids.add(pid)
                 self.count += token > 0
                 self.highest = max(self.highest, token)
                 if op > 1:
@@ -168,7 +168,7 @@ def check(store: FileReceiver, acknowledged: Acknowledged) -> None:
 
 def kill(root: str, keeping: str) -> None:
     store = open_store(root, keeping)
-    choose = random.Random(1)
+    rng = random.Random(1)
     read_end, write_end = os.pipe()
     os.set_blocking(read_end, False)
     acknowledged = Acknowledged(read_end)
@@ -177,19 +177,19 @@ def kill(root: str, keeping: str) -> None:
     def start() -> None:
         pid = os.fork()
         if pid == 0:
-            write_for_ever(store, os.getpid() % 16, write_end)
+            write_forever(store, os.getpid() % 16, write_end)
         writers.append(pid)
 
     try:
         for _ in range(3):
             start()
         for _ in range(30):
-            victim = choose.choice(writers)
+            victim = rng.choice(writers)
             deadline = time.monotonic() + 30
-            while victim not in acknowledged.at_work:
+            while victim not in acknowledged.active_pids:
                 assert time.monotonic() < deadline, "a writer gets nothing done"
                 acknowledged.read(0.005)
-            acknowledged.read(choose.uniform(0, 0.02))  # kill at a random time
+            acknowledged.read(rng.uniform(0, 0.02))  # kill at a random time
             os.kill(victim, signal.SIGKILL)
             os.waitpid(victim, 0)
             writers.remove(victim)

@@ -38,10 +38,10 @@ class Azurite(LocalServer):
 
     def _answers(self, pid: int) -> bool:
         """Create the test container, which obstore cannot do, and return whether it exists."""
-        path, said = f"/{ACCOUNT}/{CONTAINER}", f"x-ms-date:{formatdate(usegmt=True)}\nx-ms-version:2021-12-02"
-        signed = f"PUT{12 * NEWLINE}{said}\n/{ACCOUNT}{path}\nrestype:container".encode()
+        path, ms_headers = f"/{ACCOUNT}/{CONTAINER}", f"x-ms-date:{formatdate(usegmt=True)}\nx-ms-version:2021-12-02"
+        signed = f"PUT{12 * NEWLINE}{ms_headers}\n/{ACCOUNT}{path}\nrestype:container".encode()
         signature = base64.b64encode(hmac.digest(base64.b64decode(KEY), signed, "sha256")).decode()
-        headers = dict(line.split(":", 1) for line in said.splitlines())
+        headers = dict(line.split(":", 1) for line in ms_headers.splitlines())
         headers |= {"Authorization": f"SharedKey {ACCOUNT}:{signature}", "Content-Length": "0"}
         connection = http.client.HTTPConnection(LOOPBACK, self.port, timeout=5)
         with contextlib.closing(connection), contextlib.suppress(OSError, http.client.HTTPException):

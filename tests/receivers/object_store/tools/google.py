@@ -17,12 +17,12 @@ from xml.sax.saxutils import escape
 from obstore.store import GCSStore
 
 DATE = "Tue, 22 Dec 2026 12:00:00 GMT"
-SAME = '"all objects have this one"'  # a constant ETag, so that only the generation identifies a version
+ETAG = '"all objects have this one"'  # a constant ETag, so that only the generation identifies a version
 
-Meddler = Callable[["Request"], int | None]
+Interceptor = Callable[["Request"], int | None]
 
 
-class Google(ThreadingHTTPServer):
+class FakeGcs(ThreadingHTTPServer):
     """Fake Google Cloud Storage server.
 
     ``interceptor`` is called for each request. It returns an HTTP status to send instead of handling the request, or
@@ -35,8 +35,8 @@ class Google(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Request)
         self.objects: dict[str, tuple[bytes, int]] = {}
         self.generation = 1000
-        self.step = threading.Lock()
-        self.meddler: Meddler = lambda request: None
+        self.lock = threading.Lock()
+        self.meddler: Interceptor = lambda request: None
 
     def store(self, bucket: str = "bucket", **retries: Any) -> GCSStore:
         return google_store(self.server_port, bucket, **retries)
@@ -48,26 +48,26 @@ class Google(ThreadingHTTPServer):
 class Request(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True  # avoid a 40 ms delay between the headers and the body
-    server: Google
-    deaf = False
+    server: FakeGcs
+    drop_response = False
 
     def log_message(self, *arguments: Any) -> None:
         pass
 
     def do_PUT(self) -> None:
         data = self.rfile.read(int(self.headers["Content-Length"]))
-        if self.passes():
-            with self.server.step:
+        if self.should_handle():
+            with self.server.lock:
                 current = self.server.objects.get(self.key, (b"", 0))[1]
                 if self.headers.get("x-goog-if-generation-match", str(current)) != str(current):
-                    return self.answer(412)
+                    return self.respond(412)
                 self.server.generation += 1
                 self.server.objects[self.key] = data, self.server.generation
-            self.answer(200, generation=self.server.generation)
+            self.respond(200, generation=self.server.generation)
         return None
 
     def do_GET(self) -> None:
-        if self.passes():
+        if self.should_handle():
             if self.key == "":
                 query = parse_qs(urlsplit(self.path).query)
                 return self.list(query.get("prefix", [""])[0], has_delimiter="delimiter" in query)
@@ -75,16 +75,16 @@ class Request(BaseHTTPRequestHandler):
             if generation and "Range" in self.headers:
                 first, last = map(int, self.headers["Range"].removeprefix("bytes=").split("-"))
                 part = f"bytes {first}-{last}/{len(data)}"
-                return self.answer(206, data[first : last + 1], generation=generation, part=part)
-            self.answer(200 if generation else 404, data, generation=generation)
+                return self.respond(206, data[first : last + 1], generation=generation, part=part)
+            self.respond(200 if generation else 404, data, generation=generation)
         return None
 
     def do_HEAD(self) -> None:
         self.do_GET()
 
     def do_DELETE(self) -> None:
-        if self.passes():
-            self.answer(204 if self.server.objects.pop(self.key, None) else 404)
+        if self.should_handle():
+            self.respond(204 if self.server.objects.pop(self.key, None) else 404)
 
     def list(self, prefix: str, *, has_delimiter: bool) -> None:
         objects = {
@@ -92,36 +92,36 @@ class Request(BaseHTTPRequestHandler):
         }
         directories = {name.partition("/")[0] for name in objects if has_delimiter and "/" in name}
         found = "".join(
-            f"<Contents><Key>{escape(prefix + name)}</Key><Size>{len(data)}</Size><ETag>{escape(SAME)}</ETag>"
+            f"<Contents><Key>{escape(prefix + name)}</Key><Size>{len(data)}</Size><ETag>{escape(ETAG)}</ETag>"
             "<LastModified>2026-12-22T12:00:00.000Z</LastModified></Contents>"
             for name, data in sorted(objects.items())
             if not (has_delimiter and "/" in name)
         )
         for name in sorted(directories):
             found += f"<CommonPrefixes><Prefix>{escape(prefix + name)}/</Prefix></CommonPrefixes>"
-        self.answer(200, f"<ListBucketResult>{found}</ListBucketResult>".encode())
+        self.respond(200, f"<ListBucketResult>{found}</ListBucketResult>".encode())
 
     @property
     def key(self) -> str:
         return unquote(urlsplit(self.path).path).removeprefix("/bucket").removeprefix("/")
 
-    def passes(self) -> bool:
+    def should_handle(self) -> bool:
         status = self.server.meddler(self)
         if not unquote(self.path).startswith("/bucket"):
             status = 404
         if status is not None:
-            self.answer(status, b"<Error><Code>NoSuchBucket</Code></Error>" if status == 404 else b"")
+            self.respond(status, b"<Error><Code>NoSuchBucket</Code></Error>" if status == 404 else b"")
         return status is None
 
-    def answer(self, status: int, data: bytes = b"", *, generation: int = 0, part: str = "") -> None:
-        if self.deaf:
+    def respond(self, status: int, data: bytes = b"", *, generation: int = 0, part: str = "") -> None:
+        if self.drop_response:
             self.close_connection = True
             return
         self.send_response(status)
         self.send_header("Content-Length", str(len(data)))
         if part:
             self.send_header("Content-Range", part)
-        self.send_header("ETag", SAME)
+        self.send_header("ETag", ETAG)
         self.send_header("Last-Modified", DATE)
         self.send_header("x-goog-generation", str(generation))
         self.end_headers()
@@ -143,8 +143,8 @@ def google_store(port: int, bucket: str = "bucket", **retries: Any) -> GCSStore:
 
 
 @contextmanager
-def google() -> Iterator[Google]:
-    with Google() as server:
+def google() -> Iterator[FakeGcs]:
+    with FakeGcs() as server:
         thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
         try:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from zkfence_receivers.testing import LocalRedis
 
-PATIENT: Final = {"socket_timeout": 60.0}  # client options with a generous timeout, in seconds
+LONG_TIMEOUT: Final = {"socket_timeout": 60.0}  # client options with a generous timeout, in seconds
 
 
 @contextlib.contextmanager
@@ -18,15 +18,15 @@ def hanging(server: LocalRedis, client: Any) -> Iterator[None]:
     The short timeout applies only inside the block, because real responses can be slow on a busy machine.
     """
     server.pause()
-    _wait_for(client, 0.1)
+    _set_client_timeout(client, 0.1)
     try:
         yield
     finally:
         server.resume()
-        _wait_for(client, PATIENT["socket_timeout"])
+        _set_client_timeout(client, LONG_TIMEOUT["socket_timeout"])
 
 
-def set_patience(connection: Any, seconds: float) -> None:
+def set_socket_timeout(connection: Any, seconds: float) -> None:
     """Set the socket timeout of an open sync connection. Reconnecting restores the configured timeout."""
     if hasattr(connection, "update_current_socket_timeout"):
         connection.update_current_socket_timeout(seconds)
@@ -35,9 +35,9 @@ def set_patience(connection: Any, seconds: float) -> None:
         connection._parser._buffer.socket_timeout = seconds
 
 
-def _wait_for(client: Any, seconds: float) -> None:
+def _set_client_timeout(client: Any, seconds: float) -> None:
     pool = client.connection_pool
     pool.connection_kwargs["socket_timeout"] = seconds
     for connection in pool._available_connections:
         connection.socket_timeout = seconds
-        set_patience(connection, seconds)
+        set_socket_timeout(connection, seconds)

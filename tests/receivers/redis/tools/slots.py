@@ -20,5 +20,5 @@ def move(cluster: LocalRedisCluster, slot: int, source: LocalRedis, target: Loca
                 at_source.execute_command("MIGRATE", target.host, target.port, "", 0, 5000, "KEYS", *keys)
         if steps > 2:
             for node in (target, source, *cluster.nodes):
-                with node.client() as anybody:
-                    anybody.execute_command("CLUSTER", "SETSLOT", slot, "NODE", names[target])
+                with node.client() as at_node:
+                    at_node.execute_command("CLUSTER", "SETSLOT", slot, "NODE", names[target])

@@ -31,7 +31,7 @@ end)
 """
 OWN_SCRIPT = Script.of("own", RULE + OWN_CALL)
 Fields = dict[str, Any]
-Answer = list[bytes | None]
+Response = list[bytes | None]
 
 
 def valkey() -> str:
@@ -62,16 +62,16 @@ class Wire:
     def store(self) -> RedisReceiver:
         return RedisReceiver(self.client, prefix=self.prefix, durability="asserted")
 
-    def raw(self, action: str, keys: list[str], *words: str | bytes) -> Answer:
+    def raw(self, action: str, keys: list[str], *words: str | bytes) -> Response:
         call = (
             partial(self.client.eval, (SCRIPTS | {"own": OWN_SCRIPT})[action].source)
             if self.scripts
             else partial(self.client.fcall, f"zkfence_1_{action}")
         )
-        answer = call(len(keys), *keys, *words)
-        answers = answer if isinstance(answer, list) else [answer]
-        assert all(value is None or isinstance(value, bytes) for value in answers), "only bulk strings"
-        return answers
+        response = call(len(keys), *keys, *words)
+        values = response if isinstance(response, list) else [response]
+        assert all(value is None or isinstance(value, bytes) for value in values), "only bulk strings"
+        return values
 
     def call(
         self,
@@ -81,7 +81,7 @@ class Wire:
         sender: str | bytes = sender("7"),
         number: str = "1 " + "ab" * 32,
         payload: str = "new",
-    ) -> Answer:
+    ) -> Response:
         words = [mode, sender, number] + ([payload] if action in ("write", "own") else [])
         return self.raw(action, [self.mark_key, self.data_key], *words)
 

@@ -28,7 +28,7 @@ def answer(status: int, code: str = "Broken", message: str = "made up by the tes
     return AWSResponse("http://test", status, {"content-type": "application/xml"}, Raw(body))
 
 
-def silence(request: AWSPreparedRequest) -> AWSResponse:
+def time_out(request: AWSPreparedRequest) -> AWSResponse:
     """Simulate a read timeout."""
     raise ReadTimeoutError(endpoint_url=request.url)
 
@@ -40,7 +40,7 @@ class Wire:
         self._session = URLLib3Session()
         self._events = client.meta.events
         self.seen: list[str] = []
-        self._events.register("before-send.s3", self._note)
+        self._events.register("before-send.s3", self._record)
 
     def close(self) -> None:
         self._session.close()
@@ -55,20 +55,20 @@ class Wire:
 
         A handler returns a response, raises a network error, or returns ``None`` to let the request through.
         """
-        left, met = list(handlers), list[str]()
+        left, intercepted = list(handlers), list[str]()
 
-        def meddle(request: AWSPreparedRequest, **_: Any) -> AWSResponse | None:
+        def dispatch(request: AWSPreparedRequest, **_: Any) -> AWSResponse | None:
             if key_part not in request.url or not left:
                 return None
-            met.append(request.url)
+            intercepted.append(request.url)
             return left.pop(0)(request)
 
         event = f"before-send.s3.{call}"
-        self._events.register_first(event, meddle)
+        self._events.register_first(event, dispatch)
         try:
-            yield met
+            yield intercepted
         finally:
-            self._events.unregister(event, meddle)
+            self._events.unregister(event, dispatch)
 
-    def _note(self, request: AWSPreparedRequest, **_: Any) -> None:
+    def _record(self, request: AWSPreparedRequest, **_: Any) -> None:
         self.seen.append(f"{request.method} {request.url}")

@@ -13,7 +13,7 @@ WITHOUT_FUNCTIONS = ["on", "nopass", "~*", "&*", "+@all", "-fcall", "-function"]
 
 
 @dataclass
-class Place:
+class Backend:
     server: LocalRedis
     user: str
 
