@@ -88,13 +88,13 @@ def watched_by(client: KazooClient) -> set[str]:
     return {path for path in list(client._data_watchers) if "/locks/" in path}
 
 
-def facts_of(lock):
+def cached_state_of(lock):
     return lock._session.cache.lock(lock._lock_path)
 
 
 def force_slow_path(lock: FencedLock) -> None:
     """Force the next acquisition to read the queue in additional round trips."""
-    facts_of(lock).older_epochs_empty = False
+    cached_state_of(lock).older_epochs_empty = False
 
 
 def contender_in(effect: Effect) -> Create | None:
@@ -130,14 +130,14 @@ class Faults:
                     faults.lost_requests -= 1
                     assert isinstance(effect, Batch)
                     return Replies(self._session.now(), (ConnectionLost(),) * len(effect.operations))
-                landed: Replies | set[str] | None = super()._do(effect)
+                response: Replies | set[str] | None = super()._do(effect)
                 if number == faults.raise_at:
                     raise faults.error
                 if create and faults.lost_replies:
                     faults.lost_replies -= 1
-                    assert isinstance(landed, Replies)
-                    return Replies(landed.sent_at, (ConnectionLost(),) * len(landed.results))
-                return landed
+                    assert isinstance(response, Replies)
+                    return Replies(response.sent_at, (ConnectionLost(),) * len(response.results))
+                return response
 
         return FaultyDriver
 
@@ -160,7 +160,7 @@ def in_background() -> Iterator[Callable[[Callable[[], Any]], Background]]:
     yield start
     for background in started:
         background.thread.join(PATIENCE)
-        assert not background.thread.is_alive(), "a background step of the test did not end"
+        assert not background.thread.is_alive(), "a background thread did not finish"
 
 
 class Background:
@@ -202,12 +202,12 @@ def other(other_zk: zkfence.Client, zkfence_namespace: str) -> FencedLock:
     return FencedLock(other_zk, "a", namespace=zkfence_namespace)
 
 
-class Party:
+class Acquirer:
     """State of one lock acquisition that runs in a background thread."""
 
     def __init__(self, lock: _Lock) -> None:
         self.lock = lock
-        self.waits = False
+        self.is_blocked = False
         self.was_woken = False
         self.acquiring: Background
 
@@ -224,56 +224,58 @@ class Party:
         self.grant.release()
 
 
-class Line:
+class LockQueue:
     """Helper that queues acquisitions in a fixed order and tracks which of them are blocked."""
 
     def __init__(self, base: type[Driver]) -> None:
-        self.parties: list[Party] = []
+        self.acquirers: list[Acquirer] = []
         self._current = threading.local()
         current = self._current
 
         class WatchedDriver(base):  # type: ignore[misc,valid-type]
-            _party: Party | None = None
+            _acquirer: Acquirer | None = None
 
             def changed(self, path: str, *past_holder: PastHolder | None) -> None:
-                if self._party is not None:
-                    self._party.waits = False  # clear it here, as the thread may wake up late
+                if self._acquirer is not None:
+                    self._acquirer.is_blocked = False  # clear it here, as the thread may wake up late
                 super().changed(path, *past_holder)
 
             def _do(self, effect: Effect) -> Replies | set[str] | None:
-                party: Party | None = getattr(current, "party", None)
-                if party is None or not isinstance(effect, WaitChanged):
+                acquirer: Acquirer | None = getattr(current, "acquirer", None)
+                if acquirer is None or not isinstance(effect, WaitChanged):
                     return super()._do(effect)  # type: ignore[no-any-return]
-                self._party = party
-                party.waits = True
+                self._acquirer = acquirer
+                acquirer.is_blocked = True
                 try:
                     return super()._do(effect)  # type: ignore[no-any-return]
                 finally:
-                    party.waits = False
-                    party.was_woken = True
+                    acquirer.is_blocked = False
+                    acquirer.was_woken = True
 
         self.driver = WatchedDriver
 
-    def stand(self, lock: _Lock, *, timeout: float = PATIENCE) -> Party:
+    def enqueue(self, lock: _Lock, *, timeout: float = PATIENCE) -> Acquirer:
         """Start acquiring the lock in a thread, and return once it is granted or blocked."""
-        party = Party(lock)
+        acquirer = Acquirer(lock)
 
         def acquire() -> zkfence.Grant:
-            self._current.party = party
+            self._current.acquirer = acquirer
             return lock.acquire(timeout=timeout)
 
-        party.acquiring = Background(acquire)
-        self.parties.append(party)
-        self.settle(party)
-        return party
+        acquirer.acquiring = Background(acquire)
+        self.acquirers.append(acquirer)
+        self.settle(acquirer)
+        return acquirer
 
-    def settle(self, *parties: Party) -> None:
+    def settle(self, *acquirers: Acquirer) -> None:
         """Deliver pending watch events, then wait until each acquirer (default: all) is granted or blocked."""
-        parties = parties or tuple(self.parties)
-        for client in {party.lock._session.client for party in parties}:
+        acquirers = acquirers or tuple(self.acquirers)
+        for client in {acquirer.lock._session.client for acquirer in acquirers}:
             deliver_events(client)
-        for party in parties:
-            eventually(lambda party=party: party.granted or party.waits, "it is granted or waits")
+        for acquirer in acquirers:
+            eventually(
+                lambda acquirer=acquirer: acquirer.granted or acquirer.is_blocked, "the acquirer is granted or blocked"
+            )
 
 
 def deliver_events(client: KazooClient) -> None:
@@ -285,10 +287,10 @@ def deliver_events(client: KazooClient) -> None:
 
 
 @pytest.fixture
-def line(monkeypatch: pytest.MonkeyPatch) -> Iterator[Line]:
-    line = Line(_lock.Driver)
-    monkeypatch.setattr(_lock, "Driver", line.driver)
-    yield line
-    for party in line.parties:
-        party.acquiring.thread.join(PATIENCE)
-        assert party.acquiring.done, "a party of the test did not end"
+def queue(monkeypatch: pytest.MonkeyPatch) -> Iterator[LockQueue]:
+    queue = LockQueue(_lock.Driver)
+    monkeypatch.setattr(_lock, "Driver", queue.driver)
+    yield queue
+    for acquirer in queue.acquirers:
+        acquirer.acquiring.thread.join(PATIENCE)
+        assert acquirer.acquiring.done, "a queued acquisition did not finish"

@@ -23,7 +23,7 @@ from zkfence._admin import IdleLocks, break_lock, find_idle, line_of, overview, 
 from zkfence.testing import LocalEnsemble, Zombie
 from zkfence_receivers import FileReceiver, StaleToken, Stamp
 
-from .conftest import Background, Line
+from .conftest import Background, LockQueue
 
 Connect = Callable[..., zkfence.Client]
 STOPPED = Path(__file__).with_name("tools") / "stopped_process.py"
@@ -33,7 +33,7 @@ STOPPED = Path(__file__).with_name("tools") / "stopped_process.py"
 
 
 def test_overview_sorts_by_waiter_count_then_hold_time(
-    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, line: Line
+    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, queue: LockQueue
 ) -> None:
     def make(name: str) -> FencedLock:
         return FencedLock(zk, name, namespace=zkfence_namespace, info=f"job {name}")
@@ -41,7 +41,7 @@ def test_overview_sorts_by_waiter_count_then_hold_time(
     names = ["held first", "held later", "busy", "busier", "free"]
     grants = {name: make(name).acquire(timeout=60) for name in names}
     grants.pop("free").release()
-    waiting = [line.stand(make(name)) for name in ("busy", "busier", "busier")]
+    waiting = [queue.enqueue(make(name)) for name in ("busy", "busier", "busier")]
     found = overview(other_zk, namespace=zkfence_namespace)
     assert (found.names, found.denied) == (5, 0)
     assert [(each.lock_name, each.waiting) for each in found.in_use] == [
@@ -54,22 +54,22 @@ def test_overview_sorts_by_waiter_count_then_hold_time(
     assert [each.lock_name for each in some] == ["busier", "held later"]
     for grant in grants.values():
         grant.release()
-    for party in waiting:
-        party.release()
+    for acquirer in waiting:
+        acquirer.release()
 
 
 def test_overview_lists_semaphore_as_one_lock(
-    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, line: Line
+    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, queue: LockQueue
 ) -> None:
-    parties = [line.stand(FencedSemaphore(zk, "s", permits=2, namespace=zkfence_namespace)) for _ in range(3)]
+    acquirers = [queue.enqueue(FencedSemaphore(zk, "s", permits=2, namespace=zkfence_namespace)) for _ in range(3)]
     (only,) = overview(other_zk, namespace=zkfence_namespace).in_use
     assert (only.lock_name, only.waiting) == ("s", 1)
-    tokens = [party.grant.token for party in parties[:2]]
+    tokens = [acquirer.grant.token for acquirer in acquirers[:2]]
     assert [each.token for each in only.holders] == tokens
     for name in ("s", "s#0", "s#1"):
         assert [each.token for each in line_of(other_zk, name, namespace=zkfence_namespace)] == [*tokens, None]
-    for party in parties:
-        party.release()
+    for acquirer in acquirers:
+        acquirer.release()
 
 
 def test_missing_namespace_has_no_locks(zk: zkfence.Client, zkfence_namespace: str) -> None:
@@ -97,29 +97,34 @@ def test_locks_of_other_users_are_counted_but_not_removed(
 
 @pytest.mark.parametrize("name", ["a", "s#0"])
 def test_break_lock_fences_paused_holder(
-    zkfence_ensemble: LocalEnsemble, zk: zkfence.Client, zkfence_namespace: str, line: Line, tmp_path: Path, name: str
+    zkfence_ensemble: LocalEnsemble,
+    zk: zkfence.Client,
+    zkfence_namespace: str,
+    queue: LockQueue,
+    tmp_path: Path,
+    name: str,
 ) -> None:
     """For a semaphore, `break_lock` accepts the slot name and must free both the queue position and the slot."""
     command = [sys.executable, str(STOPPED), zkfence_ensemble.hosts, zkfence_namespace, str(tmp_path), name]
-    with ExitStack() as ends:
+    with ExitStack() as stack:
         worker = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-        ends.enter_context(worker)
+        stack.enter_context(worker)
         assert worker.stdin is not None
         assert worker.stdout is not None
         stamp = Stamp.from_json(worker.stdout.readline())
-        zombie = ends.enter_context(Zombie(worker))
+        zombie = stack.enter_context(Zombie(worker))
         zombie.pause()
-        next_one = line.stand(
+        successor = queue.enqueue(
             FencedLock(zk, "a", namespace=zkfence_namespace)
             if name == "a"
             else FencedSemaphore(zk, "s", permits=1, namespace=zkfence_namespace)
         )
-        assert not next_one.granted
+        assert not successor.granted
 
         began = time.monotonic()
         former = break_lock(zk, name, stamp.token, namespace=zkfence_namespace)
         assert (former.pid, former.info) == (worker.pid, "stuck")
-        grant = next_one.grant
+        grant = successor.grant
         print(f"the next one was served after {time.monotonic() - began:.3f} s")
 
         with FileReceiver(tmp_path) as store:
@@ -132,31 +137,31 @@ def test_break_lock_fences_paused_holder(
             assert worker.stdout.readline().strip() in ("LockLost", "StaleToken")
             data.write(b"new")
             assert data.read() == b"new"
-        next_one.release()
+        successor.release()
 
 
 def test_break_lock_requires_current_token(
-    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, line: Line
+    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, queue: LockQueue
 ) -> None:
-    parties = [line.stand(FencedLock(client, "a", namespace=zkfence_namespace)) for client in (zk, other_zk, zk)]
-    first = parties[0].grant
+    acquirers = [queue.enqueue(FencedLock(client, "a", namespace=zkfence_namespace)) for client in (zk, other_zk, zk)]
+    first = acquirers[0].grant
     for token in (first.token + 1, Token.of(first.token.epoch + 1, 0)):
         with pytest.raises(RepairRefused, match=first.token.dotted):
             break_lock(other_zk, "a", Token(token), namespace=zkfence_namespace)
     break_lock(other_zk, "a", first.token, namespace=zkfence_namespace)
     assert first.lost.wait(60)
-    second = parties[1].grant
+    second = acquirers[1].grant
     with pytest.raises(RepairRefused, match=second.token.dotted):
         break_lock(other_zk, "a", first.token, namespace=zkfence_namespace)
     second.check()
-    for party in parties:
-        party.release()
+    for acquirer in acquirers:
+        acquirer.release()
 
 
 def test_break_lock_affects_only_one_reader(
-    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, line: Line
+    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, queue: LockQueue
 ) -> None:
-    first, second = (line.stand(FencedReadLock(zk, "a", namespace=zkfence_namespace)) for _ in range(2))
+    first, second = (queue.enqueue(FencedReadLock(zk, "a", namespace=zkfence_namespace)) for _ in range(2))
     break_lock(other_zk, "a", second.grant.token, namespace=zkfence_namespace)
     assert second.grant.lost.wait(60)
     first.grant.check()
@@ -182,7 +187,7 @@ def test_removed_locks_are_recreated_with_higher_tokens(
     with FencedLock(zk, "held", namespace=zkfence_namespace) as grant:
         found = find_idle(other_zk, 0, namespace=zkfence_namespace, pattern="[abh]*")
         assert (found.names, sorted(found.lock_names)) == (4, ["a", "b"])
-        assert len(names(zk, zkfence_namespace)) == 4, "nothing was changed yet"
+        assert len(names(zk, zkfence_namespace)) == 4, "find_idle changes nothing"
         assert tidy(other_zk, found).removed == 2
         assert names(zk, zkfence_namespace) == ["held", "kept"]
         grant.check()
@@ -202,7 +207,7 @@ def test_idle_time_is_inferred_from_later_nodes(
 
     for name in ("a", "b", "c"):
         use(zk, zkfence_namespace, name)
-    assert find().lock_names == [], "they were used within the hour"
+    assert find().lock_names == [], "all locks were used within the hour"
     monkeypatch.setattr(_admin, "time", lambda: time.time() + 7200)
     found = find()
     assert (found.lock_names, len(found.undated)) == (["a", "b"], 1)
@@ -229,12 +234,12 @@ def test_tidy_skips_inconsistent_locks(zk: zkfence.Client, zkfence_namespace: st
 def test_tidy_does_not_disturb_concurrent_workers(connect: Connect, zkfence_namespace: str, number: int) -> None:
     """Repeatedly removing all idle locks causes no overlapping holders, decreasing tokens or worker errors."""
     holders = Holders()
-    enough = threading.Event()
+    stop = threading.Event()
 
     def work(client: zkfence.Client, seed: int) -> None:
-        chance = random.Random(seed)
-        while not enough.is_set():
-            name = f"job {chance.randrange(number)}"
+        rng = random.Random(seed)
+        while not stop.is_set():
+            name = f"job {rng.randrange(number)}"
             with FencedLock(client, name, namespace=zkfence_namespace).acquire(timeout=60) as grant:
                 holders.work(grant)
 
@@ -244,7 +249,7 @@ def test_tidy_does_not_disturb_concurrent_workers(connect: Connect, zkfence_name
     removed = 0
     while removed < 2 * number and not any(worker.done for worker in workers):
         removed += tidy(admin, find_idle(admin, 0, namespace=zkfence_namespace)).removed
-    enough.set()
+    stop.set()
     for worker in workers:
         worker.result()
     holders.check()

@@ -54,7 +54,7 @@ def test_all_holders_are_notified_at_deadline(zkfence_ensemble, zkfence_namespac
                 grant.on_lost(lambda grant: (called.append(grant), unblocked.wait()))
             events = [grant.lost for grant in grants]
             network.refuse()
-            eventually(lambda: len(called) == 4 and all(lost.is_set() for lost in events), "all are notified")
+            eventually(lambda: len(called) == 4 and all(lost.is_set() for lost in events), "all holders are notified")
         network.heal()
         eventually(lambda: caplog.text.count("is lost") >= 4, "the losses are logged afterwards")
 

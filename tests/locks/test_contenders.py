@@ -18,7 +18,7 @@ from zkfence._core._operations import Batch, Effect, SessionLost
 from zkfence._lock_base import LockBase
 from zkfence._session import _held_since
 
-from .conftest import Faults, Line
+from .conftest import Faults, LockQueue
 
 Connect = Callable[..., zkfence.Client]
 
@@ -32,13 +32,13 @@ def test_free_lock_has_no_contenders(lock: FencedLock) -> None:
 
 
 def test_contenders_lists_holder_and_waiters_in_order(
-    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, line: Line
+    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, queue: LockQueue
 ) -> None:
     before = time.time()
-    held = line.stand(FencedLock(zk, "a", namespace=zkfence_namespace, info="nightly: é 🔒"))
-    waiting = [line.stand(FencedLock(client, "a", namespace=zkfence_namespace)) for client in (other_zk, zk)]
-    asked = FencedLock(other_zk, "a", namespace=zkfence_namespace)
-    first, second, third = asked.contenders()
+    held = queue.enqueue(FencedLock(zk, "a", namespace=zkfence_namespace, info="nightly: é 🔒"))
+    waiting = [queue.enqueue(FencedLock(client, "a", namespace=zkfence_namespace)) for client in (other_zk, zk)]
+    observer = FencedLock(other_zk, "a", namespace=zkfence_namespace)
+    first, second, third = observer.contenders()
     grant = held.grant
     assert (first.holds, second.holds, third.holds) == (True, False, False)
     assert (first.token, first.holder, first.path) == (grant.token, grant.holder, grant.path)
@@ -46,14 +46,14 @@ def test_contenders_lists_holder_and_waiters_in_order(
     assert first.mode == "write"
     assert before - 1 <= first.since <= second.since <= third.since <= time.time() + 1
     assert (first.session_id, second.session_id) == (zk.client_id[0], other_zk.client_id[0])
-    assert asked.holder() == first
+    assert observer.holder() == first
     held.release()
     assert waiting[0].grant.token == second.token
-    now = asked.holder()
+    now = observer.holder()
     assert now is not None
     assert (now.path, now.holds) == (second.path, True)
-    for party in waiting:
-        party.release()
+    for acquirer in waiting:
+        acquirer.release()
 
 
 def test_non_string_info_is_converted_to_string(zk: zkfence.Client, zkfence_namespace: str) -> None:
@@ -63,73 +63,73 @@ def test_non_string_info_is_converted_to_string(zk: zkfence.Client, zkfence_name
 
 
 def test_held_since_is_published_for_long_held_lock(
-    lock: FencedLock, other: FencedLock, line: Line, monkeypatch: pytest.MonkeyPatch
+    lock: FencedLock, other: FencedLock, queue: LockQueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_held_since, "_LONG", 0.0)
-    parties = [line.stand(each) for each in (lock, other, lock)]
+    acquirers = [queue.enqueue(each) for each in (lock, other, lock)]
     came_first = time.time()
-    parties[0].release()
-    grant = parties[1].grant
+    acquirers[0].release()
+    grant = acquirers[1].grant
     session = other._session
 
-    def told() -> bool:
+    def is_published() -> bool:
         session._heartbeat.connection_changed()  # wake the heartbeat thread early
         holder = lock.holder()
         return holder is not None and holder.held_since is not None
 
-    eventually(told, "it is written down")
+    eventually(is_published, "held_since is published")
     holder, waiting = lock.contenders()
     assert holder.held_since is not None
     assert holder.since <= came_first < holder.held_since + 0.001 <= time.time() + 0.001
     assert (holder.path, holder.holder, waiting.held_since) == (grant.path, grant.holder, None)
-    line.settle()
+    queue.settle()
     grant.check()
-    assert not parties[2].granted
-    for party in parties[1:]:
-        party.release()
+    assert not acquirers[2].granted
+    for acquirer in acquirers[1:]:
+        acquirer.release()
 
 
-def test_concurrent_readers_are_listed_as_holders(zk: zkfence.Client, zkfence_namespace: str, line: Line) -> None:
+def test_concurrent_readers_are_listed_as_holders(zk: zkfence.Client, zkfence_namespace: str, queue: LockQueue) -> None:
     kinds = [FencedReadLock, FencedReadLock, FencedWriteLock, FencedReadLock]
-    parties = [line.stand(kind(zk, "a", namespace=zkfence_namespace)) for kind in kinds]
-    listed = parties[0].lock.contenders()
+    acquirers = [queue.enqueue(kind(zk, "a", namespace=zkfence_namespace)) for kind in kinds]
+    listed = acquirers[0].lock.contenders()
     assert [(each.mode, each.holds) for each in listed] == [
         ("read", True), ("read", True), ("write", False), ("read", False),
     ]  # fmt: skip
-    first = parties[2].lock.holder()
+    first = acquirers[2].lock.holder()
     assert first is not None
-    assert first.token == parties[0].grant.token
-    for party in parties:
-        party.release()
+    assert first.token == acquirers[0].grant.token
+    for acquirer in acquirers:
+        acquirer.release()
 
 
 def test_semaphore_holders_are_listed_with_slot_tokens(
-    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, line: Line
+    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, queue: LockQueue
 ) -> None:
     def make(client: zkfence.Client) -> FencedSemaphore:
         return FencedSemaphore(client, "s", permits=2, namespace=zkfence_namespace)
 
-    parties = [line.stand(make(zk)), line.stand(make(other_zk)), line.stand(make(zk))]
+    acquirers = [queue.enqueue(make(zk)), queue.enqueue(make(other_zk)), queue.enqueue(make(zk))]
     listed = make(other_zk).contenders()
     assert [each.holds for each in listed] == [True, True, False]
-    assert [each.token for each in listed] == [parties[0].grant.token, parties[1].grant.token, None]
-    assert [each.holder for each in listed[:2]] == [party.grant.holder for party in parties[:2]]
+    assert [each.token for each in listed] == [acquirers[0].grant.token, acquirers[1].grant.token, None]
+    assert [each.holder for each in listed[:2]] == [acquirer.grant.holder for acquirer in acquirers[:2]]
     assert [each.held_since is not None for each in listed] == [True, True, False]
-    for party in parties:
-        party.release()
+    for acquirer in acquirers:
+        acquirer.release()
 
 
 def test_contenders_in_older_epochs_are_listed_first(
-    zk: zkfence.Client, zkfence_namespace: str, line: Line, monkeypatch: pytest.MonkeyPatch
+    zk: zkfence.Client, zkfence_namespace: str, queue: LockQueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(LockBase, "_ceiling", 1)
-    parties = [line.stand(FencedLock(zk, "a", namespace=zkfence_namespace)) for _ in range(3)]
-    listed = parties[0].lock.contenders()
+    acquirers = [queue.enqueue(FencedLock(zk, "a", namespace=zkfence_namespace)) for _ in range(3)]
+    listed = acquirers[0].lock.contenders()
     assert [(each.token.dotted, each.holds) for each in listed if each.token] == [
         ("1.0", True), ("2.0", False), ("3.0", False),
     ]  # fmt: skip
-    for party in parties:
-        party.release()
+    for acquirer in acquirers:
+        acquirer.release()
 
 
 JUNK = [
@@ -189,10 +189,10 @@ def test_contenders_batches_requests(zk: zkfence.Client, zkfence_namespace: str,
 
 
 def test_contenders_timeout_applies_per_response(
-    lock: FencedLock, other: FencedLock, line: Line, faults: Faults, monkeypatch: pytest.MonkeyPatch
+    lock: FencedLock, other: FencedLock, queue: LockQueue, faults: Faults, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The whole listing may take longer than the session timeout, as long as each response arrives within it."""
-    parties = [line.stand(other) for _ in range(2)]
+    acquirers = [queue.enqueue(other) for _ in range(2)]
     session, now = lock._session, lock._session.now
     passed = 0.0
 
@@ -205,8 +205,8 @@ def test_contenders_timeout_applies_per_response(
     assert len(lock.contenders()) == 2
     assert passed > session.session_timeout
     monkeypatch.undo()
-    for party in parties:
-        party.release()
+    for acquirer in acquirers:
+        acquirer.release()
 
 
 def test_contenders_raises_if_client_is_not_started(zkfence_namespace: str) -> None:

@@ -35,14 +35,14 @@ from zkfence_receivers import MemoryReceiver
 
 from .conftest import Background, Faults, Nodes, break_connection
 
-Start = Callable[[Callable[[], Any]], Background]
-MOST = 3.0  # longest session timeout that `server` allows, in seconds
+RunInBackground = Callable[[Callable[[], Any]], Background]
+MAX_TIMEOUT = 3.0  # longest session timeout that `server` allows, in seconds
 
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[LocalEnsemble]:
     """Start a dedicated server that tests may pause, with a short maximum session timeout."""
-    with LocalEnsemble(durable=False, max_session_timeout=MOST) as ensemble:
+    with LocalEnsemble(durable=False, max_session_timeout=MAX_TIMEOUT) as ensemble:
         yield ensemble
 
 
@@ -66,7 +66,7 @@ def paused(server: LocalEnsemble) -> Iterator[None]:
         server.nodes[0].resume()
 
 
-class Beats:
+class RequestSpy:
     """Spy that records a client's requests and heartbeats."""
 
     def __init__(self, client: KazooClient, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -86,11 +86,11 @@ class Beats:
 
 
 @pytest.fixture
-def beats(zk: KazooClient, monkeypatch: pytest.MonkeyPatch) -> Beats:
-    return Beats(zk, monkeypatch)
+def spy(zk: KazooClient, monkeypatch: pytest.MonkeyPatch) -> RequestSpy:
+    return RequestSpy(zk, monkeypatch)
 
 
-def jump(session: Session, monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
+def advance_clock(session: Session, monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
     """Advance the session's clock to simulate a process pause."""
     now = session.now
     monkeypatch.setattr(session, "now", lambda: now() + seconds)
@@ -102,26 +102,26 @@ def jump(session: Session, monkeypatch: pytest.MonkeyPatch, seconds: float) -> N
 def test_paused_server_loses_grant_by_deadline_and_client_recovers(
     server: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with zkfence.connect(server.hosts, session_timeout=MOST) as client:
-        beats = Beats(client, monkeypatch)
+    with zkfence.connect(server.hosts, session_timeout=MAX_TIMEOUT) as client:
+        spy = RequestSpy(client, monkeypatch)
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
         store = MemoryReceiver()
         grant = lock.acquire()
         handle = store.claim("r", grant)
-        told = threading.Event()
-        grant.on_lost(lambda grant: told.set())
-        eventually(lambda: len(beats.sent_at) >= 2, "the heart beats")
+        notified = threading.Event()
+        grant.on_lost(lambda grant: notified.set())
+        eventually(lambda: len(spy.sent_at) >= 2, "heartbeats are sent")
         with Stopwatch() as watch, paused(server):
-            thawed_at = _lease.now() + 1.5 * MOST
+            resume_at = _lease.now() + 1.5 * MAX_TIMEOUT
             assert grant.lost.wait(60)
-            told_after = _lease.now() - beats.last_request
-            assert told_after < MOST + watch.held_up, "the servers could have ended the session by now"
-            assert told.wait(60)
+            notified_after = _lease.now() - spy.last_request
+            assert notified_after < MAX_TIMEOUT + watch.held_up, "the session may already have expired"
+            assert notified.wait(60)
             for use in (grant.check, lambda: grant.stamp("r"), lambda: handle.write(b"1"), handle.read):
                 with pytest.raises(LockLost, match="in time"):
                     use()
             assert grant.remaining() == 0
-            threading.Event().wait(max(thawed_at - _lease.now(), 0))
+            threading.Event().wait(max(resume_at - _lease.now(), 0))
         with lock.acquire(timeout=60) as again:
             assert again.token > grant.token
             grant.release()
@@ -133,7 +133,7 @@ def test_safety_margin_is_capped_for_long_sessions(
     server: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_session_timeout, "negotiated_timeout_of", lambda client: 600.0)
-    with zkfence.connect(server.hosts, session_timeout=MOST) as client:
+    with zkfence.connect(server.hosts, session_timeout=MAX_TIMEOUT) as client:
         session = Session.of(client)
         grant = FencedLock(client, "a", namespace=zkfence_namespace).acquire()
         with paused(server):
@@ -141,7 +141,7 @@ def test_safety_margin_is_capped_for_long_sessions(
             assert remaining - session.until_warning() > 0.09  # margin for a thread that wakes up late
             left: list[float] = []
             HeldLocks.of(session).all()[0].when_lost(lambda: left.append(session.remaining()))
-            jump(session, monkeypatch, session.remaining() - 2.0)
+            advance_clock(session, monkeypatch, session.remaining() - 2.0)
             session._heartbeat.connection_changed()  # make the heartbeat thread reread the clock
             assert grant.lost.wait(60)
         assert left[0] <= 0.1
@@ -150,14 +150,14 @@ def test_safety_margin_is_capped_for_long_sessions(
 def test_remaining_decreases_in_outage_and_recovers_with_heartbeat(
     server: LocalEnsemble, zkfence_namespace: str
 ) -> None:
-    with zkfence.connect(server.hosts, session_timeout=MOST) as client:
+    with zkfence.connect(server.hosts, session_timeout=MAX_TIMEOUT) as client:
         grant = FencedLock(client, "a", namespace=zkfence_namespace).acquire()
-        eventually(lambda: grant.remaining() > MOST / 2, "the heart beats")
+        eventually(lambda: grant.remaining() > MAX_TIMEOUT / 2, "heartbeats are sent")
         with paused(server):
-            eventually(lambda: grant.remaining() < MOST / 2, "nothing is heard")
+            eventually(lambda: grant.remaining() < MAX_TIMEOUT / 2, "the lease is not renewed")
             first = grant.remaining()
-            eventually(lambda: grant.remaining() < first, "it shrinks")
-        eventually(lambda: grant.remaining() > MOST / 2, "it grows again")
+            eventually(lambda: grant.remaining() < first, "the remaining time decreases")
+        eventually(lambda: grant.remaining() > MAX_TIMEOUT / 2, "the lease is extended")
         grant.check()
         grant.release()
         assert grant.remaining() == 0
@@ -165,25 +165,25 @@ def test_remaining_decreases_in_outage_and_recovers_with_heartbeat(
 
 def test_release_returns_during_outage_and_node_is_deleted_later(server: LocalEnsemble, zkfence_namespace: str) -> None:
     """The node is removed either by the background deletion or by session expiry."""
-    with zkfence.connect(server.hosts, session_timeout=MOST) as client:
+    with zkfence.connect(server.hosts, session_timeout=MAX_TIMEOUT) as client:
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
         grant = lock.acquire()
         counter = grant.path.rpartition("/")[0]
         with paused(server):
             grant.release()
-        eventually(lambda: client.connected, "the client is back")
+        eventually(lambda: client.connected, "the client reconnects")
         lock.acquire(timeout=60).release()
-        eventually(lambda: client.get_children(counter) == [], "the node is gone")
+        eventually(lambda: client.get_children(counter) == [], "the node is deleted")
 
 
 def test_grant_survives_leader_failover(ensemble3: LocalEnsemble, zkfence_namespace: str) -> None:
     with zkfence.connect(ensemble3.hosts, session_timeout=20.0) as client:
         with FencedLock(client, "a", namespace=zkfence_namespace).acquire() as grant:
-            eventually(lambda: grant.remaining() > 15, "the heart beats")
+            eventually(lambda: grant.remaining() > 15, "heartbeats are sent")
             leader = ensemble3.leader()
             leader.kill()
             ensemble3.wait_for_quorum()
-            eventually(lambda: grant.remaining() > 15, "it recovers")
+            eventually(lambda: grant.remaining() > 15, "the lease is renewed")
             assert not grant.lost.is_set()
             grant.check()
             assert client.get_children(grant.path.rpartition("/")[0]) == [grant.path.rpartition("/")[2]]
@@ -217,18 +217,18 @@ def test_read_only_connection_grants_no_locks(ensemble3: LocalEnsemble, zkfence_
                 held.check()
             held.release()
             counter = held.path.rpartition("/")[0]
-            eventually(lambda: client.get_children(counter) == [], "its node goes, and its session at the latest")
+            eventually(lambda: client.get_children(counter) == [], "the node is deleted or expires")
 
 
 # --- process pauses ---
 
 
 def test_grant_raises_on_first_use_after_long_pause(server: LocalEnsemble, zkfence_namespace: str) -> None:
-    program = str(Path(__file__).with_name("tools") / "believing_process.py")
-    arguments = [sys.executable, program, server.hosts, zkfence_namespace, str(MOST)]
+    program = str(Path(__file__).with_name("tools") / "polling_process.py")
+    arguments = [sys.executable, program, server.hosts, zkfence_namespace, str(MAX_TIMEOUT)]
     with (
         subprocess.Popen(arguments, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as worker,
-        server.client(session_timeout=MOST) as watcher,
+        server.client(session_timeout=MAX_TIMEOUT) as watcher,
     ):
         try:
             assert worker.stdout is not None
@@ -250,15 +250,15 @@ def test_acquire_never_returns_expired_grant(
     while True:
         faults.effects.clear()
 
-        def stand_still(effect: Effect, number: int = number) -> None:
+        def simulate_pause(effect: Effect, number: int = number) -> None:
             if len(faults.effects) == number + 1:
-                jump(session, monkeypatch, 8.0)
+                advance_clock(session, monkeypatch, 8.0)
 
-        faults.before = stand_still
+        faults.before = simulate_pause
         with FencedLock(client, f"{number}", namespace=zkfence_namespace).acquire(timeout=60) as grant:
             assert grant.remaining() > 0.2
             grant.check()
-            assert len(faults.effects) < 50, "it does not spin until the session is proved again"
+            assert len(faults.effects) < 50, "acquire must not spin while waiting for a lease"
         if len(faults.effects) <= number:
             break
         number += 1
@@ -271,7 +271,7 @@ def test_pause_after_final_check_yields_lost_grant(
     session, hold = lock._session, lock._held.add
 
     def hold_late(*arguments: Any) -> None:
-        jump(session, monkeypatch, 60.0)
+        advance_clock(session, monkeypatch, 60.0)
         hold(*arguments)
 
     with monkeypatch.context() as patch:
@@ -281,19 +281,19 @@ def test_pause_after_final_check_yields_lost_grant(
     with pytest.raises(LockLost):
         grant.check()
     grant.release()
-    eventually(lambda: nodes.contenders("a") == [], "it leaves nothing behind")
+    eventually(lambda: nodes.contenders("a") == [], "no node is left")
 
 
 def test_release_after_deadline_deletes_only_own_node(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, nodes: Nodes, monkeypatch: pytest.MonkeyPatch,
-    in_background: Start,
+    in_background: RunInBackground,
 ) -> None:  # fmt: skip
     """The deadline passes locally while the session is still alive on the server."""
     grant = lock.acquire()
     waiting = in_background(lambda: other.acquire(timeout=60))
-    eventually(lambda: len(nodes.contenders("a")) == 2, "the other one waits")
+    eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter is queued")
     with monkeypatch.context() as patch:
-        jump(lock._session, patch, 60.0)
+        advance_clock(lock._session, patch, 60.0)
         with pytest.raises(LockLost, match=r"process stalled.*GIL.*session_timeout"):
             grant.check()
     with pytest.raises(LockLost):
@@ -312,7 +312,7 @@ def test_reacquire_after_deadline_does_not_deadlock(
     """The session is still alive and the expired grant was never released, so its node still exists."""
     lock = FencedLock(zk, "a", namespace=zkfence_namespace, reentrant=reentrant)
     old = lock.acquire()
-    jump(lock._session, monkeypatch, 60.0)
+    advance_clock(lock._session, monkeypatch, 60.0)
     with lock.acquire(timeout=60) as new:
         assert new.token > old.token
         assert new.remaining() > 0
@@ -331,7 +331,7 @@ def test_expired_grant_does_not_delete_node_that_reuses_its_path(
     """An expired grant receives no more watch events, so `release()` must verify the node before deleting it."""
     old = lock.acquire()
     with monkeypatch.context() as patch:
-        jump(lock._session, patch, 60.0)
+        advance_clock(lock._session, patch, 60.0)
         with pytest.raises(LockLost):
             old.check()
     zk.delete(zkfence_namespace, recursive=True)
@@ -361,16 +361,16 @@ def test_locks_in_one_session_share_heartbeat(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
     client = connect(session_timeout=4.0)
-    beats = Beats(client, monkeypatch)
+    spy = RequestSpy(client, monkeypatch)
     grants: list[Grant] = []
     for number in range(10):
         grants.append(FencedLock(client, f"x{number}", namespace=zkfence_namespace).acquire())
         grants.append(FencedReadLock(client, f"r{number}", namespace=zkfence_namespace).acquire())
     grants.append(FencedSemaphore(client, "s", permits=2, namespace=zkfence_namespace).acquire())
     began = _lease.now()
-    already = len(beats.sent_at)
-    eventually(lambda: len(beats.sent_at) >= already + 3, "the heart beats")
-    assert _lease.now() - began > 3 * 4.0 / 6 * 0.7, "of one heart"
+    already = len(spy.sent_at)
+    eventually(lambda: len(spy.sent_at) >= already + 3, "heartbeats are sent")
+    assert _lease.now() - began > 3 * 4.0 / 6 * 0.7, "the locks share one heartbeat"
     for grant in grants:
         grant.check()
         grant.release()
@@ -378,14 +378,14 @@ def test_locks_in_one_session_share_heartbeat(
 
 def test_heartbeat_runs_while_waiting(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, other: FencedLock,
-    in_background: Start,
+    in_background: RunInBackground,
 ) -> None:  # fmt: skip
     """Heartbeats keep the lease valid, so no extra write is needed when the lock is granted."""
     client = connect(session_timeout=1.2)
-    beats = Beats(client, monkeypatch)
+    spy = RequestSpy(client, monkeypatch)
     grant = other.acquire()
     waiting = in_background(lambda: FencedLock(client, "a", namespace=zkfence_namespace).acquire(timeout=60))
-    eventually(lambda: len(beats.sent_at) >= 4, "the heart beats")
+    eventually(lambda: len(spy.sent_at) >= 4, "heartbeats are sent")
     grant.release()
     waiting.result().release()
 
@@ -395,7 +395,7 @@ def test_heartbeat_survives_thread_start_failure(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
     client = connect(session_timeout=3.0)
-    beats = Beats(client, monkeypatch)
+    spy = RequestSpy(client, monkeypatch)
     lock = FencedLock(client, "a", namespace=zkfence_namespace)
     for _ in range(3):
         lock.acquire().release()  # warm up, so that the next grant defers watching its node
@@ -410,8 +410,8 @@ def test_heartbeat_survives_thread_start_failure(
     monkeypatch.setattr(client.handler, "spawn", out_of_threads)
     with lock.acquire() as grant:
         assert was_refused.wait(60)
-        sent = len(beats.sent_at)
-        eventually(lambda: len(beats.sent_at) >= sent + 3, "the heart beats")
+        sent = len(spy.sent_at)
+        eventually(lambda: len(spy.sent_at) >= sent + 3, "heartbeats are sent")
         grant.check()
         has_threads.set()
         other_zk.delete(grant.path)
@@ -422,17 +422,17 @@ def test_heartbeat_stops_when_idle_and_restarts(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
     client = connect(session_timeout=3.0)
-    beats = Beats(client, monkeypatch)
+    spy = RequestSpy(client, monkeypatch)
     lock = FencedLock(client, "a", namespace=zkfence_namespace)
     for _ in range(2):
         threads = set(threading.enumerate())
         with lock.acquire() as grant:
-            sent = len(beats.sent_at)
-            eventually(lambda: len(beats.sent_at) >= sent + 3, "the heart beats")  # noqa: B023
+            sent = len(spy.sent_at)
+            eventually(lambda: len(spy.sent_at) >= sent + 3, "heartbeats are sent")  # noqa: B023
             grant.check()
-        sent_by_then = beats.requests
-        eventually(lambda: set(threading.enumerate()) <= threads, "the thread has ended")  # noqa: B023
-        assert beats.requests <= sent_by_then + 1, "the heart may have been about to beat"
+        sent_by_then = spy.requests
+        eventually(lambda: set(threading.enumerate()) <= threads, "the heartbeat thread exits")  # noqa: B023
+        assert spy.requests <= sent_by_then + 1, "at most one heartbeat was in progress"
     with lock as again:
         assert grant.token < again.token
 
@@ -441,10 +441,10 @@ def test_idle_heartbeat_resumes_with_next_grant(connect, zkfence_namespace, monk
     client = connect(session_timeout=6.0)
     lock = FencedLock(client, "a", namespace=zkfence_namespace)
     lock.acquire().release()
-    eventually(lambda: lock._session._heartbeat._is_resting, "it rests")
-    beats = Beats(client, monkeypatch)
+    eventually(lambda: lock._session._heartbeat._is_resting, "the heartbeat is idle")
+    spy = RequestSpy(client, monkeypatch)
     with lock.acquire() as grant:
-        eventually(lambda: beats.sent_at, "it beats")
+        eventually(lambda: spy.sent_at, "a heartbeat is sent")
         grant.check()
 
 
@@ -452,12 +452,12 @@ def test_reconnect_triggers_immediate_heartbeat(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
     client = connect(session_timeout=60.0)
-    beats = Beats(client, monkeypatch)
+    spy = RequestSpy(client, monkeypatch)
     with FencedLock(client, "a", namespace=zkfence_namespace).acquire() as grant:
-        jump(Session.of(client), monkeypatch, 11.0)
+        advance_clock(Session.of(client), monkeypatch, 11.0)
         break_connection(client)
-        eventually(lambda: len(beats.sent_at) >= 1, "the heart beats, which it would in ten seconds otherwise")
-        eventually(lambda: grant.remaining() > 55, "and the session is known to live")
+        eventually(lambda: len(spy.sent_at) >= 1, "a heartbeat is sent ahead of schedule")
+        eventually(lambda: grant.remaining() > 55, "the lease is renewed")
 
 
 def test_new_session_starts_with_valid_lease(connect: Callable[..., zkfence.Client], zkfence_namespace: str) -> None:
@@ -467,7 +467,10 @@ def test_new_session_starts_with_valid_lease(connect: Callable[..., zkfence.Clie
 
 
 def test_lease_is_measured_from_request_send_time(
-    zkfence_ensemble: LocalEnsemble, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, in_background: Start
+    zkfence_ensemble: LocalEnsemble,
+    zkfence_namespace: str,
+    monkeypatch: pytest.MonkeyPatch,
+    in_background: RunInBackground,
 ) -> None:
     reports: list[tuple[float, float]] = []
 
@@ -498,13 +501,13 @@ def test_lease_is_measured_from_request_send_time(
 
 
 def test_frequent_acquisitions_need_no_heartbeat(
-    zk: zkfence.Client, zkfence_namespace: str, beats: Beats, lock: FencedLock
+    zk: zkfence.Client, zkfence_namespace: str, spy: RequestSpy, lock: FencedLock
 ) -> None:
     """The writes of the acquisitions already extend the lease."""
     until = _lease.now() + 2.5
     while _lease.now() < until:
         lock.acquire().release()
-    assert len(beats.sent_at) <= 1
+    assert len(spy.sent_at) <= 1
 
 
 def test_lost_heartbeat_response_does_not_lose_lock(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
@@ -516,9 +519,9 @@ def test_lost_heartbeat_response_does_not_lose_lock(zkfence_ensemble: LocalEnsem
         for _ in range(2):
             lost = proxy.lose_reply(of(MULTI))
             assert lost.done.wait(60)
-            beats = proxy.requests[MULTI]
-            eventually(lambda: proxy.requests[MULTI] > beats, "the heart beats on")  # noqa: B023
-            eventually(lambda: grant.remaining() > 2.8, "and is heard")
+            sent = proxy.requests[MULTI]
+            eventually(lambda: proxy.requests[MULTI] > sent, "heartbeats continue")  # noqa: B023
+            eventually(lambda: grant.remaining() > 2.8, "the lease is renewed")
             grant.check()
         assert not grant.lost.is_set()
 
@@ -532,9 +535,9 @@ def test_unanswered_heartbeat_is_not_resent(zkfence_ensemble: LocalEnsemble, zkf
         grant = FencedLock(client, "a", namespace=zkfence_namespace).acquire()
         held = proxy.hold_reply(of(MULTI))
         assert held.done.wait(60)
-        beats = proxy.requests[MULTI]
+        sent = proxy.requests[MULTI]
         assert grant.lost.wait(60)
-        assert proxy.requests[MULTI] == beats
+        assert proxy.requests[MULTI] == sent
         proxy.heal()
         grant.release()
         FencedLock(client, "a", namespace=zkfence_namespace).acquire(timeout=60).release()
@@ -549,9 +552,9 @@ def test_denied_heartbeat_still_extends_lease(
     FencedLock(admin, "a").acquire().release()
     zk.set_acls(zkfence_namespace, [make_acl("world", "anyone", create=True, delete=True, admin=True)])
     worker = connect(zkfence_namespace, session_timeout=3.0)
-    beats = Beats(worker, monkeypatch)
+    spy = RequestSpy(worker, monkeypatch)
     with FencedLock(worker, "a").acquire() as grant:
-        eventually(lambda: len(beats.sent_at) >= 4, "the heart beats")
+        eventually(lambda: len(spy.sent_at) >= 4, "heartbeats are sent")
         grant.check()
     zk.set_acls(zkfence_namespace, [make_acl("world", "anyone", all=True)])
 
@@ -593,14 +596,14 @@ def test_deadline_uses_negotiated_timeout(
     """The client requests a ten-minute session timeout, but the server allows only three seconds."""
     made = server.client if maker == "kazoo" else partial(zkfence.connect, server.hosts)
     with made(session_timeout=600.0) as client:
-        beats = Beats(client, monkeypatch)
+        spy = RequestSpy(client, monkeypatch)
         grant = FencedLock(client, "a", namespace=zkfence_namespace).acquire()
         assert grant.deadline_is_verified
-        assert grant.remaining() <= MOST
-        eventually(lambda: len(beats.sent_at) >= 3, "the heart beats as that wants it")
+        assert grant.remaining() <= MAX_TIMEOUT
+        eventually(lambda: len(spy.sent_at) >= 3, "heartbeats follow the negotiated timeout")
         with Stopwatch() as watch, paused(server):
             assert grant.lost.wait(60)
-            assert _lease.now() < beats.last_request + MOST + watch.held_up
+            assert _lease.now() < spy.last_request + MAX_TIMEOUT + watch.held_up
 
 
 def test_deadline_is_unverified_without_negotiated_timeout(
@@ -610,10 +613,10 @@ def test_deadline_is_unverified_without_negotiated_timeout(
     with server.client(session_timeout=600.0) as client:
         with FencedLock(client, "a", namespace=zkfence_namespace).acquire() as grant:
             assert not grant.deadline_is_verified
-            assert grant.remaining() > MOST, "which is wrong"
-        with FencedLock(client, "b", namespace=zkfence_namespace, session_timeout=MOST).acquire() as grant:
+            assert grant.remaining() > MAX_TIMEOUT, "the unverified deadline is too late"
+        with FencedLock(client, "b", namespace=zkfence_namespace, session_timeout=MAX_TIMEOUT).acquire() as grant:
             assert grant.deadline_is_verified
-            assert grant.remaining() <= MOST
+            assert grant.remaining() <= MAX_TIMEOUT
 
 
 def test_session_timeout_precedence(
@@ -627,10 +630,10 @@ def test_session_timeout_precedence(
     assert (session.session_timeout, session.deadline_is_verified) == (8.0, False)
     FencedLock(client, "a", namespace=zkfence_namespace, session_timeout=6.0)
     FencedSemaphore(client, "b", permits=2, namespace=zkfence_namespace, session_timeout=7.0)
-    assert (session.session_timeout, session.deadline_is_verified) == (6.0, True), "the shortest that was told"
+    assert (session.session_timeout, session.deadline_is_verified) == (6.0, True), "the shortest explicit timeout wins"
     known[0] = 7.5
     session._state_changed("CONNECTED")
-    assert (session.session_timeout, session.deadline_is_verified) == (7.5, True), "what the servers say"
+    assert (session.session_timeout, session.deadline_is_verified) == (7.5, True), "the negotiated timeout wins"
 
 
 @pytest.mark.parametrize("seconds", [0, -1.0, float("nan")])

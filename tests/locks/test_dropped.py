@@ -27,7 +27,7 @@ def test_dropped_grant_warns_with_allocation_traceback(lock: FencedLock, other: 
         tracemalloc.stop()
     assert place is not None
     assert __file__ in {frame.filename for frame in place}
-    assert other.try_acquire() is None, "it is still held"
+    assert other.try_acquire() is None, "the lock is still held"
 
 
 def test_dropping_lost_grant_does_not_warn(

@@ -16,10 +16,10 @@ from zkfence import EpochExhausted, FencedLock, ForeignNode, NamespaceDamaged
 
 from .conftest import Background, Nodes
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 
 
-def once(lock: FencedLock) -> zkfence.Token:
+def next_token(lock: FencedLock) -> zkfence.Token:
     with lock.acquire(timeout=60) as grant:
         return grant.token
 
@@ -27,9 +27,9 @@ def once(lock: FencedLock) -> zkfence.Token:
 def test_deleted_lock_is_recreated_with_higher_epoch(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
-    first = once(lock)
+    first = next_token(lock)
     zk.delete(f"{zkfence_namespace}/locks/a", recursive=True)
-    second, third = once(other), once(lock)
+    second, third = next_token(other), next_token(lock)
     assert first < second < third
     assert second.epoch == first.epoch + 1
 
@@ -37,9 +37,9 @@ def test_deleted_lock_is_recreated_with_higher_epoch(
 def test_deleted_counter_path_is_replaced_with_new_epoch(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, nodes: Nodes, zkfence_namespace: str
 ) -> None:
-    first = once(lock)
+    first = next_token(lock)
     zk.delete(f"{zkfence_namespace}/locks/a/{first.epoch}")
-    second, third = once(lock), once(other)
+    second, third = next_token(lock), next_token(other)
     assert first < second < third
     assert nodes.epochs("a") == [first.epoch + 1]
 
@@ -53,7 +53,9 @@ def test_concurrent_lock_creation_yields_one_epoch(
 
     def open_all(client: zkfence.Client) -> None:
         barrier.wait()
-        tokens.extend(once(FencedLock(client, f"lock-{number}", namespace=zkfence_namespace)) for number in range(10))
+        tokens.extend(
+            next_token(FencedLock(client, f"lock-{number}", namespace=zkfence_namespace)) for number in range(10)
+        )
 
     threads = [threading.Thread(target=open_all, args=(client,)) for client in clients]
     for thread in threads:
@@ -91,43 +93,43 @@ def test_tokens_increase_across_sequence_rollover(
 
 def test_waiter_blocks_on_holder_in_older_epoch(
     lock: FencedLock, other: FencedLock, monkeypatch: pytest.MonkeyPatch, nodes: Nodes,
-    in_background: Start,
+    in_background: RunInBackground,
 ) -> None:  # fmt: skip
     monkeypatch.setattr(FencedLock, "_ceiling", 1)
     with lock as grant:
         assert other.try_acquire() is None
-        assert nodes.epochs("a") == [1, 2], "the roll happened under the holder"
-        waiting = in_background(lambda: once(other))
-        eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line, in a newer epoch")
+        assert nodes.epochs("a") == [1, 2], "the lock rolled over while held"
+        waiting = in_background(lambda: next_token(other))
+        eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter is queued in the next epoch")
         assert not waiting.done
     assert waiting.result() > grant.token
 
 
 def test_unrelated_child_nodes_are_ignored(lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str) -> None:
-    first = once(lock)
+    first = next_token(lock)
     for name in ("note", "x-", "x-12", "lock-0000000000", "y-0000000000", "x-00000000001"):
         zk.create(f"{zkfence_namespace}/locks/a/{first.epoch}/{name}")
-    assert once(lock) > first
+    assert next_token(lock) > first
 
 
 def test_foreign_node_with_next_sequence_is_reported(
     lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
-    first = once(lock)
+    first = next_token(lock)
     foreign = f"{zkfence_namespace}/locks/a/{first.epoch}/x-0000000002"
     zk.create(foreign)
     with pytest.raises(ForeignNode, match="x-0000000002") as caught:
-        once(lock)
+        next_token(lock)
     assert caught.value.path == foreign
     zk.delete(foreign)
-    assert once(lock) > first
+    assert next_token(lock) > first
 
 
 def test_ephemeral_foreign_node_is_reported(lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str) -> None:
-    first = once(lock)
+    first = next_token(lock)
     zk.create(f"{zkfence_namespace}/locks/a/{first.epoch}/x-0000000002", ephemeral=True)
     with pytest.raises(ForeignNode, match="x-0000000002"):
-        once(lock)
+        next_token(lock)
 
 
 def test_persistent_copy_of_contender_is_reported(
@@ -139,14 +141,14 @@ def test_persistent_copy_of_contender_is_reported(
         data, _ = zk.get(contender)
     zk.create(f"{zkfence_namespace}/locks/a/{grant.token.epoch}/x-0000000002", data)
     with pytest.raises(ForeignNode, match="x-0000000002"):
-        once(lock)
+        next_token(lock)
 
 
 def test_stale_cached_epoch_does_not_block_after_rollover(
     lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     """The cached counter path is stuck on an existing node name, but the lock has moved to the next epoch."""
-    first = once(lock)
+    first = next_token(lock)
     path = f"{zkfence_namespace}/locks/a"
     zk.create(f"{path}/{first.epoch}/x-0000000002")
     roll = zk.transaction()
@@ -159,19 +161,19 @@ def test_stale_cached_epoch_does_not_block_after_rollover(
         lock.acquire(timeout=60)
     zk.delete(f"{path}/{first.epoch}/x-0000000002")
     zk.delete(f"{path}/{first.epoch}/x-0000000003")
-    assert once(lock).epoch == first.epoch + 1
+    assert next_token(lock).epoch == first.epoch + 1
 
 
 def test_missing_locks_node_raises_until_recreated(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
-    before = once(lock)
+    before = next_token(lock)
     zk.delete(f"{zkfence_namespace}/locks", recursive=True)
     for each in (lock, other):
         with pytest.raises(NamespaceDamaged, match="recreate the node"):
             each.acquire(timeout=10)
     zk.create(f"{zkfence_namespace}/locks")
-    assert once(other).epoch > before.epoch
+    assert next_token(other).epoch > before.epoch
 
 
 @pytest.mark.parametrize(
@@ -193,44 +195,44 @@ def test_damaged_namespace_is_reported_and_left_unchanged(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, nodes: Nodes, zkfence_namespace: str, damage: str,
     data: bytes | None,
 ) -> None:  # fmt: skip
-    once(lock)
+    next_token(lock)
     path = f"{zkfence_namespace}/{damage}".rstrip("/")
     if data is None:
         zk.delete(path)
     else:
         zk.set(path, data)
     with pytest.raises(NamespaceDamaged) as caught:
-        once(other)
+        next_token(other)
     assert caught.value.path == path
     if data is None:
         assert not zk.exists(path)
     else:
         assert zk.get(path)[0] == data
     assert nodes.epochs("a") == [1]
-    eventually(lambda: nodes.contenders("a") == [], "nothing stays behind")
+    eventually(lambda: nodes.contenders("a") == [], "no node is left")
 
 
 def test_epoch_exhaustion_raises(
     lock: FencedLock, other: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
-    once(lock)
+    next_token(lock)
     zk.set(f"{zkfence_namespace}/epoch", str(2**32 - 2).encode())
     zk.delete(f"{zkfence_namespace}/locks/a", recursive=True)
-    assert once(other).epoch == 2**32 - 1
+    assert next_token(other).epoch == 2**32 - 1
     zk.delete(f"{zkfence_namespace}/locks/a", recursive=True)
     with pytest.raises(EpochExhausted):
-        once(other)
+        next_token(other)
 
 
 def test_existing_empty_node_is_initialized_as_namespace(
     lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
     zk.create(zkfence_namespace)
-    assert once(lock).dotted == "1.0"
+    assert next_token(lock).dotted == "1.0"
 
 
 def test_nested_namespace_creates_parent_nodes(zk: zkfence.Client, zkfence_namespace: str) -> None:
-    assert once(FencedLock(zk, "a", namespace=f"{zkfence_namespace}/team/app")).dotted == "1.0"
+    assert next_token(FencedLock(zk, "a", namespace=f"{zkfence_namespace}/team/app")).dotted == "1.0"
 
 
 def test_namespace_is_created_inside_chroot(
@@ -262,4 +264,4 @@ def test_recreated_namespace_has_new_id(
     after = stamped(lock)
     assert after != before
     assert after.partition("/")[2] == "a"
-    assert stamped(other) == after, "what was remembered of the old namespace is not used"
+    assert stamped(other) == after, "the old namespace's cache is not used"

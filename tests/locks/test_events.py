@@ -17,22 +17,22 @@ from zkfence import events
 
 
 @pytest.fixture
-def heard() -> Iterator[list[events.Event]]:
-    with hearing() as heard:
-        yield heard
+def received() -> Iterator[list[events.Event]]:
+    with hearing() as received:
+        yield received
 
 
-def about(lock: str, heard: list[events.Event]) -> list[events.LockEvent]:
+def events_of(lock: str, received: list[events.Event]) -> list[events.LockEvent]:
     """Return the events of one lock, ignoring late events from other tests."""
-    return [event for event in heard if isinstance(event, events.LockEvent) and event.lock == lock]
+    return [event for event in received if isinstance(event, events.LockEvent) and event.lock == lock]
 
 
-def test_acquisition_emits_waiting_granted_and_released(zk: zkfence.Client, heard: list[events.Event]) -> None:
+def test_acquisition_emits_waiting_granted_and_released(zk: zkfence.Client, received: list[events.Event]) -> None:
     with zkfence.FencedLock(zk, "told") as grant:
         pass
 
-    eventually(lambda: len(about("told", heard)) == 3, "all was told")
-    waiting, granted, released = about("told", heard)
+    eventually(lambda: len(events_of("told", received)) == 3, "all events are delivered")
+    waiting, granted, released = events_of("told", received)
     assert isinstance(waiting, events.Waiting)
     assert isinstance(granted, events.Granted)
     assert isinstance(released, events.Released)
@@ -41,15 +41,15 @@ def test_acquisition_emits_waiting_granted_and_released(zk: zkfence.Client, hear
     assert waiting.at <= granted.at <= released.at
 
 
-def test_failed_acquisition_and_loss_emit_events(zk: zkfence.Client, heard: list[events.Event]) -> None:
+def test_failed_acquisition_and_loss_emit_events(zk: zkfence.Client, received: list[events.Event]) -> None:
     grant = zkfence.FencedLock(zk, "busy").acquire()
     other = threading.Thread(target=_give_up, args=[zkfence.FencedLock(zk, "busy")])
     other.start()
     other.join(PATIENCE)
     zk.delete(grant.path)
 
-    eventually(lambda: len(about("busy", heard)) == 7, "all was told")
-    *before, lost = about("busy", heard)
+    eventually(lambda: len(events_of("busy", received)) == 7, "all events are delivered")
+    *before, lost = events_of("busy", received)
     errors = [each.error for each in before if isinstance(each, events.GaveUp)]
     assert errors in ([None, zkfence.LockTimeout], [None, zkfence.NoAnswer])  # NoAnswer on a busy machine
     assert isinstance(lost, events.Lost)
@@ -63,7 +63,7 @@ def _give_up(lock: zkfence.FencedLock) -> None:
         lock.acquire(timeout=0.01)
 
 
-def test_cancelled_task_emits_gave_up(zk: zkfence.Client, heard: list[events.Event]) -> None:
+def test_cancelled_task_emits_gave_up(zk: zkfence.Client, received: list[events.Event]) -> None:
     async def cancel() -> None:
         async with zkfence.aio.FencedLock(zk, "tasks"):
             with pytest.raises(TimeoutError):
@@ -72,8 +72,8 @@ def test_cancelled_task_emits_gave_up(zk: zkfence.Client, heard: list[events.Eve
 
     asyncio.run(cancel())
 
-    eventually(lambda: len(about("tasks", heard)) == 5, "all was told")
-    gave_up, released = about("tasks", heard)[-2:]
+    eventually(lambda: len(events_of("tasks", received)) == 5, "all events are delivered")
+    gave_up, released = events_of("tasks", received)[-2:]
     assert isinstance(gave_up, events.GaveUp)
     assert gave_up.error is asyncio.CancelledError
     assert isinstance(released, events.Released)
@@ -84,20 +84,20 @@ async def _acquire(lock: zkfence.aio.FencedLock) -> zkfence.aio.Grant:
 
 
 def test_blocking_or_failing_listener_is_isolated(
-    zk: zkfence.Client, heard: list[events.Event], caplog: pytest.LogCaptureFixture
+    zk: zkfence.Client, received: list[events.Event], caplog: pytest.LogCaptureFixture
 ) -> None:
-    go_on = threading.Event()
+    unblocked = threading.Event()
 
     def block(_: events.Event) -> None:
-        go_on.wait(PATIENCE)
+        unblocked.wait(PATIENCE)
         raise RuntimeError("a bad listener")
 
     end = events.listen(block)
     try:
         with zkfence.FencedLock(zk, "unharmed"):
-            eventually(lambda: len(about("unharmed", heard)) == 2, "the other one was told")
+            eventually(lambda: len(events_of("unharmed", received)) == 2, "the other listener is called")
     finally:
-        go_on.set()
+        unblocked.set()
         end()
     assert "a bad listener" in caplog.text
 

@@ -32,13 +32,13 @@ from zkfence._core._operations import (
 )
 from zkfence._session import _driver, _held_since
 
-from .conftest import Background, Faults, Line, Nodes, contender_in, facts_of, force_slow_path, watched_by
+from .conftest import Background, Faults, LockQueue, Nodes, cached_state_of, contender_in, force_slow_path, watched_by
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 Connect = Callable[..., zkfence.Client]
 
 
-def asked(effects: list[Effect]) -> list[Operation]:
+def operations_in(effects: list[Effect]) -> list[Operation]:
     return [operation for effect in effects if isinstance(effect, Batch) for operation in effect.operations]
 
 
@@ -75,37 +75,37 @@ def test_uncontended_reacquire_takes_one_round_trip(zk, lock, zkfence_namespace,
     eventually(lambda: round_trips() == 1, "the fast path is taken")
 
 
-def test_handoff_to_next_client_needs_no_read(faults, line, lock, other, monkeypatch):
+def test_handoff_to_next_client_needs_no_read(faults, queue, lock, other, monkeypatch):
     lock.acquire().release()
     monkeypatch.setattr(_held_since, "_LONG", 3600.0)  # writing held_since would wake the waiter
-    holder, waiter = line.stand(lock), line.stand(other)
+    holder, waiter = queue.enqueue(lock), queue.enqueue(other)
     faults.effects.clear()
     holder.release()
     waiter.release()
-    assert all(isinstance(each, Multi) for each in asked(faults.effects)), "at most a proof of the session"
+    assert all(isinstance(each, Multi) for each in operations_in(faults.effects)), "at most a session check is sent"
 
 
-def test_waiter_does_not_mistake_downgrade_for_release(line, lock, other):
+def test_waiter_does_not_mistake_downgrade_for_release(queue, lock, other):
     lock.acquire().release()
-    holder, waiter = line.stand(lock), line.stand(other)
+    holder, waiter = queue.enqueue(lock), queue.enqueue(other)
     with holder.grant.downgrade():
-        line.settle()
+        queue.settle()
         assert not waiter.granted
     waiter.release()
 
 
-def be_alone(lock: FencedLock) -> None:
+def warm_up_fast_path(lock: FencedLock) -> None:
     """Acquire and release the lock until it predicts no contention."""
     for _ in range(4):
         lock.acquire().release()
-    assert facts_of(lock).prediction.is_alone
+    assert cached_state_of(lock).prediction.is_alone
 
 
 def test_fast_path_waits_for_unexpected_holder(lock: FencedLock, other: FencedLock) -> None:
-    be_alone(lock)
+    warm_up_fast_path(lock)
     with other:
         assert lock.try_acquire() is None
-    be_alone(lock)
+    warm_up_fast_path(lock)
     with other, pytest.raises(LockTimeout):
         lock.acquire(timeout=0.3)
     lock.acquire(timeout=60).release()
@@ -114,8 +114,8 @@ def test_fast_path_waits_for_unexpected_holder(lock: FencedLock, other: FencedLo
 def test_fast_path_detects_recreated_namespace(
     lock: FencedLock, other: FencedLock, other_zk: KazooClient, zkfence_namespace: str
 ) -> None:
-    be_alone(lock)
-    released = facts_of(lock).prediction.last
+    warm_up_fast_path(lock)
+    released = cached_state_of(lock).prediction.last
     other_zk.delete(zkfence_namespace, recursive=True)
     while (grant := other.acquire(timeout=60)).token.sequence < released:
         grant.release()
@@ -126,54 +126,54 @@ def test_fast_path_detects_recreated_namespace(
 
 
 def test_fast_path_holder_detects_deleted_node(lock: FencedLock, other_zk: KazooClient) -> None:
-    be_alone(lock)
+    warm_up_fast_path(lock)
     with lock as grant:
         other_zk.delete(grant.path)
         assert grant.lost.wait(60)
 
 
 def test_fast_path_does_not_wait_for_own_deleted_node(lock: FencedLock, other: FencedLock) -> None:
-    be_alone(lock)
+    warm_up_fast_path(lock)
     with other:
         assert lock.try_acquire() is None
     lock.acquire(timeout=60).release()
-    be_alone(lock)
+    warm_up_fast_path(lock)
     lock.acquire()._release_later()
-    eventually(lambda: not lock._session._errands_running, "it is released")
+    eventually(lambda: not lock._session._errands_running, "the lock is released")
     lock.acquire(timeout=60).release()
 
 
 def test_waiter_stays_blocked_when_preceding_thread_cancels(
-    lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str, faults: Faults, in_background: Start,
+    lock: FencedLock, zk: zkfence.Client, zkfence_namespace: str, faults: Faults, in_background: RunInBackground,
 ) -> None:  # fmt: skip
-    be_alone(lock)
-    impatient = FencedLock(zk, "a", namespace=zkfence_namespace)  # separate object, so cancel() affects only it
+    warm_up_fast_path(lock)
+    cancelled = FencedLock(zk, "a", namespace=zkfence_namespace)  # separate object, so cancel() affects only it
     with lock:
-        second = in_background(lambda: impatient.acquire(timeout=60))
-        eventually(lambda: any(isinstance(effect, WaitChanged) for effect in faults.effects), "the second waits")
+        second = in_background(lambda: cancelled.acquire(timeout=60))
+        eventually(lambda: any(isinstance(effect, WaitChanged) for effect in faults.effects), "the second is blocked")
         faults.effects.clear()
         third = in_background(lambda: lock.acquire(timeout=60))
-        eventually(lambda: any(isinstance(effect, WaitChanged) for effect in faults.effects), "the third waits for it")
+        eventually(lambda: any(isinstance(effect, WaitChanged) for effect in faults.effects), "the third is blocked")
         faults.effects.clear()
-        impatient.cancel()
+        cancelled.cancel()
         with pytest.raises(LockCancelled):
             second.result()
-        eventually(lambda: any(isinstance(effect, WaitChanged) for effect in faults.effects), "it waits for the first")
+        eventually(lambda: any(isinstance(effect, WaitChanged) for effect in faults.effects), "the third waits again")
         assert not third.done
     third.result().release()
 
 
 def test_waiter_requeues_when_its_node_is_deleted(
-    lock: FencedLock, other_zk: KazooClient, zk: zkfence.Client, nodes: Nodes, in_background: Start
+    lock: FencedLock, other_zk: KazooClient, zk: zkfence.Client, nodes: Nodes, in_background: RunInBackground
 ) -> None:
-    be_alone(lock)
+    warm_up_fast_path(lock)
     with lock as grant:
         waiting = in_background(lambda: lock.acquire(timeout=60))
-        eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line")
+        eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter is queued")
         first = nodes.contenders("a")[1]
         eventually(lambda: watched_by(zk) == {grant.path, first}, "both nodes are watched")
         other_zk.delete(first)
-        eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line anew")
+        eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter requeues")
         assert not waiting.done
     waiting.result().release()
 
@@ -182,7 +182,7 @@ def test_release_does_not_delete_node_in_recreated_namespace(
     lock: FencedLock, other: FencedLock, other_zk: KazooClient, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lock._held, "watch", lambda: True)  # disable the watch on the holder's node
-    be_alone(lock)
+    warm_up_fast_path(lock)
     with lock as grant:
         other_zk.delete(zkfence_namespace, recursive=True)
         while (rival := other.acquire(timeout=60)).path != grant.path:
@@ -214,30 +214,30 @@ def test_cache_is_discarded_with_new_session(
     faults.effects.clear()
     lock.acquire(timeout=60).release()
     assert not contender_in(faults.effects[0])
-    assert isinstance(faults.effects[0], Batch), "it asks for the epoch"
+    assert isinstance(faults.effects[0], Batch), "the epoch is read again"
 
 
-def test_threads_sharing_lock_object_are_served_in_order(lock: FencedLock, line: Line) -> None:
+def test_threads_sharing_lock_object_are_served_in_order(lock: FencedLock, queue: LockQueue) -> None:
     lock.acquire().release()
-    parties = [line.stand(lock) for _ in range(3)]
-    for number, party in enumerate(parties):
-        assert not any(each.granted for each in parties[number + 1 :])
-        party.release()
+    acquirers = [queue.enqueue(lock) for _ in range(3)]
+    for number, acquirer in enumerate(acquirers):
+        assert not any(each.granted for each in acquirers[number + 1 :])
+        acquirer.release()
 
 
-CROWD = 24
+QUEUE_LENGTH = 24
 
 # --- concurrent changes during an acquisition ---
 
 
-def after_the_create(faults: Faults, act: Callable[[], None], *, flight: int = 1) -> None:
+def run_after_create(faults: Faults, act: Callable[[], None], *, round_trip: int = 1) -> None:
     """Run `act` once, just before the given round trip after the contender node is created."""
     seen: list[Effect] = []
 
     def before(effect: Effect) -> None:
         if contender_in(effect) or (seen and isinstance(effect, Batch)):
             seen.append(effect)
-        if len(seen) == flight + 1:
+        if len(seen) == round_trip + 1:
             faults.before = lambda effect: None
             act()
 
@@ -259,7 +259,7 @@ def test_single_child_of_another_client_does_not_grant_lock(
         if successor:
             grants.append(other.acquire(timeout=60))
 
-    after_the_create(faults, act)
+    run_after_create(faults, act)
     if successor:
         with pytest.raises(LockTimeout):
             lock.acquire(timeout=0.5)
@@ -282,9 +282,9 @@ def test_node_deleted_within_batch_is_not_granted(
     def split(operations: Any, acl: Any, done: Callable[..., object]) -> Any:
         if not cut and len(operations) == 2:
             cut.append(True)
-            heard = threading.Event()
-            head = send(operations[:1], acl, lambda answers: heard.set())
-            assert heard.wait(60)
+            responded = threading.Event()
+            head = send(operations[:1], acl, lambda answers: responded.set())
+            assert responded.wait(60)
             (own,) = nodes.contenders("a")
             other_zk.delete(own)
             other_zk.create(f"{own.rpartition('/')[0]}/notes")
@@ -302,17 +302,17 @@ def test_node_deleted_within_batch_is_not_granted(
         assert other_zk.exists(grant.path)
 
 
-@pytest.mark.parametrize(("what", "number"), [("node", 2), ("node", 3), ("node", CROWD), ("namespace", 2)])
+@pytest.mark.parametrize(("what", "number"), [("node", 2), ("node", 3), ("node", QUEUE_LENGTH), ("namespace", 2)])
 def test_waiter_requeues_if_node_is_deleted_after_wakeup(
-    faults: Faults, line: Line, zk: zkfence.Client, other: FencedLock, other_zk: KazooClient, zkfence_namespace: str,
-    nodes: Nodes, what: str, number: int, monkeypatch,
+    faults: Faults, queue: LockQueue, zk: zkfence.Client, other: FencedLock, other_zk: KazooClient,
+    zkfence_namespace: str, nodes: Nodes, what: str, number: int, monkeypatch,
 ) -> None:  # fmt: skip
     """This includes a recreated namespace in which another client owns a node with the same path."""
     monkeypatch.setattr(_lock_base, "_HANDOFF", b"")  # simulate a holder running an older zkfence version
     lock = FencedLock(zk, "a", namespace=zkfence_namespace)
     lock.acquire().release()
     # Alternate between sessions, because a handoff within one session skips the read.
-    parties = [line.stand((other, lock)[place % 2]) for place in range(number)]
+    acquirers = [queue.enqueue((other, lock)[place % 2]) for place in range(number)]
     rivals: list[zkfence.Grant] = []
 
     def before(effect: Effect) -> None:
@@ -328,44 +328,44 @@ def test_waiter_requeues_if_node_is_deleted_after_wakeup(
                     rivals[-1].release()
                 rivals.append(other.acquire(timeout=60))
 
-    first = parties.pop(0)
-    if number == CROWD:  # the second holder writes a watermark
+    first = acquirers.pop(0)
+    if number == QUEUE_LENGTH:  # the second holder writes a watermark
         first.release()
-        first = parties.pop(0)
+        first = acquirers.pop(0)
         first.grant.check()
     faults.before = before
     first.release()
     if what == "namespace":
-        line.settle()
-        assert not any(party.granted for party in parties)
+        queue.settle()
+        assert not any(acquirer.granted for acquirer in acquirers)
         rivals[-1].check()
         rivals[-1].release()
-    tokens = serve_all(line)
-    assert len(tokens) == len(parties)
+    tokens = serve_all(queue)
+    assert len(tokens) == len(acquirers)
     assert nodes.contenders("a") == []
 
 
-def test_handoff_within_and_across_sessions(line, lock, other):
+def test_handoff_within_and_across_sessions(queue, lock, other):
     lock.acquire().release()
-    parties = [line.stand(lock) for _ in range(3)]
-    stranger = line.stand(other)
-    for party, follower in pairwise(parties):
-        party.release()
+    acquirers = [queue.enqueue(lock) for _ in range(3)]
+    remote = queue.enqueue(other)
+    for acquirer, follower in pairwise(acquirers):
+        acquirer.release()
         follower.grant.check()
-    assert not stranger.granted
-    parties[-1].release()
-    stranger.grant.check()
-    stranger.release()
+    assert not remote.granted
+    acquirers[-1].release()
+    remote.grant.check()
+    remote.release()
 
 
 def test_modified_predecessor_is_watched_again(
-    line: Line, lock: FencedLock, other: FencedLock, zk: zkfence.Client
+    queue: LockQueue, lock: FencedLock, other: FencedLock, zk: zkfence.Client
 ) -> None:
     """Watches fire only once, and a data change must not be mistaken for a deletion."""
-    holder, waiting = line.stand(lock), line.stand(other)
+    holder, waiting = queue.enqueue(lock), queue.enqueue(other)
     for change in (1, 2, 3):
         zk.set(holder.grant.path, b"%d" % change)
-        line.settle()
+        queue.settle()
         assert not waiting.granted
     holder.release()
     waiting.release()
@@ -380,12 +380,12 @@ def test_node_is_watched_after_reconnect_between_round_trips(
     def act() -> None:
         connection = lock._session.connection
         drop_connection(zk)
-        eventually(lambda: lock._session.connection != connection and zk.connected, "it is connected again")
+        eventually(lambda: lock._session.connection != connection and zk.connected, "the client reconnects")
 
-    after_the_create(faults, act)
+    run_after_create(faults, act)
     with lock.acquire(timeout=60) as grant:
         assert nodes.contenders("a") == [grant.path]
-        eventually(lambda: watched_by(zk) == {grant.path}, "its node is watched")
+        eventually(lambda: watched_by(zk) == {grant.path}, "the node is watched")
         other_zk.delete(grant.path)
         assert grant.lost.wait(60)
 
@@ -427,9 +427,9 @@ def test_deletion_at_any_step_preserves_mutual_exclusion(
             grant.release()
             break
         if rivals:
-            assert grant is None or grant.lost.wait(60), "only one of them may live"
+            assert grant is None or grant.lost.wait(60), "at most one grant is valid"
             rivals[0].check()
-            eventually(lambda rivals=rivals: nodes.contenders("a") == [rivals[0].path], "only the rival is there")
+            eventually(lambda rivals=rivals: nodes.contenders("a") == [rivals[0].path], "only the rival's node is left")
             rivals[0].release()
         else:
             assert grant is not None
@@ -441,7 +441,7 @@ def test_deletion_at_any_step_preserves_mutual_exclusion(
                 last = grant.token
         if grant is not None:
             grant.release()
-        eventually(lambda: nodes.contenders("a") == [], "nothing stays behind")
+        eventually(lambda: nodes.contenders("a") == [], "no node is left")
     assert point >= (2 if known else 3)
 
 
@@ -449,59 +449,61 @@ def test_deletion_at_any_step_preserves_mutual_exclusion(
 
 
 @pytest.fixture
-def crowd(lock: FencedLock, zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, line: Line) -> Line:
+def long_queue(
+    lock: FencedLock, zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, queue: LockQueue
+) -> LockQueue:
     """Queue one holder and many waiters across two sessions with warm caches."""
     locks = [FencedLock(client, "a", namespace=zkfence_namespace) for client in (zk, other_zk)]
     for each in locks:
         each.acquire().release()
-    for number in range(CROWD):
-        line.stand(locks[number % 2])
-    return line
+    for number in range(QUEUE_LENGTH):
+        queue.enqueue(locks[number % 2])
+    return queue
 
 
-def test_watermark_follows_released_sequence_numbers(crowd: Line, zk: zkfence.Client, nodes: Nodes) -> None:
+def test_watermark_follows_released_sequence_numbers(long_queue: LockQueue, zk: zkfence.Client, nodes: Nodes) -> None:
     counter = nodes.contenders("a")[0].rpartition("/")[0]
     marks = []
-    for party in crowd.parties:
-        grant = party.grant
-        party.release()
+    for acquirer in long_queue.acquirers:
+        grant = acquirer.grant
+        acquirer.release()
         marks.append(load_watermark(zk.get(counter)[0]))
         assert marks[-1] <= grant.token.sequence
     assert marks == sorted(marks)
-    assert len(set(marks)) >= CROWD - 17, "as long as there is a crowd"
-    assert max(marks) <= crowd.parties[-1].grant.token.sequence
+    assert len(set(marks)) >= QUEUE_LENGTH - 17, "written while the queue is long"
+    assert max(marks) <= long_queue.acquirers[-1].grant.token.sequence
 
 
-def test_cancelled_waiter_does_not_advance_watermark(crowd, zk, other_zk, zkfence_namespace, nodes):
+def test_cancelled_waiter_does_not_advance_watermark(long_queue, zk, other_zk, zkfence_namespace, nodes):
     counter = nodes.contenders("a")[0].rpartition("/")[0]
-    impatient, behind = (crowd.stand(FencedLock(other_zk, "a", namespace=zkfence_namespace)) for _ in range(2))
+    cancelled, behind = (long_queue.enqueue(FencedLock(other_zk, "a", namespace=zkfence_namespace)) for _ in range(2))
     before, _ = zk.get(counter)
-    impatient.lock.cancel()
+    cancelled.lock.cancel()
     with pytest.raises(LockCancelled):
-        impatient.acquiring.result()
-    eventually(lambda: len(nodes.contenders("a")) == CROWD + 1, "it has left the queue")
-    crowd.settle()
+        cancelled.acquiring.result()
+    eventually(lambda: len(nodes.contenders("a")) == QUEUE_LENGTH + 1, "the waiter has left the queue")
+    long_queue.settle()
     assert not behind.granted
     assert zk.get(counter)[0] == before
     tokens = []
-    for party in [*crowd.parties[:CROWD], behind]:
-        tokens.append(party.grant.token)
-        party.release()
+    for acquirer in [*long_queue.acquirers[:QUEUE_LENGTH], behind]:
+        tokens.append(acquirer.grant.token)
+        acquirer.release()
     assert tokens == sorted(set(tokens))
 
 
 @pytest.mark.parametrize("kind", ["reader", "semaphore"])
 def test_shared_holders_write_no_watermark(
-    zk: zkfence.Client, zkfence_namespace: str, kind: str, sent: list[Operation], line: Line
+    zk: zkfence.Client, zkfence_namespace: str, kind: str, sent: list[Operation], queue: LockQueue
 ) -> None:
     if kind == "reader":
         lock: Any = FencedReadLock(zk, "a", namespace=zkfence_namespace)
     else:
         lock = FencedSemaphore(zk, "a", permits=20, namespace=zkfence_namespace)
-    parties = [line.stand(lock) for _ in range(20)]
+    acquirers = [queue.enqueue(lock) for _ in range(20)]
     sent.clear()
-    for party in parties:
-        party.release()
+    for acquirer in acquirers:
+        acquirer.release()
     assert not any(isinstance(part, SetData) for each in sent if isinstance(each, Multi) for part in each.operations)
     assert zk.get(f"{zkfence_namespace}/locks/a/1")[0] == b""
 
@@ -515,82 +517,85 @@ JUNK = [
 
 
 def test_malformed_or_old_watermark_never_grants_lock(
-    crowd: Line, zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes,
+    long_queue: LockQueue, zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes,
 ) -> None:  # fmt: skip
     counter = nodes.contenders("a")[0].rpartition("/")[0]
     lock = FencedLock(other_zk, "a", namespace=zkfence_namespace)
     tokens = []
-    for data, party in zip(JUNK, crowd.parties, strict=False):
+    for data, acquirer in zip(JUNK, long_queue.acquirers, strict=False):
         zk.set(counter, data)
         assert lock.try_acquire() is None
         with pytest.raises(LockTimeout):
             lock.acquire(timeout=0.02)
-        eventually(lambda: len(nodes.contenders("a")) == CROWD - len(tokens), "they have left")
+        eventually(lambda: len(nodes.contenders("a")) == QUEUE_LENGTH - len(tokens), "the failed attempts have left")
         waiting = nodes.contenders("a")
         zk.delete(waiting[5])  # this waiter requeues, and its successor loses its predecessor
-        eventually(lambda waiting=waiting: len(nodes.contenders("a")) == len(waiting), "it stands in line anew")
-        crowd.settle()
-        assert sum(party.granted for party in crowd.parties) == len(tokens) + 1, data
-        holders = [party for party in crowd.parties if party.granted and party.grant.remaining()]
+        eventually(lambda waiting=waiting: len(nodes.contenders("a")) == len(waiting), "the waiter requeues")
+        long_queue.settle()
+        assert sum(acquirer.granted for acquirer in long_queue.acquirers) == len(tokens) + 1, data
+        holders = [acquirer for acquirer in long_queue.acquirers if acquirer.granted and acquirer.grant.remaining()]
         assert len(holders) == 1
         tokens.append(holders[0].grant.token)
-        del party
+        del acquirer
         holders[0].release()
-        eventually(lambda: sum(party.granted for party in crowd.parties) == len(tokens) + 1, "the next one holds")
+        eventually(
+            lambda: sum(acquirer.granted for acquirer in long_queue.acquirers) == len(tokens) + 1,
+            "the next waiter is granted",
+        )
     assert tokens == sorted(set(tokens))
-    serve_all(crowd)
+    serve_all(long_queue)
     assert nodes.contenders("a") == []
 
 
-def serve_all(line: Line) -> list[zkfence.Token]:
+def serve_all(queue: LockQueue) -> list[zkfence.Token]:
     """Release each holder in turn until the queue is empty, and return the tokens."""
     tokens = []
-    left = [party for party in line.parties if not party.granted or party.grant.remaining()]
+    left = [acquirer for acquirer in queue.acquirers if not acquirer.granted or acquirer.grant.remaining()]
     deadline = time.monotonic() + 60
     while left:
         assert time.monotonic() < deadline
-        holding = [party for party in left if party.granted]
+        holding = [acquirer for acquirer in left if acquirer.granted]
         assert len(holding) <= 1
-        for party in holding:
-            assert party.lock._session.client.exists(party.grant.path), "it holds, and has a node"
-            tokens.append(party.grant.token)
-            party.release()
-            left.remove(party)
+        for acquirer in holding:
+            assert acquirer.lock._session.client.exists(acquirer.grant.path), "the holder's node exists"
+            tokens.append(acquirer.grant.token)
+            acquirer.release()
+            left.remove(acquirer)
         time.sleep(0.001)
     assert tokens == sorted(set(tokens))
     return tokens
 
 
-def test_spurious_wakeup_does_not_grant_lock_early(crowd: Line, zk: zkfence.Client, nodes: Nodes) -> None:
+def test_spurious_wakeup_does_not_grant_lock_early(long_queue: LockQueue, zk: zkfence.Client, nodes: Nodes) -> None:
     """This includes the first waiter, which could mistake the watermark for its predecessor's release."""
-    parties = crowd.parties
+    acquirers = long_queue.acquirers
     for number in range(3):
-        parties[number].release()
-        parties[number + 1].grant.check()
+        acquirers[number].release()
+        acquirers[number + 1].grant.check()
     for path in nodes.contenders("a"):
         zk.set(path, zk.get(path)[0])
-    crowd.settle()
-    eventually(lambda: all(party.was_woken for party in parties[4:]), "every one of them has looked again")
-    assert sum(party.granted for party in parties) == 4
-    serve_all(crowd)
+    long_queue.settle()
+    eventually(lambda: all(acquirer.was_woken for acquirer in acquirers[4:]), "all waiters are woken")
+    assert sum(acquirer.granted for acquirer in acquirers) == 4
+    serve_all(long_queue)
 
 
 def test_waiters_block_on_reader_in_long_queue(
-    crowd: Line, zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
+    long_queue: LockQueue, zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
 ) -> None:
     """A reader's node name differs from the name that a waiter predicts for its predecessor."""
     for kind in (FencedReadLock, FencedReadLock, FencedLock, FencedReadLock, FencedLock):
-        crowd.stand(kind(zk, "a", namespace=zkfence_namespace))
+        long_queue.enqueue(kind(zk, "a", namespace=zkfence_namespace))
     tokens = []
-    for party in crowd.parties:
-        tokens.append(party.grant.token)
-        party.release()
+    for acquirer in long_queue.acquirers:
+        tokens.append(acquirer.grant.token)
+        acquirer.release()
     assert tokens == sorted(set(tokens))
     assert nodes.contenders("a") == []
 
 
 def test_mixed_kinds_are_detected_in_long_queue(
-    crowd: Line, zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
+    long_queue: LockQueue, zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes
 ) -> None:
     counter = nodes.contenders("a")[0].rpartition("/")[0]
     stray = zk.create(f"{counter}/s3-", b"{}", ephemeral=True, sequence=True)
@@ -600,13 +605,13 @@ def test_mixed_kinds_are_detected_in_long_queue(
             lock.acquire(timeout=60)
         assert caught.value.path == stray
     zk.delete(stray)
-    serve_all(crowd)
+    serve_all(long_queue)
 
 
 # --- chaos test ---
 
 
-class Witness:
+class OverlapChecker:
     """Checker for overlapping holders and out-of-order tokens, aware of nodes that the test deletes."""
 
     def __init__(self) -> None:
@@ -641,25 +646,27 @@ class Witness:
 class Chaos:
     """Fault injector that deletes nodes, corrupts watermarks and drops connections at random."""
 
-    def __init__(self, zk: KazooClient, clients: list[zkfence.Client], path: str, witness: Witness, seed: int) -> None:
-        self._zk, self._clients, self._path, self._witness = zk, clients, path, witness
-        self._chance = random.Random(seed)
+    def __init__(
+        self, zk: KazooClient, clients: list[zkfence.Client], path: str, checker: OverlapChecker, seed: int
+    ) -> None:
+        self._zk, self._clients, self._path, self._checker = zk, clients, path, checker
+        self._rng = random.Random(seed)
         self.done = {"contender": 0, "counter path": 0, "connection": 0, "junk": 0}
 
     def act(self) -> None:
-        what = self._chance.choice(["contender", "contender", "counter path", "connection", "junk"])
+        what = self._rng.choice(["contender", "contender", "counter path", "connection", "junk"])
         try:
             if what == "connection":
-                drop_connection(self._chance.choice(self._clients))
+                drop_connection(self._rng.choice(self._clients))
             else:
                 epochs = self._zk.get_children(self._path)
-                counter = f"{self._path}/{self._chance.choice(epochs)}"
+                counter = f"{self._path}/{self._rng.choice(epochs)}"
                 if what == "contender":
-                    doomed = f"{counter}/{self._chance.choice(self._zk.get_children(counter))}"
-                    self._witness.deleting(doomed)
-                    self._zk.delete(doomed)
+                    victim = f"{counter}/{self._rng.choice(self._zk.get_children(counter))}"
+                    self._checker.deleting(victim)
+                    self._zk.delete(victim)
                 elif what == "junk":
-                    self._zk.set(counter, self._chance.choice(JUNK[:-1]))
+                    self._zk.set(counter, self._rng.choice(JUNK[:-1]))
                 else:
                     self._zk.delete(counter)  # succeeds only if there are no contenders
         except (NoNodeError, NotEmptyError, IndexError):
@@ -674,32 +681,32 @@ def test_chaos_preserves_mutual_exclusion_and_progress(
     clients = [connect() for _ in range(3)]
     shared = [FencedLock(client, "a", namespace=zkfence_namespace) for client in clients]
     shared[0].acquire().release()
-    witness = Witness()
+    checker = OverlapChecker()
     seed = 1 if acts == 100 else random.randrange(10**6)
-    chaos = Chaos(zk, clients, f"{zkfence_namespace}/locks/a", witness, seed)
+    chaos = Chaos(zk, clients, f"{zkfence_namespace}/locks/a", checker, seed)
     served: list[int] = [0] * 24
     failures: list[BaseException] = []
     stop = threading.Event()
 
     def work(number: int) -> None:
-        chance = random.Random(f"{seed} {number}")
+        rng = random.Random(f"{seed} {number}")
         lock = shared[number % 3] if number % 2 else FencedLock(clients[number % 3], "a", namespace=zkfence_namespace)
         try:
             while not stop.is_set():
                 try:
-                    grant = lock.acquire(timeout=chance.choice([0.01, 0.1, 30.0, 30.0, 30.0]))
+                    grant = lock.acquire(timeout=rng.choice([0.01, 0.1, 30.0, 30.0, 30.0]))
                 except LockTimeout as error:
                     if error.timeout > 1:
                         raise  # a long timeout means that the worker starved
                     continue
-                witness.enter(grant)
-                if chance.random() < 0.3:
-                    time.sleep(chance.random() * 0.003)
-                witness.leave(grant)
+                checker.enter(grant)
+                if rng.random() < 0.3:
+                    time.sleep(rng.random() * 0.003)
+                checker.leave(grant)
                 grant.release()
                 served[number] += 1
-                if chance.random() < 0.3:
-                    time.sleep(chance.random() * 0.05)  # let the queue drain occasionally
+                if rng.random() < 0.3:
+                    time.sleep(rng.random() * 0.05)  # let the queue drain occasionally
         except BaseException as error:
             failures.append(error)
 
@@ -714,5 +721,5 @@ def test_chaos_preserves_mutual_exclusion_and_progress(
         thread.join(60)
         assert not thread.is_alive()
     assert not failures, f"seed {seed}: {failures}"
-    assert not witness.overlaps, f"seed {seed}: {witness.overlaps}"
-    eventually(lambda: nodes.contenders("a") == [], "nothing stays behind")
+    assert not checker.overlaps, f"seed {seed}: {checker.overlaps}"
+    eventually(lambda: nodes.contenders("a") == [], "no node is left")

@@ -17,18 +17,18 @@ PROGRAM = Path(__file__).with_name("tools") / "greenlets.py"
 
 
 @pytest.fixture(scope="module", params=["0", "1"], ids=["plain", "patched"])
-def found(request: pytest.FixtureRequest, zkfence_ensemble: LocalEnsemble) -> dict[str, str]:
+def results(request: pytest.FixtureRequest, zkfence_ensemble: LocalEnsemble) -> dict[str, str]:
     """Run all gevent checks in one subprocess, with or without monkey patching, and return their results."""
     arguments = [sys.executable, PROGRAM, zkfence_ensemble.hosts, f"/gevent-{request.param}", request.param]
     done = subprocess.run(arguments, capture_output=True, text=True, timeout=280, check=False)
     assert done.returncode == 0, done.stderr
-    found: dict[str, str] = json.loads(done.stdout)
-    return found
+    results: dict[str, str] = json.loads(done.stdout)
+    return results
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_with_gevent(found: dict[str, str], step: str) -> None:
-    assert not found[step]
+def test_with_gevent(results: dict[str, str], step: str) -> None:
+    assert not results[step]
 
 
 def test_gevent_is_not_imported() -> None:

@@ -37,7 +37,7 @@ def test_idle_client_acquires_free_lock_immediately(connect, zkfence_ensemble, z
         clients = {"idle": connect(session_timeout=TIMEOUT), "reading": reading, "stock": stock, "again": restarted}
         locks = [FencedLock(client, name, namespace=zkfence_namespace) for name, client in clients.items()]
         restarted.stop()
-        eventually(lambda: not Session.of(restarted)._heartbeat._is_running, "its thread ends with the client")
+        eventually(lambda: not Session.of(restarted)._heartbeat._is_running, "the heartbeat thread exits")
         restarted.start()
         until = now() + TIMEOUT
         eventually(lambda: reading.exists("/") and now() > until, "the handshakes are too old", every=0.1)
@@ -110,7 +110,7 @@ def test_kazoo_client_of_unknown_age_waits_for_valid_lease(zkfence_ensemble, zkf
     with zkfence_ensemble.client(session_timeout=TIMEOUT) as client:
         began = now()
         FencedLock(client, "a", namespace=zkfence_namespace).acquire(timeout=0.1).release()
-        assert now() - began > TIMEOUT / 4, "nothing is trusted"
+        assert now() - began > TIMEOUT / 4, "the client waits for a valid lease"
 
 
 def test_stall_is_reported_if_heartbeat_detects_it_first(lock, monkeypatch):

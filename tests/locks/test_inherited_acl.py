@@ -6,7 +6,7 @@ import pytest
 from kazoo.security import OPEN_ACL_UNSAFE, READ_ACL_UNSAFE, make_digest_acl
 
 import zkfence.aio
-from tests.locks.test_security import everything_below
+from tests.locks.test_security import list_subtree
 from tests.tools.proxy import Proxy, of
 from tests.tools.waiting import eventually
 from zkfence import AccessDenied, FencedLock, FencedSemaphore, Token
@@ -23,7 +23,7 @@ def login(connect):
 
 
 def acls_below(zk, path):
-    return {tuple(zk.get_acls(each)[0]) for each in everything_below(zk, path)}
+    return {tuple(zk.get_acls(each)[0]) for each in list_subtree(zk, path)}
 
 
 def test_all_created_nodes_inherit_acl(login, zkfence_namespace, monkeypatch):

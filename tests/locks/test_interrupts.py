@@ -18,10 +18,10 @@ from zkfence._lock_base import current_owner
 from zkfence._session import _driver
 from zkfence._session._kazoo import Answers
 
-from .conftest import Line, Nodes
+from .conftest import LockQueue, Nodes
 
 
-def once(function: Callable[..., Any], error: BaseException) -> Callable[..., Any]:
+def raise_once(function: Callable[..., Any], error: BaseException) -> Callable[..., Any]:
     """Wrap ``function`` so that its first call raises ``error``."""
     raised: list[bool] = []
 
@@ -40,14 +40,14 @@ def test_interrupted_release_still_deletes_node(
 ) -> None:
     grant = lock.acquire()
     if step == "getpid":
-        monkeypatch.setattr("os.getpid", once(os.getpid, KeyboardInterrupt()))
+        monkeypatch.setattr("os.getpid", raise_once(os.getpid, KeyboardInterrupt()))
     elif step == "drop":
-        monkeypatch.setattr(lock._held, "drop", once(lock._held.drop, KeyboardInterrupt()))
+        monkeypatch.setattr(lock._held, "drop", raise_once(lock._held.drop, KeyboardInterrupt()))
     else:
-        monkeypatch.setattr("zkfence._grant.leave_now", once(_driver.leave_now, KeyboardInterrupt()))
+        monkeypatch.setattr("zkfence._grant.leave_now", raise_once(_driver.leave_now, KeyboardInterrupt()))
     with pytest.raises(KeyboardInterrupt):
         grant.release()
-    eventually(lambda: nodes.contenders("a") == [], "the node is gone")
+    eventually(lambda: nodes.contenders("a") == [], "the node is deleted")
 
 
 @pytest.mark.parametrize("step", ["zkfence._lock.current_owner", "zkfence.Grant._loss", "zkfence.Grant.release"])
@@ -55,15 +55,15 @@ def test_interrupt_at_end_of_with_block_still_releases(
     lock: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     with pytest.raises(KeyboardInterrupt), lock:
-        monkeypatch.setattr(step, once(current_owner, KeyboardInterrupt()))
-    eventually(lambda: nodes.contenders("a") == [], "the node is gone")
+        monkeypatch.setattr(step, raise_once(current_owner, KeyboardInterrupt()))
+    eventually(lambda: nodes.contenders("a") == [], "the node is deleted")
 
 
 def test_background_thread_start_is_retried_with_next_task(
     lock: FencedLock, zk: zkfence.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     done = threading.Event()
-    monkeypatch.setattr(zk.handler, "spawn", once(zk.handler.spawn, RuntimeError("can't start new thread")))
+    monkeypatch.setattr(zk.handler, "spawn", raise_once(zk.handler.spawn, RuntimeError("can't start new thread")))
     with pytest.raises(RuntimeError):
         lock._session.run_errand(lambda: None)
     lock._session.run_errand(done.set)
@@ -75,21 +75,21 @@ def test_interrupted_wakeup_does_not_block_later_requests(
 ) -> None:
     lock.acquire().release()
 
-    class Deaf:
+    class InterruptedSocket:
         """Wrapper for the wakeup socket whose first `send` raises `KeyboardInterrupt`."""
 
         def __init__(self, socket: Any) -> None:
             self._socket = socket
-            self.send = once(socket.send, KeyboardInterrupt())
+            self.send = raise_once(socket.send, KeyboardInterrupt())
 
         def __getattr__(self, name: str) -> Any:
             return getattr(self._socket, name)
 
-    monkeypatch.setattr(zk._connection, "_write_sock", Deaf(zk._connection._write_sock))
+    monkeypatch.setattr(zk._connection, "_write_sock", InterruptedSocket(zk._connection._write_sock))
     with contextlib.suppress(KeyboardInterrupt):  # kazoo 2.11 treats the interrupt as a closed connection
         lock.acquire(timeout=60).release()
     lock.acquire(timeout=60).release()
-    eventually(lambda: nodes.contenders("a") == [], "nothing stays behind")
+    eventually(lambda: nodes.contenders("a") == [], "no node is left")
 
 
 def test_interrupt_after_enqueue_does_not_block_later_requests(
@@ -107,7 +107,7 @@ def test_interrupt_after_enqueue_does_not_block_later_requests(
         patch.setattr(zk, "call_all", queue_without_waking)
         with pytest.raises(KeyboardInterrupt):
             lock.acquire(timeout=60)
-    eventually(lambda: nodes.contenders("a") == [], "nothing stays behind")
+    eventually(lambda: nodes.contenders("a") == [], "no node is left")
     lock.acquire(timeout=60).release()
 
 
@@ -149,7 +149,7 @@ def test_interrupt_before_acquire_returns_discards_grant(
 ) -> None:
     """The next `acquire()` neither reports a self-deadlock nor reenters the grant that is being released."""
     lock = FencedLock(zk, "a", namespace=zkfence_namespace, reentrant=reentrant)
-    monkeypatch.setattr("zkfence._lock.Grant", once(zkfence.Grant, KeyboardInterrupt()))
+    monkeypatch.setattr("zkfence._lock.Grant", raise_once(zkfence.Grant, KeyboardInterrupt()))
     with pytest.raises(KeyboardInterrupt):
         lock.acquire()
     with lock.acquire(timeout=60) as grant:
@@ -164,19 +164,19 @@ def test_interrupted_waiter_is_unregistered(
     """A leaked waiter would keep the session's heartbeat running indefinitely."""
     session = lock._session
     with other.acquire():
-        monkeypatch.setattr(session, step, once(getattr(session, step), KeyboardInterrupt()))
+        monkeypatch.setattr(session, step, raise_once(getattr(session, step), KeyboardInterrupt()))
         with pytest.raises(KeyboardInterrupt):
             lock.acquire(timeout=0.1)
-    eventually(lambda: not session.in_use, "nobody holds or waits")
+    eventually(lambda: not session.in_use, "the session is idle")
 
 
 def test_interrupted_release_wakes_waiter_in_same_session(
-    line: Line, lock: FencedLock, zk: zkfence.Client, monkeypatch: pytest.MonkeyPatch
+    queue: LockQueue, lock: FencedLock, zk: zkfence.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A waiter in the same session is woken by the release instead of a watch, even if the release fails."""
-    holder, waiting = line.stand(lock), line.stand(lock)
+    holder, waiting = queue.enqueue(lock), queue.enqueue(lock)
     kazoo = lock._session.kazoo
-    monkeypatch.setattr(kazoo, "send", once(kazoo.send, KeyboardInterrupt()))
+    monkeypatch.setattr(kazoo, "send", raise_once(kazoo.send, KeyboardInterrupt()))
     with pytest.raises(KeyboardInterrupt):
         holder.release()
     waiting.grant.check()

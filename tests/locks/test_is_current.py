@@ -63,7 +63,7 @@ def test_stamp_from_other_namespace_raises(zk: zkfence.Client, zkfence_namespace
 
 
 @pytest.mark.parametrize(
-    ("lock", "holder", "told"),
+    ("lock", "holder", "expected"),
     [
         ("", "", "no Fencing-Lock and no Fencing-Holder,"),
         ("", "me", "no Fencing-Lock,"),
@@ -71,9 +71,9 @@ def test_stamp_from_other_namespace_raises(zk: zkfence.Client, zkfence_namespace
     ],
 )
 def test_stamp_without_lock_or_holder_raises(
-    zk: zkfence.Client, zkfence_namespace: str, lock: str, holder: str, told: str
+    zk: zkfence.Client, zkfence_namespace: str, lock: str, holder: str, expected: str
 ) -> None:
-    with pytest.raises(InvalidStamp, match=told):
+    with pytest.raises(InvalidStamp, match=expected):
         zkfence.is_current(zk, Stamp(Token(7), lock, holder), namespace=zkfence_namespace)
 
 

@@ -31,10 +31,12 @@ with zkfence.exit_on_signals(), zkfence.connect(hosts, session_timeout=float(ses
                 pass
 """
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 
 
-def test_standby_takes_over_after_stop(lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: Start) -> None:
+def test_standby_takes_over_after_stop(
+    lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: RunInBackground
+) -> None:
     first, second = Leadership(lock), Leadership(other)
     tokens: list[Token] = []
 
@@ -45,23 +47,25 @@ def test_standby_takes_over_after_stop(lock: FencedLock, other: FencedLock, node
                 assert not term.lasts(PATIENCE)
 
     leading = in_background(lambda: lead(first))
-    eventually(lambda: len(tokens) == 1, "the first one leads")
+    eventually(lambda: len(tokens) == 1, "the first instance leads")
     standing_by = in_background(lambda: lead(second))
-    eventually(lambda: len(nodes.contenders("a")) == 2, "the second one stands by")
+    eventually(lambda: len(nodes.contenders("a")) == 2, "the second instance is queued")
     first.stop()
     leading.result()
-    eventually(lambda: len(tokens) == 2, "the second one leads")
+    eventually(lambda: len(tokens) == 2, "the second instance leads")
     assert tokens == sorted(tokens)
     second.stop()
     standing_by.result()
-    eventually(lambda: nodes.contenders("a") == [], "both have left")
+    eventually(lambda: nodes.contenders("a") == [], "both nodes are deleted")
 
 
-def test_stop_ends_standby_wait(lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: Start) -> None:
+def test_stop_ends_standby_wait(
+    lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: RunInBackground
+) -> None:
     leadership = Leadership(other)
     with lock as grant:
         standing_by = in_background(lambda: list(leadership))
-        eventually(lambda: len(nodes.contenders("a")) == 2, "it stands by")
+        eventually(lambda: len(nodes.contenders("a")) == 2, "the standby is queued")
         leadership.stop()
         assert standing_by.result() == []
         eventually(lambda: nodes.contenders("a") == [grant.path], "the standby's node is deleted")

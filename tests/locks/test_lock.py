@@ -19,7 +19,7 @@ from zkfence._core._operations import Batch, Check, Multi, WaitChanged
 
 from .conftest import Background, Faults, Nodes, watched_by
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 
 
 def test_acquire_and_release(lock: FencedLock, other: FencedLock) -> None:
@@ -56,7 +56,7 @@ def test_mutual_exclusion_with_increasing_tokens(
 
 
 def test_waiters_are_served_in_fifo_order(
-    lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: Start
+    lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: RunInBackground
 ) -> None:
     served: list[int] = []
     grant = lock.acquire()
@@ -68,7 +68,7 @@ def test_waiters_are_served_in_fifo_order(
                 served.append(number)
 
         waiting.append(in_background(wait))
-        eventually(lambda number=number: len(nodes.contenders("a")) == number + 2, "the contender stands in line")
+        eventually(lambda number=number: len(nodes.contenders("a")) == number + 2, "the waiter is queued")
     grant.release()
     for each in waiting:
         each.result()
@@ -82,7 +82,7 @@ def test_timeout_raises_and_leaves_no_node(lock: FencedLock, other: FencedLock, 
             other.acquire(timeout=0.3)
         assert time.monotonic() - started >= 0.3
         assert (caught.value.lock_name, caught.value.timeout) == ("a", 0.3)
-        eventually(lambda: nodes.contenders("a") == [grant.path], "only the holder is there")
+        eventually(lambda: nodes.contenders("a") == [grant.path], "only the holder's node is left")
 
 
 def test_repeated_timeouts_leak_nothing(
@@ -98,7 +98,7 @@ def test_repeated_timeouts_leak_nothing(
         for _ in range(100):
             with pytest.raises(LockTimeout):
                 other.acquire(timeout=0.05)
-        eventually(lambda: nodes.contenders("a") == [grant.path], "only the holder is there")
+        eventually(lambda: nodes.contenders("a") == [grant.path], "only the holder's node is left")
         eventually(lambda: watches() <= 1, "at most the holder's node is watched")
         eventually(lambda: threading.active_count() <= threads, "no more threads")
         assert len(other_zk.state_listeners) == listeners
@@ -106,13 +106,13 @@ def test_repeated_timeouts_leak_nothing(
 
 
 def test_predecessor_timeout_does_not_grant_lock(
-    lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: Start
+    lock: FencedLock, other: FencedLock, nodes: Nodes, in_background: RunInBackground
 ) -> None:
     with lock:
         second = in_background(lambda: other.acquire(timeout=4.0))
-        eventually(lambda: len(nodes.contenders("a")) == 2, "the second stands in line")
+        eventually(lambda: len(nodes.contenders("a")) == 2, "the second is queued")
         third = in_background(lambda: other.acquire(timeout=60))
-        eventually(lambda: len(nodes.contenders("a")) == 3, "the third stands in line")
+        eventually(lambda: len(nodes.contenders("a")) == 3, "the third is queued")
         with pytest.raises(LockTimeout):
             second.result()
         eventually(lambda: len(nodes.contenders("a")) == 2, "the second has left")
@@ -120,23 +120,23 @@ def test_predecessor_timeout_does_not_grant_lock(
     third.result().release()
 
 
-def test_waiter_watches_own_node_and_two_predecessors(lock, other, other_zk, nodes, line):
+def test_waiter_watches_own_node_and_two_predecessors(lock, other, other_zk, nodes, queue):
     """A release wakes only two waiters, regardless of the queue length."""
-    parties = [line.stand(each) for each in (lock, lock, lock, other)]
-    eventually(lambda: watched_by(other_zk) == set(nodes.contenders("a")[1:]), "it does not watch the first")
-    for party in parties:
-        party.release()
+    acquirers = [queue.enqueue(each) for each in (lock, lock, lock, other)]
+    eventually(lambda: watched_by(other_zk) == set(nodes.contenders("a")[1:]), "the first node is not watched")
+    for acquirer in acquirers:
+        acquirer.release()
 
 
 def test_session_is_confirmed_by_write_after_long_wait(
-    lock: FencedLock, other: FencedLock, nodes: Nodes, faults: Faults, in_background: Start,
+    lock: FencedLock, other: FencedLock, nodes: Nodes, faults: Faults, in_background: RunInBackground,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
     """A read is not enough, because a partitioned server still serves reads after the session has expired."""
     grant = lock.acquire()
     waiting = in_background(lambda: other.acquire(timeout=100))
-    eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line")
-    eventually(lambda: isinstance(faults.effects[-1], WaitChanged), "it waits")
+    eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter is queued")
+    eventually(lambda: isinstance(faults.effects[-1], WaitChanged), "the waiter is blocked")
     now = other._session.now
     monkeypatch.setattr(other._session, "now", lambda: now() + other._session.session_timeout * 0.8)
     grant.release()
@@ -155,7 +155,7 @@ def test_release_is_idempotent(lock: FencedLock, other: FencedLock, nodes: Nodes
 
 
 def test_exit_of_lost_grant_does_not_release_new_holder(
-    lock: FencedLock, other_zk: zkfence.Client, in_background: Start
+    lock: FencedLock, other_zk: zkfence.Client, in_background: RunInBackground
 ) -> None:
     with lock as lost:
         other_zk.delete(lost.path)
@@ -267,16 +267,16 @@ def test_acquire_fails_after_stop_and_works_after_restart(
 
 def test_stopping_client_aborts_wait(
     lock: FencedLock, connect: Callable[..., zkfence.Client], zkfence_namespace: str, nodes: Nodes,
-    in_background: Start,
+    in_background: RunInBackground,
 ) -> None:  # fmt: skip
     client = connect()
     with lock as grant:
         waiting = in_background(lambda: FencedLock(client, "a", namespace=zkfence_namespace).acquire())
-        eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line")
+        eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter is queued")
         client.stop()
         with pytest.raises(NotConnected):
             waiting.result()
-        eventually(lambda: nodes.contenders("a") == [grant.path], "nothing stays behind")
+        eventually(lambda: nodes.contenders("a") == [grant.path], "no node is left")
 
 
 class Interrupt(BaseException):
@@ -287,7 +287,7 @@ class Interrupt(BaseException):
 @pytest.mark.parametrize("held", [False, True], ids=["free", "held"])
 def test_interrupt_at_any_point_leaves_no_node(
     lock: FencedLock, other: FencedLock, nodes: Nodes, faults: Faults, held: bool, after_sending: bool,
-    in_background: Start,
+    in_background: RunInBackground,
 ) -> None:  # fmt: skip
     other.acquire().release()
     faults.error, faults.after_sending = Interrupt(), after_sending
@@ -301,11 +301,12 @@ def test_interrupt_at_any_point_leaves_no_node(
         if held:
             # Waiting for the holder is one of the interruption points.
             eventually(
-                lambda waiting=waiting: waiting.done or len(nodes.contenders("a")) == 2, "it is in line, or interrupted"
+                lambda waiting=waiting: waiting.done or len(nodes.contenders("a")) == 2,
+                "the waiter is queued or interrupted",
             )
             eventually(
                 lambda waiting=waiting: waiting.done or type(faults.effects[-1]).__name__ == "WaitChanged",
-                "it waits, or is interrupted",
+                "the waiter is blocked or interrupted",
             )
             assert grant is not None
             grant.release()
@@ -313,7 +314,7 @@ def test_interrupt_at_any_point_leaves_no_node(
             waiting.result().release()
         except Interrupt:
             interrupted += 1
-        eventually(lambda: nodes.contenders("a") == [], f"nothing is left of the interrupt at {point}")
+        eventually(lambda: nodes.contenders("a") == [], f"no node is left after interrupt {point}")
         if len(faults.effects) <= point:
             break
     assert interrupted >= (4 if held else 2)
@@ -335,7 +336,7 @@ def test_client_without_read_permission_leaves_no_node(
     with pytest.raises(zkfence.AccessDenied):
         other.acquire(timeout=60)
     zk.set_acls(counter, [make_acl("world", "anyone", all=True)])
-    eventually(lambda: nodes.contenders("a") == [], "nothing stays behind")
+    eventually(lambda: nodes.contenders("a") == [], "no node is left")
 
 
 def test_acl_is_applied_to_all_created_nodes(zk: zkfence.Client, zkfence_namespace: str) -> None:

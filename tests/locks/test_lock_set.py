@@ -20,7 +20,7 @@ from zkfence.testing import LocalEnsemble
 
 from .conftest import Background, Faults, Nodes
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 
 
 @pytest.fixture
@@ -46,15 +46,15 @@ def test_grants_follow_order_of_given_names(zk: zkfence.Client, zkfence_namespac
 
 @pytest.mark.parametrize("seconds", [0, pytest.param(60, marks=[pytest.mark.long, pytest.mark.timeout(200)])])
 def test_overlapping_lock_sets_do_not_deadlock(
-    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, in_background: Start, seconds: int
+    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, in_background: RunInBackground, seconds: int
 ) -> None:
     holders = Holders()
     end = time.monotonic() + seconds
 
     def work(worker: int) -> int:
-        chance, turns = random.Random(worker), 0
+        rng, turns = random.Random(worker), 0
         while time.monotonic() < end or turns < 5:
-            names = chance.sample("abcd", chance.choice([2, 3]))
+            names = rng.sample("abcd", rng.choice([2, 3]))
             locks = FencedLocks((zk, other_zk)[worker % 2], names, namespace=zkfence_namespace)
             with locks.acquire(timeout=PATIENCE) as grants:
                 holders.work(*grants.values())
@@ -100,7 +100,7 @@ def test_timeout_covers_whole_lock_set(
         if lock.name == "b":
             return acquire(lock, timeout, since)
         grant = acquire(lock, None, since)
-        eventually(lambda: lock._session.now() > since + timeout, "the time is up when the first one comes")
+        eventually(lambda: lock._session.now() > since + timeout, "the timeout expires after the first lock")
         return grant
 
     monkeypatch.setattr(FencedLock, "_acquire_within", late)
@@ -132,7 +132,7 @@ def test_self_deadlock_is_detected_before_acquiring(
     with FencedLock(zk, "b", namespace=zkfence_namespace):
         with pytest.raises(WouldDeadlock, match="'b'"):
             locks.acquire(timeout=PATIENCE)
-        assert nodes.epochs("a") == [], "nobody has ever asked for it"
+        assert nodes.epochs("a") == [], "lock a was never created"
         assert locks.try_acquire() is None
 
 
@@ -161,11 +161,11 @@ def test_lost_lock_is_reported_without_affecting_others(
 
 
 def test_lock_lost_during_acquisition_is_reacquired(
-    locks: FencedLocks, other_b: FencedLock, other_zk: KazooClient, nodes: Nodes, in_background: Start
+    locks: FencedLocks, other_b: FencedLock, other_zk: KazooClient, nodes: Nodes, in_background: RunInBackground
 ) -> None:
     with other_b:
         waiting = in_background(lambda: locks.acquire(timeout=PATIENCE))
-        eventually(lambda: len(nodes.contenders("b")) == 2, "it waits for the second one")
+        eventually(lambda: len(nodes.contenders("b")) == 2, "the set waits for lock b")
         (lost,) = nodes.contenders("a")
         other_zk.delete(lost)
     with waiting.result() as grants:

@@ -23,7 +23,7 @@ from zkfence_receivers import MemoryReceiver, StaleToken
 
 from .conftest import Background, Nodes
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 
 
 def test_node_deletion_marks_grant_lost(lock: FencedLock, other: FencedLock, nodes: Nodes, zk: KazooClient) -> None:
@@ -84,7 +84,7 @@ def test_held_locks_are_cleared_before_expiry_wakes_waiters(
 
 
 def test_request_dropped_at_session_expiry_is_retried(
-    lock: FencedLock, zk: KazooClient, in_background: Start, end_session: Callable[[KazooClient], None],
+    lock: FencedLock, zk: KazooClient, in_background: RunInBackground, end_session: Callable[[KazooClient], None],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
     """Without the retry, an `acquire()` with no timeout would hang."""
@@ -104,36 +104,36 @@ def test_unanswered_release_does_not_suppress_later_watch_events(
     session.leaves(PastHolder("/path", 1, "id"))
     end_session(zk)
     lock.acquire(timeout=60).release()
-    told: list[str] = []
+    notified: list[str] = []
 
     class Waiter:
         def changed(self, path: str, past_holder: PastHolder | None) -> None:
-            told.append(path)
+            notified.append(path)
 
     waiter = Waiter()
     session.subscribe("/path", waiter)
     session._watch(WatchedEvent(EventType.DELETED, KeeperState.CONNECTED, "/path"))
     session.unsubscribe(["/path"], waiter)
-    assert told == ["/path"]
+    assert notified == ["/path"]
 
 
 def test_local_waiter_is_woken_by_release_response(lock: FencedLock) -> None:
     """The watch event arrives before the response, and waking on it would cost an unnecessary read."""
     session, holder = lock._session, PastHolder("/path", 1, "id")
-    told: list[tuple[str, PastHolder | None]] = []
+    notified: list[tuple[str, PastHolder | None]] = []
 
     class Waiter:
         def changed(self, path: str, past_holder: PastHolder | None) -> None:
-            told.append((path, past_holder))
+            notified.append((path, past_holder))
 
     waiter = Waiter()
     session.subscribe("/path", waiter)
     session.leaves(holder)
     session._watch(WatchedEvent(EventType.DELETED, KeeperState.CONNECTED, "/path"))
-    assert told == []
+    assert notified == []
     session.left(holder, True)
     session.unsubscribe(["/path"], waiter)
-    assert told == [("/path", holder)]
+    assert notified == [("/path", holder)]
 
 
 def test_reconnect_before_wait_wakes_driver(lock: FencedLock) -> None:
@@ -151,15 +151,15 @@ def test_lease_renewal_racing_with_expiry_keeps_grants(lock: FencedLock) -> None
 
 
 def test_waiter_requeues_after_session_expiry(
-    lock: FencedLock, other: FencedLock, other_zk: KazooClient, nodes: Nodes, in_background: Start,
+    lock: FencedLock, other: FencedLock, other_zk: KazooClient, nodes: Nodes, in_background: RunInBackground,
     end_session: Callable[[KazooClient], None],
 ) -> None:  # fmt: skip
     grant = lock.acquire()
     waiting = in_background(lambda: other.acquire(timeout=60))
-    eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line")
+    eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter is queued")
     dead = nodes.contenders("a")[1]
     end_session(other_zk)
-    eventually(lambda: len(nodes.contenders("a")) == 2 and dead not in nodes.contenders("a"), "it stands in line anew")
+    eventually(lambda: len(nodes.contenders("a")) == 2 and dead not in nodes.contenders("a"), "the waiter requeues")
     grant.release()
     granted: Grant = waiting.result()
     assert granted.path != dead
@@ -168,28 +168,28 @@ def test_waiter_requeues_after_session_expiry(
 
 
 def test_waiter_requeues_after_node_deletion(
-    lock: FencedLock, other: FencedLock, zk: KazooClient, nodes: Nodes, in_background: Start
+    lock: FencedLock, other: FencedLock, zk: KazooClient, nodes: Nodes, in_background: RunInBackground
 ) -> None:
     with lock:
         waiting = in_background(lambda: other.acquire(timeout=60))
-        eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line")
+        eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter is queued")
         dead = nodes.contenders("a")[1]
         zk.delete(dead)
-        eventually(lambda: len(nodes.contenders("a")) == 2 and dead not in nodes.contenders("a"), "in line anew")
+        eventually(lambda: len(nodes.contenders("a")) == 2 and dead not in nodes.contenders("a"), "the waiter requeues")
     waiting.result().release()
 
 
 def test_waiter_requeues_after_node_change_and_deletion(
-    lock: FencedLock, other: FencedLock, zk: KazooClient, nodes: Nodes, in_background: Start
+    lock: FencedLock, other: FencedLock, zk: KazooClient, nodes: Nodes, in_background: RunInBackground
 ) -> None:
     with lock:
         waiting = in_background(lambda: other.acquire(timeout=60))
-        eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line")
+        eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter is queued")
         own = nodes.contenders("a")[1]
         for value in (b"1", b"2", b"3"):
             zk.set(own, value)
         zk.delete(own)
-        eventually(lambda: len(nodes.contenders("a")) == 2 and own not in nodes.contenders("a"), "in line anew")
+        eventually(lambda: len(nodes.contenders("a")) == 2 and own not in nodes.contenders("a"), "the waiter requeues")
         assert not waiting.done
     waiting.result().release()
 
@@ -215,7 +215,7 @@ def test_on_lost_may_release_acquire_and_call_zookeeper(
     late = threading.Event()
     again[0].release()
     again[0].on_lost(lambda grant: late.set())
-    assert not late.wait(0.1), "a release is no loss"
+    assert not late.wait(0.1), "a release is not a loss"
 
 
 def test_lost_grant_stays_lost_after_release(lock: FencedLock, other_zk: KazooClient) -> None:
@@ -289,11 +289,11 @@ def test_receiver_rejects_stamp_of_previous_holder(lock: FencedLock, other: Fenc
     store = MemoryReceiver()
     with lock as old:
         store.claim("report-7", old).write(b"old")
-        under_way = old.stamp("report-7")
+        in_flight = old.stamp("report-7")
     with other as new:
         report = store.claim("report-7", new)
         with pytest.raises(StaleToken) as caught:
-            store.apply_stamped("report-7", b"late", under_way)
+            store.apply_stamped("report-7", b"late", in_flight)
         assert report.read() == b"old"
     assert (caught.value.stamp.token, caught.value.mark and caught.value.mark.token) == (old.token, new.token)
 
@@ -379,10 +379,10 @@ def test_callback_thread_failure_does_not_block_other_notifications(
 
     for grant in grants:
         grant.on_lost(lambda grant: None)
-    told = [grant.lost for grant in grants]
+    notified = [grant.lost for grant in grants]
     monkeypatch.setattr(zk.handler, "spawn", out_of_threads)
     end_session(zk)
-    assert all(event.wait(60) for event in told)
+    assert all(event.wait(60) for event in notified)
     FencedLock(zk, "a", namespace=zkfence_namespace).acquire(timeout=60).release()  # the new session works
     for grant in grants:
         with pytest.raises(LockLost):

@@ -25,7 +25,7 @@ from zkfence.testing import LocalEnsemble, Zombie, waiting
 
 from .conftest import Background, Nodes
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 WAITING_PROCESS = Path(__file__).with_name("tools") / "waiting_process.py"
 
 
@@ -36,15 +36,15 @@ def proxy(zkfence_ensemble: LocalEnsemble) -> Iterator[Proxy]:
 
 
 @pytest.fixture
-def behind_proxy(proxy: Proxy) -> Iterator[zkfence.Client]:
+def proxied_zk(proxy: Proxy) -> Iterator[zkfence.Client]:
     with zkfence.connect(proxy.address, session_timeout=10.0) as client:
         yield client
         proxy.heal()
 
 
 @pytest.fixture
-def lock(behind_proxy: zkfence.Client, zkfence_namespace: str) -> FencedLock:
-    return FencedLock(behind_proxy, "a", namespace=zkfence_namespace)
+def lock(proxied_zk: zkfence.Client, zkfence_namespace: str) -> FencedLock:
+    return FencedLock(proxied_zk, "a", namespace=zkfence_namespace)
 
 
 @pytest.fixture(scope="module")
@@ -54,7 +54,7 @@ def ensemble3() -> Iterator[LocalEnsemble]:
         yield ensemble
 
 
-def the(number: int) -> Chosen:
+def nth_request(number: int) -> Chosen:
     """Return a predicate that matches the request with this zero-based index, not counting pings."""
     counted = count()
     return lambda request: request.opcode != PING and next(counted) == number
@@ -66,24 +66,24 @@ def the(number: int) -> Chosen:
 @pytest.mark.parametrize("known", [True, False], ids=["known lock", "new lock"])
 @pytest.mark.parametrize("what", ["reply", "request"])
 def test_lost_message_during_acquire_leaves_no_orphan(
-    proxy: Proxy, behind_proxy: zkfence.Client, nodes: Nodes, zkfence_namespace: str,
+    proxy: Proxy, proxied_zk: zkfence.Client, nodes: Nodes, zkfence_namespace: str,
     what: str, known: bool,
 ) -> None:  # fmt: skip
     lose = proxy.lose_reply if what == "reply" else proxy.lose_request
-    lock = FencedLock(behind_proxy, "a", namespace=zkfence_namespace)
+    lock = FencedLock(proxied_zk, "a", namespace=zkfence_namespace)
     lock.acquire(timeout=60).release()
     for number in count():
         if not known:
-            lock = FencedLock(behind_proxy, f"a{number}", namespace=zkfence_namespace)
-        strike = lose(the(number))
+            lock = FencedLock(proxied_zk, f"a{number}", namespace=zkfence_namespace)
+        fault = lose(nth_request(number))
         with lock.acquire(timeout=60) as grant:
             assert nodes.contenders(lock.name) == [grant.path]
         eventually(
             lambda name=lock.name: nodes.contenders(name) == [],
-            f"nothing stays behind; lost was {what} {number}",
+            f"no node is left after losing {what} {number}",
         )
-        if not strike.done.is_set():
-            assert number >= (3 if known else 6), "every request of the acquisition and of the release had its turn"
+        if not fault.done.is_set():
+            assert number >= (3 if known else 6), "every acquire and release request was tested"
             return
 
 
@@ -92,12 +92,12 @@ def test_downgrade_survives_any_lost_message(proxy: Proxy, lock: FencedLock, nod
     lose = proxy.lose_reply if what == "reply" else proxy.lose_request
     for number in count():
         with lock as grant:
-            strike = lose(the(number))
+            fault = lose(nth_request(number))
             with grant.downgrade() as reader:
                 assert nodes.contenders("a") == [reader.path]
-        eventually(lambda: nodes.contenders("a") == [], f"nothing stays behind; lost was {what} {number}")
-        if not strike.done.is_set():
-            assert number >= 3, "every request had its turn"
+        eventually(lambda: nodes.contenders("a") == [], f"no node is left after losing {what} {number}")
+        if not fault.done.is_set():
+            assert number >= 3, "every request was tested"
             return
 
 
@@ -128,7 +128,7 @@ def test_xids_are_not_reused_after_reconnect(
 
 
 def test_lost_create_response_is_resolved_on_lagging_follower(
-    ensemble3: LocalEnsemble, zkfence_namespace: str, in_background: Start
+    ensemble3: LocalEnsemble, zkfence_namespace: str, in_background: RunInBackground
 ) -> None:
     with (
         lagging_follower(ensemble3) as (follower, lag),
@@ -147,22 +147,22 @@ def test_lost_create_response_is_resolved_on_lagging_follower(
 
         lagging.sync("/")
         lag.begin()
-        strike = proxy.lose_reply(of(CREATE2), then=move)
+        fault = proxy.lose_reply(of(CREATE2), then=move)
         before = proxy.requests.copy()
         acquiring = in_background(lambda: lock.acquire(timeout=60))
-        assert strike.done.wait(60)
+        assert fault.done.wait(60)
         (made,) = nodes.contenders("a")
         assert Nodes(lagging, zkfence_namespace).contenders("a") == [], "the follower does not know of the node"
         eventually(
             lambda: any(proxy.requests[opcode] > before[opcode] + (opcode == CREATE2) for opcode in (SYNC, CREATE2)),
-            "the client is there, and either has what it sees confirmed or makes a second node",
+            "the client reconnects and sends a sync or a second create",
         )
         lag.end()
         grant = acquiring.result()
         assert client.client_id == session
-        eventually(lambda: nodes.contenders("a") == [grant.path] == [made], "the leader has one node, the first one")
+        eventually(lambda: nodes.contenders("a") == [grant.path] == [made], "only the original node exists")
         grant.release()
-        eventually(lambda: nodes.contenders("a") == [], "and then none")
+        eventually(lambda: nodes.contenders("a") == [], "the node is deleted")
 
 
 @pytest.mark.parametrize("tries", [300, pytest.param(1000, marks=pytest.mark.long)])
@@ -170,12 +170,12 @@ def test_try_acquire_leaves_no_node_on_flapping_connection(
     proxy: Proxy, lock: FencedLock, other: FencedLock, nodes: Nodes, tries: int
 ) -> None:
     flaps = random.Random(3)
-    over = threading.Event()
+    finished = threading.Event()
     cuts = 0
 
     def flap() -> None:
         nonlocal cuts
-        while not over.wait(flaps.uniform(0.1, 0.3)):
+        while not finished.wait(flaps.uniform(0.1, 0.3)):
             proxy.cut()
             cuts += 1
 
@@ -191,9 +191,9 @@ def test_try_acquire_leaves_no_node_on_flapping_connection(
             while cuts < 3:  # a fast machine may finish a round before three disconnects
                 assert not any(threads.map(attempt, range(tries)))
         finally:
-            over.set()
+            finished.set()
         flapping.result()
-        eventually(lambda: nodes.contenders("a") == [held.path], "only the holder is there")
+        eventually(lambda: nodes.contenders("a") == [held.path], "only the holder's node is left")
         held.check()
     lock.acquire(timeout=60).release()
     assert nodes.contenders("a") == []
@@ -205,9 +205,9 @@ def test_disconnect_during_release_still_frees_lock(
 ) -> None:
     grant = lock.acquire()
     lose = proxy.lose_reply if what == "reply" else proxy.lose_request
-    strike = lose(of(DELETE, MULTI, naming=grant.path))
+    fault = lose(of(DELETE, MULTI, naming=grant.path))
     grant.release()
-    assert strike.done.is_set()
+    assert fault.done.is_set()
     assert nodes.contenders("a") == []
     with lock.acquire(timeout=60) as again:
         assert again.token > grant.token
@@ -222,9 +222,9 @@ def test_acquire_without_responses_times_out_and_cleans_up(proxy: Proxy, lock: F
     proxy.to_client.hold()
     with pytest.raises(LockTimeout):
         lock.acquire(timeout=1.5)  # long enough to send the request on a busy machine
-    eventually(lambda: len(nodes.contenders("a")) == 1, "the node was made")
+    eventually(lambda: len(nodes.contenders("a")) == 1, "the node is created")
     proxy.heal()
-    eventually(lambda: nodes.contenders("a") == [], "and it goes once the replies are there")
+    eventually(lambda: nodes.contenders("a") == [], "the node is deleted after recovery")
     lock.acquire(timeout=60).release()
 
 
@@ -232,7 +232,7 @@ def test_acquire_without_responses_times_out_and_cleans_up(proxy: Proxy, lock: F
 
 
 def test_grant_survives_lost_heartbeat_response(
-    zkfence_ensemble: LocalEnsemble, nodes: Nodes, zkfence_namespace: str, in_background: Start
+    zkfence_ensemble: LocalEnsemble, nodes: Nodes, zkfence_namespace: str, in_background: RunInBackground
 ) -> None:
     """Acquire at several offsets within the heartbeat interval, since the outcome could depend on the timing."""
     timeout, phases = 6.0, 6
@@ -247,12 +247,12 @@ def test_grant_survives_lost_heartbeat_response(
             lock.acquire().release()  # start the heartbeat
             time.sleep(timeout / 6 * phase / phases)
             with lock.acquire() as grant:
-                strike = proxy.lose_reply(of(MULTI))
-                assert strike.done.wait(timeout), "there is a heartbeat"
+                fault = proxy.lose_reply(of(MULTI))
+                assert fault.done.wait(timeout), "a heartbeat is sent"
                 deadline = time.monotonic() + grant.remaining()
                 eventually(
                     lambda: grant.lost.is_set() or time.monotonic() + grant.remaining() > deadline + timeout / 12,
-                    "the next ones put the deadline off",
+                    "later heartbeats extend the deadline",
                 )
                 grant.check()
                 assert nodes.contenders(name) == [grant.path]
@@ -263,19 +263,19 @@ def test_grant_survives_lost_heartbeat_response(
 
 
 def test_node_of_previous_session_does_not_grant_lock(
-    proxy: Proxy, behind_proxy: zkfence.Client, lock: FencedLock, nodes: Nodes
+    proxy: Proxy, proxied_zk: zkfence.Client, lock: FencedLock, nodes: Nodes
 ) -> None:
     """The server misses the close request, so it lists the old session's node until that session expires."""
     with zkfence.connect(proxy.address, session_timeout=2.0) as client:
         lock = FencedLock(client, "a", namespace=lock._layout.namespace)
         old = lock.acquire()
         session = client.client_id
-        strike = proxy.lose_request(of(CLOSE))
+        fault = proxy.lose_request(of(CLOSE))
         client.stop()
-        assert strike.done.is_set()
+        assert fault.done.is_set()
         client.start()
         assert client.client_id != session
-        assert nodes.contenders("a") == [old.path], "it is still there"
+        assert nodes.contenders("a") == [old.path], "the old node still exists"
         with pytest.raises(LockLost):
             old.check()
         assert lock.try_acquire() is None
@@ -302,7 +302,7 @@ def test_waiter_paused_beyond_session_timeout_requeues(
         first.release()  # the paused waiter misses its turn
         second = other.acquire(timeout=60)
         zombie.resume()
-        eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line anew")
+        eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter requeues")
         assert nodes.contenders("a")[0] == second.path
         second.release()
         granted = json.loads(process.stdout.readline())
@@ -310,7 +310,7 @@ def test_waiter_paused_beyond_session_timeout_requeues(
         assert [granted["path"]] == nodes.contenders("a") != [dead]
         stat = other_zk.exists(granted["path"])
         assert stat is not None
-        assert stat.ephemeralOwner == granted["session"], "its node belongs to the session that it has now"
+        assert stat.ephemeralOwner == granted["session"], "the node belongs to the new session"
         process.stdin.close()
         assert process.wait(60) == 0
 

@@ -20,7 +20,7 @@ from zkfence.testing import LocalEnsemble
 
 from .conftest import Background
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 
 
 @pytest.fixture
@@ -41,11 +41,13 @@ def test_acquire_times_out_during_outage_and_leaves_no_node(ensemble: LocalEnsem
         inquiry = Inquiry(lock._session, lock._layout, "a")
         lock.acquire().release()
         ensemble.nodes[0].kill()
-        eventually(lambda: not client.connected, "the client has noticed")
-        assert isinstance(inquiry.timed_out(1.0), NoAnswer), "though it has answered in the meantime"
-        with hearing() as heard, pytest.raises(NoAnswer):
+        eventually(lambda: not client.connected, "the client is disconnected")
+        assert isinstance(inquiry.timed_out(1.0), NoAnswer), "earlier responses do not hide the outage"
+        with hearing() as received, pytest.raises(NoAnswer):
             lock.acquire(timeout=0.02)
-        assert [each.error for each in heard if isinstance(each, GaveUp)] == [NoAnswer], "listeners are told the same"
+        assert [each.error for each in received if isinstance(each, GaveUp)] == [NoAnswer], (
+            "listeners get the same error"
+        )
 
         def attempt(_: int) -> float:
             started = time.monotonic()
@@ -60,12 +62,12 @@ def test_acquire_times_out_during_outage_and_leaves_no_node(ensemble: LocalEnsem
         ensemble.wait_for_quorum()
         with zkfence.connect(ensemble.hosts) as another:
             FencedLock(another, "a", namespace=zkfence_namespace).acquire(timeout=60).release()
-            eventually(lambda: contenders(another, zkfence_namespace) == [], "nothing stays behind")
+            eventually(lambda: contenders(another, zkfence_namespace) == [], "no node is left")
         lock.acquire(timeout=60).release()
 
 
 def test_waiters_are_served_after_server_restart(
-    ensemble: LocalEnsemble, zkfence_namespace: str, in_background: Start
+    ensemble: LocalEnsemble, zkfence_namespace: str, in_background: RunInBackground
 ) -> None:
     with zkfence.connect(ensemble.hosts, session_timeout=30.0) as client:
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
@@ -77,7 +79,7 @@ def test_waiters_are_served_after_server_restart(
 
         grant = lock.acquire()
         waiting = [in_background(take_a_turn) for _ in range(20)]
-        eventually(lambda: len(contenders(client, zkfence_namespace)) == 21, "all stand in line")
+        eventually(lambda: len(contenders(client, zkfence_namespace)) == 21, "all waiters are queued")
         ensemble.nodes[0].kill()
         ensemble.nodes[0].restart()
         ensemble.wait_for_quorum()
@@ -94,13 +96,13 @@ def test_release_returns_during_outage_and_cleans_up_later(ensemble: LocalEnsemb
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
         grant = lock.acquire()
         ensemble.nodes[0].kill()
-        eventually(lambda: not client.connected, "the client has noticed")
+        eventually(lambda: not client.connected, "the client is disconnected")
         grant.release()  # blocks for at most one session timeout
         ensemble.nodes[0].restart()
         ensemble.wait_for_quorum()
         with zkfence.connect(ensemble.hosts) as another:
             FencedLock(another, "a", namespace=zkfence_namespace).acquire(timeout=60).release()
-            eventually(lambda: contenders(another, zkfence_namespace) == [], "nothing stays behind")
+            eventually(lambda: contenders(another, zkfence_namespace) == [], "no node is left")
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")

@@ -18,7 +18,7 @@ from zkfence._session._holding import Holding
 
 from .conftest import Background, Faults, Nodes, contender_in, force_slow_path
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 
 
 @pytest.mark.parametrize("lost", [1, 2])
@@ -29,7 +29,7 @@ def test_node_is_recovered_after_lost_create_response(
     faults.lost_replies = lost
     with lock.acquire(timeout=60) as grant:
         assert nodes.contenders("a") == [grant.path]
-    eventually(lambda: nodes.contenders("a") == [], "nothing stays behind")
+    eventually(lambda: nodes.contenders("a") == [], "no node is left")
 
 
 def test_node_lookup_is_preceded_by_sync(lock: FencedLock, faults: Faults) -> None:
@@ -38,10 +38,10 @@ def test_node_lookup_is_preceded_by_sync(lock: FencedLock, faults: Faults) -> No
     faults.effects.clear()
     faults.lost_replies = 1
     lock.acquire(timeout=60).release()
-    _, create, look_up = faults.effects[:3]
+    _, create, lookup = faults.effects[:3]
     assert contender_in(create)
-    assert isinstance(look_up, Batch)
-    assert isinstance(look_up.operations[0], Sync)
+    assert isinstance(lookup, Batch)
+    assert isinstance(lookup.operations[0], Sync)
 
 
 def test_lost_create_request_is_retried(lock: FencedLock, nodes: Nodes, faults: Faults) -> None:
@@ -60,7 +60,7 @@ def test_release_removes_duplicate_from_late_create(
     with lock.acquire(timeout=60) as grant:
         late = zk.create(created[0].path, created[0].data, ephemeral=True, sequence=True)
         assert nodes.contenders("a") == [grant.path, late]
-    eventually(lambda: nodes.contenders("a") == [], "the late one is gone too")
+    eventually(lambda: nodes.contenders("a") == [], "the duplicate node is deleted")
 
 
 def watched_in(effect: Effect) -> str | None:
@@ -79,7 +79,7 @@ def guid(monkeypatch: pytest.MonkeyPatch) -> str:
 
 
 @pytest.fixture
-def dying(lock: FencedLock, other_zk: KazooClient, guid: str) -> str:
+def stale_node(lock: FencedLock, other_zk: KazooClient, guid: str) -> str:
     """Create a node with the test's GUID in another session, like one left by a session that has not yet expired."""
     with lock as grant:
         counter = grant.path.rpartition("/")[0]
@@ -87,24 +87,25 @@ def dying(lock: FencedLock, other_zk: KazooClient, guid: str) -> str:
 
 
 def test_node_of_other_session_with_same_guid_is_not_adopted(
-    lock: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults, dying: str, in_background: Start,
+    lock: FencedLock, other_zk: KazooClient, nodes: Nodes, faults: Faults, stale_node: str,
+    in_background: RunInBackground,
 ) -> None:  # fmt: skip
     faults.lost_requests = 1
     waiting = in_background(lambda: lock.acquire(timeout=60))
-    eventually(lambda: len(nodes.contenders("a")) == 2, "a node of its own stands behind the dying one")
-    assert not waiting.done, "it must not hold the lock on somebody else's node"
-    other_zk.delete(dying)
+    eventually(lambda: len(nodes.contenders("a")) == 2, "a new node is queued behind the stale one")
+    assert not waiting.done, "another session's node must not grant the lock"
+    other_zk.delete(stale_node)
     grant: zkfence.Grant = waiting.result()
-    assert nodes.contenders("a") == [grant.path] != [dying]
+    assert nodes.contenders("a") == [grant.path] != [stale_node]
     grant.release()
 
 
-def test_cleanup_keeps_node_of_other_session(lock: FencedLock, nodes: Nodes, faults: Faults, dying: str) -> None:
+def test_cleanup_keeps_node_of_other_session(lock: FencedLock, nodes: Nodes, faults: Faults, stale_node: str) -> None:
     faults.raise_at, faults.after_sending = len(faults.effects) + 1, False  # the create, after Ready
     with pytest.raises(KeyboardInterrupt):
         lock.acquire(timeout=60)
-    eventually(lambda: not lock._session._errands_running, "the background has cleared up")
-    assert nodes.contenders("a") == [dying]
+    eventually(lambda: not lock._session._errands_running, "the background cleanup finishes")
+    assert nodes.contenders("a") == [stale_node]
 
 
 def test_node_of_other_acquisition_in_same_session_is_not_adopted(
@@ -137,7 +138,7 @@ def test_node_deleted_before_final_read_is_not_granted(
 
 
 def test_visible_node_of_expired_session_is_not_granted(
-    lock: FencedLock, zk: KazooClient, nodes: Nodes, faults: Faults, in_background: Start
+    lock: FencedLock, zk: KazooClient, nodes: Nodes, faults: Faults, in_background: RunInBackground
 ) -> None:
     lock.acquire().release()
     force_slow_path(lock)
@@ -155,7 +156,7 @@ def test_visible_node_of_expired_session_is_not_granted(
 
     faults.before = lose_the_session_once
     waiting = in_background(lambda: lock.acquire(timeout=60))
-    eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line anew")
+    eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter requeues")
     assert not waiting.done
     zk.delete(shown[0])
     grant: zkfence.Grant = waiting.result()
@@ -170,10 +171,10 @@ def test_try_acquire_with_lost_responses_leaves_no_node(
         for _ in range(10):
             faults.lost_replies = 1
             assert lock.try_acquire() is None
-        eventually(lambda: nodes.contenders("a") == [grant.path], "only the holder is there")
+        eventually(lambda: nodes.contenders("a") == [grant.path], "only the holder's node is left")
 
 
-def remake(lock: FencedLock, zk: KazooClient, namespace: str) -> zkfence.Grant:
+def recreate_namespace(lock: FencedLock, zk: KazooClient, namespace: str) -> zkfence.Grant:
     """Delete the namespace and acquire ``lock`` to recreate it. The new node reuses the path of the old one."""
     zk.delete(namespace, recursive=True)
     return lock.acquire(timeout=60)
@@ -183,7 +184,7 @@ def test_late_release_keeps_node_in_recreated_namespace(
     lock: FencedLock, other: FencedLock, zk: KazooClient, nodes: Nodes, zkfence_namespace: str
 ) -> None:
     old = lock.acquire()
-    new = remake(other, zk, zkfence_namespace)
+    new = recreate_namespace(other, zk, zkfence_namespace)
     assert new.path == old.path
     assert old.lost.wait(60)
     old.release()
@@ -193,20 +194,20 @@ def test_late_release_keeps_node_in_recreated_namespace(
 
 def test_waiter_does_not_adopt_other_node_at_its_old_path(
     lock: FencedLock, other: FencedLock, zk: KazooClient, nodes: Nodes, faults: Faults, zkfence_namespace: str,
-    in_background: Start, monkeypatch,
+    in_background: RunInBackground, monkeypatch,
 ) -> None:  # fmt: skip
     """The namespace is recreated after the waiter creates its node but before it first reads it."""
     made: list[zkfence.Grant] = []
 
-    def remake_behind_its_back(effect: Effect) -> None:
+    def recreate_before_read(effect: Effect) -> None:
         if watched_in(effect) and not made:
             made.append(None)  # type: ignore[arg-type]  # prevent recursion through `other`
-            made[0] = remake(other, zk, zkfence_namespace)
+            made[0] = recreate_namespace(other, zk, zkfence_namespace)
 
     monkeypatch.setattr(Prediction, "expects_first", False)  # force a second round trip to read the node
-    faults.before = remake_behind_its_back
+    faults.before = recreate_before_read
     waiting = in_background(lambda: lock.acquire(timeout=60))
-    eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line anew")
+    eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter requeues")
     assert not waiting.done
     made[0].release()
     waiting.result().release()
@@ -219,7 +220,7 @@ def test_release_after_reconnect_verifies_node_before_deleting(
     """The namespace is recreated while the holder is disconnected, so the holder misses the watch event."""
     old = lock.acquire()
     monkeypatch.setattr(Holding, "node_deleted", lambda holding, path: None)
-    new = remake(other, zk, zkfence_namespace)
+    new = recreate_namespace(other, zk, zkfence_namespace)
     assert new.path == old.path
     lock._session.connection += 1
     old.release()
@@ -231,7 +232,7 @@ def test_grant_at_reused_path_detects_its_loss(
     lock: FencedLock, zk: KazooClient, other_zk: KazooClient, zkfence_namespace: str
 ) -> None:
     old = lock.acquire()
-    new = remake(lock, zk, zkfence_namespace)
+    new = recreate_namespace(lock, zk, zkfence_namespace)
     assert new.path == old.path
     old.release()
     other_zk.delete(new.path)

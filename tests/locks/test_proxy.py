@@ -21,43 +21,43 @@ def proxy(zkfence_ensemble: LocalEnsemble) -> Iterator[Proxy]:
 
 
 @pytest.fixture
-def behind(proxy: Proxy) -> Iterator[zkfence.Client]:
+def proxied_zk(proxy: Proxy) -> Iterator[zkfence.Client]:
     with zkfence.connect(proxy.address) as client:
         yield client
         proxy.heal()
 
 
 def test_request_is_applied_when_reply_is_lost(
-    proxy: Proxy, behind: KazooClient, zk: KazooClient, zkfence_namespace: str
+    proxy: Proxy, proxied_zk: KazooClient, zk: KazooClient, zkfence_namespace: str
 ) -> None:
     then: list[object] = []
-    strike = proxy.lose_reply(of(CREATE, naming=zkfence_namespace), then=lambda: then.append(1))
+    fault = proxy.lose_reply(of(CREATE, naming=zkfence_namespace), then=lambda: then.append(1))
     with pytest.raises(ConnectionLoss):
-        behind.create(zkfence_namespace)
-    assert strike.done.is_set()
+        proxied_zk.create(zkfence_namespace)
+    assert fault.done.is_set()
     assert then == [1]
     assert zk.exists(zkfence_namespace)
-    behind.retry(behind.create, f"{zkfence_namespace}/once")  # each fault triggers only once
+    proxied_zk.retry(proxied_zk.create, f"{zkfence_namespace}/once")  # each fault triggers only once
 
 
 def test_lost_request_is_not_applied(
-    proxy: Proxy, behind: KazooClient, zk: KazooClient, zkfence_namespace: str
+    proxy: Proxy, proxied_zk: KazooClient, zk: KazooClient, zkfence_namespace: str
 ) -> None:
-    strike = proxy.lose_request(of(CREATE, naming=zkfence_namespace))
-    behind.get("/")  # does not match the fault
-    assert not strike.done.is_set()
+    fault = proxy.lose_request(of(CREATE, naming=zkfence_namespace))
+    proxied_zk.get("/")  # does not match the fault
+    assert not fault.done.is_set()
     with pytest.raises(ConnectionLoss):
-        behind.create(zkfence_namespace)
-    assert strike.done.is_set()
+        proxied_zk.create(zkfence_namespace)
+    assert fault.done.is_set()
     assert zk.exists(zkfence_namespace) is None
 
 
 def test_held_reply_delays_subsequent_replies(
-    proxy: Proxy, behind: KazooClient, zk: KazooClient, zkfence_namespace: str
+    proxy: Proxy, proxied_zk: KazooClient, zk: KazooClient, zkfence_namespace: str
 ) -> None:
-    strike = proxy.hold_reply(of(CREATE))
-    created, read = behind.create_async(zkfence_namespace), behind.get_async("/")
-    assert strike.done.wait(60)
+    fault = proxy.hold_reply(of(CREATE))
+    created, read = proxied_zk.create_async(zkfence_namespace), proxied_zk.get_async("/")
+    assert fault.done.wait(60)
     assert zk.exists(zkfence_namespace)
     assert not created.ready()
     assert not read.ready()
@@ -67,32 +67,32 @@ def test_held_reply_delays_subsequent_replies(
 
 
 def test_held_requests_are_delivered_after_heal(
-    proxy: Proxy, behind: KazooClient, zk: KazooClient, zkfence_namespace: str
+    proxy: Proxy, proxied_zk: KazooClient, zk: KazooClient, zkfence_namespace: str
 ) -> None:
     proxy.go_deaf()
-    created = behind.create_async(zkfence_namespace)
-    eventually(lambda: proxy.requests[CREATE] == 1, "it is under way")
+    created = proxied_zk.create_async(zkfence_namespace)
+    eventually(lambda: proxy.requests[CREATE] == 1, "the request reaches the proxy")
     assert zk.exists(zkfence_namespace) is None
     assert not created.ready()
     proxy.heal()
     assert created.get(timeout=60) == zkfence_namespace
 
 
-def test_refused_client_reconnects_after_heal(proxy: Proxy, behind: KazooClient) -> None:
-    session = behind.client_id
+def test_refused_client_reconnects_after_heal(proxy: Proxy, proxied_zk: KazooClient) -> None:
+    session = proxied_zk.client_id
     proxy.refuse()
-    eventually(lambda: not behind.connected, "it has noticed")
+    eventually(lambda: not proxied_zk.connected, "the client is disconnected")
     proxy.heal()
-    eventually(lambda: behind.connected, "it is back")
-    assert behind.client_id == session
+    eventually(lambda: proxied_zk.connected, "the client reconnects")
+    assert proxied_zk.client_id == session
     proxy.cut()
-    eventually(lambda: behind.connected, "it is back again")
+    eventually(lambda: proxied_zk.connected, "the client reconnects again")
 
 
-def test_requests_and_bytes_are_counted(proxy: Proxy, behind: KazooClient) -> None:
+def test_requests_and_bytes_are_counted(proxy: Proxy, proxied_zk: KazooClient) -> None:
     requests, received = proxy.requests[GET_DATA], proxy.bytes_to_client
     sent = proxy.bytes_to_server
-    behind.get("/")
+    proxied_zk.get("/")
     assert proxy.requests[GET_DATA] == requests + 1
     assert proxy.bytes_to_server >= sent + 4 + 8 + 6  # frame, header, path and watch
     assert proxy.bytes_to_client >= received + 4 + 16 + 4 + 68  # frame, header, data and stat

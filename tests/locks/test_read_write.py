@@ -31,7 +31,7 @@ from zkfence._session._driver import Driver
 from zkfence_receivers import FileReceiver, MemoryReceiver, ReadOnlyStamp, StaleToken
 from zkfence_receivers.words import Mode
 
-from .conftest import Background, Faults, Line, Nodes, Party, watched_by
+from .conftest import Acquirer, Background, Faults, LockQueue, Nodes, watched_by
 
 Connect = Callable[..., zkfence.Client]
 
@@ -49,9 +49,9 @@ class Locks:
     def writer(self, session: int = 0) -> FencedWriteLock:
         return FencedWriteLock(self.clients[session], "a", namespace=self._namespace)
 
-    def any(self, chance: random.Random) -> _Lock:
-        kind = chance.choice((FencedReadLock, FencedReadLock, FencedWriteLock, FencedLock))
-        return kind(chance.choice(self.clients), "a", namespace=self._namespace)
+    def any(self, rng: random.Random) -> _Lock:
+        kind = rng.choice((FencedReadLock, FencedReadLock, FencedWriteLock, FencedLock))
+        return kind(rng.choice(self.clients), "a", namespace=self._namespace)
 
 
 @pytest.fixture
@@ -59,64 +59,66 @@ def locks(zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str) 
     return Locks((zk, other_zk), zkfence_namespace)
 
 
-def test_readers_share_lock_and_block_writer(locks: Locks, line: Line) -> None:
-    readers = [line.stand(locks.reader(number % 2)) for number in range(3)]
-    assert [party.grant.token.sequence for party in readers] == [0, 1, 2]
-    assert all(party.grant.mode is Mode.READ for party in readers)
-    writer = line.stand(locks.writer())
-    for party in (readers[1], readers[2], readers[0]):
+def test_readers_share_lock_and_block_writer(locks: Locks, queue: LockQueue) -> None:
+    readers = [queue.enqueue(locks.reader(number % 2)) for number in range(3)]
+    assert [acquirer.grant.token.sequence for acquirer in readers] == [0, 1, 2]
+    assert all(acquirer.grant.mode is Mode.READ for acquirer in readers)
+    writer = queue.enqueue(locks.writer())
+    for acquirer in (readers[1], readers[2], readers[0]):
         assert not writer.granted
-        party.release()
-        line.settle()
+        acquirer.release()
+        queue.settle()
     assert writer.grant.token > readers[2].grant.token
     writer.release()
 
 
-def test_readers_queue_behind_waiting_writer(locks: Locks, line: Line) -> None:
+def test_readers_queue_behind_waiting_writer(locks: Locks, queue: LockQueue) -> None:
     """New readers must not overtake a waiting writer, or they could starve it."""
-    first = line.stand(locks.reader())
-    writer = line.stand(locks.writer(1))
-    behind = [line.stand(locks.reader(number % 2)) for number in range(3)]
+    first = queue.enqueue(locks.reader())
+    writer = queue.enqueue(locks.writer(1))
+    behind = [queue.enqueue(locks.reader(number % 2)) for number in range(3)]
     assert locks.reader().try_acquire() is None
-    assert not any(party.granted for party in behind)
+    assert not any(acquirer.granted for acquirer in behind)
     first.release()
     writer.grant.check()
-    line.settle()
-    assert not any(party.granted for party in behind)
+    queue.settle()
+    assert not any(acquirer.granted for acquirer in behind)
     writer.release()
-    tokens = [party.grant.token for party in behind]
+    tokens = [acquirer.grant.token for acquirer in behind]
     assert tokens == sorted(tokens)
-    for party in behind:
-        party.release()
+    for acquirer in behind:
+        acquirer.release()
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_random_arrivals_match_reference_model(locks: Locks, line: Line, nodes: Nodes, seed: int) -> None:
+def test_random_arrivals_match_reference_model(locks: Locks, queue: LockQueue, nodes: Nodes, seed: int) -> None:
     """The model treats `FencedLock` and `FencedWriteLock` as the same exclusive kind."""
-    chance = random.Random(seed)
-    present: list[Party] = []
+    rng = random.Random(seed)
+    present: list[Acquirer] = []
 
-    def its_turn(position: int) -> bool:
+    def should_hold(position: int) -> bool:
         before = present[:position]
-        return not (before if not reads(present[position]) else [party for party in before if not reads(party)])
+        return not (
+            before if not reads(present[position]) else [acquirer for acquirer in before if not reads(acquirer)]
+        )
 
-    def reads(party: Party) -> bool:
-        return isinstance(party.lock, FencedReadLock)
+    def reads(acquirer: Acquirer) -> bool:
+        return isinstance(acquirer.lock, FencedReadLock)
 
     coming = 14
     while coming or present:
-        if coming and (len(present) < 2 or chance.random() < 0.6):
+        if coming and (len(present) < 2 or rng.random() < 0.6):
             coming -= 1
-            present.append(line.stand(locks.any(chance)))
+            present.append(queue.enqueue(locks.any(rng)))
         else:
-            leaving = chance.choice([party for party in present if party.granted])
+            leaving = rng.choice([acquirer for acquirer in present if acquirer.granted])
             leaving.release()
             present.remove(leaving)
-        expected = [its_turn(position) for position in range(len(present))]
-        eventually(lambda expected=expected: [party.granted for party in present] == expected, f"{expected} hold")
-        line.settle()
-        assert [party.granted for party in present] == expected
-    tokens = [party.grant.token for party in line.parties]
+        expected = [should_hold(position) for position in range(len(present))]
+        eventually(lambda expected=expected: [acquirer.granted for acquirer in present] == expected, f"{expected} hold")
+        queue.settle()
+        assert [acquirer.granted for acquirer in present] == expected
+    tokens = [acquirer.grant.token for acquirer in queue.acquirers]
     assert tokens == sorted(set(tokens)), "tokens rise in the order of arrival"
     assert nodes.contenders("a") == []
 
@@ -140,7 +142,7 @@ def test_readers_and_writers_do_not_starve_each_other(
         return rounds
 
     streams = [in_background(lambda session=session: stream(session % 2)) for session in range(4)]
-    eventually(lambda: len(holders.tokens) > 4, "the stream has begun")
+    eventually(lambda: len(holders.tokens) > 4, "the stream has started")
     for _ in range(5):
         hold(locks.writer() if streaming == "readers" else locks.reader())
     stop.append(True)
@@ -154,13 +156,13 @@ def test_readers_and_writers_do_not_starve_each_other(
 # --- watches ---
 
 
-def test_waiting_reader_watches_only_nearest_writer(locks: Locks, line: Line, nodes: Nodes) -> None:
-    parties = [line.stand(locks.reader()), line.stand(locks.writer()), line.stand(locks.writer())]
-    parties += [line.stand(locks.reader()), line.stand(locks.reader(1))]
+def test_waiting_reader_watches_only_nearest_writer(locks: Locks, queue: LockQueue, nodes: Nodes) -> None:
+    acquirers = [queue.enqueue(locks.reader()), queue.enqueue(locks.writer()), queue.enqueue(locks.writer())]
+    acquirers += [queue.enqueue(locks.reader()), queue.enqueue(locks.reader(1))]
     *_, last_writer, _, own = nodes.contenders("a")
     assert watched_by(locks.clients[1]) == {own, last_writer}
-    for party in parties:
-        party.release()
+    for acquirer in acquirers:
+        acquirer.release()
 
 
 # --- fencing at a receiver ---
@@ -206,10 +208,10 @@ def test_concurrent_readers_do_not_fence_each_other(locks: Locks, store: MemoryR
         store.claim("report", grant).write(b"1")
     with locks.reader() as older, locks.reader(1) as newer:
         before = store.claim("report", older)
-        beside = store.claim("report", newer)
-        assert before.read() == beside.read() == b"1"
+        concurrent = store.claim("report", newer)
+        assert before.read() == concurrent.read() == b"1"
         assert store.claim("report", older).read() == b"1", "an older reader may claim, too"
-        assert before.read() == beside.read() == b"1"
+        assert before.read() == concurrent.read() == b"1"
 
 
 def test_stale_reader_cannot_read_newer_write(locks: Locks, store: MemoryReceiver, other_zk: KazooClient) -> None:
@@ -230,18 +232,18 @@ def test_stale_reader_cannot_read_newer_write(locks: Locks, store: MemoryReceive
 # --- downgrades ---
 
 
-def test_downgrade_admits_readers_but_not_writers(locks: Locks, line: Line, nodes: Nodes) -> None:
-    writer = line.stand(locks.writer())
-    readers = [line.stand(locks.reader(number)) for number in range(2)]
-    next_writer, last_reader = line.stand(locks.writer(1)), line.stand(locks.reader())
+def test_downgrade_admits_readers_but_not_writers(locks: Locks, queue: LockQueue, nodes: Nodes) -> None:
+    writer = queue.enqueue(locks.writer())
+    readers = [queue.enqueue(locks.reader(number)) for number in range(2)]
+    next_writer, last_reader = queue.enqueue(locks.writer(1)), queue.enqueue(locks.reader())
     first = writer.grant.downgrade()
     assert (first.mode, first.token) == (Mode.READ, writer.grant.token)
     assert nodes.contenders("a")[0] == first.path
-    for party in readers:
-        party.grant.check()
+    for acquirer in readers:
+        acquirer.grant.check()
     writer.release()  # no-op, as at the end of its `with` block
-    for grant in (*(party.grant for party in readers), first):
-        line.settle()
+    for grant in (*(acquirer.grant for acquirer in readers), first):
+        queue.settle()
         assert not next_writer.granted
         grant.release()
     next_writer.grant.check()
@@ -254,11 +256,11 @@ def test_downgraded_grant_can_read_but_not_write(locks: Locks, store: MemoryRece
     with locks.writer() as writer:
         written = store.claim("report", writer)
         written.write(b"1")
-        with writer.downgrade() as reader, locks.reader(1) as beside:
+        with writer.downgrade() as reader, locks.reader(1) as concurrent:
             for request in (written.read, lambda: written.write(b"2"), writer.check):
                 with pytest.raises(GrantReleased):
                     request()
-            assert store.claim("report", beside).read() == b"1"
+            assert store.claim("report", concurrent).read() == b"1"
             report = store.claim("report", reader)
             assert report.read() == b"1"
             with pytest.raises(ReadOnlyStamp):
@@ -298,22 +300,22 @@ def test_loss_is_detected_before_and_after_downgrade(locks: Locks, other_zk: Kaz
 def test_downgrade_during_node_check_keeps_grant(
     locks: Locks, monkeypatch: pytest.MonkeyPatch, in_background: Callable[[Callable[[], object]], Background]
 ) -> None:
-    has_begun, may_look = threading.Event(), threading.Event()
+    has_begun, may_verify = threading.Event(), threading.Event()
 
     class LateDriver(Driver):
         def run(self, *steps: Any, **options: Any) -> Any:
             has_begun.set()
-            assert may_look.wait(60)
+            assert may_verify.wait(60)
             return super().run(*steps, **options)
 
     monkeypatch.setattr(_held_locks, "Driver", LateDriver)
     with locks.writer() as writer:
         holding = writer._holding
-        looking = in_background(lambda: holding._held._verify([holding]))  # type: ignore[attr-defined]
+        verifying = in_background(lambda: holding._held._verify([holding]))  # type: ignore[attr-defined]
         assert has_begun.wait(60)
         with writer.downgrade() as reader:
-            may_look.set()
-            looking.result()
+            may_verify.set()
+            verifying.result()
             reader.check()
 
 
@@ -328,27 +330,27 @@ def test_interrupted_downgrade_releases_lock(
         monkeypatch.setattr(_grant, "Driver", faults.driver(Driver))
         with lock as grant, pytest.raises(KeyboardInterrupt):
             grant.downgrade()
-        eventually(lambda: nodes.contenders("a") == [], "the node is gone")
+        eventually(lambda: nodes.contenders("a") == [], "the node is deleted")
 
 
 # --- epoch rollover ---
 
 
 def test_readers_share_lock_across_epochs(
-    locks: Locks, line: Line, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+    locks: Locks, queue: LockQueue, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(LockBase, "_ceiling", 2)
-    older = [line.stand(locks.reader()), line.stand(locks.reader(1))]
-    newer = line.stand(locks.reader())
-    assert [party.grant.token.dotted for party in (*older, newer)] == ["1.0", "1.1", "2.0"]
-    writer = line.stand(locks.writer(1))
-    behind = line.stand(locks.reader(1))
+    older = [queue.enqueue(locks.reader()), queue.enqueue(locks.reader(1))]
+    newer = queue.enqueue(locks.reader())
+    assert [acquirer.grant.token.dotted for acquirer in (*older, newer)] == ["1.0", "1.1", "2.0"]
+    writer = queue.enqueue(locks.writer(1))
+    behind = queue.enqueue(locks.reader(1))
     assert nodes.epochs("a") == [1, 2, 3]
-    for party in (older[0], newer, older[1]):
+    for acquirer in (older[0], newer, older[1]):
         assert not writer.granted
         assert not behind.granted
-        party.release()
-        line.settle()
+        acquirer.release()
+        queue.settle()
     assert writer.grant.token.dotted == "2.1"
     assert not behind.granted
     writer.release()
@@ -357,30 +359,30 @@ def test_readers_share_lock_across_epochs(
 
 
 def test_threads_sharing_lock_object_survive_rollover(
-    locks: Locks, line: Line, faults: Faults, monkeypatch: pytest.MonkeyPatch
+    locks: Locks, queue: LockQueue, faults: Faults, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The threads share cached state about older epochs, so none waits for a contender that has already left."""
     monkeypatch.setattr(LockBase, "_ceiling", 1)
-    holder = line.stand(locks.reader(1))
+    holder = queue.enqueue(locks.reader(1))
     lock = locks.writer()
     assert lock.try_acquire() is None  # caches the new epoch, and that the old one is not empty
     monkeypatch.setattr(LockBase, "_ceiling", 100)
-    sharing = [line.stand(lock) for _ in range(3)]
+    sharing = [queue.enqueue(lock) for _ in range(3)]
     assert not sharing[0].granted
     effects = len(faults.effects)
-    for party in (holder, *sharing):
-        assert party.grant.token.epoch == (1 if party is holder else 2)
-        party.release()
-    assert len(faults.effects) - effects < 40, "nobody asks again and again"
+    for acquirer in (holder, *sharing):
+        assert acquirer.grant.token.epoch == (1 if acquirer is holder else 2)
+        acquirer.release()
+    assert len(faults.effects) - effects < 40, "the waiters must not poll"
 
 
 # --- timeouts and lock loss ---
 
 
-def test_writer_timeout_unblocks_later_readers(locks: Locks, line: Line, nodes: Nodes) -> None:
-    holder = line.stand(locks.reader())
-    writer = line.stand(locks.writer(1), timeout=4.0)
-    behind = line.stand(locks.reader(1))
+def test_writer_timeout_unblocks_later_readers(locks: Locks, queue: LockQueue, nodes: Nodes) -> None:
+    holder = queue.enqueue(locks.reader())
+    writer = queue.enqueue(locks.writer(1), timeout=4.0)
+    behind = queue.enqueue(locks.reader(1))
     assert not behind.granted
     with pytest.raises(LockTimeout):
         writer.acquiring.result()
@@ -389,17 +391,17 @@ def test_writer_timeout_unblocks_later_readers(locks: Locks, line: Line, nodes: 
     with pytest.raises(LockTimeout):
         locks.writer(1).acquire(timeout=0.1)
     assert locks.writer(1).try_acquire() is None
-    eventually(lambda: len(nodes.contenders("a")) == 2, "nothing stays behind")
+    eventually(lambda: len(nodes.contenders("a")) == 2, "no node is left")
     holder.release()
     behind.release()
 
 
-def test_node_deletion_affects_only_that_reader(locks: Locks, line: Line, other_zk: KazooClient) -> None:
-    one, two = line.stand(locks.reader()), line.stand(locks.reader(1))
-    writer = line.stand(locks.writer(1))
+def test_node_deletion_affects_only_that_reader(locks: Locks, queue: LockQueue, other_zk: KazooClient) -> None:
+    one, two = queue.enqueue(locks.reader()), queue.enqueue(locks.reader(1))
+    writer = queue.enqueue(locks.writer(1))
     other_zk.delete(one.grant.path)
     assert one.grant.lost.wait(60)
-    line.settle()
+    queue.settle()
     assert not writer.granted
     two.grant.check()
     two.release()
@@ -407,15 +409,15 @@ def test_node_deletion_affects_only_that_reader(locks: Locks, line: Line, other_
 
 
 def test_session_expiry_removes_only_its_readers(
-    connect: Connect, locks: Locks, line: Line, zkfence_namespace: str, end_session: Callable[[KazooClient], None]
+    connect: Connect, locks: Locks, queue: LockQueue, zkfence_namespace: str, end_session: Callable[[KazooClient], None]
 ) -> None:
     third = connect()
-    doomed = [line.stand(FencedReadLock(third, "a", namespace=zkfence_namespace)) for _ in range(2)]
-    reader = line.stand(locks.reader())
-    writer = line.stand(locks.writer())
+    expiring = [queue.enqueue(FencedReadLock(third, "a", namespace=zkfence_namespace)) for _ in range(2)]
+    reader = queue.enqueue(locks.reader())
+    writer = queue.enqueue(locks.writer())
     end_session(third)
-    for party in doomed:
-        assert party.grant.lost.wait(60)
+    for acquirer in expiring:
+        assert acquirer.grant.lost.wait(60)
     assert not writer.granted
     reader.release()
     writer.release()
@@ -424,13 +426,13 @@ def test_session_expiry_removes_only_its_readers(
 
 
 def test_waiting_reader_requeues_after_node_deletion(
-    locks: Locks, line: Line, nodes: Nodes, other_zk: KazooClient
+    locks: Locks, queue: LockQueue, nodes: Nodes, other_zk: KazooClient
 ) -> None:
-    writer = line.stand(locks.writer())
-    reader = line.stand(locks.reader())
+    writer = queue.enqueue(locks.writer())
+    reader = queue.enqueue(locks.reader())
     dead = nodes.contenders("a")[1]
     other_zk.delete(dead)
-    eventually(lambda: len(nodes.contenders("a")) == 2 and dead not in nodes.contenders("a"), "it stands in line anew")
+    eventually(lambda: len(nodes.contenders("a")) == 2 and dead not in nodes.contenders("a"), "the waiter requeues")
     writer.release()
     assert reader.grant.path != dead
     reader.release()

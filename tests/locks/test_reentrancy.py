@@ -28,7 +28,7 @@ from zkfence_receivers import MemoryReceiver
 
 from .conftest import Background, Nodes
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def test_second_acquire_in_same_thread_raises_would_deadlock(lock: FencedLock, n
         for acquire in (lock.acquire, lambda: lock.acquire(timeout=60), lock.__enter__):
             with pytest.raises(WouldDeadlock, match=grant.token.dotted):
                 acquire()
-        assert nodes.contenders("a") == [grant.path], "it was told before anything was sent"
+        assert nodes.contenders("a") == [grant.path], "no node was created"
         grant.check()
     lock.acquire(timeout=60).release()
 
@@ -88,15 +88,15 @@ def test_nonblocking_acquire_does_not_raise_would_deadlock(lock: FencedLock) -> 
             lock.acquire(timeout=0)
 
 
-def test_other_thread_waits_for_release(lock: FencedLock, in_background: Start, nodes: Nodes) -> None:
+def test_other_thread_waits_for_release(lock: FencedLock, in_background: RunInBackground, nodes: Nodes) -> None:
     grant = lock.acquire()
     waiting = in_background(lambda: lock.acquire(timeout=60))
-    eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line")
+    eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter is queued")
     grant.release()
     waiting.result().release()
 
 
-def test_reacquire_after_release_by_other_thread(lock: FencedLock, in_background: Start) -> None:
+def test_reacquire_after_release_by_other_thread(lock: FencedLock, in_background: RunInBackground) -> None:
     grant = lock.acquire()
     in_background(grant.release).result()
     lock.acquire(timeout=60).release()
@@ -124,9 +124,9 @@ def test_reused_thread_id_is_not_treated_as_owner(lock: FencedLock) -> None:
             except zkfence.LockError as error:
                 outcomes.append(type(error))
 
-    run(hold)
+    run_in_thread(hold)
     for _ in range(1000):
-        run(wait)
+        run_in_thread(wait)
         if outcomes:
             break
     else:
@@ -135,7 +135,7 @@ def test_reused_thread_id_is_not_treated_as_owner(lock: FencedLock) -> None:
     held[0][1].release()
 
 
-def run(work: Callable[[], None]) -> None:
+def run_in_thread(work: Callable[[], None]) -> None:
     thread = threading.Thread(target=work)
     thread.start()
     thread.join()
@@ -173,7 +173,9 @@ def test_reentrant_releases_are_idempotent_in_any_order(reentrant: FencedLock, n
     assert nodes.contenders("a") == []
 
 
-def test_other_thread_can_release_but_not_reenter(reentrant: FencedLock, nodes: Nodes, in_background: Start) -> None:
+def test_other_thread_can_release_but_not_reenter(
+    reentrant: FencedLock, nodes: Nodes, in_background: RunInBackground
+) -> None:
     first, second = reentrant.acquire(timeout=60), reentrant.acquire(timeout=60)
     assert in_background(reentrant.try_acquire).result() is None
     in_background(second.release).result()
@@ -190,8 +192,8 @@ def test_reentry_works_across_lock_objects(reentrant: FencedLock, zk: zkfence.Cl
 
 def test_loss_affects_all_nested_grants(reentrant: FencedLock, other_zk: KazooClient, nodes: Nodes) -> None:
     first, second = reentrant.acquire(timeout=60), reentrant.acquire(timeout=60)
-    told: list[zkfence.Grant] = []
-    second.on_lost(told.append)
+    notified: list[zkfence.Grant] = []
+    second.on_lost(notified.append)
     other_zk.delete(first.path)
     assert first.lost.wait(60)
     assert second.lost.wait(60)
@@ -204,7 +206,7 @@ def test_loss_affects_all_nested_grants(reentrant: FencedLock, other_zk: KazooCl
         second.release()
         again.check()
         assert nodes.contenders("a") == [again.path]
-    assert told in ([], [second])
+    assert notified in ([], [second])
 
 
 def test_interrupted_release_keeps_other_nested_grants(
@@ -302,14 +304,14 @@ def test_on_lost_is_not_called_for_released_nested_grant(reentrant: FencedLock, 
     first.on_lost(called.append)
     second.release()
     other_zk.delete(first.path)
-    eventually(lambda: called != [], "the one that is held is told")
+    eventually(lambda: called != [], "the held grant is notified")
     assert called == [first]
 
 
 # --- entering and exiting in different threads ---
 
 
-def test_context_can_exit_in_different_thread(lock: FencedLock, nodes: Nodes, in_background: Start) -> None:
+def test_context_can_exit_in_different_thread(lock: FencedLock, nodes: Nodes, in_background: RunInBackground) -> None:
     """Web frameworks may run the setup and teardown of a generator in different threads of a pool."""
     stack = ExitStack()
     grant = stack.enter_context(lock)
@@ -325,7 +327,7 @@ def test_context_can_exit_in_different_thread(lock: FencedLock, nodes: Nodes, in
 
 
 def test_ambiguous_exit_from_other_thread_raises(
-    zk: zkfence.Client, zkfence_namespace: str, in_background: Start
+    zk: zkfence.Client, zkfence_namespace: str, in_background: RunInBackground
 ) -> None:
     semaphore = FencedSemaphore(zk, "a", permits=3, namespace=zkfence_namespace)
     entered, leave = threading.Barrier(3), threading.Event()

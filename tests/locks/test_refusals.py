@@ -20,11 +20,15 @@ from zkfence.testing import LocalEnsemble
 
 from .conftest import Background, Nodes, break_connection, force_slow_path
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 
 
 def test_throttled_requests_are_retried(
-    zkfence_ensemble: LocalEnsemble, other: FencedLock, zkfence_namespace: str, nodes: Nodes, in_background: Start
+    zkfence_ensemble: LocalEnsemble,
+    other: FencedLock,
+    zkfence_namespace: str,
+    nodes: Nodes,
+    in_background: RunInBackground,
 ) -> None:
     with (
         Proxy(zkfence_ensemble.nodes[0].address, BusyLink) as proxy,
@@ -35,15 +39,15 @@ def test_throttled_requests_are_retried(
             assert [each.path for each in lock.contenders()] == [first.path]
         with other:
             waiting = in_background(lambda: lock.acquire(timeout=60))
-            eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line")
+            eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter is queued")
         with waiting.result() as second:
             assert second.token > first.token
             break_connection(client)
             other._session.client.delete(second.path)
-            assert second.lost.wait(60), "it has looked after its node, and is told"
+            assert second.lost.wait(60), "the holder detects the deletion"
         with FencedSemaphore(client, "s", permits=2, namespace=zkfence_namespace).acquire(timeout=60):
             pass
-        eventually(lambda: nodes.contenders("a") == nodes.contenders("s") == [], "all have left")
+        eventually(lambda: nodes.contenders("a") == nodes.contenders("s") == [], "all nodes are deleted")
 
 
 class NoTransactions(BusyLink):
@@ -60,7 +64,7 @@ def test_throttled_heartbeats_do_not_flood_server(
         zkfence.connect(proxy.address, session_timeout=1.0) as client,
     ):
         grant = FencedLock(client, "a", namespace=zkfence_namespace).acquire(timeout=60)
-        assert grant.lost.wait(60), "nothing proves that the session lives"
+        assert grant.lost.wait(60), "no heartbeat renews the lease"
         assert proxy.requests[MULTI] <= 30
 
 
@@ -118,7 +122,7 @@ def test_unreadable_own_node_is_still_deleted(
     mistyped = FencedLock(zk, "a", namespace=zkfence_namespace, acl=[make_digest_acl("worker", "typo", all=True)])
     with pytest.raises(AccessDenied, match="READ"):
         mistyped.acquire(timeout=60)
-    eventually(lambda: nodes.contenders("a") == [], "its node goes")
+    eventually(lambda: nodes.contenders("a") == [], "the waiter's node is deleted")
 
 
 def test_denied_parent_creation_raises_access_denied(zk: zkfence.Client, zkfence_namespace: str) -> None:

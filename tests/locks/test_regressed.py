@@ -28,7 +28,7 @@ def store() -> MemoryReceiver:
 
 
 @pytest.fixture
-def deaf(monkeypatch: pytest.MonkeyPatch) -> None:
+def no_watch_events(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable watch events, so that grants miss the deletion of their node as a paused worker would."""
     monkeypatch.setattr(Session, "_watch", lambda session, event: None)
 
@@ -41,7 +41,7 @@ def forge(store: MemoryReceiver, grant: Grant) -> Token:
     return later
 
 
-def refused(store: MemoryReceiver, grant: Grant | Stamp) -> Refused:
+def expect_refused(store: MemoryReceiver, grant: Grant | Stamp) -> Refused:
     before = store.mark("report")
     with pytest.raises(Refused) as caught:
         store.claim("report", grant)
@@ -54,7 +54,7 @@ def test_stale_claim_of_current_holder_raises_token_regressed(
 ) -> None:
     with lock as grant:
         later = forge(store, grant)
-        error = refused(store, grant)
+        error = expect_refused(store, grant)
         assert type(error) is TokenRegressed
         assert isinstance(error.__cause__, StaleToken)
         assert (error.stamp.token, error.mark) == (grant.token, store.mark("report"))
@@ -74,7 +74,7 @@ def test_suggested_command_includes_chroot(
     zk.create(zkfence_namespace)
     with FencedLock(connect(zkfence_namespace), "a") as grant:
         forge(store, grant)
-        error = refused(store, grant)
+        error = expect_refused(store, grant)
     assert isinstance(error, TokenRegressed)
     assert f"{zkfence_namespace} --namespace /zkfence" in error.command
 
@@ -84,26 +84,26 @@ def test_token_regressed_is_not_subclass_of_stale_token() -> None:
 
 
 def test_undetected_loss_raises_stale_token(
-    deaf: None, lock: FencedLock, other: FencedLock, other_zk: zkfence.Client, store: MemoryReceiver
+    no_watch_events: None, lock: FencedLock, other: FencedLock, other_zk: zkfence.Client, store: MemoryReceiver
 ) -> None:
     zombie = lock.acquire()
     other_zk.delete(zombie.path)
     with other as grant:
         store.claim("report", grant).write(b"newer")
         zombie.check()
-        assert type(refused(store, zombie)) is StaleToken
+        assert type(expect_refused(store, zombie)) is StaleToken
     zombie.release()
 
 
 def test_recreated_node_does_not_confirm_regression(
-    deaf: None, lock: FencedLock, other_zk: zkfence.Client, store: MemoryReceiver
+    no_watch_events: None, lock: FencedLock, other_zk: zkfence.Client, store: MemoryReceiver
 ) -> None:
     zombie = lock.acquire()
     forge(store, zombie)
     data, _ = other_zk.get(zombie.path)
     other_zk.delete(zombie.path)
     other_zk.create(zombie.path, data, ephemeral=True)
-    assert type(refused(store, zombie)) is StaleToken
+    assert type(expect_refused(store, zombie)) is StaleToken
     other_zk.delete(zombie.path)
     zombie.release()
 
@@ -114,7 +114,7 @@ def test_node_of_other_session_does_not_confirm_regression(lock: FencedLock, sto
         forge(store, grant)
         attempt = grant._holding.granted.attempt
         own, attempt.session_id = attempt.session_id, 1
-        assert type(refused(store, grant)) is StaleToken
+        assert type(expect_refused(store, grant)) is StaleToken
         attempt.session_id = own
 
 
@@ -132,8 +132,8 @@ def test_lagging_follower_does_not_confirm_regression(
         forge(store, grant)
         lag.begin()
         up_to_date.delete(grant.path)
-        assert zk.exists(grant.path), "it still shows the node"
-        assert type(refused(store, grant)) is StaleToken
+        assert zk.exists(grant.path), "the follower still shows the node"
+        assert type(expect_refused(store, grant)) is StaleToken
         grant.check()  # the grant still appears held, so the diagnosis did query ZooKeeper
         lag.end()
         grant.release()
@@ -144,7 +144,7 @@ def test_diagnosis_is_skipped_for_inactive_or_unrelated_grant(
 ) -> None:
     released = lock.acquire()
     forge(store, released)
-    error = refused(store, released).__cause__
+    error = expect_refused(store, released).__cause__
     assert isinstance(error, StaleToken)
     released.release()
     assert released.diagnose(error) is error
@@ -161,7 +161,7 @@ def test_diagnosis_is_skipped_for_inactive_or_unrelated_grant(
     with lock as forked:
         error = refusal_of(forked)
         with FencedLock(zk, "b", namespace=zkfence_namespace) as another:
-            assert another.diagnose(error) is error, "it is not its own"
+            assert another.diagnose(error) is error, "the error belongs to another grant"
         with monkeypatch.context() as patch:
             patch.setattr(os, "getpid", lambda: -1)
             assert forked.diagnose(error) is error
@@ -172,7 +172,7 @@ def test_read_stamp_never_raises_token_regressed(lock: FencedLock, store: Memory
     with lock as grant:
         forge(store, grant)
         stamp = replace(grant.stamp("report"), mode=Mode.READ, op=None)
-        assert type(refused(store, stamp)) is StaleToken
+        assert type(expect_refused(store, stamp)) is StaleToken
         error = StaleToken("report", stamp, store.mark("report"))
         assert grant.diagnose(error) is error
 
@@ -182,7 +182,7 @@ def test_read_lock_never_raises_token_regressed(
 ) -> None:
     with FencedReadLock(zk, "a", namespace=zkfence_namespace) as grant:
         forge(store, grant)
-        assert type(refused(store, grant)) is StaleToken
+        assert type(expect_refused(store, grant)) is StaleToken
 
 
 def test_write_lock_and_semaphore_raise_token_regressed(
@@ -190,17 +190,17 @@ def test_write_lock_and_semaphore_raise_token_regressed(
 ) -> None:
     with FencedWriteLock(zk, "a", namespace=zkfence_namespace) as grant:
         forge(store, grant)
-        assert type(refused(store, grant)) is TokenRegressed
+        assert type(expect_refused(store, grant)) is TokenRegressed
     with FencedSemaphore(zk, "s", permits=2, namespace=zkfence_namespace) as permit:
         of_slot = MemoryReceiver()
         forge(of_slot, permit)
-        assert type(refused(of_slot, permit)) is TokenRegressed
+        assert type(expect_refused(of_slot, permit)) is TokenRegressed
 
 
 def test_bare_stamp_never_raises_token_regressed(lock: FencedLock, store: MemoryReceiver) -> None:
     with lock as grant:
         forge(store, grant)
-        assert type(refused(store, grant.stamp("report"))) is StaleToken
+        assert type(expect_refused(store, grant.stamp("report"))) is StaleToken
 
 
 @pytest.mark.parametrize("number", [0, 1, 2])
@@ -217,8 +217,8 @@ def test_failed_diagnosis_falls_back_to_stale_token(
         forge(store, grant)
         with monkeypatch.context() as patch:
             patch.setattr(_grant_base, "Driver", FailingDriver)
-            assert type(refused(store, grant)) is StaleToken
-        assert type(refused(store, grant)) is TokenRegressed
+            assert type(expect_refused(store, grant)) is StaleToken
+        assert type(expect_refused(store, grant)) is TokenRegressed
 
 
 def test_interrupt_during_diagnosis_propagates(

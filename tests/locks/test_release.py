@@ -18,7 +18,7 @@ from zkfence.testing import LocalEnsemble
 
 from .conftest import Background, Nodes, break_connection
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 TIMEOUT = 3.0
 
 
@@ -43,11 +43,11 @@ def test_disconnect_during_release_leaves_no_node(
 ) -> None:
     session_id = lock._session.client.client_id[0]
     grant = lock.acquire()
-    strike = (proxy.lose_reply if is_applied else proxy.lose_request)(of(DELETE))
+    fault = (proxy.lose_reply if is_applied else proxy.lose_request)(of(DELETE))
     grant.release()
-    assert strike.done.is_set()
+    assert fault.done.is_set()
     with lock.acquire(timeout=60) as again:
-        assert lock._session.client.client_id[0] == session_id, "it has not waited for the end of the session"
+        assert lock._session.client.client_id[0] == session_id, "the session did not expire"
         assert nodes.contenders("a") == [again.path]
         assert again.token > grant.token
 
@@ -61,26 +61,26 @@ def test_release_during_outage_times_out_and_continues_in_background(
     grant.release()
     assert _lease.now() - began > TIMEOUT * 0.9
     proxy.heal()
-    eventually(lambda: nodes.contenders("a") == [], "the node is gone")
+    eventually(lambda: nodes.contenders("a") == [], "the node is deleted")
     with lock.acquire(timeout=60) as again:
         assert again.token > grant.token
 
 
 def test_timeout_during_outage_defers_node_cleanup(
-    lock: FencedLock, other: FencedLock, proxy: Proxy, nodes: Nodes, in_background: Start
+    lock: FencedLock, other: FencedLock, proxy: Proxy, nodes: Nodes, in_background: RunInBackground
 ) -> None:
     with other as grant:
 
-        def wait_in_vain() -> None:
+        def expect_timeout() -> None:
             with pytest.raises(LockTimeout), quickly(TIMEOUT - 0.5):
                 lock.acquire(timeout=1.5)
 
-        waiting = in_background(wait_in_vain)
-        eventually(lambda: waiting.done or len(nodes.contenders("a")) == 2, "it stands in line")
+        waiting = in_background(expect_timeout)
+        eventually(lambda: waiting.done or len(nodes.contenders("a")) == 2, "the waiter is queued")
         proxy.go_deaf()
         waiting.result()
         proxy.heal()
-        eventually(lambda: nodes.contenders("a") == [grant.path], "its node goes")
+        eventually(lambda: nodes.contenders("a") == [grant.path], "the waiter's node is deleted")
 
 
 def test_create_in_flight_at_timeout_is_cleaned_up(lock: FencedLock, proxy: Proxy, nodes: Nodes) -> None:
@@ -89,9 +89,9 @@ def test_create_in_flight_at_timeout_is_cleaned_up(lock: FencedLock, proxy: Prox
     with pytest.raises(LockTimeout):
         lock.acquire(timeout=1.5)  # long enough to send the request on a busy machine
     assert held.done.wait(60)
-    assert len(nodes.contenders("a")) == 1, "nobody here knows of it yet"
+    assert len(nodes.contenders("a")) == 1, "the node was created"
     proxy.heal()
-    eventually(lambda: nodes.contenders("a") == [], "it goes all the same")
+    eventually(lambda: nodes.contenders("a") == [], "the node is deleted")
 
 
 def test_background_cleanup_stops_at_session_expiry(
@@ -105,10 +105,10 @@ def test_background_cleanup_stops_at_session_expiry(
         lock.acquire(timeout=1.5)  # long enough to send the request on a busy machine
     assert held.done.wait(60)
     proxy.refuse()
-    eventually(lambda: nodes.contenders("a") == [], "the session is over")
+    eventually(lambda: nodes.contenders("a") == [], "the session expires")
     proxy.heal()
     with lock.acquire(timeout=60) as grant:
-        eventually(lambda: not session._errands_running, "nothing is left to do")
+        eventually(lambda: not session._errands_running, "the background cleanup stops")
         assert nodes.contenders("a") == [grant.path]
 
 
@@ -133,7 +133,7 @@ def test_cleanup_backlog_does_not_block_loss_detection_or_acquire(
     assert grant.lost.wait(60)
     with lock.acquire(timeout=60) as again:
         assert again.token > grant.token
-    eventually(lambda: nodes.contenders("r") == [], "all have gone")
+    eventually(lambda: nodes.contenders("r") == [], "all nodes are deleted")
 
 
 def test_holder_check_has_priority_over_background_cleanup(
@@ -141,21 +141,21 @@ def test_holder_check_has_priority_over_background_cleanup(
 ) -> None:
     session = lock._session
     order: list[str] = []
-    busy, go = threading.Event(), threading.Event()
+    busy, unblocked = threading.Event(), threading.Event()
     monkeypatch.setattr(lock._held, "_verify", lambda holdings: order.append("look"))
 
-    def take_long() -> None:
+    def block() -> None:
         busy.set()
-        go.wait(60)
+        unblocked.wait(60)
 
     grant = lock.acquire()
-    session.run_errand(take_long)
+    session.run_errand(block)
     assert busy.wait(60)
     session.run_errand(lambda: order.append("leave"))
     zk.set(grant.path, b"changed")
-    eventually(lambda: len(session._errands) == 2, "both wait")
-    go.set()
-    eventually(lambda: len(order) == 2, "both are done")
+    eventually(lambda: len(session._errands) == 2, "both tasks are queued")
+    unblocked.set()
+    eventually(lambda: len(order) == 2, "both tasks finish")
     assert order == ["look", "leave"]
     grant.release()
 
@@ -183,6 +183,6 @@ def test_release_on_closed_client_returns_immediately(
     client.stop()
     began = _lease.now()
     grant.release()
-    assert _lease.now() - began < 20, "long before the session would end"
+    assert _lease.now() - began < 20, "release returns before the session timeout"
     assert grant.lost.is_set()
-    eventually(lambda: nodes.contenders("a") == [], "the session took its node")
+    eventually(lambda: nodes.contenders("a") == [], "the node is removed with the session")

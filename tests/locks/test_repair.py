@@ -28,11 +28,11 @@ from zkfence._session._driver import Driver
 
 from .conftest import Background, Nodes
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 HIGH = Token.of(7, 41)
 
 
-def once(lock: FencedLock | FencedReadLock) -> zkfence.Token:
+def next_token(lock: FencedLock | FencedReadLock) -> zkfence.Token:
     with lock.acquire(timeout=60) as grant:
         return grant.token
 
@@ -42,11 +42,11 @@ def id_of(lock: FencedLock) -> str:
         return grant.stamp("r").lock.partition("/")[0]
 
 
-def everything(zk: KazooClient, path: str) -> dict[str, tuple[bytes, int]]:
+def snapshot(zk: KazooClient, path: str) -> dict[str, tuple[bytes, int]]:
     data, stat = zk.get(path)
     found = {path: (data, stat.mzxid)}
     for name in zk.get_children(path):
-        found |= everything(zk, f"{path}/{name}")
+        found |= snapshot(zk, f"{path}/{name}")
     return found
 
 
@@ -62,23 +62,23 @@ def test_repair_raises_tokens_of_all_locks(
 ) -> None:
     others = [FencedLock(zk, name, namespace=zkfence_namespace) for name in ("b/c", "é", "new")]
     for each in (lock, other, *others[:2]):
-        once(each)
+        next_token(each)
     done = repair(zk, HIGH, namespace=zkfence_namespace)
     assert (done.locks, done.retired, done.remaining) == (3, 3, ())
     assert (done.former_epoch, done.epoch) == (3, 7)
     for each in (lock, other, *others):
-        assert once(each) > HIGH
-        assert once(each).epoch > 7
+        assert next_token(each) > HIGH
+        assert next_token(each).epoch > 7
 
 
 def test_repair_is_idempotent(lock: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
-    once(lock)
+    next_token(lock)
     repair(zk, HIGH, namespace=zkfence_namespace)
-    token = once(lock)
+    token = next_token(lock)
     for lower in (HIGH, Token.of(7, 0), Token.of(1, 0)):
         done = repair(zk, lower, namespace=zkfence_namespace)
         assert (done.former_epoch, done.epoch, done.retired) == (8, 8, 0)
-    assert once(lock) == token + 1
+    assert next_token(lock) == token + 1
 
 
 def test_repair_also_raises_locks_above_given_token(
@@ -86,20 +86,20 @@ def test_repair_also_raises_locks_above_given_token(
 ) -> None:
     """A restore rolls back the whole ensemble, so every lock may have regressed, not only the reported one."""
     FencedLock(zk, "b", namespace=zkfence_namespace)
-    tokens = [once(FencedLock(zk, name, namespace=zkfence_namespace)) for name in "bcd"]
+    tokens = [next_token(FencedLock(zk, name, namespace=zkfence_namespace)) for name in "bcd"]
     done = repair(zk, tokens[0], namespace=zkfence_namespace)
     assert (done.epoch, done.retired) == (3, 3)
-    assert all(once(FencedLock(zk, name, namespace=zkfence_namespace)).epoch > 3 for name in "bcd")
+    assert all(next_token(FencedLock(zk, name, namespace=zkfence_namespace)).epoch > 3 for name in "bcd")
 
 
 def test_plan_reports_changes_without_applying_them(
     lock: FencedLock, other: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
-    once(FencedLock(zk, "b", namespace=zkfence_namespace))
+    next_token(FencedLock(zk, "b", namespace=zkfence_namespace))
     with lock as grant:
-        before = everything(zk, zkfence_namespace)
+        before = snapshot(zk, zkfence_namespace)
         planned = plan(zk, HIGH, namespace=zkfence_namespace)
-        assert everything(zk, zkfence_namespace) == before
+        assert snapshot(zk, zkfence_namespace) == before
         assert (planned.former_epoch, planned.epoch, planned.locks, planned.retired) == (2, 7, 2, 1)
         (held,) = planned.remaining
         assert (held.lock_name, held.path) == ("a", grant.path)
@@ -113,30 +113,30 @@ def test_held_lock_is_left_for_next_run(
         done = repair(zk, HIGH, namespace=zkfence_namespace, wait=0.3)
         assert names(done) == ["a"]
         grant.check()
-        assert nodes.contenders("a") == [grant.path], "the repair has left the line"
+        assert nodes.contenders("a") == [grant.path], "the repair has left the queue"
         assert other.try_acquire() is None
-    assert once(other).epoch == grant.token.epoch, "nobody has raised it yet"
+    assert next_token(other).epoch == grant.token.epoch, "the lock is not repaired yet"
     assert repair(zk, HIGH, namespace=zkfence_namespace).retired == 1
-    assert once(other) > HIGH
-    assert once(lock) > HIGH
+    assert next_token(other) > HIGH
+    assert next_token(lock) > HIGH
 
 
 def test_repair_queues_for_held_lock_and_later_waiters_requeue(
     lock: FencedLock, other: FencedLock, connect: Callable[..., zkfence.Client], zkfence_namespace: str, nodes: Nodes,
-    in_background: Start,
+    in_background: RunInBackground,
 ) -> None:  # fmt: skip
     admin = connect()
     before = FencedLock(connect(), "a", namespace=zkfence_namespace)
-    once(other)
+    next_token(other)
     with lock as grant:
-        ahead = in_background(lambda: once(before))
-        eventually(lambda: len(nodes.contenders("a")) == 2, "one waits")
+        ahead = in_background(lambda: next_token(before))
+        eventually(lambda: len(nodes.contenders("a")) == 2, "a waiter is queued")
         repairing = in_background(lambda: repair(admin, HIGH, namespace=zkfence_namespace))
-        eventually(lambda: len(nodes.contenders("a")) == 3, "the repair stands in line")
-        behind = [in_background(lambda: once(other)) for _ in range(3)]
-        eventually(lambda: len(nodes.contenders("a")) == 6, "others stand behind it")
+        eventually(lambda: len(nodes.contenders("a")) == 3, "the repair is queued")
+        behind = [in_background(lambda: next_token(other)) for _ in range(3)]
+        eventually(lambda: len(nodes.contenders("a")) == 6, "later waiters are queued")
         grant.check()
-    assert ahead.result().epoch == grant.token.epoch, "who stood in line before is served first"
+    assert ahead.result().epoch == grant.token.epoch, "earlier waiters are served first"
     assert (repairing.result().retired, repairing.result().remaining) == (1, ())
     assert all(each.result() > HIGH for each in behind)
     assert nodes.contenders("a") == []
@@ -148,11 +148,11 @@ def test_repair_does_not_disturb_concurrent_workers(
     """Holders never overlap, tokens keep increasing, and clients stop using the cached old counter path."""
     holders = Holders()
     tokens = holders.tokens
-    enough = threading.Event()
+    stop = threading.Event()
 
     def contend(client: zkfence.Client) -> None:
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
-        while not enough.is_set():
+        while not stop.is_set():
             with lock.acquire(timeout=60) as grant:
                 holders.work(grant)
 
@@ -162,14 +162,14 @@ def test_repair_does_not_disturb_concurrent_workers(
         thread.start()
     try:
         admin = connect()
-        eventually(lambda: len(tokens) > 20, "they are at work")
+        eventually(lambda: len(tokens) > 20, "the workers are running")
         for epoch in (10, 20, 30):
             assert repair(admin, Token.of(epoch, 5), namespace=zkfence_namespace).remaining == ()
             seen = len(tokens)
-            eventually(lambda: len(tokens) > seen + 20, "they are at work again")  # noqa: B023
+            eventually(lambda: len(tokens) > seen + 20, "the workers resume")  # noqa: B023
             assert tokens[-1].epoch > epoch
     finally:
-        enough.set()
+        stop.set()
         for thread in threads:
             thread.join(60)
     assert not any(thread.is_alive() for thread in threads)
@@ -186,43 +186,43 @@ def test_repair_can_be_rerun_after_interrupt_at_any_step(
     """The namespace has one idle lock, and one held lock that the repair must wait for."""
     idle = FencedLock(zk, "b", namespace=zkfence_namespace)
     effects = 0
-    dies_at = 0
+    interrupt_at = 0
 
-    class MortalDriver(Driver):
+    class InterruptedDriver(Driver):
         def _do(self, effect: Effect) -> Replies | set[str] | None:
             nonlocal effects
             effects += 1
-            if effects == dies_at and not after_sending:
+            if effects == interrupt_at and not after_sending:
                 raise KeyboardInterrupt
-            landed = super()._do(effect)
-            if effects == dies_at:
+            response = super()._do(effect)
+            if effects == interrupt_at:
                 raise KeyboardInterrupt
-            return landed
+            return response
 
     token = Token.of(1, 0)
-    survived = False
-    while not survived:
-        effects, dies_at = 0, dies_at + 1
-        assert dies_at < 100
-        once(idle)
+    completed = False
+    while not completed:
+        effects, interrupt_at = 0, interrupt_at + 1
+        assert interrupt_at < 100
+        next_token(idle)
         with lock.acquire(timeout=60) as grant:
             token = Token.of(grant.token.epoch + 3, 0)
             holding = Background(lambda: repair(other_zk, token, namespace=zkfence_namespace))  # noqa: B023
             with monkeypatch.context() as patch:
-                patch.setattr(_repair, "Driver", MortalDriver)
-                eventually(lambda: len(nodes.contenders("a")) == 2 or holding.done, "it waits in line, or died")  # noqa: B023
+                patch.setattr(_repair, "Driver", InterruptedDriver)
+                eventually(lambda: len(nodes.contenders("a")) == 2 or holding.done, "queued or interrupted")  # noqa: B023
                 grant.check()
         try:
             holding.result()
-            survived = True
+            completed = True
         except KeyboardInterrupt:
             pass
-        eventually(lambda: nodes.contenders("a") == [], "nothing of it stays in line")
-        assert once(lock) > grant.token
+        eventually(lambda: nodes.contenders("a") == [], "the repair leaves no node")
+        assert next_token(lock) > grant.token
         assert repair(zk, token, namespace=zkfence_namespace).remaining == ()
-        assert once(lock) > token
-        assert once(idle) > token
-    assert dies_at > 8, "it was interrupted at every step"
+        assert next_token(lock) > token
+        assert next_token(idle) > token
+    assert interrupt_at > 8, "every step was interrupted"
 
 
 def test_repair_handles_sequence_rollover(
@@ -230,21 +230,21 @@ def test_repair_handles_sequence_rollover(
 ) -> None:
     monkeypatch.setattr(FencedLock, "_ceiling", 2)
     for _ in range(3):
-        once(lock)
+        next_token(lock)
     assert repair(zk, HIGH, namespace=zkfence_namespace).retired == 1
-    assert once(lock) > HIGH
-    assert once(other) > HIGH
+    assert next_token(lock) > HIGH
+    assert next_token(other) > HIGH
 
 
 def test_damaged_locks_are_reported_and_others_repaired(
     lock: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
     for name in "abc":
-        once(FencedLock(zk, name, namespace=zkfence_namespace))
+        next_token(FencedLock(zk, name, namespace=zkfence_namespace))
     zk.create(f"{zkfence_namespace}/locks/a/1/note")
     zk.set(f"{zkfence_namespace}/locks/b", b"junk")
     zk.create(f"{zkfence_namespace}/locks/c/readme")
-    once(FencedLock(zk, "d", namespace=zkfence_namespace))
+    next_token(FencedLock(zk, "d", namespace=zkfence_namespace))
     done = repair(zk, HIGH, namespace=zkfence_namespace, wait=1.0)
     assert (done.retired, names(done)) == (1, ["a", "b", "c"])
     a, b, c = done.remaining
@@ -257,11 +257,11 @@ def test_damaged_locks_are_reported_and_others_repaired(
 def test_foreign_node_among_locks_is_reported_and_left_unchanged(
     lock: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
-    once(lock)
-    strange = f"{zkfence_namespace}/locks/a%zz"  # not a valid encoding of a lock name
-    zk.create(strange)
+    next_token(lock)
+    foreign = f"{zkfence_namespace}/locks/a%zz"  # not a valid encoding of a lock name
+    zk.create(foreign)
     done = repair(zk, HIGH, namespace=zkfence_namespace, wait=1.0)
-    assert [each.path for each in done.remaining] == [strange]
+    assert [each.path for each in done.remaining] == [foreign]
     assert zk.get_children(f"{zkfence_namespace}/locks") == ["a%zz"]
 
 
@@ -285,22 +285,22 @@ def test_repair_keeps_held_permits_and_raises_free_slots(
 
 
 def test_repair_waits_for_readers_and_later_readers_requeue(
-    connect: Callable[..., zkfence.Client], zkfence_namespace: str, nodes: Nodes, in_background: Start,
+    connect: Callable[..., zkfence.Client], zkfence_namespace: str, nodes: Nodes, in_background: RunInBackground,
 ) -> None:  # fmt: skip
     admin = connect()
     first, second, late = (FencedReadLock(connect(), "a", namespace=zkfence_namespace) for _ in range(3))
     with first, second.acquire(timeout=60) as reader:
         repairing = in_background(lambda: repair(admin, HIGH, namespace=zkfence_namespace))
-        eventually(lambda: len(nodes.contenders("a")) == 3, "the repair stands in line")
-        behind = in_background(lambda: once(late))
-        eventually(lambda: len(nodes.contenders("a")) == 4, "a reader waits behind it")
+        eventually(lambda: len(nodes.contenders("a")) == 3, "the repair is queued")
+        behind = in_background(lambda: next_token(late))
+        eventually(lambda: len(nodes.contenders("a")) == 4, "a later reader is queued")
         reader.check()
     assert repairing.result().remaining == ()
     assert behind.result() > HIGH
 
 
 def test_repair_needs_no_admin_permission_and_leaks_no_details(
-    connect: Callable[..., zkfence.Client], zk: KazooClient, zkfence_namespace: str, in_background: Start
+    connect: Callable[..., zkfence.Client], zk: KazooClient, zkfence_namespace: str, in_background: RunInBackground
 ) -> None:
     """Two teams share the lock, and neither can copy its ACL because ZooKeeper shows digests only to admins."""
     acl = [make_digest_acl(team, "pw", read=True, write=True, create=True, delete=True) for team in ("red", "blue")]
@@ -308,14 +308,14 @@ def test_repair_needs_no_admin_permission_and_leaks_no_details(
     lock = FencedLock(blue, "a", namespace=zkfence_namespace, acl=acl)
     with lock:
         repairing = in_background(lambda: repair(red, HIGH, namespace=zkfence_namespace))
-        eventually(lambda: len(lock.contenders()) == 2, "it waits in line")
-        behind = in_background(lambda: once(lock))
-        eventually(lambda: len(lock.contenders()) == 3, "somebody stands behind it")
+        eventually(lambda: len(lock.contenders()) == 2, "the repair is queued")
+        behind = in_background(lambda: next_token(lock))
+        eventually(lambda: len(lock.contenders()) == 3, "a later waiter is queued")
         _, waiting, _ = lock.contenders()
         assert (waiting.info, waiting.host, waiting.pid) == ("zkfence repair", "", 0)
         assert waiting.described.startswith("zkfence repair, token ")
-        assert zk.get(waiting.path), "whoever is next has to see it"
-        assert zk.get_acls(waiting.path)[0][1:] == READ_ACL_UNSAFE, "and only its creator may change it"
+        assert zk.get(waiting.path), "the next waiter must be able to read it"
+        assert zk.get_acls(waiting.path)[0][1:] == READ_ACL_UNSAFE, "only its creator may change it"
     assert (repairing.result().retired, repairing.result().remaining) == (1, ())
     assert behind.result() > HIGH
 
@@ -329,23 +329,23 @@ def test_repair_does_not_recreate_lock_deleted_before_wait(
         done = repair(zk, HIGH, namespace=zkfence_namespace, on_waiting=lambda _: zk.delete(path, recursive=True))
         assert done.remaining == ()
         assert not zk.exists(path)
-    assert once(lock) > HIGH
+    assert next_token(lock) > HIGH
 
 
 def test_held_lock_does_not_consume_wait_time_of_others(
     zk: KazooClient, other_zk: zkfence.Client, zkfence_namespace: str
 ) -> None:
-    stays, goes = (FencedLock(zk, name, namespace=zkfence_namespace) for name in "ab")
-    asked: list[str] = []
-    with stays, goes.acquire() as grant:
+    held_lock, released_lock = (FencedLock(zk, name, namespace=zkfence_namespace) for name in "ab")
+    waited_for: list[str] = []
+    with held_lock, released_lock.acquire() as grant:
 
         def on_waiting(busy: Remaining) -> None:
-            asked.append(busy.lock_name)
+            waited_for.append(busy.lock_name)
             if busy.lock_name == "b":
                 grant.release()
 
         done = repair(other_zk, HIGH, namespace=zkfence_namespace, wait=1.0, on_waiting=on_waiting)
-    assert asked == ["a", "b"]
+    assert waited_for == ["a", "b"]
     assert (done.retired, names(done)) == (1, ["a"])
 
 
@@ -360,34 +360,34 @@ def test_repair_requires_existing_namespace(zk: KazooClient, zkfence_namespace: 
 def test_damaged_namespace_is_left_unchanged(
     lock: FencedLock, zk: KazooClient, zkfence_namespace: str, missing: str
 ) -> None:
-    once(lock)
+    next_token(lock)
     zk.delete(f"{zkfence_namespace}/{missing}", recursive=True)
-    before = everything(zk, zkfence_namespace)
+    before = snapshot(zk, zkfence_namespace)
     for namespace_id in (None, "cafe"):
         with pytest.raises(NamespaceDamaged):
             repair(zk, HIGH, namespace=zkfence_namespace, namespace_id=namespace_id)
-    assert everything(zk, zkfence_namespace) == before
+    assert snapshot(zk, zkfence_namespace) == before
 
 
 def test_token_in_last_epoch_is_rejected(lock: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
-    once(lock)
-    before = everything(zk, zkfence_namespace)
+    next_token(lock)
+    before = snapshot(zk, zkfence_namespace)
     for what in (plan, repair):
         with pytest.raises(RepairRefused, match="forged"):
             what(zk, Token.of(2**32 - 1, 0), namespace=zkfence_namespace)
-    assert everything(zk, zkfence_namespace) == before
+    assert snapshot(zk, zkfence_namespace) == before
 
 
 def test_skipping_half_of_all_epochs_requires_force(lock: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
-    once(lock)
-    before = everything(zk, zkfence_namespace)
+    next_token(lock)
+    before = snapshot(zk, zkfence_namespace)
     huge = Token.of(2**32 - 2, 9)
     assert "irreversibly" in plan(zk, huge, namespace=zkfence_namespace).objections[0]
     with pytest.raises(RepairRefused, match="irreversibly"):
         repair(zk, huge, namespace=zkfence_namespace)
-    assert everything(zk, zkfence_namespace) == before
+    assert snapshot(zk, zkfence_namespace) == before
     repair(zk, huge, namespace=zkfence_namespace, force=True)
-    assert once(lock).dotted == f"{2**32 - 1}.0"
+    assert next_token(lock).dotted == f"{2**32 - 1}.0"
 
 
 # --- adopting a namespace id ---
@@ -400,7 +400,7 @@ def test_missing_namespace_is_created_with_given_id(lock: FencedLock, zk: KazooC
     done = repair(zk, HIGH, namespace=zkfence_namespace, namespace_id="cafe")
     assert (done.former_id, done.namespace_id, done.epoch) == (None, "cafe", 7)
     assert id_of(lock) == "cafe"
-    assert once(lock) > HIGH
+    assert next_token(lock) > HIGH
 
 
 def test_clients_with_cached_id_switch_to_adopted_id(
@@ -420,7 +420,7 @@ def test_clients_with_cached_id_switch_to_adopted_id(
 def test_new_id_is_adopted_after_earlier_repair(
     lock: FencedLock, other: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
-    once(lock)
+    next_token(lock)
     repair(zk, HIGH, namespace=zkfence_namespace)
     assert id_of(lock) == id_of(other)
     done = repair(zk, HIGH, namespace=zkfence_namespace, namespace_id="cafe")
@@ -431,18 +431,18 @@ def test_new_id_is_adopted_after_earlier_repair(
 def test_holder_under_former_id_is_left_for_next_run(
     lock: FencedLock, other: FencedLock, zk: KazooClient, zkfence_namespace: str
 ) -> None:
-    once(other)
+    next_token(other)
     with lock as grant:
         former = grant.stamp("r").lock
         done = repair(zk, Token.of(1, 0), namespace=zkfence_namespace, namespace_id="cafe", wait=0.2)
         assert names(done) == ["a"]
         assert grant.stamp("r").lock == former
     fresh = FencedLock(zk, "b", namespace=zkfence_namespace)
-    token = once(fresh)
+    token = next_token(fresh)
     done = repair(zk, Token.of(1, 0), namespace=zkfence_namespace, namespace_id="cafe", wait=0.2)
     assert (done.former_id, done.retired, done.remaining) == ("cafe", 1, ())
     assert id_of(other) == id_of(lock) == "cafe"
-    assert once(fresh) == token + 1, "what was opened since needs no repair"
+    assert next_token(fresh) == token + 1, "a newer lock needs no repair"
 
 
 def test_adopting_current_id_only_raises_epoch(lock: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
@@ -450,17 +450,17 @@ def test_adopting_current_id_only_raises_epoch(lock: FencedLock, zk: KazooClient
     done = repair(zk, HIGH, namespace=zkfence_namespace, namespace_id=present)
     assert (done.former_id, done.namespace_id, done.epoch, done.objections) == (present, present, 7, ())
     assert id_of(lock) == present
-    assert once(lock) > HIGH
+    assert next_token(lock) > HIGH
 
 
 def test_readopting_former_id_requires_force(lock: FencedLock, zk: KazooClient, zkfence_namespace: str) -> None:
     """Errors for resources written before an adoption show the former id, so an operator might adopt it by mistake."""
     between = id_of(lock)
     repair(zk, HIGH, namespace=zkfence_namespace, namespace_id="cafe")
-    before = everything(zk, zkfence_namespace)
+    before = snapshot(zk, zkfence_namespace)
     with pytest.raises(RepairRefused, match="former id"):
         repair(zk, HIGH, namespace=zkfence_namespace, namespace_id=between)
-    assert everything(zk, zkfence_namespace) == before
+    assert snapshot(zk, zkfence_namespace) == before
     repair(zk, HIGH, namespace=zkfence_namespace, namespace_id=between, force=True)
     assert id_of(lock) == between
 
@@ -475,7 +475,7 @@ def test_invalid_namespace_id_is_rejected(zk: KazooClient, zkfence_namespace: st
 def test_repair_writes_audit_log_record(
     lock: FencedLock, zk: KazooClient, zkfence_namespace: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    once(lock)
+    next_token(lock)
     repair(zk, HIGH, namespace=zkfence_namespace, namespace_id="cafe")
     (line,) = [record.getMessage() for record in caplog.records if record.getMessage().startswith("audit:")]
     for part in (zkfence_namespace, "cafe", HIGH.dotted, "last epoch 7 (was 1)", "1 locks retired, 0 remaining"):

@@ -29,7 +29,7 @@ Connect = Callable[..., zkfence.Client]
 
 
 @pytest.fixture
-def room_for_three(monkeypatch: pytest.MonkeyPatch, zkfence_namespace: str) -> int:
+def quota_for_three(monkeypatch: pytest.MonkeyPatch, zkfence_namespace: str) -> int:
     path = f"{zkfence_namespace}/locks/l-0/1/x-0000000000"
     limit = 3 * (len(path) + 4) + 10
     monkeypatch.setattr(_node_quota, "LIMIT", limit)
@@ -45,14 +45,14 @@ def taken(client: zkfence.Client, namespace: str) -> int:
 
 
 def test_full_quota_raises_without_creating_node(
-    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes, room_for_three: int
+    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, nodes: Nodes, quota_for_three: int
 ) -> None:
     grants = [lock_number(zk, zkfence_namespace, number).acquire(timeout=60) for number in range(3)]
     fourth = lock_number(zk, zkfence_namespace, 3)
     for acquire in (fourth.acquire, fourth.try_acquire, lambda: fourth.acquire(timeout=1)):
         with pytest.raises(TooManyLocks) as caught:
             acquire()
-        assert (caught.value.lock_name, caught.value.limit) == ("l-3", room_for_three)
+        assert (caught.value.lock_name, caught.value.limit) == ("l-3", quota_for_three)
     assert nodes.contenders("l-3") == []
     lock_number(other_zk, zkfence_namespace, 3).acquire(timeout=60).release()
     for grant in grants:
@@ -65,7 +65,7 @@ def test_full_quota_raises_without_creating_node(
 
 
 def test_quota_is_freed_after_loss(
-    zk: zkfence.Client, other_zk: KazooClient, zkfence_namespace: str, room_for_three: int,
+    zk: zkfence.Client, other_zk: KazooClient, zkfence_namespace: str, quota_for_three: int,
     end_session: Callable[[KazooClient], None],
 ) -> None:  # fmt: skip
     grants = [lock_number(zk, zkfence_namespace, number).acquire(timeout=60) for number in range(3)]
@@ -82,11 +82,11 @@ def test_quota_is_freed_after_loss(
     for grant in (*grants, again):
         grant.release()
         grant.release()
-    eventually(lambda: taken(zk, zkfence_namespace) == 0, "every node's room is given back, once")
+    eventually(lambda: taken(zk, zkfence_namespace) == 0, "the quota is freed exactly once")
 
 
 def test_failed_acquisition_frees_quota(
-    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, faults: Faults, room_for_three: int,
+    zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: str, faults: Faults, quota_for_three: int,
 ) -> None:  # fmt: skip
     lock = lock_number(zk, zkfence_namespace, 0)
     with lock_number(other_zk, zkfence_namespace, 0):
@@ -101,19 +101,19 @@ def test_failed_acquisition_frees_quota(
         faults.raise_at = None
         faults.lost_replies = faults.lost_requests = 1
         assert lock.try_acquire() is None
-        eventually(lambda: taken(zk, zkfence_namespace) == 0, "all the room is given back")
+        eventually(lambda: taken(zk, zkfence_namespace) == 0, "the quota is freed")
 
 
 def test_semaphore_uses_quota_for_permit_and_slot(
-    zk: zkfence.Client, zkfence_namespace: str, room_for_three: int, nodes: Nodes
+    zk: zkfence.Client, zkfence_namespace: str, quota_for_three: int, nodes: Nodes
 ) -> None:
     lock = FencedSemaphore(zk, "l", permits=2, namespace=zkfence_namespace)
     with lock.acquire(timeout=60):
         held = nodes.contenders("l")
         with pytest.raises(TooManyLocks):  # the permit's node fits in the quota, but the slot's does not
             lock.acquire(timeout=60)
-        eventually(lambda: nodes.contenders("l") == held, "the permit is left")
-    eventually(lambda: taken(zk, zkfence_namespace) == 0, "all the room is given back")
+        eventually(lambda: nodes.contenders("l") == held, "the second permit is released")
+    eventually(lambda: taken(zk, zkfence_namespace) == 0, "the quota is freed")
 
 
 def test_quota_counts_bytes_not_characters(
@@ -227,7 +227,7 @@ def resident_bytes() -> int:
 # --- concurrent lock creation ---
 
 
-def open_at_once(connect: Connect, namespace: str, clients: int, names: int) -> list[zkfence.Token]:
+def open_concurrently(connect: Connect, namespace: str, clients: int, names: int) -> list[zkfence.Token]:
     """Create the locks concurrently, split evenly among the clients, and return their tokens."""
     barrier = threading.Barrier(clients)
 
@@ -252,7 +252,7 @@ def open_at_once(connect: Connect, namespace: str, clients: int, names: int) -> 
 def test_concurrently_created_locks_use_issued_epochs(
     connect: Connect, zk: KazooClient, zkfence_namespace: str, clients: int, names: int
 ) -> None:
-    tokens = open_at_once(connect, zkfence_namespace, clients, names)
+    tokens = open_concurrently(connect, zkfence_namespace, clients, names)
     assert len(tokens) == names
     assert max(token.epoch for token in tokens) <= int(zk.get(f"{zkfence_namespace}/epoch")[0]) <= names
 

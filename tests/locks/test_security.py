@@ -24,7 +24,7 @@ from zkfence import AccessDenied, FencedLock
 from zkfence._session import _acl
 from zkfence.testing import LocalEnsemble
 
-Start = Callable[..., KazooClient]
+ClientFactory = Callable[..., KazooClient]
 
 SECRET = "s3cr3t-of-the-workers"
 WORKER = ("digest", f"worker:{SECRET}")
@@ -36,7 +36,7 @@ def worker_acl(**permissions: bool) -> ACL:
 
 
 @pytest.fixture
-def client(zkfence_ensemble: LocalEnsemble) -> Iterator[Start]:
+def client(zkfence_ensemble: LocalEnsemble) -> Iterator[ClientFactory]:
     """Yield a factory for plain kazoo clients with the given credentials."""
     with ExitStack() as stack:
         yield lambda *credentials, **options: stack.enter_context(
@@ -44,24 +44,24 @@ def client(zkfence_ensemble: LocalEnsemble) -> Iterator[Start]:
         )
 
 
-def everything_below(zk: KazooClient, path: str) -> list[str]:
+def list_subtree(zk: KazooClient, path: str) -> list[str]:
     found = [path]
     for name in zk.get_children(path):
-        found += everything_below(zk, f"{path}/{name}")
+        found += list_subtree(zk, f"{path}/{name}")
     return found
 
 
 # --- ACLs of created nodes ---
 
 
-def test_acl_applies_to_new_nodes_but_not_existing_ones(client: Start, zkfence_namespace: str) -> None:
+def test_acl_applies_to_new_nodes_but_not_existing_ones(client: ClientFactory, zkfence_namespace: str) -> None:
     admin, worker = client(ADMIN, WORKER), client(WORKER)
     made_by_others = [make_digest_acl("admin", "other", all=True), worker_acl(read=True, write=True, create=True)]
     admin.create(zkfence_namespace, b"", acl=made_by_others)
     acl = [worker_acl(all=True)]
     with FencedLock(worker, "a", namespace=zkfence_namespace, acl=acl):
         assert admin.get_acls(zkfence_namespace)[0] == made_by_others
-        below = everything_below(worker, zkfence_namespace)[1:]
+        below = list_subtree(worker, zkfence_namespace)[1:]
         assert len(below) == 5, "epoch, locks, the lock, its counter path, the contender"
         for path in below:
             assert worker.get_acls(path)[0] == acl, path
@@ -69,7 +69,7 @@ def test_acl_applies_to_new_nodes_but_not_existing_ones(client: Start, zkfence_n
 
 @pytest.mark.parametrize("made", ["by zkfence", "and hardened"])
 def test_documented_permissions_are_sufficient(
-    client: Start, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, made: str
+    client: ClientFactory, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, made: str
 ) -> None:
     acl = [worker_acl(create=True, delete=True, read=True, write=True), make_digest_acl("admin", "other", all=True)]
     worker = client(WORKER)
@@ -96,10 +96,10 @@ def test_documented_permissions_are_sufficient(
         with lock as grant:
             tokens.append(grant.token)
     assert first.token < tokens[0] < tokens[1] < tokens[2]
-    assert tokens[2].epoch > first.token.epoch, "it was rolled"
+    assert tokens[2].epoch > first.token.epoch, "the lock rolled over"
 
 
-def test_creator_all_acl_requires_authentication(client: Start, zkfence_namespace: str) -> None:
+def test_creator_all_acl_requires_authentication(client: ClientFactory, zkfence_namespace: str) -> None:
     with pytest.raises(AccessDenied, match=r"create /t-.*acl= .* not valid .*CREATOR_ALL_ACL"):
         FencedLock(client(), "a", namespace=zkfence_namespace, acl=CREATOR_ALL_ACL).acquire(timeout=60)
     with FencedLock(client(WORKER), "a", namespace=zkfence_namespace, acl=CREATOR_ALL_ACL) as grant:
@@ -108,7 +108,7 @@ def test_creator_all_acl_requires_authentication(client: Start, zkfence_namespac
             assert client(WORKER).get_acls(reader.path)[0] == [worker_acl(all=True)]
 
 
-def answered(zk: KazooClient) -> None:
+def flush_callbacks(zk: KazooClient) -> None:
     """Wait until kazoo has run the callbacks of all earlier requests."""
     last = zk.handler.event_object()
     zk.get_acls_async("/").rawlink(lambda _: last.set())
@@ -118,7 +118,7 @@ def answered(zk: KazooClient) -> None:
 # --- permission errors ---
 
 
-def refused(lock: FencedLock) -> AccessDenied:
+def expect_denied(lock: FencedLock) -> AccessDenied:
     with pytest.raises(AccessDenied) as caught:
         lock.acquire(timeout=60)
     return caught.value
@@ -126,11 +126,11 @@ def refused(lock: FencedLock) -> AccessDenied:
 
 @pytest.mark.parametrize("credentials", [(), (("digest", "worker:wrong"),)])
 def test_unauthorized_client_error_has_permission_and_path(
-    client: Start, zkfence_namespace: str, credentials: tuple[tuple[str, str], ...]
+    client: ClientFactory, zkfence_namespace: str, credentials: tuple[tuple[str, str], ...]
 ) -> None:
     acl = [worker_acl(all=True)]
     with FencedLock(client(WORKER), "a", namespace=zkfence_namespace, acl=acl):
-        error = refused(FencedLock(client(*credentials), "a", namespace=zkfence_namespace, acl=acl))
+        error = expect_denied(FencedLock(client(*credentials), "a", namespace=zkfence_namespace, acl=acl))
     assert error.permission == "READ"
     assert error.path.startswith(zkfence_namespace)
     assert f"read {error.path}" in str(error)
@@ -145,21 +145,23 @@ def test_unauthorized_client_error_has_permission_and_path(
     ],
 )
 def test_error_names_missing_permission(
-    client: Start, zkfence_namespace: str, node: str, granted: dict[str, bool], permission: str
+    client: ClientFactory, zkfence_namespace: str, node: str, granted: dict[str, bool], permission: str
 ) -> None:
     acl = [worker_acl(all=True)]
     worker = client(WORKER)
     FencedLock(worker, "a", namespace=zkfence_namespace, acl=acl).acquire().release()
     worker.set_acls(zkfence_namespace + node, [worker_acl(**granted)])
-    error = refused(FencedLock(client(WORKER), "b", namespace=zkfence_namespace, acl=acl))
+    error = expect_denied(FencedLock(client(WORKER), "b", namespace=zkfence_namespace, acl=acl))
     assert (error.permission, error.path.startswith(zkfence_namespace)) == (permission, True)
     assert f"no {permission} permission on {zkfence_namespace}{node}. " in str(error)
 
 
-def test_error_message_includes_chroot(client: Start, zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> None:
+def test_error_message_includes_chroot(
+    client: ClientFactory, zkfence_ensemble: LocalEnsemble, zkfence_namespace: str
+) -> None:
     client().create(zkfence_namespace, b"", acl=[make_acl("world", "anyone", read=True)])
     below = client(hosts=zkfence_ensemble.hosts + zkfence_namespace)
-    error = refused(FencedLock(below, "a", namespace="/team"))
+    error = expect_denied(FencedLock(below, "a", namespace="/team"))
     assert f"create {zkfence_namespace}/team: this client has no CREATE permission on {zkfence_namespace}." in str(
         error
     )
@@ -170,7 +172,7 @@ def test_error_message_includes_chroot(client: Start, zkfence_ensemble: LocalEns
 
 
 @pytest.fixture
-def told(caplog: pytest.LogCaptureFixture, zkfence_namespace: str) -> Callable[[], list[logging.LogRecord]]:
+def exposure_logs(caplog: pytest.LogCaptureFixture, zkfence_namespace: str) -> Callable[[], list[logging.LogRecord]]:
     """Return a function that lists this namespace's exposure log records, ignoring those from other tests."""
     caplog.set_level(logging.INFO, logger="zkfence.exposure")
     return lambda: [
@@ -180,7 +182,7 @@ def told(caplog: pytest.LogCaptureFixture, zkfence_namespace: str) -> Callable[[
     ]
 
 
-Told = Callable[[], list[logging.LogRecord]]
+GetRecords = Callable[[], list[logging.LogRecord]]
 
 
 @pytest.fixture
@@ -190,25 +192,27 @@ def remote(zkfence_ensemble: LocalEnsemble) -> str:
 
 
 def test_open_namespace_warns_once_per_client_and_namespace(
-    client: Start, zkfence_namespace: str, told: Told, remote: str
+    client: ClientFactory, zkfence_namespace: str, exposure_logs: GetRecords, remote: str
 ) -> None:
     zk = client(hosts=remote)
     for name in "ab":
         FencedLock(zk, name, namespace=zkfence_namespace).acquire().release()
-    eventually(lambda: len(told()) == 1, "it was told")
+    eventually(lambda: len(exposure_logs()) == 1, "the exposure is logged")
     FencedLock(zk, "a", namespace=f"{zkfence_namespace}/other").acquire().release()
-    eventually(lambda: len(told()) == 2, "another namespace is told of, too")
-    first, second = told()
+    eventually(lambda: len(exposure_logs()) == 2, "the second namespace is logged")
+    first, second = exposure_logs()
     assert first.levelno == logging.WARNING
     assert f"namespace {zkfence_namespace} is open to" in first.getMessage()
     assert f"write, create, delete, admin at {zkfence_namespace}/epoch" in first.getMessage()
     assert f"namespace {zkfence_namespace}/other" in second.getMessage()
 
 
-def test_open_namespace_on_loopback_is_logged_at_info_level(client: Start, zkfence_namespace: str, told: Told) -> None:
+def test_open_namespace_on_loopback_is_logged_at_info_level(
+    client: ClientFactory, zkfence_namespace: str, exposure_logs: GetRecords
+) -> None:
     FencedLock(client(), "a", namespace=zkfence_namespace).acquire().release()
-    eventually(lambda: len(told()) == 1, "it was told")
-    assert told()[0].levelno == logging.INFO
+    eventually(lambda: len(exposure_logs()) == 1, "the exposure is logged")
+    assert exposure_logs()[0].levelno == logging.INFO
 
 
 @pytest.mark.parametrize(
@@ -232,15 +236,15 @@ def test_loopback_host_detection(host: str, local: bool) -> None:
 @pytest.mark.parametrize("node", ["", "/locks", "/epoch"])
 @pytest.mark.parametrize("permission", ["create", "write", "delete", "admin"])
 def test_single_open_node_is_reported(
-    client: Start, zkfence_namespace: str, told: Told, node: str, permission: str
+    client: ClientFactory, zkfence_namespace: str, exposure_logs: GetRecords, node: str, permission: str
 ) -> None:
     acl = [worker_acl(all=True)]
     worker = client(WORKER)
     FencedLock(worker, "a", namespace=zkfence_namespace, acl=acl).acquire().release()
     worker.set_acls(zkfence_namespace + node, [worker_acl(all=True), make_acl("world", "anyone", **{permission: True})])
     FencedLock(client(WORKER), "a", namespace=zkfence_namespace, acl=acl).acquire().release()
-    eventually(lambda: len(told()) == 1, "it was told")
-    assert f"world:anyone may {permission} at {zkfence_namespace}{node}." in told()[0].getMessage()
+    eventually(lambda: len(exposure_logs()) == 1, "the exposure is logged")
+    assert f"world:anyone may {permission} at {zkfence_namespace}{node}." in exposure_logs()[0].getMessage()
 
 
 @pytest.mark.parametrize(
@@ -252,16 +256,16 @@ def test_single_open_node_is_reported(
     ],
 )
 def test_restricted_or_explicitly_open_acl_is_not_reported(
-    client: Start, zkfence_namespace: str, told: Told, acl: list[ACL], why: str
+    client: ClientFactory, zkfence_namespace: str, exposure_logs: GetRecords, acl: list[ACL], why: str
 ) -> None:
     worker = client(WORKER)
     FencedLock(worker, "a", namespace=zkfence_namespace, acl=acl).acquire().release()
-    answered(worker)
-    assert told() == [], why
+    flush_callbacks(worker)
+    assert exposure_logs() == [], why
 
 
 def test_unreadable_acl_does_not_block_acquire_or_hide_warning(
-    client: Start, zkfence_namespace: str, told: Told
+    client: ClientFactory, zkfence_namespace: str, exposure_logs: GetRecords
 ) -> None:
     acl = [worker_acl(all=True)]
     worker = client(WORKER)
@@ -269,16 +273,16 @@ def test_unreadable_acl_does_not_block_acquire_or_hide_warning(
     worker.set_acls(zkfence_namespace, [worker_acl(all=True), make_acl("world", "anyone", write=True)])
     worker.set_acls(f"{zkfence_namespace}/locks", [worker_acl(create=True)])
     with FencedLock(client(WORKER), "b", namespace=zkfence_namespace, acl=acl) as grant:
-        eventually(lambda: len(told()) == 1, "the other node is told of")
+        eventually(lambda: len(exposure_logs()) == 1, "the readable node is reported")
         grant.check()
-    assert f"world:anyone may write at {zkfence_namespace}." in told()[0].getMessage()
+    assert f"world:anyone may write at {zkfence_namespace}." in exposure_logs()[0].getMessage()
 
 
 # --- credentials ---
 
 
 def test_credentials_never_appear_in_logs_or_errors(
-    client: Start, zkfence_namespace: str, caplog: pytest.LogCaptureFixture
+    client: ClientFactory, zkfence_namespace: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
     digest = make_digest_acl_credential("worker", SECRET)
@@ -288,15 +292,15 @@ def test_credentials_never_appear_in_logs_or_errors(
     with lock as grant:
         worker.delete(grant.path)
         assert grant.lost.wait(60)
-        said = [repr(lock), repr(grant)]
+        texts = [repr(lock), repr(grant)]
     for node in ("/epoch", "/locks"):
         worker.set_acls(zkfence_namespace + node, [worker_acl(admin=True)])
-    said += [str(refused(FencedLock(client(WORKER), "b", namespace=zkfence_namespace, acl=acl)))]
-    answered(worker)
+    texts += [str(expect_denied(FencedLock(client(WORKER), "b", namespace=zkfence_namespace, acl=acl)))]
+    flush_callbacks(worker)
     ours = [record for record in caplog.records if record.name.startswith("zkfence")]
     assert ours
-    said += [record.getMessage() + str(record.__dict__) for record in ours]
-    for text in said:
+    texts += [record.getMessage() + str(record.__dict__) for record in ours]
+    for text in texts:
         assert SECRET not in text
         assert digest.partition(":")[2] not in text
 
@@ -335,12 +339,12 @@ def test_sasl_acl_admits_only_listed_user(
     with (
         sasl_ensemble.client(sasl_options=sasl_options("worker", SECRET)) as worker,
         sasl_ensemble.client(sasl_options=sasl_options("visitor", "other")) as visitor,
-        sasl_ensemble.client() as nobody,
+        sasl_ensemble.client() as anonymous,
         FencedLock(worker, "a", namespace=zkfence_namespace, acl=acl) as grant,
     ):
-        assert [worker.get_acls(path)[0] for path in everything_below(worker, zkfence_namespace)] == [acl] * 6
-        for stranger in (visitor, nobody):
-            error = refused(FencedLock(stranger, "a", namespace=zkfence_namespace, acl=acl))
+        assert [worker.get_acls(path)[0] for path in list_subtree(worker, zkfence_namespace)] == [acl] * 6
+        for unauthorized in (visitor, anonymous):
+            error = expect_denied(FencedLock(unauthorized, "a", namespace=zkfence_namespace, acl=acl))
             assert (error.permission, error.path.startswith(zkfence_namespace)) == ("READ", True)
         grant.check()
     assert SECRET not in "".join(record.getMessage() for record in caplog.records if record.name.startswith("zkfence"))

@@ -38,9 +38,9 @@ from zkfence._core._operations import (
 from zkfence._lock_base import LockBase
 from zkfence_receivers import MemoryReceiver, StaleToken, WrongLock
 
-from .conftest import Background, Faults, Line, Nodes, contender_in
+from .conftest import Background, Faults, LockQueue, Nodes, contender_in
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 Connect = Callable[..., zkfence.Client]
 Make = Callable[..., FencedSemaphore]
 
@@ -55,7 +55,7 @@ def semaphore(zk: zkfence.Client, other_zk: zkfence.Client, zkfence_namespace: s
     return make
 
 
-class Left:
+class SemaphoreNodes:
     """Helper that lists the semaphore's existing permit and slot nodes."""
 
     def __init__(self, nodes: Nodes) -> None:
@@ -72,8 +72,8 @@ class Left:
 
 
 @pytest.fixture
-def left(nodes: Nodes) -> Left:
-    return Left(nodes)
+def semaphore_nodes(nodes: Nodes) -> SemaphoreNodes:
+    return SemaphoreNodes(nodes)
 
 
 def release_all(grants: Sequence[Grant]) -> None:
@@ -84,7 +84,7 @@ def release_all(grants: Sequence[Grant]) -> None:
 # --- acquiring permits ---
 
 
-def test_each_permit_holder_gets_distinct_slot(semaphore: Make, left: Left) -> None:
+def test_each_permit_holder_gets_distinct_slot(semaphore: Make, semaphore_nodes: SemaphoreNodes) -> None:
     grants = [semaphore(3, number % 2).acquire(timeout=60) for number in range(3)]
     assert sorted(grant.slot or 0 for grant in grants) == [0, 1, 2]
     assert {grant.lock_name for grant in grants} == {"s#0", "s#1", "s#2"}
@@ -96,10 +96,10 @@ def test_each_permit_holder_gets_distinct_slot(semaphore: Make, left: Left) -> N
         assert grant.slot == grants[1].slot
         assert grant.token > grants[1].token
     release_all(grants)
-    assert left.all(3) == []
+    assert semaphore_nodes.all(3) == []
 
 
-def test_single_permit_behaves_like_lock(semaphore: Make, left: Left) -> None:
+def test_single_permit_behaves_like_lock(semaphore: Make, semaphore_nodes: SemaphoreNodes) -> None:
     tokens = []
     for number in range(4):
         with semaphore(1, number % 2).acquire(timeout=60) as grant:
@@ -107,27 +107,29 @@ def test_single_permit_behaves_like_lock(semaphore: Make, left: Left) -> None:
             assert semaphore(1, 1 - number % 2).try_acquire() is None
             tokens.append(grant.token)
     assert tokens == sorted(set(tokens))
-    assert left.all(1) == []
+    assert semaphore_nodes.all(1) == []
 
 
-def test_waiters_are_admitted_in_fifo_order(semaphore: Make, line: Line) -> None:
-    chance = random.Random(1)
-    holders = [line.stand(semaphore(3, number % 2)) for number in range(3)]
-    waiting = [line.stand(semaphore(3, number % 2)) for number in range(6)]
+def test_waiters_are_admitted_in_fifo_order(semaphore: Make, queue: LockQueue) -> None:
+    rng = random.Random(1)
+    holders = [queue.enqueue(semaphore(3, number % 2)) for number in range(3)]
+    waiting = [queue.enqueue(semaphore(3, number % 2)) for number in range(6)]
     while waiting:
-        leaving = chance.choice(holders)
+        leaving = rng.choice(holders)
         holders.remove(leaving)
         leaving.release()
         holders.append(waiting.pop(0))
         assert holders[-1].grant.remaining() > 0
-        line.settle()
-        assert not any(party.granted for party in waiting)
-        assert len({party.grant.slot for party in holders}) == 3
-    for party in holders:
-        party.release()
+        queue.settle()
+        assert not any(acquirer.granted for acquirer in waiting)
+        assert len({acquirer.grant.slot for acquirer in holders}) == 3
+    for acquirer in holders:
+        acquirer.release()
 
 
-def test_concurrent_holders_never_exceed_permits(connect: Connect, zkfence_namespace: str, left: Left) -> None:
+def test_concurrent_holders_never_exceed_permits(
+    connect: Connect, zkfence_namespace: str, semaphore_nodes: SemaphoreNodes
+) -> None:
     permits, rounds, threads_of_each = 3, 6, 10
     holders = Holders()
     failures: list[BaseException] = []
@@ -152,11 +154,11 @@ def test_concurrent_holders_never_exceed_permits(connect: Connect, zkfence_names
     assert not failures
     holders.check()
     assert len(holders.tokens) == 2 * threads_of_each * rounds
-    assert left.all(permits) == []
+    assert semaphore_nodes.all(permits) == []
 
 
 def test_acquire_cost_does_not_grow_with_permits(
-    semaphore: Make, zk: zkfence.Client, faults: Faults, left: Left
+    semaphore: Make, zk: zkfence.Client, faults: Faults, semaphore_nodes: SemaphoreNodes
 ) -> None:
     lock = semaphore(1000)
     grants = []
@@ -166,7 +168,7 @@ def test_acquire_cost_does_not_grow_with_permits(
         assert len(faults.effects) - effects < 40
     assert len({grant.slot for grant in grants}) == 40
     release_all(grants)
-    assert left.permits() == []
+    assert semaphore_nodes.permits() == []
 
 
 @pytest.mark.parametrize("permits", [0, -1, 1001, True, 2.0, "2", None])
@@ -213,7 +215,7 @@ def test_fencing_applies_per_slot(semaphore: Make, other_zk: KazooClient) -> Non
 
 @pytest.mark.parametrize("other", ["more permits", "lock", "reader"])
 def test_mixed_kinds_raise_and_leave_no_node(
-    semaphore: Make, other_zk: zkfence.Client, zkfence_namespace: str, left: Left, other: str
+    semaphore: Make, other_zk: zkfence.Client, zkfence_namespace: str, semaphore_nodes: SemaphoreNodes, other: str
 ) -> None:
     mixed = {
         "more permits": semaphore(3, 1),
@@ -222,16 +224,16 @@ def test_mixed_kinds_raise_and_leave_no_node(
     }[other]
     for first, second in ((semaphore(2), mixed), (mixed, semaphore(2))):
         with first.acquire(timeout=60):
-            held = left.all(3)
+            held = semaphore_nodes.all(3)
             with pytest.raises(MixedKinds) as caught:
                 second.acquire(timeout=60)
-            assert caught.value.path == left.permits()[0]
+            assert caught.value.path == semaphore_nodes.permits()[0]
             with pytest.raises(MixedKinds):
                 second.try_acquire()
-            eventually(lambda held=held: left.all(3) == held, "nothing of it stays behind")
+            eventually(lambda held=held: semaphore_nodes.all(3) == held, "the rejected client leaves no node")
     with mixed.acquire(timeout=60):
         pass
-    assert left.all(3) == []
+    assert semaphore_nodes.all(3) == []
 
 
 # --- release and loss ---
@@ -255,25 +257,27 @@ def test_slot_is_released_before_permit(semaphore: Make, monkeypatch: pytest.Mon
 
 
 def test_session_expiry_passes_permits_to_waiters(
-    connect: Connect, semaphore: Make, line: Line, left: Left, zkfence_namespace: str,
+    connect: Connect, semaphore: Make, queue: LockQueue, semaphore_nodes: SemaphoreNodes, zkfence_namespace: str,
     end_session: Callable[[KazooClient], None],
 ) -> None:  # fmt: skip
     third = connect()
-    doomed = [line.stand(FencedSemaphore(third, "s", permits=2, namespace=zkfence_namespace)) for _ in range(2)]
-    waiting = [line.stand(semaphore(2, number)) for number in range(2)]
-    assert not any(party.granted for party in waiting)
+    expiring = [queue.enqueue(FencedSemaphore(third, "s", permits=2, namespace=zkfence_namespace)) for _ in range(2)]
+    waiting = [queue.enqueue(semaphore(2, number)) for number in range(2)]
+    assert not any(acquirer.granted for acquirer in waiting)
     end_session(third)
-    assert {party.grant.slot for party in waiting} == {0, 1}
-    for party in doomed:
-        assert party.grant.lost.wait(60)
+    assert {acquirer.grant.slot for acquirer in waiting} == {0, 1}
+    for acquirer in expiring:
+        assert acquirer.grant.lost.wait(60)
         assert all(
-            party.grant.token < next_party.grant.token for next_party in waiting if slots_equal(party, next_party)
+            acquirer.grant.token < next_acquirer.grant.token
+            for next_acquirer in waiting
+            if slots_equal(acquirer, next_acquirer)
         )
-        party.release()
-    for party in waiting:
-        party.grant.check()
-        party.release()
-    assert left.all() == []
+        acquirer.release()
+    for acquirer in waiting:
+        acquirer.grant.check()
+        acquirer.release()
+    assert semaphore_nodes.all() == []
 
 
 def slots_equal(one: Any, two: Any) -> bool:
@@ -281,47 +285,53 @@ def slots_equal(one: Any, two: Any) -> bool:
 
 
 @pytest.mark.parametrize("deleted", ["slot", "permit"])
-def test_losing_slot_or_permit_frees_both(semaphore: Make, other_zk: KazooClient, left: Left, deleted: str) -> None:
+def test_losing_slot_or_permit_frees_both(
+    semaphore: Make, other_zk: KazooClient, semaphore_nodes: SemaphoreNodes, deleted: str
+) -> None:
     """The remaining node is deleted even without `release()`, because it would needlessly block other clients."""
     grant, other = semaphore().acquire(timeout=60), semaphore(session=1).acquire(timeout=60)
-    mine = [path for path in left.all() if other_zk.get(path)[1].ephemeralOwner == semaphore()._session.session_id]
+    mine = [
+        path
+        for path in semaphore_nodes.all()
+        if other_zk.get(path)[1].ephemeralOwner == semaphore()._session.session_id
+    ]
     permit, slot = mine
     assert slot == grant.path
     other_zk.delete(slot if deleted == "slot" else permit)
     assert grant.lost.wait(60)
-    eventually(lambda: not set(mine) & set(left.all()), "the other node is gone, too")
+    eventually(lambda: not set(mine) & set(semaphore_nodes.all()), "the other node is deleted too")
     other.check()
     with semaphore().acquire(timeout=60) as again:
         assert again.slot == grant.slot
         grant.release()
         again.check()
     other.release()
-    assert left.all() == []
+    assert semaphore_nodes.all() == []
 
 
 def test_permit_deleted_during_slot_search_requeues(
-    semaphore: Make, other_zk: KazooClient, left: Left, faults: Faults
+    semaphore: Make, other_zk: KazooClient, semaphore_nodes: SemaphoreNodes, faults: Faults
 ) -> None:
     lock = semaphore()
     deleted: list[str] = []
 
     def before(effect: Effect) -> None:
         if not deleted and isinstance(effect, Batch) and any(isinstance(each, Exists) for each in effect.operations):
-            deleted.extend(left.permits())
+            deleted.extend(semaphore_nodes.permits())
             other_zk.delete(deleted[0])
 
     faults.before = before
     with lock.acquire(timeout=60) as grant:
         grant.check()
         assert len(deleted) == 1
-        assert left.permits() != deleted
-        assert left.slots(2) == [grant.path]
-    assert left.all() == []
+        assert semaphore_nodes.permits() != deleted
+        assert semaphore_nodes.slots(2) == [grant.path]
+    assert semaphore_nodes.all() == []
 
 
 @pytest.mark.parametrize("moment", ["looking", "taking"])
 def test_session_expiry_during_slot_search_is_retried(
-    semaphore: Make, zk: zkfence.Client, left: Left, faults: Faults, moment: str,
+    semaphore: Make, zk: zkfence.Client, semaphore_nodes: SemaphoreNodes, faults: Faults, moment: str,
     end_session: Callable[[KazooClient], None],
 ) -> None:  # fmt: skip
     lock = semaphore()
@@ -335,25 +345,25 @@ def test_session_expiry_during_slot_search_is_retried(
         if not ended and (looking if moment == "looking" else create and "%23" in create.path):
             ended.append(lock._session.session_id)
             end_session(zk)
-            eventually(lambda: lock._session.session_id not in (None, ended[0]), "there is a new one")
+            eventually(lambda: lock._session.session_id not in (None, ended[0]), "a new session starts")
 
     faults.before = before
     with lock.acquire(timeout=60) as grant:
         assert ended
         grant.check()
-        assert len(left.permits()) == 1
-        assert left.slots(2) == [grant.path]
-    assert left.all() == []
+        assert len(semaphore_nodes.permits()) == 1
+        assert semaphore_nodes.slots(2) == [grant.path]
+    assert semaphore_nodes.all() == []
 
 
-def test_timeout_leaves_no_permit_or_slot(semaphore: Make, left: Left) -> None:
+def test_timeout_leaves_no_permit_or_slot(semaphore: Make, semaphore_nodes: SemaphoreNodes) -> None:
     grants = [semaphore().acquire(timeout=60), semaphore(session=1).acquire(timeout=60)]
-    held = left.all()
+    held = semaphore_nodes.all()
     for _ in range(10):
         with pytest.raises(LockTimeout):
             semaphore(session=1).acquire(timeout=0.05)
         assert semaphore(session=1).try_acquire() is None
-    eventually(lambda: left.all() == held, "only the holders are there")
+    eventually(lambda: semaphore_nodes.all() == held, "only the holders' nodes are left")
     release_all(grants)
 
 
@@ -364,7 +374,8 @@ class Interrupt(BaseException):
 @pytest.mark.parametrize("after_sending", [False, True], ids=["before sending", "after sending"])
 @pytest.mark.parametrize("held", [False, True], ids=["free", "held"])
 def test_interrupt_at_any_point_leaves_no_permit_or_slot(
-    semaphore: Make, left: Left, faults: Faults, held: bool, after_sending: bool, in_background: Start,
+    semaphore: Make, semaphore_nodes: SemaphoreNodes, faults: Faults, held: bool, after_sending: bool,
+    in_background: RunInBackground,
 ) -> None:  # fmt: skip
     other = semaphore(1, 1)
     other.acquire(timeout=60).release()
@@ -383,14 +394,14 @@ def test_interrupt_at_any_point_leaves_no_permit_or_slot(
                 lambda waiting=waiting: (
                     waiting.done or (faults.effects and isinstance(faults.effects[-1], WaitChanged))
                 ),
-                "it waits, or is interrupted",
+                "the waiter is blocked or interrupted",
             )
             grant.release()
         try:
             waiting.result().release()
         except Interrupt:
             interrupted += 1
-        eventually(lambda: left.all(1) == [], f"nothing is left of the interrupt at {point}")
+        eventually(lambda: semaphore_nodes.all(1) == [], f"no node is left after interrupt {point}")
         if len(faults.effects) <= point:
             break
     assert interrupted >= (10 if held else 8)
@@ -453,7 +464,7 @@ def test_try_acquire_retries_briefly_occupied_slot(
 # --- several permits in one thread ---
 
 
-def test_thread_holding_all_permits_raises_would_deadlock(semaphore: Make, in_background: Start) -> None:
+def test_thread_holding_all_permits_raises_would_deadlock(semaphore: Make, in_background: RunInBackground) -> None:
     lock = semaphore(2)
     first = lock.acquire(timeout=60)
     second = semaphore(2).acquire(timeout=60)
@@ -468,9 +479,11 @@ def test_thread_holding_all_permits_raises_would_deadlock(semaphore: Make, in_ba
     second.release()
 
 
-def test_thread_holding_some_permits_can_wait_for_more(semaphore: Make, line: Line, in_background: Start) -> None:
+def test_thread_holding_some_permits_can_wait_for_more(
+    semaphore: Make, queue: LockQueue, in_background: RunInBackground
+) -> None:
     lock = semaphore(2)
-    theirs = line.stand(semaphore(2, 1))
+    theirs = queue.enqueue(semaphore(2, 1))
     mine = lock.acquire(timeout=60)
     with pytest.raises(LockTimeout):
         lock.acquire(timeout=0.2)
@@ -482,25 +495,25 @@ def test_thread_holding_some_permits_can_wait_for_more(semaphore: Make, line: Li
 # --- request counts ---
 
 
-def test_occupied_slots_are_skipped(semaphore: Make, line: Line, faults: Faults) -> None:
+def test_occupied_slots_are_skipped(semaphore: Make, queue: LockQueue, faults: Faults) -> None:
     lock = semaphore(4)
-    for party in [line.stand(lock) for _ in range(4)]:
-        party.release()
-    taken = [line.stand(semaphore(4, 1)) for _ in range(3)]
+    for acquirer in [queue.enqueue(lock) for _ in range(4)]:
+        acquirer.release()
+    taken = [queue.enqueue(semaphore(4, 1)) for _ in range(3)]
     for _ in range(6):
         lock._last_slot = None
         effects = len(faults.effects)
         lock.acquire(timeout=60).release()
         assert sum(isinstance(effect, Batch) for effect in faults.effects[effects:]) <= 4
-    for party in taken:
-        party.release()
+    for acquirer in taken:
+        acquirer.release()
 
 
 # --- epoch rollover ---
 
 
 def test_permits_and_slots_survive_rollovers(
-    connect: Connect, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, left: Left
+    connect: Connect, zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, semaphore_nodes: SemaphoreNodes
 ) -> None:
     monkeypatch.setattr(LockBase, "_ceiling", 5)
     holders = Holders()
@@ -525,18 +538,18 @@ def test_permits_and_slots_survive_rollovers(
     assert not failures
     holders.check()
     assert len(holders.tokens) == 36
-    assert len(left.nodes.epochs("s")) > 6
-    assert left.all() == []
+    assert len(semaphore_nodes.nodes.epochs("s")) > 6
+    assert semaphore_nodes.all() == []
 
 
 def test_holders_in_older_epochs_count_toward_permits(
-    semaphore: Make, line: Line, left: Left, monkeypatch: pytest.MonkeyPatch
+    semaphore: Make, queue: LockQueue, semaphore_nodes: SemaphoreNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(LockBase, "_ceiling", 1)
-    older = line.stand(semaphore(2))
-    newer = line.stand(semaphore(2))
-    third = line.stand(semaphore(2, 1))
-    assert len(left.nodes.epochs("s")) == 3, "each of them stands in an epoch of its own"
+    older = queue.enqueue(semaphore(2))
+    newer = queue.enqueue(semaphore(2))
+    third = queue.enqueue(semaphore(2, 1))
+    assert len(semaphore_nodes.nodes.epochs("s")) == 3, "each contender is in a separate epoch"
     assert newer.granted
     assert not third.granted
     newer.release()

@@ -85,7 +85,7 @@ def test_shared_epoch_is_discarded_after_restore(zk, other_zk, zkfence_namespace
             faults.before, connection = lambda effect: None, session.connection
             other_zk.set(f"{zkfence_namespace}/epoch", b"%d" % (epoch - 1))
             break_connection(zk)
-            eventually(lambda: session.connection != connection and zk.connected, "it has reconnected")
+            eventually(lambda: session.connection != connection and zk.connected, "the client reconnects")
 
     faults.before = restore
     first = token(zk, "a")

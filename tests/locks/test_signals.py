@@ -24,9 +24,9 @@ from .conftest import Background, Nodes
 
 WORKER = Path(__file__).with_name("tools") / "signalled_process.py"
 TERMINATED = 128 + signal.SIGTERM
-SOON = 20.0  # seconds; well below the workers' session timeout of 60
+EXIT_TIMEOUT = 20.0  # seconds; well below the workers' session timeout of 60
 
-Start = Callable[[Callable[[], object]], Background]
+RunInBackground = Callable[[Callable[[], object]], Background]
 
 
 class Worker:
@@ -36,20 +36,20 @@ class Worker:
         self._process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         self.signalled_at = 0.0
 
-    def says(self, text: str) -> None:
+    def expect_line(self, text: str) -> None:
         assert self._process.stdout is not None
-        said = self._process.stdout.readline()
-        if said.strip() != text:
+        line = self._process.stdout.readline()
+        if line.strip() != text:
             self._process.kill()
-            pytest.fail(f"said {said!r}, not {text!r}\n{self._process.communicate()[1]}")
+            pytest.fail(f"expected {text!r}, got {line!r}\n{self._process.communicate()[1]}")
 
     def signal(self, signum: signal.Signals = signal.SIGTERM) -> None:
         self.signalled_at = time.monotonic()
         self._process.send_signal(signum)
 
-    def ends(self, status: int) -> str:
+    def expect_exit(self, status: int) -> str:
         """Assert the exit status and return stderr, without the kazoo version warning of `make test-fallback`."""
-        _, errors = self._process.communicate(timeout=SOON)
+        _, errors = self._process.communicate(timeout=EXIT_TIMEOUT)
         assert self._process.returncode == status, errors
         return re.sub(r"untested kazoo version.*\n", "", errors)
 
@@ -62,8 +62,15 @@ class Worker:
 def start(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> Iterator[Callable[..., Worker]]:
     started: list[Worker] = []
 
-    def start(way: str, session_timeout: float = 60.0) -> Worker:
-        command = [sys.executable, str(WORKER), way, zkfence_ensemble.hosts, zkfence_namespace, str(session_timeout)]
+    def start(scenario: str, session_timeout: float = 60.0) -> Worker:
+        command = [
+            sys.executable,
+            str(WORKER),
+            scenario,
+            zkfence_ensemble.hosts,
+            zkfence_namespace,
+            str(session_timeout),
+        ]
         started.append(Worker(command))
         return started[-1]
 
@@ -72,9 +79,9 @@ def start(zkfence_ensemble: LocalEnsemble, zkfence_namespace: str) -> Iterator[C
         worker.kill()
 
 
-def next_holder(worker: Worker, other: FencedLock) -> None:
+def assert_lock_is_freed(worker: Worker, other: FencedLock) -> None:
     """Assert that another client can acquire the lock well before the worker's session would expire."""
-    other.acquire(timeout=SOON).release()
+    other.acquire(timeout=EXIT_TIMEOUT).release()
     print(f"free {time.monotonic() - worker.signalled_at:.3f} s after the signal")
 
 
@@ -82,28 +89,28 @@ def test_unhandled_sigterm_keeps_lock_until_session_expiry(
     start: Callable[..., Worker], other: FencedLock, nodes: Nodes, zkfence_ensemble: LocalEnsemble
 ) -> None:
     worker = start("bare", session_timeout=3.0)
-    worker.says("holding")
+    worker.expect_line("holding")
     worker.signal()
-    worker.ends(-signal.SIGTERM)
-    assert other.try_acquire() is None, "the lock hangs"
+    worker.expect_exit(-signal.SIGTERM)
+    assert other.try_acquire() is None, "the lock is still held"
     other.acquire(timeout=60).release()
     assert time.monotonic() - worker.signalled_at > 1.5
 
 
 @pytest.mark.parametrize(
-    "way", ["holds", "never_closes", "acquires_and_releases", "pool", "task", "patient_task", "swallowed"]
+    "scenario", ["holds", "never_closes", "acquires_and_releases", "pool", "task", "uninterrupted_task", "swallowed"]
 )
 def test_sigterm_releases_locks_immediately(
-    start: Callable[..., Worker], other: FencedLock, nodes: Nodes, way: str
+    start: Callable[..., Worker], other: FencedLock, nodes: Nodes, scenario: str
 ) -> None:
-    worker = start(way)
-    worker.says("holding")
-    if way == "swallowed":
+    worker = start(scenario)
+    worker.expect_line("holding")
+    if scenario == "swallowed":
         worker.signalled_at = time.monotonic()
     else:
         worker.signal()
-    next_holder(worker, other)
-    errors = worker.ends(TERMINATED)
+    assert_lock_is_freed(worker, other)
+    errors = worker.expect_exit(TERMINATED)
     assert "Traceback" not in errors
     assert [nodes.contenders(name) for name in "abcd"] == [[]] * 4
 
@@ -112,29 +119,29 @@ def test_sigterm_releases_locks_immediately(
 def test_additional_signals_can_be_handled(
     start: Callable[..., Worker], other: FencedLock, signum: signal.Signals
 ) -> None:
-    worker = start("holds_and_heeds_others")
-    worker.says("holding")
+    worker = start("handles_more_signals")
+    worker.expect_line("holding")
     worker.signal(signum)
-    next_holder(worker, other)
-    worker.ends(128 + signum)
+    assert_lock_is_freed(worker, other)
+    worker.expect_exit(128 + signum)
 
 
 def test_ignored_signal_stays_ignored(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("ignores_hangup")
-    worker.says("holding")
+    worker.expect_line("holding")
     worker.signal(signal.SIGHUP)
     worker.signal(signal.SIGTERM)
-    worker.ends(TERMINATED)
+    worker.expect_exit(TERMINATED)
 
 
 def test_terminated_waiter_leaves_no_node(start: Callable[..., Worker], other: FencedLock, nodes: Nodes) -> None:
     with other:
         worker = start("waits")
-        worker.says("waiting")
-        eventually(lambda: len(nodes.contenders("a")) == 2, "it stands in line")
+        worker.expect_line("waiting")
+        eventually(lambda: len(nodes.contenders("a")) == 2, "the waiter is queued")
         worker.signal()
-        eventually(lambda: len(nodes.contenders("a")) == 1, "it has left the line")
-        worker.ends(TERMINATED)
+        eventually(lambda: len(nodes.contenders("a")) == 1, "the waiter has left the queue")
+        worker.expect_exit(TERMINATED)
 
 
 @pytest.mark.parametrize("delay", [0.0, 0.004])
@@ -142,95 +149,95 @@ def test_sigterm_during_acquire_leaves_no_node(
     start: Callable[..., Worker], other: FencedLock, nodes: Nodes, delay: float
 ) -> None:
     worker = start("acquires_and_releases")
-    worker.says("holding")
+    worker.expect_line("holding")
     threading.Event().wait(delay)
     worker.signal()
-    worker.ends(TERMINATED)
+    worker.expect_exit(TERMINATED)
     assert nodes.contenders("a") == []
 
 
 def test_sigterm_during_finalizer_still_exits(start: Callable[..., Worker]) -> None:
     """Python ignores exceptions raised in `__del__`, so the exit must be raised outside of it."""
-    worker = start("is_busy_in_a_finalizer")
-    worker.says("holding")
+    worker = start("busy_in_finalizer")
+    worker.expect_line("holding")
     worker.signal()
-    assert worker.ends(TERMINATED) == ""
+    assert worker.expect_exit(TERMINATED) == ""
 
 
 def test_current_step_completes_if_interrupt_is_disabled(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("finishes_its_step")
-    worker.says("holding")
+    worker.expect_line("holding")
     worker.signal()
-    worker.says("finished")
-    worker.says("released")
-    next_holder(worker, other)
-    worker.ends(TERMINATED)
+    worker.expect_line("finished")
+    worker.expect_line("released")
+    assert_lock_is_freed(worker, other)
+    worker.expect_exit(TERMINATED)
 
 
 def test_grace_expiry_releases_lock_and_interrupts_step(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("overruns")
-    worker.says("holding")
+    worker.expect_line("holding")
     worker.signal()
-    next_holder(worker, other)
-    worker.says("unwound")
-    assert "grace period of 0.3 s" in worker.ends(TERMINATED)
+    assert_lock_is_freed(worker, other)
+    worker.expect_line("unwound")
+    assert "grace period of 0.3 s" in worker.expect_exit(TERMINATED)
 
 
 def test_grace_expiry_releases_lock_and_cancels_task(start: Callable[..., Worker], other: FencedLock) -> None:
-    worker = start("task_that_overruns")
-    worker.says("holding")
+    worker = start("overrunning_task")
+    worker.expect_line("holding")
     worker.signal()
-    next_holder(worker, other)
-    worker.says("lost")
-    worker.ends(TERMINATED)
+    assert_lock_is_freed(worker, other)
+    worker.expect_line("lost")
+    worker.expect_exit(TERMINATED)
 
 
 def test_stuck_thread_loses_lock_and_does_not_block_exit(start: Callable[..., Worker], other: FencedLock) -> None:
-    worker = start("stubborn_thread")
-    worker.says("holding")
+    worker = start("stuck_thread")
+    worker.expect_line("holding")
     worker.signal()
-    worker.says("lost")
-    next_holder(worker, other)
-    worker.ends(TERMINATED)
+    worker.expect_line("lost")
+    assert_lock_is_freed(worker, other)
+    worker.expect_exit(TERMINATED)
 
 
 def test_second_signal_ends_grace_period(start: Callable[..., Worker], other: FencedLock) -> None:
-    worker = start("stubborn_thread_with_much_grace")
-    worker.says("holding")
+    worker = start("stuck_thread_with_infinite_grace")
+    worker.expect_line("holding")
     worker.signal()
-    assert other.try_acquire() is None, "as long as the work goes on, so does the lock"
+    assert other.try_acquire() is None, "the lock is held during the grace period"
     worker.signal()
-    next_holder(worker, other)
-    assert "second signal" in worker.ends(TERMINATED)
+    assert_lock_is_freed(worker, other)
+    assert "second signal" in worker.expect_exit(TERMINATED)
 
 
 def test_existing_signal_handler_controls_exit(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("hosted")
-    worker.says("holding")
+    worker.expect_line("holding")
     worker.signal()
-    worker.says("host was told")
-    next_holder(worker, other)
-    worker.ends(0)
+    worker.expect_line("host handler ran")
+    assert_lock_is_freed(worker, other)
+    worker.expect_exit(0)
 
 
 def test_lock_is_released_if_existing_handler_does_not_exit(start: Callable[..., Worker], other: FencedLock) -> None:
-    worker = start("host_that_lingers")
-    worker.says("holding")
+    worker = start("lingering_host")
+    worker.expect_line("holding")
     worker.signal()
-    worker.says("host was told")
-    next_holder(worker, other)
-    worker.says("host goes on")
-    worker.ends(0)
+    worker.expect_line("host handler ran")
+    assert_lock_is_freed(worker, other)
+    worker.expect_line("host continues")
+    worker.expect_exit(0)
 
 
 def test_sigterm_to_forked_child_does_not_affect_parent(start: Callable[..., Worker], other: FencedLock) -> None:
     worker = start("forks")
-    worker.says(f"child ended by {signal.SIGTERM.value}")
-    worker.says("holding")
+    worker.expect_line(f"child ended by {signal.SIGTERM.value}")
+    worker.expect_line("holding")
     assert other.try_acquire() is None
     worker.signal()
-    next_holder(worker, other)
-    worker.ends(TERMINATED)
+    assert_lock_is_freed(worker, other)
+    worker.expect_exit(TERMINATED)
 
 
 def test_normal_exit_restores_handlers_and_stops_threads() -> None:
@@ -240,10 +247,10 @@ def test_normal_exit_restores_handlers_and_stops_threads() -> None:
         assert set(threading.enumerate()) - threads
     assert not stopping.is_set()
     assert [signal.getsignal(signum) for signum in (signal.SIGTERM, signal.SIGHUP)] == handlers
-    eventually(lambda: set(threading.enumerate()) <= threads, "its threads have ended")
+    eventually(lambda: set(threading.enumerate()) <= threads, "the helper threads exit")
 
 
-def test_exit_on_signals_requires_main_thread(in_background: Start) -> None:
+def test_exit_on_signals_requires_main_thread(in_background: RunInBackground) -> None:
     def enter() -> None:
         with zkfence.exit_on_signals():
             pass
@@ -282,7 +289,7 @@ def test_unresponsive_ensemble_does_not_block_closing_other_sessions(
                 worker.stdin.write("close\n")
                 worker.stdin.flush()
                 assert worker.wait(60) == 0
-                eventually(lambda: nodes.contenders("a") == [], "its lock is free", within=SOON)
+                eventually(lambda: nodes.contenders("a") == [], "the lock is released", within=EXIT_TIMEOUT)
             finally:
                 worker.kill()
                 silent.nodes[0].resume()
@@ -293,7 +300,7 @@ def test_unresponsive_ensemble_does_not_block_closing_other_sessions(
 
 
 def test_main_thread_waits_in_bounded_intervals(
-    lock: FencedLock, other: FencedLock, monkeypatch: pytest.MonkeyPatch, in_background: Start
+    lock: FencedLock, other: FencedLock, monkeypatch: pytest.MonkeyPatch, in_background: RunInBackground
 ) -> None:
     waits: list[float | None] = []
     wait = AutoResetEvent.wait
@@ -311,7 +318,7 @@ def test_main_thread_waits_in_bounded_intervals(
     assert all(timeout is not None and timeout <= 1.0 for timeout in waits), waits
 
 
-async def sleeps_of_a_loop() -> tuple[float, bool]:
+async def measure_wakeup_interval() -> tuple[float, bool]:
     """Return an idle event loop's wakeup interval inside `exit_on_signals`, and whether exit cancels the timer."""
     loop = asyncio.get_running_loop()
     async with zkfence.exit_on_signals(signal.SIGTERM):
@@ -322,6 +329,6 @@ async def sleeps_of_a_loop() -> tuple[float, bool]:
 
 
 def test_idle_event_loop_wakes_up_periodically() -> None:
-    longest, has_ended = asyncio.run(sleeps_of_a_loop())
+    longest, has_ended = asyncio.run(measure_wakeup_interval())
     assert longest <= 0.25
     assert has_ended

@@ -47,49 +47,49 @@ class Telemetry:
 
 
 @pytest.fixture
-def seen() -> Iterator[Telemetry]:
-    seen = Telemetry()
+def collector() -> Iterator[Telemetry]:
+    collector = Telemetry()
     end = telemetry.start(
-        group=lambda lock: lock.partition("-")[0], meter_provider=seen.meters, tracer_provider=seen.tracers
+        group=lambda lock: lock.partition("-")[0], meter_provider=collector.meters, tracer_provider=collector.tracers
     )
-    yield seen
+    yield collector
     end()
-    seen.meters.shutdown()
+    collector.meters.shutdown()
 
 
-def test_metrics_and_spans_record_hold_loss_and_stale_write(zk: zkfence.Client, seen: Telemetry) -> None:
+def test_metrics_and_spans_record_hold_loss_and_stale_write(zk: zkfence.Client, collector: Telemetry) -> None:
     store = MemoryReceiver()
     grant = zkfence.FencedLock(zk, "report-7").acquire()
     stamp = grant.stamp("report")
     held = 'zkfence_lock_hold_longest_seconds{zkfence_group="report"}'
-    eventually(lambda: seen.value(held) > 0, "it is held")
-    assert seen.value('zkfence_session_count{zkfence_session_state="connected"}') >= 1
+    eventually(lambda: collector.value(held) > 0, "the lock is held")
+    assert collector.value('zkfence_session_count{zkfence_session_state="connected"}') >= 1
 
     zk.delete(grant.path)
     lost = 'zkfence_lock_hold_duration_seconds_count{error_type="LockLost",zkfence_group="report"}'
-    eventually(lambda: seen.value(lost) == 1, "the loss was counted")
-    assert seen.value(held) == -1
+    eventually(lambda: collector.value(lost) == 1, "the loss was counted")
+    assert collector.value(held) == -1
 
     with zkfence.FencedLock(zk, "report-7") as newer:
         store.claim("report", newer)
         with pytest.raises(StaleToken):
             store.apply_stamped("report", b"late", stamp)
     refused = 'zkfence_request_duration_seconds_count{error_type="StaleToken",zkfence_action="write"'
-    eventually(lambda: seen.value(refused) == 1, "the refusal was counted")
-    assert seen.spans == ["zkfence acquire", "zkfence acquire", "zkfence claim", "zkfence write"]
+    eventually(lambda: collector.value(refused) == 1, "the rejection is counted")
+    assert collector.spans == ["zkfence acquire", "zkfence acquire", "zkfence claim", "zkfence write"]
 
     for metric in re.findall(r"\bzkfence_\w+_(?:seconds|count)\b", ALERTS.read_text(encoding="utf-8")):
-        assert re.search(rf"^{metric}[{{ ]", seen.text, re.MULTILINE), metric
+        assert re.search(rf"^{metric}[{{ ]", collector.text, re.MULTILINE), metric
 
 
 def test_gauges_stay_correct_when_events_are_dropped(
-    zk: zkfence.Client, seen: Telemetry, monkeypatch: pytest.MonkeyPatch
+    zk: zkfence.Client, collector: Telemetry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def longest(state: str, group: str) -> float:
-        return seen.value(f'zkfence_lock_{state}_longest_seconds{{zkfence_group="{group}"}}')
+        return collector.value(f'zkfence_lock_{state}_longest_seconds{{zkfence_group="{group}"}}')
 
     with zkfence.FencedLock(zk, "early-1"):
-        eventually(lambda: longest("hold", "early") > 0, "it is held")
+        eventually(lambda: longest("hold", "early") > 0, "the lock is held")
         monkeypatch.setattr(_listeners, "_MOST", 0)  # simulate a full event queue
     with zkfence.FencedLock(zk, "late-1"):
         assert longest("hold", "early") == longest("wait", "late") == -1

@@ -49,12 +49,12 @@ def prepare(request, zk, other_zk, zkfence_namespace, token):
         if request.param != "own epoch":
             lose_race_for_epoch(zk, zkfence_namespace)
         if request.param == "renewed epoch":
-            delete_a_lock(other_zk, zkfence_namespace)
+            create_and_delete_lock(other_zk, zkfence_namespace)
 
     return prepare
 
 
-def delete_a_lock(client, namespace):
+def create_and_delete_lock(client, namespace):
     FencedLock(client, "deleted", namespace=namespace).acquire().release()
     client.delete(f"{namespace}/locks/deleted", recursive=True)
 
@@ -179,7 +179,7 @@ def test_creation_needs_no_retry_under_concurrent_lock_churn(zk, other_zk, zkfen
             round_trips.append(effect)
             assert len(round_trips) <= 3
             faults.before = lambda effect: None
-            delete_a_lock(other_zk, zkfence_namespace)
+            create_and_delete_lock(other_zk, zkfence_namespace)
             faults.before = compete
 
     faults.before = compete

@@ -49,7 +49,7 @@ def run(started: list[subprocess.Popen[str]], times: int) -> list[Held]:
         held += [tuple(each) for each in json.loads(worker.stdout.readline())]
     assert len(held) == PROCESSES * THREADS * times
     held.sort(key=lambda each: each[1])
-    assert all(until <= later for (_, _, until), (_, later, _) in pairwise(held)), "two held at once"
+    assert all(until <= later for (_, _, until), (_, later, _) in pairwise(held)), "two holders overlapped"
     return held
 
 

@@ -26,29 +26,27 @@ class Leader:
     """
 
     timeout: float
-    first_question: float = 0.0
+    first_poll: float = 0.0
     tick: float | None = None  # default: the longest tick that allows this timeout
     is_follower: bool = True
     arrivals: list[float] = field(default_factory=list)
     connected_at: float = float("-inf")  # connections reach the leader immediately
 
-    def question_after(self, moment: float) -> float:
+    def next_poll(self, moment: float) -> float:
         """Return the time of the leader's first poll at or after ``moment``."""
         half = (self.tick or min(TICK, self.timeout / 2)) / 2
-        return self.first_question + math.ceil((moment - self.first_question) / half) * half
+        return self.first_poll + math.ceil((moment - self.first_poll) / half) * half
 
-    def heard_by(self, cut_at: float) -> float:
+    def last_activity(self, cut_at: float) -> float:
         """Return when the leader last saw client activity, if the follower is partitioned from ``cut_at`` on."""
-        told = [
-            self.question_after(arrival) if self.is_follower else arrival
-            for arrival in self.arrivals
-            if arrival <= cut_at
+        reported = [
+            self.next_poll(arrival) if self.is_follower else arrival for arrival in self.arrivals if arrival <= cut_at
         ]
-        return max((moment for moment in told if moment <= cut_at), default=self.connected_at)
+        return max((moment for moment in reported if moment <= cut_at), default=self.connected_at)
 
     def session_ends_at(self, cut_at: float) -> float:
         """Return the earliest time at which the leader may expire the session, ignoring rounding up to a tick."""
-        return self.heard_by(cut_at) + self.timeout
+        return self.last_activity(cut_at) + self.timeout
 
 
 @dataclass(frozen=True)
@@ -69,10 +67,10 @@ timeouts = st.sampled_from([4.0, 6.0, 10.0, 12.0, 30.0])
 requests = st.builds(Request, durations(12.0), durations(3.0), durations(3.0), st.booleans())
 
 
-def play(lease: Lease, leader: Leader, course: list[Request]) -> list[tuple[float, float]]:
+def simulate(lease: Lease, leader: Leader, timeline: list[Request]) -> list[tuple[float, float]]:
     """Simulate the requests, and return the arrival time and response time of each write."""
     clock, written = 0.0, []
-    for request in course:
+    for request in timeline:
         sent_at = clock + request.pause
         arrived_at = sent_at + request.out
         answered_at = clock = arrived_at + request.back
@@ -87,11 +85,11 @@ def play(lease: Lease, leader: Leader, course: list[Request]) -> list[tuple[floa
 
 @given(timeouts, st.floats(-TICK, 0), st.booleans(), st.lists(requests, min_size=1, max_size=12))
 def test_lease_ends_before_session_if_partitioned_after_last_write(
-    timeout: float, first_question: float, is_follower: bool, course: list[Request]
+    timeout: float, first_poll: float, is_follower: bool, timeline: list[Request]
 ) -> None:
     """The property holds for arbitrary process pauses and message delays."""
-    lease, leader = Lease(), Leader(timeout, first_question, is_follower=is_follower)
-    written = play(lease, leader, course)
+    lease, leader = Lease(), Leader(timeout, first_poll, is_follower=is_follower)
+    written = simulate(lease, leader, timeline)
     for arrived_at, _ in written[-1:]:
         assert lease.ends_at(timeout) <= leader.session_ends_at(arrived_at)
 
@@ -101,11 +99,11 @@ def test_lease_ends_before_session_if_partitioned_after_last_write(
     st.lists(st.builds(Request, durations(1.0), durations(0.3), durations(0.3)), min_size=1, max_size=20),
 )  # fmt: skip
 def test_lease_is_safe_for_short_sessions_and_ticks(
-    timeout: float, first: float, ticks: float, course: list[Request]
+    timeout: float, first: float, ticks: float, timeline: list[Request]
 ) -> None:
     tick = timeout * ticks
     lease, leader = Lease(), Leader(timeout, -first * tick, tick)
-    for arrived_at, _ in play(lease, leader, course)[-1:]:
+    for arrived_at, _ in simulate(lease, leader, timeline)[-1:]:
         assert lease.ends_at(timeout) <= leader.session_ends_at(arrived_at)
 
 
@@ -149,9 +147,9 @@ def test_lease_is_not_renewed_immediately_after_long_pause() -> None:
     for moment in (0.0, 1.5, 3.0):
         lease.proved(moment, moment + 0.01, 10.0)
     lease.proved(14.0, 14.01, 10.0)
-    assert lease.ends_at(10.0) < 14.0, "the answer shows that the session lives, and not how much longer"
+    assert lease.ends_at(10.0) < 14.0, "the response proves that the session is alive, but not for how long"
     lease.proved(14.5, 14.51, 10.0)
-    assert lease.ends_at(10.0) < 14.0, "the leader may not have asked in between"
+    assert lease.ends_at(10.0) < 14.0, "the leader may not have polled in between"
     lease.proved(16.8, 16.81, 10.0)
     assert lease.ends_at(10.0) == pytest.approx(14.0 + 9.9)
 
@@ -168,16 +166,16 @@ def test_write_latency_does_not_count_toward_write_spacing() -> None:
 
 @given(timeouts, durations(30.0), durations(5.0), durations(5.0), st.lists(requests, min_size=1, max_size=4))
 def test_lease_starts_at_connect_once_confirmed_by_write(
-    timeout: float, apart: float, out: float, back: float, course: list[Request]
+    timeout: float, apart: float, out: float, back: float, timeline: list[Request]
 ) -> None:
     """Only a later write proves that the leader knows about the connection."""
     lease = Lease()
     leader = Leader(timeout, connected_at=apart + out)
     lease.connected(apart, apart + out + back)
     assert lease.ends_at(timeout) < 0
-    first, *others = course
-    course = [Request(first.pause + apart + out + back, first.out, first.back, first.is_write), *others]
-    written = play(lease, leader, course)
+    first, *others = timeline
+    timeline = [Request(first.pause + apart + out + back, first.out, first.back, first.is_write), *others]
+    written = simulate(lease, leader, timeline)
     if written:
         assert apart + timeout * 0.99 <= lease.ends_at(timeout) <= leader.session_ends_at(written[-1][0])
 
@@ -191,11 +189,11 @@ def test_write_sent_before_connect_does_not_confirm_connection() -> None:
 
 @pytest.mark.parametrize(("timeout", "tick"), [(30.0, 6.0), (12.0, 6.0), (6.0, 3.0), (0.4, 0.2)])
 def test_two_writes_within_one_poll_interval_start_no_lease(timeout: float, tick: float) -> None:
-    lease, leader = Lease(), Leader(timeout, first_question=-0.01 * tick, tick=tick)
+    lease, leader = Lease(), Leader(timeout, first_poll=-0.01 * tick, tick=tick)
     leader.arrivals += [0.0, 0.48 * tick]
     lease.proved(0.0, 0.0, timeout)
     lease.proved(0.48 * tick, 0.48 * tick, timeout)
-    assert leader.heard_by(0.48 * tick) < 0
+    assert leader.last_activity(0.48 * tick) < 0
     assert lease.ends_at(timeout) < 0
     lease.proved(0.6 * tick, 0.6 * tick, timeout)
     assert lease.ends_at(timeout) == pytest.approx(timeout * 0.99)
@@ -218,7 +216,7 @@ def test_timely_heartbeats_keep_wide_lease_margin(timeout: float) -> None:
         clock = due
     assert left[0] > 0.2
     assert min(left[5:]) > 0.45
-    assert clock > 45 * timeout / 6, "no more beats than are needed"
+    assert clock > 45 * timeout / 6, "no unnecessary heartbeats are sent"
 
 
 def test_memory_is_bounded_under_many_writes() -> None:

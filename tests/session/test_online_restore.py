@@ -100,7 +100,7 @@ def test_restore_notifies_holder_and_waiter_takes_over(server, clients):
     backup = server.back_up()
     with lock as grant, ThreadPoolExecutor() as pool:
         waiter = pool.submit(other.acquire, timeout=PATIENCE)
-        eventually(lambda: grant.path in other_zk._data_watchers, "the second one waits")
+        eventually(lambda: grant.path in other_zk._data_watchers, "the waiter is blocked")
         server.restore(backup)
         assert grant.lost.wait(PATIENCE)
         waiter.result().release()

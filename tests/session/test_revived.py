@@ -24,14 +24,14 @@ def test_reconnect_removes_only_untracked_own_contenders(
         held, slot = lock.acquire(), semaphore.acquire()
         waiting = threading.Thread(target=lambda: lock.acquire(timeout=60).release())
         waiting.start()
-        eventually(lambda: len(lock.contenders()) == 2, "somebody waits")
+        eventually(lambda: len(lock.contenders()) == 2, "the waiter is queued")
         data, _ = zk.get(held.path)
         counter = held.path.rpartition("/")[0]
         for name in ("x-", "other-"):  # an untracked contender and an unrelated node
             zk.create(f"{counter}/{name}", data.replace(b'"guid":"', b'"guid":"0'), ephemeral=True, sequence=True)
         before = set(zk.get_children(counter))
         zk._call(_CONNECTION_DROP, None)
-        eventually(lambda: zk.connected and len(zk.retry(zk.get_children, counter)) < 4, "one is removed")
+        eventually(lambda: zk.connected and len(zk.retry(zk.get_children, counter)) < 4, "one node is removed")
         done = threading.Event()
         Session.of(zk).run_errand(done.set)
         assert done.wait(60)
@@ -55,7 +55,7 @@ def test_unsupported_get_ephemerals_is_not_retried(
         states: list[str] = []
         zk.add_listener(states.append)
         zk._call(_CONNECTION_DROP, None)
-        eventually(lambda: len(states) >= 4, "connected again, twice")
+        eventually(lambda: len(states) >= 4, "the client reconnects twice")
         done = threading.Event()
         Session.of(zk).run_errand(done.set)
         assert done.wait(60)

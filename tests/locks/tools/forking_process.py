@@ -16,7 +16,7 @@ from zkfence._session import _lease
 from zkfence._session._session import Session
 
 
-def refuses(use: Callable[[], object]) -> bool:
+def raises_forked_error(use: Callable[[], object]) -> bool:
     try:
         use()
     except ForkedError:
@@ -24,13 +24,15 @@ def refuses(use: Callable[[], object]) -> bool:
     return False
 
 
-def look_in_child(grant: Grant, lock: FencedLock, hosts: str, namespace: str) -> None:
+def check_in_child(grant: Grant, lock: FencedLock, hosts: str, namespace: str) -> None:
     """Assert that the child holds no locks and never blocks on a mutex that a parent thread held at the fork."""
-    assert refuses(grant.check)
-    assert refuses(lambda: grant.stamp("r"))
-    assert refuses(lambda: lock.acquire(timeout=60))
-    assert refuses(lambda: lock.contenders())
-    assert refuses(lambda: FencedLocks(lock._session.client, ["a"], namespace=namespace).acquire(timeout=60))
+    assert raises_forked_error(grant.check)
+    assert raises_forked_error(lambda: grant.stamp("r"))
+    assert raises_forked_error(lambda: lock.acquire(timeout=60))
+    assert raises_forked_error(lambda: lock.contenders())
+    assert raises_forked_error(
+        lambda: FencedLocks(lock._session.client, ["a"], namespace=namespace).acquire(timeout=60)
+    )
     assert grant.remaining() == 0
     assert grant.lost.is_set()
     grant.on_lost(lambda grant: print("on_lost was called in the child", flush=True))
@@ -58,7 +60,7 @@ def main(hosts: str, namespace: str) -> None:
         held.wait()
         child = os.fork()
         if child == 0:
-            look_in_child(grant, lock, hosts, namespace)
+            check_in_child(grant, lock, hosts, namespace)
             sys.exit(0)  # exit normally, so that atexit handlers run
         go.set()
         deadline = time.monotonic() + 60

@@ -53,7 +53,7 @@ class Steps:
     def _lock(self, name: str, client: KazooClient | None = None) -> FencedLock:
         return FencedLock(client or self._zk, name, namespace=self._namespace)
 
-    def tokens_rise_and_no_two_greenlets_hold_at_once(self) -> None:
+    def mutual_exclusion_with_increasing_tokens(self) -> None:
         held: list[int] = []
         inside: list[object] = []
 
@@ -79,7 +79,7 @@ class Steps:
             grant.check()
         waiting.get(timeout=60)
 
-    def a_timeout_is_met(self) -> None:
+    def acquire_times_out(self) -> None:
         with self._lock("timed"):
             began = _lease.now()
             waiting = gevent.spawn(lambda: self._lock("timed").acquire(timeout=0.2))
@@ -88,7 +88,7 @@ class Steps:
             assert _lease.now() - began < 20
             assert gevent.spawn(lambda: self._lock("timed").try_acquire()).get(timeout=60) is None
 
-    def a_greenlet_can_cancel_another_one(self) -> None:
+    def cancel_from_other_greenlet(self) -> None:
         with self._lock("cancelled"):
             lock = self._lock("cancelled")
             waiting = gevent.spawn(lock.acquire)
@@ -99,7 +99,7 @@ class Steps:
             waiting.join(timeout=50)
             assert isinstance(waiting.exception, LockCancelled)
 
-    def a_greenlet_would_deadlock_and_another_one_would_not(self) -> None:
+    def self_deadlock_is_detected_per_greenlet(self) -> None:
         lock = self._lock("own")
         with lock:
             try:
@@ -120,8 +120,8 @@ class Steps:
             for grant in grants:
                 grant.release()
 
-    def a_lost_grant_is_told_with_the_handlers_event(self) -> None:
-        told: list[Grant] = []
+    def loss_sets_gevent_event(self) -> None:
+        notified: list[Grant] = []
         grant = self._lock("lost").acquire()
         assert isinstance(grant.lost, gevent.event.Event)
 
@@ -131,16 +131,16 @@ class Steps:
             except LockLost:
                 grant.release()
             with self._lock("lost").acquire(timeout=60):
-                told.append(grant)
+                notified.append(grant)
 
         grant.on_lost(on_lost)
         self._other.delete(grant.path)
         assert grant.lost.wait(60)
         with gevent.Timeout(50):
-            while not told:
+            while not notified:
                 gevent.sleep(0.01)
 
-    def the_heart_beats_in_a_greenlet(self) -> None:
+    def heartbeat_runs_in_greenlet(self) -> None:
         session = Session.of(self._zk)
         with self._lock("long") as grant:
             deadline = _lease.now() + grant.remaining()
@@ -152,7 +152,7 @@ class Steps:
             while not session._heartbeat._is_resting:
                 gevent.sleep(0.02)
 
-    def a_killed_greenlet_leaves_nothing(self) -> None:
+    def killed_greenlet_leaves_no_node(self) -> None:
         with self._lock("killed") as grant:
             waiting = gevent.spawn(self._lock("killed").acquire)
             with gevent.Timeout(50):
@@ -164,7 +164,7 @@ class Steps:
                     gevent.sleep(0.01)
             grant.check()
 
-    def a_closed_client_loses_its_grants(self) -> None:
+    def closed_client_loses_grants(self) -> None:
         client = self._client()
         grant = self._lock("closed", client).acquire()
         lost = grant.lost
@@ -184,18 +184,18 @@ STEPS = [name for name in vars(Steps) if not name.startswith("_") and name != "c
 
 def main(hosts: str, namespace: str, patched: str) -> None:
     steps = Steps(hosts, namespace)
-    found: dict[str, str] = {}
+    results: dict[str, str] = {}
     for name in STEPS:
         step: Callable[[], None] = getattr(steps, name)
         try:
             with gevent.Timeout(60):
                 step()
         except BaseException:
-            found[name] = traceback.format_exc()
+            results[name] = traceback.format_exc()
         else:
-            found[name] = ""
+            results[name] = ""
     steps.close()
-    print(json.dumps(found), flush=True)
+    print(json.dumps(results), flush=True)
 
 
 if __name__ == "__main__":

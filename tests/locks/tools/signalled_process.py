@@ -23,7 +23,7 @@ from kazoo.client import KazooClient
 import zkfence
 
 
-def say(text: str) -> None:
+def report(text: str) -> None:
     """Print a line with one system call, so that it is safe to use from a signal handler."""
     os.write(sys.stdout.fileno(), f"{text}\n".encode())
 
@@ -34,7 +34,7 @@ def wait_for(event: Any) -> None:
         pass
 
 
-def wait_for_ever() -> None:
+def wait_forever() -> None:
     wait_for(threading.Event())
 
 
@@ -58,48 +58,48 @@ class Worker:
     def bare(self) -> None:
         """Hold the lock without a signal handler, as a control case."""
         with self.connect() as zk, self.lock(zk):
-            say("holding")
-            wait_for_ever()
+            report("holding")
+            wait_forever()
 
     def holds(self, *signals: signal.Signals) -> None:
         with zkfence.exit_on_signals(*signals), self.connect() as zk, self.lock(zk):
-            say("holding")
-            wait_for_ever()
+            report("holding")
+            wait_forever()
 
-    def holds_and_heeds_others(self) -> None:
+    def handles_more_signals(self) -> None:
         self.holds(signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
     def ignores_hangup(self) -> None:
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
-        self.holds_and_heeds_others()
+        self.handles_more_signals()
 
     def never_closes(self) -> None:
         """Hold the lock without ever releasing it or closing the client."""
         zk = self.connect_stock()
         with zkfence.exit_on_signals():
             grant = self.lock(zk).acquire()
-            say("holding")
-            wait_for_ever()
+            report("holding")
+            wait_forever()
         del grant
 
     def waits(self) -> None:
         with zkfence.exit_on_signals(), self.connect() as zk:
-            say("waiting")
+            report("waiting")
             self.lock(zk).acquire()
 
     def acquires_and_releases(self) -> None:
         with zkfence.exit_on_signals(), self.connect() as zk:
             lock = self.lock(zk)
             lock.acquire().release()
-            say("holding")
+            report("holding")
             while True:
                 with lock:
                     pass
 
-    def is_busy_in_a_finalizer(self) -> None:
+    def busy_in_finalizer(self) -> None:
         class Garbage:
             def __del__(self) -> None:
-                say("holding")
+                report("holding")
                 for _ in range(50):
                     time.sleep(0.01)
 
@@ -111,18 +111,18 @@ class Worker:
     def finishes_its_step(self) -> None:
         with zkfence.exit_on_signals(interrupt=False) as stopping, self.connect() as zk:
             with self.lock(zk):
-                say("holding")
+                report("holding")
                 wait_for(stopping)
-                say("finished")
-            say("released")
+                report("finished")
+            report("released")
 
     def overruns(self) -> None:
         with zkfence.exit_on_signals(grace=0.3, interrupt=False), self.connect() as zk, self.lock(zk):
-            say("holding")
+            report("holding")
             try:
-                wait_for_ever()
+                wait_forever()
             finally:
-                say("unwound")
+                report("unwound")
 
     def pool(self) -> None:
         with (
@@ -140,51 +140,51 @@ class Worker:
             for name in "abcd":
                 pool.submit(work, name)
             all_hold.wait()
-            say("holding")
-            wait_for_ever()
+            report("holding")
+            wait_forever()
 
-    def stubborn_thread(self, grace: float = 0.3) -> None:
+    def stuck_thread(self, grace: float = 0.3) -> None:
         """Hold the lock in a non-daemon thread that ignores the shutdown request."""
         zk = self.connect()
 
         def work() -> None:
             with self.lock(zk) as grant:
-                say("holding")
+                report("holding")
                 grant.lost.wait()
-                say("lost")
-                wait_for_ever()
+                report("lost")
+                wait_forever()
 
         with zkfence.exit_on_signals(grace=grace):
             threading.Thread(target=work).start()
-            wait_for_ever()
+            wait_forever()
 
-    def stubborn_thread_with_much_grace(self) -> None:
-        self.stubborn_thread(grace=math.inf)
+    def stuck_thread_with_infinite_grace(self) -> None:
+        self.stuck_thread(grace=math.inf)
 
     def hosted(self) -> None:
         """Simulate a host application that has its own signal handler and decides when to exit."""
-        told = threading.Event()
+        signalled = threading.Event()
 
         def handler(signum: int, frame: FrameType | None) -> None:
-            say("host was told")
-            threading.Thread(target=told.set).start()
+            report("host handler ran")
+            threading.Thread(target=signalled.set).start()
 
         signal.signal(signal.SIGTERM, handler)
         with self.connect() as zk, self.lock(zk):
             with zkfence.exit_on_signals() as stopping:
-                say("holding")
+                report("holding")
                 wait_for(stopping)
-                wait_for(told)
+                wait_for(signalled)
             assert signal.getsignal(signal.SIGTERM) is handler
 
-    def host_that_lingers(self) -> None:
-        signal.signal(signal.SIGTERM, lambda *_: say("host was told"))
+    def lingering_host(self) -> None:
+        signal.signal(signal.SIGTERM, lambda *_: report("host handler ran"))
         grant = self.lock(self.connect()).acquire()
         with zkfence.exit_on_signals(grace=0.3):
-            say("holding")
+            report("holding")
             wait_for(grant.lost)
         time.sleep(1.5)  # outlast the forced exit that applies without a handler
-        say("host goes on")
+        report("host continues")
 
     def swallowed(self) -> None:
         """Raise SIGTERM while kazoo writes to its wakeup socket, where it swallows exceptions."""
@@ -205,10 +205,10 @@ class Worker:
 
         zk = self.connect_stock()
         with zkfence.exit_on_signals(), self.lock(zk):
-            say("holding")
+            report("holding")
             zk._connection._write_sock = Socket(zk._connection._write_sock)
             zk.exists("/")
-            wait_for_ever()
+            wait_forever()
 
     def forks(self) -> None:
         """Fork and terminate a child, which inherits the parent's signal handlers but none of its locks."""
@@ -217,13 +217,13 @@ class Worker:
             child = os.fork()
             if child == 0:
                 os.write(writer, b"!")  # Python drops signals that arrive before fork() returns
-                wait_for_ever()
+                wait_forever()
             os.read(reader, 1)
             os.kill(child, signal.SIGTERM)
             _, status = os.waitpid(child, 0)
-            say(f"child ended by {os.WTERMSIG(status) if os.WIFSIGNALED(status) else status}")
-            say("holding")
-            wait_for_ever()
+            report(f"child ended by {os.WTERMSIG(status) if os.WIFSIGNALED(status) else status}")
+            report("holding")
+            wait_forever()
 
     def task(self, **options: Any) -> None:
         async def main() -> None:
@@ -231,32 +231,32 @@ class Worker:
                 with self.connect() as zk:
                     grant = await asyncio.to_thread(self.lock(zk).acquire)
                     try:
-                        say("holding")
+                        report("holding")
                         await (asyncio.Event().wait() if options.get("interrupt", True) else stopping.wait())
                     finally:
                         await asyncio.to_thread(grant.release)
-                        say("released")
+                        report("released")
 
         asyncio.run(main())
 
-    def patient_task(self) -> None:
+    def uninterrupted_task(self) -> None:
         self.task(interrupt=False)
 
-    def task_that_overruns(self) -> None:
+    def overrunning_task(self) -> None:
         async def main() -> None:
             async with zkfence.exit_on_signals(grace=0.3, interrupt=False):
                 with self.connect() as zk:
                     grant = await asyncio.to_thread(self.lock(zk).acquire)
-                    say("holding")
+                    report("holding")
                     with contextlib.suppress(asyncio.CancelledError):
                         await asyncio.Event().wait()
-                    say("lost" if grant.lost.is_set() else "held")
+                    report("lost" if grant.lost.is_set() else "held")
 
         asyncio.run(main())
 
 
-def main(way: str, hosts: str, namespace: str, session_timeout: str) -> None:
-    work: Callable[[], None] = getattr(Worker(hosts, namespace, float(session_timeout)), way)
+def main(scenario: str, hosts: str, namespace: str, session_timeout: str) -> None:
+    work: Callable[[], None] = getattr(Worker(hosts, namespace, float(session_timeout)), scenario)
     work()
 
 

@@ -11,9 +11,9 @@ import zkfence
 from zkfence_receivers import FileReceiver, ZkfenceError
 
 
-def main(hosts: str, namespace: str, folder: str, name: str) -> None:
+def main(hosts: str, namespace: str, directory: str, name: str) -> None:
     """Run the worker. ``name`` is a lock name, or the name of a semaphore's only slot."""
-    with zkfence.connect(hosts, session_timeout=60.0) as client, FileReceiver(folder) as store:
+    with zkfence.connect(hosts, session_timeout=60.0) as client, FileReceiver(directory) as store:
         semaphore, slot, _ = name.partition("#")
         if slot:
             grant = zkfence.FencedSemaphore(client, semaphore, permits=1, namespace=namespace, info="stuck").acquire()

@@ -25,7 +25,7 @@ from .conftest import Background, Nodes
 from .test_tokens_across_processes import run, workers
 from .tools.journal import Journal
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 
 LAST: Final = 2**31 - 1  # the counter sticks at this value, so later children repeat it
 # Initial counter value for each test namespace.
@@ -67,7 +67,7 @@ def clients(ensemble: LocalEnsemble) -> Iterator[list[zkfence.Client]]:
         yield [stack.enter_context(zkfence.connect(ensemble.hosts, session_timeout=20.0)) for _ in range(4)]
 
 
-def at_once(*work: Callable[[], object]) -> None:
+def run_concurrently(*work: Callable[[], object]) -> None:
     """Run the functions in threads that start together, and propagate any exception."""
     barrier = threading.Barrier(len(work))
 
@@ -96,12 +96,12 @@ def test_concurrent_sessions_survive_counter_overflow(name: str, clients: list[z
                 served.append(grant.token)
                 assert journal.enter(client, grant)
 
-    at_once(*(lambda client=client: contend(client) for client in clients for _ in range(5)))  # type: ignore[misc]
-    assert len(served) == 40, "everybody is served"
-    assert served == sorted(set(served)), "in the order of the numbers, one at a time"
+    run_concurrently(*(lambda client=client: contend(client) for client in clients for _ in range(5)))  # type: ignore[misc]
+    assert len(served) == 40, "every contender is served"
+    assert served == sorted(set(served)), "tokens are unique and increasing"
     assert journal.check() == served
     assert all(token.sequence < CEILING for token in served)
-    assert {token.epoch for token in served} == ({1, 2} if name == "ceiling" else {2}), "it was rolled once"
+    assert {token.epoch for token in served} == ({1, 2} if name == "ceiling" else {2}), "the lock rolled over once"
     nodes = Nodes(clients[0], namespace)
     assert nodes.contenders("a") == []
     assert nodes.epochs("a") == [1, 2]
@@ -129,7 +129,7 @@ def test_concurrent_rollovers_create_one_epoch(name: str, clients: list[zkfence.
         with FencedLock(client, name, namespace=NAMESPACE).acquire(timeout=60) as grant:
             tokens.append(grant.token)
 
-    at_once(*(lambda client=client: acquire(client) for client in clients[:2]))  # type: ignore[misc]
+    run_concurrently(*(lambda client=client: acquire(client) for client in clients[:2]))  # type: ignore[misc]
     assert [(token.epoch, token.sequence) for token in tokens] == [(issued + 1, 0), (issued + 1, 1)]
     assert nodes.epochs(name) == [before, issued + 1]
     assert int(clients[2].get(f"{NAMESPACE}/epoch")[0]) == issued + 1
@@ -149,7 +149,7 @@ def test_deletion_during_rollover_preserves_token_order(name: str, clients: list
                 if journal.enter(client, grant):
                     journal.enter(client, grant)  # two entries per grant are needed to detect an overlap
 
-    at_once(
+    run_concurrently(
         *(lambda client=client: acquire(client) for client in clients[:2]),  # type: ignore[misc]
         lambda: delete(clients[2], path if whole else counter_path(path, before)),
     )
@@ -174,7 +174,7 @@ def delete(zk: KazooClient, path: str) -> None:
         zk.delete(path, recursive=True)
 
 
-class Vandal:
+class RandomDeleter:
     """Fault injector that deletes a lock, its counter paths or its contenders in a seeded random order."""
 
     def __init__(self, zk: KazooClient, namespace: str, seed: int) -> None:
@@ -182,7 +182,7 @@ class Vandal:
         self._lock = f"{namespace}/locks/a"
         self._random = random.Random(seed)
 
-    def strike(self) -> None:
+    def delete_something(self) -> None:
         epochs = []
         with suppress(NoNodeError):
             epochs = sorted(int(name) for name in self._zk.get_children(self._lock))
@@ -194,9 +194,9 @@ class Vandal:
             case 2 if epochs:
                 delete(self._zk, counter_path(self._lock, self._random.choice(epochs)))
             case _ if epochs:
-                self._delete_a_contender(counter_path(self._lock, self._random.choice(epochs)))
+                self._delete_contender(counter_path(self._lock, self._random.choice(epochs)))
 
-    def _delete_a_contender(self, path: str) -> None:
+    def _delete_contender(self, path: str) -> None:
         with suppress(NoNodeError):
             names = sorted(self._zk.get_children(path))
             if names:
@@ -205,24 +205,24 @@ class Vandal:
 
 @pytest.mark.parametrize("readers", [0, 2], ids=["exclusive", "readers too"])  # readers among four threads
 @pytest.mark.parametrize(
-    ("seed", "strikes"),
+    ("seed", "deletions"),
     [(1, 30), *(pytest.param(seed, 500, marks=pytest.mark.long) for seed in (2, 3))],
 )
 def test_random_deletions_during_rollovers_keep_tokens_unique(
     connect: Callable[..., zkfence.Client], zkfence_namespace: str, monkeypatch: pytest.MonkeyPatch, nodes: Nodes,
-    in_background: Start, seed: int, strikes: int, readers: int,
+    in_background: RunInBackground, seed: int, deletions: int, readers: int,
 ) -> None:  # fmt: skip
     for kind in (FencedLock, FencedReadLock):
         monkeypatch.setattr(kind, "_ceiling", 6)  # force frequent rollovers
     sessions = [connect() for _ in range(3)]
     zk = connect()
     journal = Journal(zk, f"/journal{zkfence_namespace}")
-    over = threading.Event()
+    stop = threading.Event()
     granted: list[int] = []
 
     def contend(client: zkfence.Client, *, shared: bool) -> None:
         lock = (FencedReadLock if shared else FencedLock)(client, "a", namespace=zkfence_namespace)
-        while not over.is_set():
+        while not stop.is_set():
             with lock.acquire(timeout=60) as grant:
                 granted.append(grant.token)
                 if journal.enter(client, grant, shared=shared):
@@ -233,16 +233,16 @@ def test_random_deletions_during_rollovers_keep_tokens_unique(
         for client in sessions
         for number in range(4)
     ]
-    vandal = Vandal(zk, zkfence_namespace, seed)
-    for _ in range(strikes):
-        vandal.strike()
+    deleter = RandomDeleter(zk, zkfence_namespace, seed)
+    for _ in range(deletions):
+        deleter.delete_something()
         before = len(granted)
         eventually(lambda before=before: len(granted) > before, "the lock is granted again")
-    over.set()
+    stop.set()
     for each in contending:
         each.result()
     assert len(set(granted)) == len(granted), "a token was issued twice"
     assert set(journal.check()) <= set(granted)
-    eventually(lambda: nodes.contenders("a") == [], "nothing stays behind")
+    eventually(lambda: nodes.contenders("a") == [], "no node is left")
     with FencedLock(zk, "a", namespace=zkfence_namespace).acquire(timeout=60) as grant:
         assert grant.token > max(granted)

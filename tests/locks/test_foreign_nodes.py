@@ -14,7 +14,7 @@ from zkfence import FencedLock, FencedReadLock, FencedSemaphore, FencedWriteLock
 
 from .conftest import Background, Nodes
 
-Start = Callable[[Callable[[], Any]], Background]
+RunInBackground = Callable[[Callable[[], Any]], Background]
 
 ODD_NAMES = [
     "x", "x-", "X-0000000000", "x-000000000", "x-00000000000", "x-0000000000 ", " x-0000000000", "x-0000000000.",
@@ -65,11 +65,11 @@ def test_foreign_names_under_counter_path_are_ignored(
         held.check()
     with other.acquire(timeout=60) as grant:
         assert [*tokens, held.token, grant.token] == sorted({*tokens, held.token, grant.token})
-    assert len(other_zk.get_children(counter)) == len(ODD_NAMES), "they are all still there"
+    assert len(other_zk.get_children(counter)) == len(ODD_NAMES), "the foreign nodes are kept"
 
 
 def test_waiters_stay_in_order_despite_interleaved_foreign_nodes(
-    lock: FencedLock, other: FencedLock, zk: zkfence.Client, nodes: Nodes, in_background: Start
+    lock: FencedLock, other: FencedLock, zk: zkfence.Client, nodes: Nodes, in_background: RunInBackground
 ) -> None:
     holder = lock.acquire()
     counter = counter_of(nodes)
@@ -85,7 +85,8 @@ def test_waiters_stay_in_order_despite_interleaved_foreign_nodes(
         zk.create(f"{counter}/stranger-", sequence=True)
         waiting.append(in_background(lambda number=number: take_a_turn(number, (lock, other)[number % 2])))  # type: ignore[misc]
         eventually(
-            lambda number=number: len(zk.get_children(counter)) == before + 2 * (number + 1), "one more is in line"
+            lambda number=number: len(zk.get_children(counter)) == before + 2 * (number + 1),
+            "the next waiter is queued",
         )
     holder.release()
     for each in waiting:

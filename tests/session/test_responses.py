@@ -50,10 +50,10 @@ def test_mismatched_response_is_reported(operation: Operation) -> None:
 
 
 def test_mismatched_response_fails_all_sharers_of_listing() -> None:
-    asked, joined = Answers(1, lambda answers: None), Answers(1, lambda answers: None)
-    asked.replies[0] = shared = SharedReply(asked)
+    first, joined = Answers(1, lambda answers: None), Answers(1, lambda answers: None)
+    first.replies[0] = shared = SharedReply(first)
     assert shared.join(joined.replies[0])
     shared.set(True)
-    for answers in (asked, joined):
+    for answers in (first, joined):
         (result,) = Kazoo(KazooClient(), lambda event: None).results([Children("/a", shared=True)], answers)
         assert isinstance(result, ZooKeeperFailed)

@@ -34,9 +34,9 @@ def test_timeout_error_identifies_holder(
 
     holds = FencedLock if kind is FencedReadLock else kind
     with holds(other_zk, "a", namespace=zkfence_namespace, info="nightly run") as grant:
-        told: list[LockTimeout] = []
-        eventually(lambda: told.append(give_up()) or told[-1].holder, "the answer comes before the deadline")
-        error = told[-1]
+        errors: list[LockTimeout] = []
+        eventually(lambda: errors.append(give_up()) or errors[-1].holder, "the holder lookup finishes in time")
+        error = errors[-1]
     assert error.holder is not None
     assert (error.holder.holder, error.holder.token) == (grant.holder, grant.token)
     who = f"held by process {os.getpid()} on {socket.gethostname()} (nightly run), token {grant.token.dotted}"
@@ -44,7 +44,7 @@ def test_timeout_error_identifies_holder(
     assert not isinstance(error, NoAnswer)
 
 
-def refuse(*_: object) -> None:
+def deny(*_: object) -> None:
     raise AccessDenied("no right to read")
 
 
@@ -52,7 +52,7 @@ def refuse(*_: object) -> None:
     ("owner", "name", "value"),
     [
         (_inquiry.Inquiry, "pause", lambda _, remaining: remaining),  # time out before the holder lookup starts
-        (_inquiry, "find_holder", refuse),
+        (_inquiry, "find_holder", deny),
     ],
     ids=["late", "without rights"],
 )
@@ -62,25 +62,25 @@ def test_failed_holder_lookup_is_not_reported_as_outage(
     monkeypatch.setattr(owner, name, value)
     monkeypatch.setattr(_inquiry, "_SILENCE", 0.0)
 
-    def is_told_of_none() -> bool:  # retried, as a response can take over 0.1 s under load
+    def reports_plain_timeout() -> bool:  # retried, as a response can take over 0.1 s under load
         with pytest.raises(LockTimeout) as caught:
             other.acquire(timeout=0.1)
         return not isinstance(caught.value, NoAnswer)
 
     with lock:
-        eventually(is_told_of_none, "ZooKeeper has answered within the timeout")
+        eventually(reports_plain_timeout, "ZooKeeper responds within the timeout")
 
 
 def test_lock_is_acquired_if_released_after_holder_lookup(
     lock: FencedLock, other: FencedLock, in_background: Callable[[Callable[[], Any]], Background],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
-    asked: list[str] = []
+    lookups: list[str] = []
     find_holder = _inquiry.find_holder
     monkeypatch.setattr(_inquiry, "_BEFORE", 60.0)
-    monkeypatch.setattr(_inquiry, "find_holder", lambda *lock: asked.append(lock[1]) or find_holder(*lock))
+    monkeypatch.setattr(_inquiry, "find_holder", lambda *lock: lookups.append(lock[1]) or find_holder(*lock))
     with lock:
         waiting = in_background(lambda: other.acquire(timeout=60))
-        eventually(lambda: asked, "the other one has asked")
+        eventually(lambda: lookups, "the holder lookup has started")
     waiting.result().release()
-    assert asked == ["a"]
+    assert lookups == ["a"]
