@@ -31,7 +31,7 @@ def main(rounds: int = _ROUNDS) -> None:
         "a listener": lambda: events.listen(lambda _: None),
         "telemetry": lambda: telemetry.start(meter_provider=meters),
     }
-    least = dict.fromkeys(listeners, (float("inf"), float("inf")))
+    minimum = dict.fromkeys(listeners, (float("inf"), float("inf")))
     with (
         LocalEnsemble() as ensemble,
         zkfence.connect(ensemble.hosts) as zk,
@@ -43,19 +43,19 @@ def main(rounds: int = _ROUNDS) -> None:
             for name, listen in listeners.items():
                 cycle = _cpu(lambda: free.acquire().release(), listen())
                 write = _cpu(lambda: report.write(b"data"), listen())
-                least[name] = min(least[name][0], cycle), min(least[name][1], write)
+                minimum[name] = min(minimum[name][0], cycle), min(minimum[name][1], write)
     print("listeners       lock    write")  # noqa: T201
-    for name, (cycle, write) in least.items():
+    for name, (cycle, write) in minimum.items():
         print(f"{name:12}{cycle:8.0f}{write:9.1f}")  # noqa: T201
 
 
 def _cpu(step: Callable[[], object], end: Callable[[], None]) -> float:
     """Return the CPU microseconds per call of ``step``, including ``end``, which waits for pending events."""
-    began = time.process_time()
+    started = time.process_time()
     for _ in range(_CYCLES):
         step()
     end()
-    return (time.process_time() - began) / _CYCLES * 1e6
+    return (time.process_time() - started) / _CYCLES * 1e6
 
 
 if __name__ == "__main__":

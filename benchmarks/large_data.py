@@ -33,11 +33,11 @@ if TYPE_CHECKING:
 MIB: Final = 2**20
 # Seconds to pause before a large copy. A hypervisor may reclaim free memory, which is then several times slower as page
 # cache. Without the pause, throughput depends on how recently the previous copy was deleted.
-_REST: Final = 10
+_SETTLE_SECONDS: Final = 10
 
 
 @dataclass(frozen=True)
-class Place:
+class Location:
     """A directory, or a bucket at ``endpoint``. boto3 is imported only for a bucket, because memory is measured."""
 
     name: str
@@ -59,40 +59,40 @@ class Place:
 
 
 @contextmanager
-def _empty(kind: str) -> Iterator[Place]:
+def _empty(kind: str) -> Iterator[Location]:
     os.sync()  # flush the previous measurement's writes first
     if kind == "s3":
         with LocalS3() as server:
-            yield Place(server.bucket, server.url)
+            yield Location(server.bucket, server.url)
     else:
         with tempfile.TemporaryDirectory() as directory:
-            yield Place(directory)
+            yield Location(directory)
 
 
-def _fenced(place: Place, source: Path) -> float:
-    store = place.store()
-    began = time.perf_counter()
+def _fenced(location: Location, source: Path) -> float:
+    store = location.store()
+    started = time.perf_counter()
     with source.open("rb") as data, store.claim("data", Stamp(Token(1))).open("wb") as target:
         shutil.copyfileobj(data, target, MIB)
-    seconds = time.perf_counter() - began
+    seconds = time.perf_counter() - started
     assert store.size("data") == source.stat().st_size
     return seconds
 
 
-def _plain(place: Place, source: Path) -> float:
-    client = place.client() if place.endpoint else None
-    began = time.perf_counter()
+def _plain(location: Location, source: Path) -> float:
+    client = location.client() if location.endpoint else None
+    started = time.perf_counter()
     if client:
-        client.upload_file(str(source), place.name, "data")
+        client.upload_file(str(source), location.name, "data")
     else:
-        copy = shutil.copyfile(source, Path(place.name, "temporary"))
+        copy = shutil.copyfile(source, Path(location.name, "temporary"))
         sync_path(copy)
         sync_path(copy.rename(copy.with_name("data")).parent)
-    return time.perf_counter() - began
+    return time.perf_counter() - started
 
 
-def _with_peak(write: Callable[[Place, Path], float], place: Place, source: Path) -> tuple[float, float]:
-    seconds = write(place, source)
+def _with_peak(write: Callable[[Location, Path], float], location: Location, source: Path) -> tuple[float, float]:
+    seconds = write(location, source)
     return seconds, int(re.findall(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text())[0]) / 1024
 
 
@@ -105,9 +105,9 @@ def _stream_row(kind: str, mebibytes: int, rounds: int) -> str:
         source.truncate(mebibytes * MIB)
         for number in range(rounds):
             for write in (_fenced, _plain)[:: -1 if number % 2 else 1]:
-                time.sleep(_REST if kind == "files" and mebibytes >= 1024 else 0)
-                with _empty(kind) as place, multiprocessing.get_context("spawn").Pool(1) as process:
-                    took, peak = process.apply(_with_peak, (write, place, Path(source.name)))
+                time.sleep(_SETTLE_SECONDS if kind == "files" and mebibytes >= 1024 else 0)
+                with _empty(kind) as location, multiprocessing.get_context("spawn").Pool(1) as process:
+                    took, peak = process.apply(_with_peak, (write, location, Path(source.name)))
                 seconds[write].append(took)
                 peaks[write] = max(peaks[write], peak)
     ratios = [plain / fenced for fenced, plain in zip(*seconds.values(), strict=True)]
@@ -121,17 +121,17 @@ def _commit_seconds(kind: str, files: int) -> float:
     def write(number: int) -> None:
         path = f"{stage.path}/day={number // 100}/part-{number}"
         if client:
-            client.put_object(Bucket=place.name, Key=path.split("/", 3)[3], Body=os.urandom(1000))
+            client.put_object(Bucket=location.name, Key=path.split("/", 3)[3], Body=os.urandom(1000))
         else:
             Path(path).parent.mkdir(exist_ok=True)
             Path(path).write_bytes(os.urandom(1000))
 
-    with _empty(kind) as place, place.store() as store, ThreadPoolExecutor(4) as threads:
-        client = place.client() if place.endpoint else None
+    with _empty(kind) as location, location.store() as store, ThreadPoolExecutor(4) as threads:
+        client = location.client() if location.endpoint else None
         with store.claim_dataset("data", Stamp(Token(1))).stage() as stage:
             list(threads.map(write, range(files)))
-            began = time.perf_counter()
-        seconds = time.perf_counter() - began
+            started = time.perf_counter()
+        seconds = time.perf_counter() - started
         assert store.size("data") == 1000 * files
         return seconds
 

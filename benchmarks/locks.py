@@ -18,7 +18,7 @@ from ._locks._options import Options
 from ._locks._results import Results
 from ._locks._run import run
 from ._locks._servers import Servers
-from ._locks._team import SESSION_TIMEOUT
+from ._locks._worker_group import SESSION_TIMEOUT
 
 _INTERRUPTED: Final = 130
 
@@ -29,17 +29,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
     1: a measurement failed or ``--check`` found a missed target. 130: Ctrl-C, after printing partial results.
     """
     options = Options.parse(arguments)
-    screen, notes = Console(highlight=False), Console(stderr=True, highlight=False)
-    contenders = _available(options.contenders, notes)
+    console, progress_console = Console(highlight=False), Console(stderr=True, highlight=False)
+    contenders = _available(options.contenders, progress_console)
     if options.save and CURATOR not in contenders:
-        notes.out("--save needs all contenders")
+        progress_console.out("--save needs all contenders")
         return 1
-    facts = {**_machine_info.describe(), "measured": _how(options)}
+    facts = {**_machine_info.describe(), "measured": _describe_run(options)}
     measured: list[Results] = []
     status = 0
     try:
         for setting in options.settings:
-            with Servers(setting.servers, fsync=setting.fsync) as servers, notes.status(setting.title) as progress:
+            with (
+                Servers(setting.servers, fsync=setting.fsync) as servers,
+                progress_console.status(setting.title) as progress,
+            ):
                 facts["ZooKeeper"] = servers.version
                 measured.append(Results(setting, contenders, options.rows))
                 run(options, servers, measured[-1], progress.update)
@@ -48,29 +51,29 @@ def main(arguments: Sequence[str] | None = None) -> int:
         facts["measured"] += ", INTERRUPTED"
     failures = [line for results in measured for line in results.failures()]
     missed = [line for results in measured for line in results.missed_targets()]
-    screen.out(_table.report(measured, facts), "", *failures, *missed, sep="\n")
+    console.out(_table.report(measured, facts), "", *failures, *missed, sep="\n")
     if measured:
         _write_files(options, measured, facts)
-        screen.out(f"results: {options.json}\nplot: {options.plot}")
+        console.out(f"results: {options.json}\nplot: {options.plot}")
     status = status or int(bool(failures or (options.check and missed)))
     if options.save and status:
-        screen.out("the documentation was not updated, because the run is incomplete")
+        console.out("the documentation was not updated, because the run is incomplete")
     elif options.save:
-        _page.renew(measured, facts)
-        screen.out(f"updated: {_page.PAGE}; check the summary in README.md")
+        _page.update(measured, facts)
+        console.out(f"updated: {_page.PAGE}; check the summary in README.md")
     return status
 
 
-def _available(contenders: Sequence[Contender], notes: Console) -> Sequence[Contender]:
+def _available(contenders: Sequence[Contender], progress_console: Console) -> Sequence[Contender]:
     if CURATOR in contenders:
         if missing := _curator.missing():
-            notes.out(f"skipped: {CURATOR.title}: {missing}")
+            progress_console.out(f"skipped: {CURATOR.title}: {missing}")
             return [contender for contender in contenders if contender is not CURATOR]
         _curator.compile_worker()
     return contenders
 
 
-def _how(options: Options) -> str:
+def _describe_run(options: Options) -> str:
     rounds = (
         f"{options.rounds_in(each)} rounds of {options.seconds_in(each):g} s ({each.title})"
         for each in options.settings

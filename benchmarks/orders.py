@@ -20,13 +20,13 @@ from rich.progress import Progress
 
 from ._common._arguments import count, seconds
 from ._common._machine import describe
-from ._common._spread import Spread
+from ._common._summary import Summary
 from ._common._worker_process import WorkerFailed
 from ._locks._contender import KAZOO, TEMPORARY
 from ._locks._link import slow_link
 from ._locks._row import ROWS
 from ._locks._servers import Servers
-from ._locks._team import Team
+from ._locks._worker_group import WorkerGroup
 from ._orders._growth import LIMIT, growth_of
 from ._orders._shop import Shop
 
@@ -36,8 +36,8 @@ _out = partial(print, flush=True)
 
 def _report_growth(shop: Shop, orders: int) -> bool:
     """Return whether all sizes stayed within the limit."""
-    screen, start = Console(stderr=True), time.perf_counter()
-    with Progress(console=screen, transient=True, disable=not screen.is_terminal, refresh_per_second=1) as progress:
+    console, start = Console(stderr=True), time.perf_counter()
+    with Progress(console=console, transient=True, disable=not console.is_terminal, refresh_per_second=1) as progress:
         task = progress.add_task("orders", total=orders)
         samples = shop.process(orders, lambda done: progress.update(task, completed=done))
     elapsed = time.perf_counter() - start
@@ -57,18 +57,18 @@ def _report_growth(shop: Shop, orders: int) -> bool:
 
 
 def _report_rates(title: str, hosts: str, rounds: int, duration: float) -> None:
-    with closing(Team(TEMPORARY, hosts, 0)) as ours, closing(Team(KAZOO, hosts, 0)) as kazoo:
+    with closing(WorkerGroup(TEMPORARY, hosts, 0)) as ours, closing(WorkerGroup(KAZOO, hosts, 0)) as kazoo:
         for row in (row for row in ROWS if row.names == "new"):
-            rates: dict[Team, list[float]] = {ours: [], kazoo: []}
-            for team in rates:
-                team.measure(row, 0)  # starts the workers
+            rates: dict[WorkerGroup, list[float]] = {ours: [], kazoo: []}
+            for group in rates:
+                group.measure(row, 0)  # starts the workers
             for number in range(rounds):
-                for team in (kazoo, ours) if number % 2 else (ours, kazoo):
-                    rates[team].append(team.measure(row, duration).rate)
-            ratio = Spread.of([one / other for one, other in zip(*rates.values(), strict=True)])
+                for group in (kazoo, ours) if number % 2 else (ours, kazoo):
+                    rates[group].append(group.measure(row, duration).rate)
+            ratio = Summary.of([one / other for one, other in zip(*rates.values(), strict=True)])
             _out(
                 f"| {title}, {row.title} | {median(rates[ours]):,.1f} | {median(rates[kazoo]):,.1f} "
-                f"| {ratio.median:.2f} ({ratio.least:.2f} to {ratio.most:.2f}) |"
+                f"| {ratio.median:.2f} ({ratio.minimum:.2f} to {ratio.maximum:.2f}) |"
             )
 
 

@@ -17,7 +17,7 @@ from rich.markup import escape
 from rich.progress import Progress, TextColumn, TimeElapsedColumn
 
 from ._common import _machine
-from ._receivers._flushes import Flushes
+from ._receivers._flush_counter import FlushCounter
 from ._receivers._options import Options
 from ._receivers._pair import FOLDER
 from ._receivers._results import Results
@@ -25,17 +25,17 @@ from ._receivers._run import Plan, run
 from ._receivers._table import failures, ratios
 
 _INTERRUPTED: Final = 130
-_FILE_WIDTH: Final = 200  # columns, when stdout is not a terminal
+_DEFAULT_WIDTH: Final = 200  # columns, when stdout is not a terminal
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark. Return 1 if a measurement failed, or 130 after Ctrl-C, which prints partial results."""
     options = Options.parse(arguments)
-    screen, notes = Console(width=None if sys.stdout.isatty() else _FILE_WIDTH), Console(stderr=True)
+    console, progress_console = Console(width=None if sys.stdout.isatty() else _DEFAULT_WIDTH), Console(stderr=True)
     pairs = []
     for pair in options.pairs:
         if missing := pair.missing():
-            notes.print(f"skipped: {pair.title}: {missing}", highlight=False)
+            progress_console.print(f"skipped: {pair.title}: {missing}", highlight=False)
         else:
             pairs.append(pair)
     logs = FOLDER / "logs"
@@ -46,22 +46,24 @@ def main(arguments: Sequence[str] | None = None) -> int:
     results = Results.empty(pairs, options.rows)
     columns = (TextColumn("{task.description}"), TimeElapsedColumn())
     interrupted = False
-    with Progress(*columns, console=notes, transient=True, disable=not notes.is_terminal) as progress:
+    with Progress(
+        *columns, console=progress_console, transient=True, disable=not progress_console.is_terminal
+    ) as progress:
         task = progress.add_task("")
         plan = Plan(options.rounds, options.seconds, logs)
         try:
-            run(plan, results, Flushes(FOLDER, servers), lambda what: progress.update(task, description=what))
+            run(plan, results, FlushCounter(FOLDER, servers), lambda what: progress.update(task, description=what))
         except KeyboardInterrupt:
             interrupted = True
             facts["measured"] += ", INTERRUPTED"
     for name, value in facts.items():
-        screen.print(f"[bold]{name}[/bold]: {escape(value)}", highlight=False)
-    screen.print(ratios(results))
+        console.print(f"[bold]{name}[/bold]: {escape(value)}", highlight=False)
+    console.print(ratios(results))
     failed = list(failures(results))
     for failure in failed:
-        screen.print(f"[red]failed:[/red] {escape(failure)}", highlight=False)
+        console.print(f"[red]failed:[/red] {escape(failure)}", highlight=False)
     _save(options.json, results, facts)
-    screen.print(f"results: {options.json}", highlight=False)
+    console.print(f"results: {options.json}", highlight=False)
     return _INTERRUPTED if interrupted else int(bool(failed))
 
 

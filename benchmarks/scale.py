@@ -37,8 +37,8 @@ from zkfence_receivers import FileReceiver, Token
 from ._common import _machine
 from ._common._arguments import count, list_of
 
-_MORE: Final = 10  # size of the large workload, as a multiple of N
-_MIB: Final = 1024  # KiB per MiB
+_SCALE_FACTOR: Final = 10  # size of the large workload, as a multiple of N
+_KIB_PER_MIB: Final = 1024  # KiB per MiB
 
 Work = Iterator[None]
 """A generator that does its setup, yields once, and then runs the measured work."""
@@ -128,22 +128,22 @@ def history(hosts: str, number: int) -> Work:
         assert not check(read_history(path)).violations
 
 
-def _events(turns: int) -> Iterator[dict[str, object]]:
+def _events(cycles: int) -> Iterator[dict[str, object]]:
     yield {"event": "start", "v": 1, "process": "p", "clock": "c"}
-    ids = iter(range(4 * turns))
-    now = iter(range(8 * turns))
-    for turn in range(turns):
-        stamp = {"lock": "n/a", "token": str(Token.of(1, turn)), "holder": f"h{turn}"}
-        of_resource = {"resource": "r", **stamp}
-        for action, begun, ended in (
+    ids = iter(range(4 * cycles))
+    now = iter(range(8 * cycles))
+    for cycle in range(cycles):
+        stamp = {"lock": "n/a", "token": str(Token.of(1, cycle)), "holder": f"h{cycle}"}
+        request = {"resource": "r", **stamp}
+        for action, invocation, completion in (
             ("acquire", {"lock": "a"}, stamp),
-            ("claim", {**of_resource, "op": 1}, {}),
-            ("write", {**of_resource, "op": 2, "value": f"{turn}"}, {}),
+            ("claim", {**request, "op": 1}, {}),
+            ("write", {**request, "op": 2, "value": f"{cycle}"}, {}),
             ("release", stamp, {}),
         ):
             each = next(ids)
-            yield {"event": "invoke", "time": next(now), "id": each, "action": action, **begun}
-            yield {"event": "ok", "time": next(now), "id": each, **ended}
+            yield {"event": "invoke", "time": next(now), "id": each, "action": action, **invocation}
+            yield {"event": "ok", "time": next(now), "id": each, **completion}
 
 
 def command(line: str, hosts: str, number: int) -> Work:
@@ -176,24 +176,24 @@ def _add_locks(hosts: str, namespace: str, number: int) -> None:
             assert not any(isinstance(result, Exception) for result in transaction.commit())
 
 
-class Subject(NamedTuple):
+class Workload(NamedTuple):
     work: Callable[[str, int], Work]
-    least: int
+    base_size: int
     """The workload size N, large enough to make fixed overhead negligible."""
 
 
-SUBJECTS: Final = {
-    "contenders": Subject(contenders, 200),
-    "names": Subject(names, 100),
-    "held": Subject(held, 100),
-    "connections": Subject(connections, 10),
-    "data": Subject(data, 10_000_000),
-    "resources": Subject(resources, 100),
-    "history": Subject(history, 10_000),
-    "check": Subject(partial(command, "check"), 10_000),
-    "list": Subject(partial(command, "locks list"), 10_000),
-    "tidy": Subject(partial(command, "locks tidy --idle 0s --yes"), 10_000),
-    "raise": Subject(partial(command, "epoch raise --above 5.0 --yes"), 10_000),
+WORKLOADS: Final = {
+    "contenders": Workload(contenders, 200),
+    "names": Workload(names, 100),
+    "held": Workload(held, 100),
+    "connections": Workload(connections, 10),
+    "data": Workload(data, 10_000_000),
+    "resources": Workload(resources, 100),
+    "history": Workload(history, 10_000),
+    "check": Workload(partial(command, "check"), 10_000),
+    "list": Workload(partial(command, "locks list"), 10_000),
+    "tidy": Workload(partial(command, "locks tidy --idle 0s --yes"), 10_000),
+    "raise": Workload(partial(command, "epoch raise --above 5.0 --yes"), 10_000),
 }
 
 
@@ -206,52 +206,58 @@ class Cost(NamedTuple):
 
 def measure(name: str, hosts: str, number: int) -> Cost:
     """Measure one workload. Call this in a fresh process."""
-    work = SUBJECTS[name].work(hosts, number)
+    work = WORKLOADS[name].work(hosts, number)
     next(work)
     Path("/proc/self/clear_refs").write_text("5")  # reset the peak RSS counter
-    before, began = _memory("VmRSS"), time.perf_counter()
+    before, started = _memory("VmRSS"), time.perf_counter()
     next(work, None)
-    return Cost(time.perf_counter() - began, max(_memory("VmHWM") - before, 1 / _MIB))
+    return Cost(time.perf_counter() - started, max(_memory("VmHWM") - before, 1 / _KIB_PER_MIB))
 
 
 def _memory(field: str) -> float:
     status = Path("/proc/self/status").read_text()
-    return int(status.partition(f"{field}:")[2].split()[0]) / _MIB
+    return int(status.partition(f"{field}:")[2].split()[0]) / _KIB_PER_MIB
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.scale", description="Measure how time and memory grow with the workload."
     )
-    parser.add_argument("--only", type=list_of(_subject), metavar="NAMES", default=SUBJECTS, help=",".join(SUBJECTS))
+    parser.add_argument(
+        "--only", type=list_of(_workload_name), metavar="NAMES", default=WORKLOADS, help=",".join(WORKLOADS)
+    )
     parser.add_argument("--rounds", type=count, metavar="N", help="rounds to take the median of (default: 3)")
     parser.add_argument("--quick", action="store_true", help="run 1 round with a tenth of the workload")
     options = parser.parse_args(arguments)
     rounds = options.rounds or (1 if options.quick else 3)
-    screen = Console(width=None if sys.stdout.isatty() else 120)
+    console = Console(width=None if sys.stdout.isatty() else 120)
     for fact, value in _machine.describe().items():
-        screen.print(f"{fact}: {value}", highlight=False, markup=False)
+        console.print(f"{fact}: {value}", highlight=False, markup=False)
     table = Table("", "N", "time", "10 N", "exponent", "memory", "10 N", "exponent")
     for name in options.only:
-        least = SUBJECTS[name].least // (10 if options.quick else 1)
-        small, large = _costs(name, least, rounds)
-        cells = [f"{least:,}"]
-        for unit, less, more in zip(("s", "MiB"), small, large, strict=True):
-            cells += [f"{less:.3g} {unit}", f"{more:.3g} {unit}", f"{math.log(more / less, _MORE):.2f}"]
+        base_size = WORKLOADS[name].base_size // (10 if options.quick else 1)
+        small, large = _costs(name, base_size, rounds)
+        cells = [f"{base_size:,}"]
+        for unit, small_cost, large_cost in zip(("s", "MiB"), small, large, strict=True):
+            cells += [
+                f"{small_cost:.3g} {unit}",
+                f"{large_cost:.3g} {unit}",
+                f"{math.log(large_cost / small_cost, _SCALE_FACTOR):.2f}",
+            ]
         table.add_row(name, *cells)
-    screen.print(table)
+    console.print(table)
     return 0
 
 
-def _subject(name: str) -> str:
-    if name not in SUBJECTS:
-        raise argparse.ArgumentTypeError(f"unknown benchmark {name!r}; choose from {', '.join(SUBJECTS)}")
+def _workload_name(name: str) -> str:
+    if name not in WORKLOADS:
+        raise argparse.ArgumentTypeError(f"unknown benchmark {name!r}; choose from {', '.join(WORKLOADS)}")
     return name
 
 
-def _costs(name: str, least: int, rounds: int) -> Sequence[Cost]:
+def _costs(name: str, base_size: int, rounds: int) -> Sequence[Cost]:
     """Return the median costs for N and 10 N. Each round starts a new, empty ZooKeeper server."""
-    costs: dict[int, list[Cost]] = {least: [], least * _MORE: []}
+    costs: dict[int, list[Cost]] = {base_size: [], base_size * _SCALE_FACTOR: []}
     for _ in range(rounds):
         with LocalEnsemble(durable=False, heap="512m") as ensemble:
             for number, measured in costs.items():

@@ -21,7 +21,7 @@ from zkfence.verify import Recorder
 
 from . import _namespace
 from ._environment import open_environment
-from ._faults import missing, name_of
+from ._faults import name_of, skip_reason
 from ._final_checks import final_checks
 from ._html import PAGE
 from ._nemesis import Nemesis
@@ -29,8 +29,8 @@ from ._network import can_lose_packets
 from ._options import Options
 from ._programs._journal import DIRECTORY
 from ._restore import LOST
-from ._results import Notes
-from .report import VOID, open_screen, report
+from ._results import RunInfo
+from .report import EXIT_INCONCLUSIVE, create_console, report
 
 _INTERRUPTED: Final = 130
 _SERVERS: Final = 3
@@ -42,46 +42,46 @@ def main(arguments: Sequence[str] | None = None) -> int:
     0: success. 1: a violation was found. 3: the run was inconclusive or the campaign itself failed. 130: Ctrl-C.
     """
     options = Options.parse(arguments)
-    screen = Console(stderr=True)
+    console = Console(stderr=True)
     options.folder.mkdir(parents=True, exist_ok=True)
     with (options.folder / "lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            screen.print(f"another campaign is running in {options.folder}; choose a different --folder")
-            return VOID
-        return _run(options, screen)
+            console.print(f"another campaign is running in {options.folder}; choose a different --folder")
+            return EXIT_INCONCLUSIVE
+        return _run(options, console)
 
 
-def _run(options: Options, screen: Console) -> int:
+def _run(options: Options, console: Console) -> int:
     for pattern in ("history", DIRECTORY, "node-*", LOST):
         for earlier in options.folder.glob(pattern):
             shutil.rmtree(earlier, ignore_errors=True)
     (options.folder / PAGE).unlink(missing_ok=True)
     facts = _facts(options)
-    Notes(facts, finished=False).save(options.folder)
+    RunInfo(facts, finished=False).save(options.folder)
     try:
-        notes = _campaign(options, facts, screen)
+        run_info = _campaign(options, facts, console)
     except KeyboardInterrupt:
-        screen.print("interrupted; all processes were stopped and cleaned up")
+        console.print("interrupted; all processes were stopped and cleaned up")
         return _INTERRUPTED
     except Exception:
-        screen.print_exception()
-        screen.print("VOID: the campaign itself failed.")
-        return VOID
-    notes.save(options.folder)
-    return report(options.folder, open_screen())
+        console.print_exception()
+        console.print("VOID: the campaign itself failed.")
+        return EXIT_INCONCLUSIVE
+    run_info.save(options.folder)
+    return report(options.folder, create_console())
 
 
-def _campaign(options: Options, facts: dict[str, str], screen: Console) -> Notes:
+def _campaign(options: Options, facts: dict[str, str], console: Console) -> RunInfo:
     """Inject faults and run the final checks, writing the history and logs to the output directory."""
     folder = options.folder.resolve()
     columns = (TextColumn("{task.description}"), TimeElapsedColumn())
-    own = _namespace.is_own()
-    disk = folder / "disk" if own and "small disk" in options.stores else None
-    packets = own and can_lose_packets()
+    is_private_namespace = _namespace.is_private()
+    disk = folder / "disk" if is_private_namespace and "small disk" in options.stores else None
+    packets = is_private_namespace and can_lose_packets()
     with (
-        Progress(*columns, console=screen, transient=True, disable=not screen.is_terminal) as progress,
+        Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress,
         Recorder(folder / "history", "nemesis") as recorder,
         open_environment(
             options.workers,
@@ -97,30 +97,33 @@ def _campaign(options: Options, facts: dict[str, str], screen: Console) -> Notes
         ) as env,
     ):
         task = progress.add_task("")
-        nemesis = Nemesis(env, recorder, lambda what: progress.update(task, description=what))
+        nemesis = Nemesis(env, recorder, lambda label: progress.update(task, description=label))
         env.workers.start_missing()
         env.program_workers.start_missing()
-        left_out = {fault: why for fault in options.faults if (why := missing(fault, env))}
-        if left_out:
-            facts = {**facts, "left out": "; ".join(f"{name_of(fault)} ({why})" for fault, why in left_out.items())}
-            screen.print(f"skipped: {facts['left out']}")
-        faults = [fault for fault in options.faults if fault not in left_out]
+        skipped = {fault: reason for fault in options.faults if (reason := skip_reason(fault, env))}
+        if skipped:
+            facts = {
+                **facts,
+                "left out": "; ".join(f"{name_of(fault)} ({reason})" for fault, reason in skipped.items()),
+            }
+            console.print(f"skipped: {facts['left out']}")
+        faults = [fault for fault in options.faults if fault not in skipped]
         nemesis.run(faults, options.seed, 60 * options.minutes, once=options.once)
         progress.update(task, description="running the final checks")
         complaints = list(final_checks(env, recorder))
         for node in env.ensemble.nodes:
             node.stop()
             shutil.copytree(node.folder / "data", folder / node.name)
-    return Notes(facts, complaints)
+    return RunInfo(facts, complaints)
 
 
 def _facts(options: Options) -> dict[str, str]:
     command = shlex.join(["python", "-m", "campaign", *sys.argv[1:]])
     begun = datetime.now().astimezone().isoformat(" ", "minutes")
-    return {"run": _how(options), "command": command, "begun": begun, **_machine.describe()}
+    return {"run": _describe_run(options), "command": command, "begun": begun, **_machine.describe()}
 
 
-def _how(options: Options) -> str:
+def _describe_run(options: Options) -> str:
     length = "each fault once" if options.once else f"faults for {options.minutes:g} min"
     return f"{length}, {options.workers} workers, {len(options.stores)} locks and stores, seed {options.seed}"
 

@@ -20,9 +20,9 @@ from ._workers import run_module
 _TICK: Final = 0.5  # ZooKeeper's tickTime, in seconds
 # Without this option, a leader whose follower changed its vote waits for initLimit (50 ticks here).
 _JVM_OPTIONS: Final = ("-Dzookeeper.leader.maxTimeToWaitForEpoch=500",)
-SESSION: Final = 2.0  # session timeout of the holders, in seconds
-AT_ONCE: Final = 5  # maximum number of holders with a concurrent waiter
-_PATIENCE: Final = 60.0
+SESSION_TIMEOUT: Final = 2.0  # session timeout of the holders, in seconds
+MAX_WAITERS: Final = 5  # maximum number of holders with a concurrent waiter
+_TIMEOUT: Final = 60.0
 
 
 class Loss(NamedTuple):
@@ -42,22 +42,22 @@ class BoundsServers:
     workspace: Workspace
     threads: ThreadPoolExecutor
 
-    def holders(self, number: int, way: str = "listens") -> list[ServerProcess]:
+    def holders(self, number: int, mode: str = "listens") -> list[ServerProcess]:
         """Start ``number`` processes that each hold a lock named after the process."""
-        so_far = len(list(self.workspace.path.iterdir()))
-        holders = [ServerProcess(self.workspace, f"holder-{so_far + each}") for each in range(number)]
+        existing = len(list(self.workspace.path.iterdir()))
+        holders = [ServerProcess(self.workspace, f"holder-{existing + each}") for each in range(number)]
         hosts = ",".join(link.address for link in self.links)
         for holder in holders:
-            run_module(holder, "campaign.holder", hosts, holder.name, str(SESSION), way)
+            run_module(holder, "campaign.holder", hosts, holder.name, str(SESSION_TIMEOUT), mode)
         for holder in holders:
-            holder.wait_until_ready(lambda _, log=holder.log: "holding" in log.read_text(), _PATIENCE)  # type: ignore[misc]
+            holder.wait_until_ready(lambda _, log=holder.log: "holding" in log.read_text(), _TIMEOUT)  # type: ignore[misc]
         return holders
 
     def next_grant(self, name: str) -> Future[float]:
         """Acquire the lock in a background thread. Return a future for the time of the grant."""
 
         def wait() -> float:
-            with zkfence.FencedLock(self.client, name).acquire(timeout=_PATIENCE):
+            with zkfence.FencedLock(self.client, name).acquire(timeout=_TIMEOUT):
                 return _lease.now()
 
         return self.threads.submit(wait)
@@ -65,14 +65,14 @@ class BoundsServers:
 
 @contextmanager
 def start_servers(number: int = 3) -> Iterator[BoundsServers]:
-    with ExitStack() as ends:
-        ensemble = ends.enter_context(LocalEnsemble(number, tick_time=_TICK, jvm_options=_JVM_OPTIONS))
-        links = [ends.enter_context(Proxy(node.address)) for node in ensemble.nodes]
+    with ExitStack() as stack:
+        ensemble = stack.enter_context(LocalEnsemble(number, tick_time=_TICK, jvm_options=_JVM_OPTIONS))
+        links = [stack.enter_context(Proxy(node.address)) for node in ensemble.nodes]
         workspace = Workspace("bounds")
-        ends.callback(workspace.close)
-        threads = ends.enter_context(ThreadPoolExecutor(AT_ONCE))
+        stack.callback(workspace.close)
+        threads = stack.enter_context(ThreadPoolExecutor(MAX_WAITERS))
         # Entered last so that it closes first, which aborts pending acquisitions before the threads are joined.
-        client = ends.enter_context(zkfence.connect(ensemble.hosts, session_timeout=10.0))
+        client = stack.enter_context(zkfence.connect(ensemble.hosts, session_timeout=10.0))
         yield BoundsServers(ensemble, links, client, workspace, threads)
 
 
@@ -109,6 +109,6 @@ def paused_servers(servers: BoundsServers) -> Iterator[None]:
 
 def wait_for_loss(holder: ServerProcess) -> Loss:
     """Wait for the holder to report a lost lock. Raise `ServerFailed` on timeout."""
-    holder.wait_until_ready(lambda _: "{" in holder.log.read_text(), _PATIENCE)
-    (words,) = [line for line in holder.log.read_text().splitlines() if line.startswith("{")]
-    return Loss(**json.loads(words))
+    holder.wait_until_ready(lambda _: "{" in holder.log.read_text(), _TIMEOUT)
+    (report,) = [line for line in holder.log.read_text().splitlines() if line.startswith("{")]
+    return Loss(**json.loads(report))

@@ -18,14 +18,14 @@ from zkfence_receivers import MySQLReceiver, PostgresReceiver
 from zkfence_receivers.testing._process import Workspace
 from zkfence_receivers.testing._wait import wait_until
 
+from ._breakpoint import Breakpoint
 from ._clocks import Clocks, open_clocks
 from ._programs import _bank, _ledgers, workers_of
 from ._programs._journal import Journal
-from ._stale_write import Breakpoint
 from ._worker_options import WorkerOptions
 from ._workers import Workers, link_library, previous_workers
 
-SESSION: Final = 2.0  # seconds
+SESSION_TIMEOUT: Final = 2.0  # seconds
 RACKS: Final = 3
 STORES: Final = ("files", "small disk", "redis", "postgres", "mariadb", "gateway")
 _DISK_SIZE: Final = 16 * 2**20
@@ -55,7 +55,7 @@ class Environment:
     disk: Path | None
     clocks: Clocks | None
     loses_packets: bool
-    over: threading.Event = field(default_factory=threading.Event)  # stops new faults and cuts active ones short
+    finished: threading.Event = field(default_factory=threading.Event)  # stops new faults and cuts active ones short
 
     @property
     def folder(self) -> Path:
@@ -63,11 +63,11 @@ class Environment:
         return Path(self.worker_options.history).parent
 
     def wait(self, seconds: float) -> None:
-        self.over.wait(seconds)
+        self.finished.wait(seconds)
 
     def wait_for(self, condition: Callable[[], bool], seconds: float) -> None:
         """Wait until ``condition`` is true, the campaign finishes or ``seconds`` have elapsed."""
-        wait_until(lambda: self.over.is_set() or condition(), seconds, every=0.005)
+        wait_until(lambda: self.finished.is_set() or condition(), seconds, every=0.005)
 
 
 class _Ensemble(LocalEnsemble):
@@ -104,19 +104,19 @@ def open_environment(
     """
     names = [f"worker-{number}" for number in range(workers)]
     nodes = [f"node-{number}" for number in range(1, servers + 1)]
-    with ExitStack() as ends:
-        clocks = ends.enter_context(open_clocks([*names, *nodes, "redis", "postgres"]))
-        kind = _Ensemble if loses_packets else LocalEnsemble
-        ensemble = ends.enter_context(kind(servers, jvm_options=_JVM_OPTIONS))
-        redis = ends.enter_context(LocalRedis()) if "redis" in stores else None
-        postgres = ends.enter_context(LocalPostgres()) if "postgres" in stores else None
-        mariadb = ends.enter_context(LocalMariaDB()) if "mariadb" in stores else None
-        gateway = ends.enter_context(LocalGateways()) if "gateway" in stores else None
+    with ExitStack() as stack:
+        clocks = stack.enter_context(open_clocks([*names, *nodes, "redis", "postgres"]))
+        ensemble_class = _Ensemble if loses_packets else LocalEnsemble
+        ensemble = stack.enter_context(ensemble_class(servers, jvm_options=_JVM_OPTIONS))
+        redis = stack.enter_context(LocalRedis()) if "redis" in stores else None
+        postgres = stack.enter_context(LocalPostgres()) if "postgres" in stores else None
+        mariadb = stack.enter_context(LocalMariaDB()) if "mariadb" in stores else None
+        gateway = stack.enter_context(LocalGateways()) if "gateway" in stores else None
         if disk is not None:
-            ends.enter_context(_mounted(disk))
-        racks = [[ends.enter_context(Proxy(node.address)) for node in ensemble.nodes] for _ in range(RACKS)]
+            stack.enter_context(_mounted(disk))
+        racks = [[stack.enter_context(Proxy(node.address)) for node in ensemble.nodes] for _ in range(RACKS)]
         workspace = Workspace("campaign")
-        ends.callback(workspace.close)  # stops the workers before the servers shut down
+        stack.callback(workspace.close)  # stops the workers before the servers shut down
         addresses = {"files": str(workspace.path / "files"), "small disk": str((disk or workspace.path) / "small")}
         if redis is not None:
             addresses["redis"] = redis.url
@@ -132,12 +132,12 @@ def open_environment(
             addresses["gateway"] = gateway.url("pages")
         shared = workspace.path / "shared"
         shared.mkdir()
-        places = {name: addresses[name] for name in stores}
-        worker_options = WorkerOptions(ensemble.hosts, SESSION, places, str(shared), str(history))
+        store_addresses = {name: addresses[name] for name in stores}
+        worker_options = WorkerOptions(ensemble.hosts, SESSION_TIMEOUT, store_addresses, str(shared), str(history))
         files = []
         for number, rack in enumerate(racks):
-            behind = replace(worker_options, hosts=",".join(link.address for link in rack))
-            files.append(behind.save(workspace.path / f"options-{number}"))
+            rack_options = replace(worker_options, hosts=",".join(link.address for link in rack))
+            files.append(rack_options.save(workspace.path / f"options-{number}"))
         for program in programs:
             Journal(history.parent, program).create()
             _ledgers.create(worker_options, program)

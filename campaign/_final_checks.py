@@ -20,9 +20,9 @@ from ._programs import _bank, _ledgers, program_of
 from ._programs._journal import Journal
 from ._programs._oracle import audit_books
 from ._programs._tally import Tally
-from ._worker_options import Place
+from ._worker_options import GuardedStore
 
-_PATIENCE: Final = 60.0  # seconds; generous to allow for a loaded machine
+_TIMEOUT: Final = 60.0  # seconds; generous to allow for a loaded machine
 _GRANTED: Final = b'"session":'  # appears only in the records of successful acquisitions
 
 
@@ -30,18 +30,18 @@ def final_checks(env: Environment, recorder: Recorder) -> Iterator[str]:
     """Run all checks and yield a message for each problem. Call this after all faults have ended."""
     env.workers.restart_crashed()
     env.program_workers.restart_crashed()
-    yield from _unserved(env)
+    yield from _starved_workers(env)
     yield from _stuck_programs(env)
     # a short run may not have exercised every counter yet
-    wait_until(lambda: not Tally.load(env.folder).missing, _PATIENCE, every=0.5)
+    wait_until(lambda: not Tally.load(env.folder).missing, _TIMEOUT, every=0.5)
     env.worker_options.stop_file.touch()
     names = [*env.workers.processes, *env.program_workers.processes]
-    wait_until(lambda: all(env.worker_options.stopped_file(name).exists() for name in names), _PATIENCE)
+    wait_until(lambda: all(env.worker_options.stopped_file(name).exists() for name in names), _TIMEOUT)
     for name in names:
         if not env.worker_options.stopped_file(name).exists():
-            yield f"{name} did not finish its current job within {_PATIENCE:g} s"
+            yield f"{name} did not finish its current job within {_TIMEOUT:g} s"
     yield from Tally.load(env.folder).violations
-    yield from _orphans(env)
+    yield from _leaked_nodes(env)
     yield from _read_everything(env, recorder)
     for program in env.programs:
         _ledgers.save(env.worker_options, program, env.folder)
@@ -58,13 +58,13 @@ def _stuck_programs(env: Environment) -> Iterator[str]:
         name: Journal(env.folder, program_of(name)).expect_success(worker=name)
         for name in env.program_workers.processes
     }
-    wait_until(lambda: all(condition() for condition in succeeded.values()), _PATIENCE, every=0.2)
+    wait_until(lambda: all(condition() for condition in succeeded.values()), _TIMEOUT, every=0.2)
     for name, condition in succeeded.items():
         if not condition():
-            yield f"{name} completed no job within {_PATIENCE:g} s after the last fault"
+            yield f"{name} completed no job within {_TIMEOUT:g} s after the last fault"
 
 
-def _unserved(env: Environment) -> Iterator[str]:
+def _starved_workers(env: Environment) -> Iterator[str]:
     """Report workers that no longer acquire any lock."""
     history = Path(env.worker_options.history)
     waiting = {name: {path: path.stat().st_size for path in _journals(history, name)} for name in env.workers.processes}
@@ -78,19 +78,19 @@ def _unserved(env: Environment) -> Iterator[str]:
                         waiting.pop(name, None)
         return not waiting
 
-    wait_until(all_served, _PATIENCE, every=0.2)
+    wait_until(all_served, _TIMEOUT, every=0.2)
     for name in waiting:
-        yield f"{name} acquired no lock within {_PATIENCE:g} s after the last fault"
+        yield f"{name} acquired no lock within {_TIMEOUT:g} s after the last fault"
 
 
 def _journals(history: Path, worker: str) -> Iterator[Path]:
     return history.glob(f"{worker}-*")
 
 
-def _orphans(env: Environment) -> Iterator[str]:
+def _leaked_nodes(env: Environment) -> Iterator[str]:
     """Report ephemeral nodes that remain although all workers are idle. The workers' sessions are still alive."""
     with env.ensemble.client() as zk:
-        wait_until(lambda: not list(_ephemerals(zk, "/zkfence")), _PATIENCE, every=0.2)
+        wait_until(lambda: not list(_ephemerals(zk, "/zkfence")), _TIMEOUT, every=0.2)
         for path in _ephemerals(zk, "/zkfence"):
             yield f"{path} was left behind"
 
@@ -112,13 +112,13 @@ def _ephemerals(zk: KazooClient, path: str) -> Iterator[str]:
 
 def _read_everything(env: Environment, recorder: Recorder) -> Iterator[str]:
     """Read every page one last time, so that the checker also detects the loss of the final writes."""
-    with ExitStack() as ends, zkfence.connect(env.worker_options.hosts, session_timeout=30.0) as client:
+    with ExitStack() as stack, zkfence.connect(env.worker_options.hosts, session_timeout=30.0) as client:
         for name in env.worker_options.stores:
-            place = Place(name, env.worker_options, client, recorder, ends)
+            guarded = GuardedStore(name, env.worker_options, client, recorder, stack)
             try:
-                with place.lock.acquire(timeout=_PATIENCE) as grant:
-                    for page in place.pages():
-                        place.store.claim(page, grant).read()
-                        place.control.claim(page, grant).read()
+                with guarded.lock.acquire(timeout=_TIMEOUT) as grant:
+                    for page in guarded.pages():
+                        guarded.store.claim(page, grant).read()
+                        guarded.control.claim(page, grant).read()
             except ZkfenceError as error:
                 yield f"the final read of {name} failed: {error}"

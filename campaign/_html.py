@@ -21,8 +21,8 @@ from ._tables import in_milliseconds, in_seconds
 from ._timeline import draw_timeline
 
 PAGE: Final = "report.html"
-_SHOWN: Final = 3  # maximum number of violations shown per kind
-_WIDE: Final = 1000  # columns; wide enough to avoid wrapping the diagrams
+_MAX_SHOWN: Final = 3  # maximum number of violations shown per kind
+_CONSOLE_WIDTH: Final = 1000  # columns; wide enough to avoid wrapping the diagrams
 
 
 def save_page(folder: Path, results: Results, operations: Sequence[Operation], report: Report) -> Path:
@@ -38,7 +38,7 @@ def save_page(folder: Path, results: Results, operations: Sequence[Operation], r
         plotly=get_plotlyjs(),
         timeline=_plot_style.html(draw_timeline(operations, metrics), "timeline"),
         recoveries=_plot_style.html(draw_recoveries(metrics.recoveries), "recoveries"),
-        shown=_SHOWN,
+        shown=_MAX_SHOWN,
         picture=lambda violation: _picture(violation, report),
     )
     path = folder / PAGE
@@ -47,6 +47,6 @@ def save_page(folder: Path, results: Results, operations: Sequence[Operation], r
 
 
 def _picture(violation: Violation, report: Report) -> str:
-    console = Console(file=StringIO(), width=_WIDE, record=True)
+    console = Console(file=StringIO(), width=_CONSOLE_WIDTH, record=True)
     console.print(picture(violation.evidence, report.origins(violation)))
     return "\n".join(line.rstrip() for line in console.export_text().splitlines())

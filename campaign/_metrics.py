@@ -17,9 +17,9 @@ from ._nemesis import FAULT
 from ._worker_options import CONTROL
 
 STALE: Final = "StaleToken"  # error name of a request that was rejected for a stale token
-_CHANGES: Final = "write"
-_OF_CONTROL: Final = f"{CONTROL} "
-_REQUESTS: Final = frozenset({"claim", "read", _CHANGES})
+_WRITE: Final = "write"
+_CONTROL_PREFIX: Final = f"{CONTROL} "
+_REQUESTS: Final = frozenset({"claim", "read", _WRITE})
 
 
 @dataclass(frozen=True)
@@ -97,8 +97,8 @@ class Metrics:
             latencies=_latencies(requests),
             grants=sum(each.outcome == "ok" for each in by_action["acquire"]),
             requests=len(requests),
-            written=sum(each.outcome == "ok" for each in by_action[_CHANGES]),
-            stale=_stale(by_action["claim"], by_action[_CHANGES]),
+            written=sum(each.outcome == "ok" for each in by_action[_WRITE]),
+            stale=_stale(by_action["claim"], by_action[_WRITE]),
             refused=refused,
             failed=outcomes["fail"] - refused,
             unknown=outcomes["info"],
@@ -109,11 +109,11 @@ class Metrics:
 
 def store_of(resource: str) -> str:
     """Return the name of the resource's store, which is also the name of its lock."""
-    return resource.partition(":")[0].removeprefix(_OF_CONTROL)
+    return resource.partition(":")[0].removeprefix(_CONTROL_PREFIX)
 
 
 def _is_control(subject: str) -> bool:
-    return subject.startswith(_OF_CONTROL)
+    return subject.startswith(_CONTROL_PREFIX)
 
 
 def _latencies(requests: Iterable[Operation]) -> Mapping[str, Latency]:
@@ -122,8 +122,8 @@ def _latencies(requests: Iterable[Operation]) -> Mapping[str, Latency]:
         if each.outcome == "ok":
             seconds[store_of(each.resource)].append((each.completed - each.invoked) / 1e6)
     return {
-        store: Latency(len(of_store), statistics.median(of_store), sorted(of_store)[int(0.99 * len(of_store))])
-        for store, of_store in sorted(seconds.items())
+        store: Latency(len(durations), statistics.median(durations), sorted(durations)[int(0.99 * len(durations))])
+        for store, durations in sorted(seconds.items())
     }
 
 
@@ -144,7 +144,7 @@ def _stale(claims: Iterable[Operation], writes: Iterable[Operation]) -> list[Ope
 
 def _recoveries(by_action: Mapping[str, Sequence[Operation]]) -> Mapping[str, Recovery]:
     written: dict[tuple[str, int], int] = {}
-    for write in by_action[_CHANGES]:
+    for write in by_action[_WRITE]:
         if write.outcome == "ok":
             key = write.lock, write.token
             written[key] = min(write.completed, written.get(key, write.completed))
@@ -153,25 +153,25 @@ def _recoveries(by_action: Mapping[str, Sequence[Operation]]) -> Mapping[str, Re
         if grant.outcome == "ok" and (first := written.get((grant.lock, grant.token))) is not None:
             grants[grant.lock].append((grant.completed, first))
     locks = []
-    for of_lock in grants.values():
-        of_lock.sort()
-        soonest = list(accumulate((first for _, first in reversed(of_lock)), min))[::-1]
-        locks.append(([granted for granted, _ in of_lock], soonest))
+    for lock_grants in grants.values():
+        lock_grants.sort()
+        earliest_writes = list(accumulate((first for _, first in reversed(lock_grants)), min))[::-1]
+        locks.append(([granted for granted, _ in lock_grants], earliest_writes))
     seconds: dict[str, list[float]] = defaultdict(list)
     for fault in by_action[FAULT]:
-        of_fault = seconds[fault.resource]
+        fault_seconds = seconds[fault.resource]
         if fault.outcome == "ok":
-            of_fault += _recovery(fault.completed, locks)
-    struck = Counter(fault.resource for fault in by_action[FAULT])
-    return {name: Recovery(struck[name], of_fault) for name, of_fault in sorted(seconds.items())}
+            fault_seconds += _recovery(fault.completed, locks)
+    fault_counts = Counter(fault.resource for fault in by_action[FAULT])
+    return {name: Recovery(fault_counts[name], fault_seconds) for name, fault_seconds in sorted(seconds.items())}
 
 
 def _recovery(moment: int, locks: Sequence[tuple[Sequence[int], Sequence[int]]]) -> list[float]:
     """Return the recovery time as a one-item list, or an empty list if the run ended before recovery."""
     ends = []
-    for granted, soonest in locks:
+    for granted, earliest_writes in locks:
         after = bisect_right(granted, moment)
         if after == len(granted):
             return []
-        ends.append(soonest[after])
+        ends.append(earliest_writes[after])
     return [(max(ends) - moment) / 1e6] if ends else []

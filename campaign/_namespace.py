@@ -16,11 +16,11 @@ _SIOCSIFFLAGS: Final = 0x8914
 _IFF_UP: Final = 1
 
 
-def is_own() -> bool:
+def is_private() -> bool:
     return _VARIABLE in os.environ
 
 
-def may_be_made() -> bool:
+def can_create() -> bool:
     if sys.platform != "linux" or os.geteuid() != 0:
         return False
     return subprocess.run([*UNSHARE, sys.executable, "-m", __name__], capture_output=True, check=False).returncode == 0
@@ -28,18 +28,18 @@ def may_be_made() -> bool:
 
 def enter() -> None:
     """Re-execute the campaign in new namespaces, if possible."""
-    if is_own():
-        raise_loopback()
-    elif may_be_made():
+    if is_private():
+        bring_up_loopback()
+    elif can_create():
         command = [*UNSHARE, sys.executable, "-m", "campaign", *sys.argv[1:]]
         os.execvpe(command[0], command, {**os.environ, _VARIABLE: "yes"})  # noqa: S606
 
 
-def raise_loopback() -> None:
+def bring_up_loopback() -> None:
     """Bring up the loopback interface, which is down in a new network namespace."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         fcntl.ioctl(any_socket, _SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", _IFF_UP))
 
 
 if __name__ == "__main__":  # run by can_create() as a probe
-    raise_loopback()
+    bring_up_loopback()

@@ -18,11 +18,11 @@ FAULT: Final = "fault"  # history action that starts at injection and completes 
 
 
 class Nemesis:
-    def __init__(self, env: Environment, recorder: Recorder, tell: Callable[[str], object]) -> None:
+    def __init__(self, env: Environment, recorder: Recorder, on_fault: Callable[[str], object]) -> None:
         """Create a fault injector that calls ``on_fault`` with the name of each fault as it starts."""
         self._env = env
         self._recorder = recorder
-        self._tell = tell
+        self._on_fault = on_fault
 
     def run(self, faults: Sequence[Fault], seed: str, seconds: float, *, once: bool) -> None:
         """Inject faults for ``seconds``, or until each has run if ``once`` is set. Undo all faults before returning."""
@@ -34,23 +34,24 @@ class Nemesis:
         with ThreadPoolExecutor(len(LANES)) as threads:
             try:
                 running = [
-                    threads.submit(self._run, plan, 0.0 if once else LANES[name].calm) for name, plan in plans.items()
+                    threads.submit(self._run, plan, 0.0 if once else LANES[name].max_gap)
+                    for name, plan in plans.items()
                 ]
                 wait(running, seconds, FIRST_EXCEPTION)
             finally:
-                self._env.over.set()
+                self._env.finished.set()
         for each in running:
             each.result()
 
-    def _run(self, plan: Iterable[tuple[Fault, random.Random]], calm: float) -> None:
-        for fault, choose in plan:
-            self._env.wait(choose.uniform(0.0, calm))
-            if self._env.over.is_set():
+    def _run(self, plan: Iterable[tuple[Fault, random.Random]], max_gap: float) -> None:
+        for fault, rng in plan:
+            self._env.wait(rng.uniform(0.0, max_gap))
+            if self._env.finished.is_set():
                 return
-            self._strike(fault, choose)
+            self._inject(fault, rng)
 
-    def _strike(self, fault: Fault, choose: random.Random) -> None:
-        self._tell(name_of(fault))
+    def _inject(self, fault: Fault, rng: random.Random) -> None:
+        self._on_fault(name_of(fault))
         invocation = self._recorder.invoke(FAULT, resource=name_of(fault))
-        for _ in fault(self._env, choose):
+        for _ in fault(self._env, rng):
             invocation.ok()

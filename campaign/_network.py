@@ -9,16 +9,16 @@ from contextlib import contextmanager
 
 def can_lose_packets() -> bool:
     try:
-        with lost("tcp dport 1 numgen random mod 100 < 30"), cut_off(0, [1], 1):
+        with drop_packets("tcp dport 1 numgen random mod 100 < 30"), cut_off(0, [1], 1):
             return True
     except (FileNotFoundError, subprocess.CalledProcessError):
         return False
 
 
 @contextmanager
-def lost(*which: str) -> Iterator[None]:
+def drop_packets(*expressions: str) -> Iterator[None]:
     """Drop packets that match any of the nftables expressions. Only one such context may be active at a time."""
-    with _table("lost", _arriving(f"{each} drop" for each in which)):
+    with _table("lost", _input_chain(f"{each} drop" for each in expressions)):
         yield
 
 
@@ -34,12 +34,12 @@ def cut_off(group: int, ports: Iterable[int], open_port: int | None = None) -> I
         "cut_off",
         f"set ports {{ type inet_service; size 65535; flags dynamic; elements = {{ {listening} }}; }}",
         f"chain leaving {{ type filter hook output priority 0; meta skgid {group} update @ports {{ tcp sport }}; }}",
-        _arriving([*open_rules, "tcp sport @ports drop", "tcp dport @ports drop"]),
+        _input_chain([*open_rules, "tcp sport @ports drop", "tcp dport @ports drop"]),
     ):
         yield
 
 
-def _arriving(rules: Iterable[str]) -> str:
+def _input_chain(rules: Iterable[str]) -> str:
     return f"chain arriving {{ type filter hook input priority 0; {'; '.join(rules)}; }}"
 
 

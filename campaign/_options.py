@@ -39,15 +39,15 @@ class Options:
     def parse(cls, arguments: Sequence[str] | None) -> Options:
         """Parse the arguments. Exit with a usage message if they are invalid."""
         parser = _parser()
-        given = parser.parse_args(arguments)
-        possible = [name for name, store in PROGRAMS.items() if store is None or store in given.stores]
-        if given.programs is None:
+        args = parser.parse_args(arguments)
+        possible = [name for name, store in PROGRAMS.items() if store is None or store in args.stores]
+        if args.programs is None:
             # Only this fault tests a program's fencing. Without it, the run would be inconclusive.
-            given.programs = possible if _KINDS["overtaken-programs"] in given.faults else []
-        for name in given.programs:
+            args.programs = possible if _KINDS["overtaken-programs"] in args.faults else []
+        for name in args.programs:
             if name not in possible:
                 parser.error(f"the program {name} needs {PROGRAMS[name]} in --stores")
-        return cls(**vars(given))
+        return cls(**vars(args))
 
 
 def _parser() -> argparse.ArgumentParser:

@@ -11,9 +11,9 @@ import plotly.graph_objects as go
 from . import _plot_style
 from ._metrics import Recovery
 
-_LINE: Final = 27  # pixels
-_FOOT: Final = 44
-_BESIDE: Final = (0.0, 0.18, -0.18, 0.09, -0.09)  # vertical offsets that keep equal values visible
+_ROW_HEIGHT: Final = 27  # pixels
+_FOOTER_HEIGHT: Final = 44
+_JITTER: Final = (0.0, 0.18, -0.18, 0.09, -0.09)  # vertical offsets that keep equal values visible
 
 
 def draw_recoveries(recoveries: Mapping[str, Recovery]) -> go.Figure:
@@ -21,13 +21,13 @@ def draw_recoveries(recoveries: Mapping[str, Recovery]) -> go.Figure:
     medians = {name: each.median for name, each in recoveries.items() if each.median is not None}
     names = sorted(medians, key=lambda name: medians[name])
     dots = [
-        (second, line + _BESIDE[number % len(_BESIDE)], escape(name))
+        (second, line + _JITTER[number % len(_JITTER)], escape(name))
         for line, name in enumerate(names)
         for number, second in enumerate(recoveries[name].seconds)
     ]
     figure = _plot_style.figure(
-        _LINE * len(names) + _FOOT,
-        margin={"l": 8, "r": 12, "t": 0, "b": _FOOT},
+        _ROW_HEIGHT * len(names) + _FOOTER_HEIGHT,
+        margin={"l": 8, "r": 12, "t": 0, "b": _FOOTER_HEIGHT},
         xaxis={"title": {"text": "seconds"}, "rangemode": "tozero", "gridcolor": _plot_style.GRID, "zeroline": False},
         yaxis={
             "tickvals": list(range(len(names))),

@@ -47,9 +47,9 @@ def raise_copy(copy: Path, above: Token) -> None:
         shutil.copy(snapshot, copy)
 
 
-def restore(ensemble: LocalEnsemble, copy: Path, kept: Path) -> None:
+def restore(ensemble: LocalEnsemble, copy: Path, archive: Path) -> None:
     """Install the backup on all servers, which must be stopped. Save their previous data under ``archive``."""
-    lost = kept / LOST.replace("*", str(len(list(kept.glob(LOST))) + 1))
+    lost = archive / LOST.replace("*", str(len(list(archive.glob(LOST))) + 1))
     for node in ensemble.nodes:
         shutil.copytree(node.folder / "data", lost / node.name)
         _replace(data_of(node), copy)

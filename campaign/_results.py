@@ -25,7 +25,7 @@ class Total(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Notes:
+class RunInfo:
     """Information about a run that is not in its history.
 
     ``facts`` describes the run and the machine. ``complaints`` lists the failed final checks. ``finished`` is true if
@@ -43,7 +43,7 @@ class Notes:
         return {"facts": dict(self.facts), "complaints": list(self.complaints), "finished": self.finished}
 
     @classmethod
-    def load(cls, folder: Path) -> Notes:
+    def load(cls, folder: Path) -> RunInfo:
         """Load the results file. Raise `OSError` if it is unreadable, or `HistoryError` if it is invalid."""
         try:
             document = json.loads((folder / FILE).read_text(encoding="utf-8"))
@@ -54,15 +54,15 @@ class Notes:
 
 @dataclass(frozen=True)
 class Results:
-    notes: Notes
+    run_info: RunInfo
     metrics: Metrics
     programs: Mapping[str, Audit] = field(default_factory=dict)
     tally: Tally = field(default_factory=Tally)
 
     @property
-    def wrong(self) -> int:
+    def violation_count(self) -> int:
         in_programs = sum(len(each.violations) for each in self.programs.values())
-        return len(self.metrics.violations) + len(self.notes.complaints) + in_programs
+        return len(self.metrics.violations) + len(self.run_info.complaints) + in_programs
 
     @property
     def _untested(self) -> list[str]:
@@ -71,7 +71,7 @@ class Results:
     @property
     def void(self) -> bool:
         """Whether the run is inconclusive."""
-        return self.metrics.void or bool(self._untested or self.tally.missing) or not self.notes.finished
+        return self.metrics.void or bool(self._untested or self.tally.missing) or not self.run_info.finished
 
     @property
     def totals(self) -> Sequence[Total]:
@@ -90,9 +90,9 @@ class Results:
 
     @property
     def verdict(self) -> str:
-        if self.wrong:
-            return count_of(self.wrong, "violation")
-        if not self.notes.finished:
+        if self.violation_count:
+            return count_of(self.violation_count, "violation")
+        if not self.run_info.finished:
             return "Interrupted: no violations so far, but the final reads are missing"
         if self.metrics.void:
             return "Void: the unfenced control lost no data either, so this run is inconclusive"
@@ -109,21 +109,21 @@ class Results:
         return (
             f"Under {count_of(metrics.faults, 'fault')} of {count_of(len(metrics.recoveries), 'kind')}, workers were "
             f"granted locks {count_of(metrics.grants, 'time')} and sent {count_of(metrics.requests, 'request')} to "
-            f"receivers, which rejected {self._refused}. {count_of(self.wrong, 'violation')}; the unfenced control "
-            f"lost {count_of(len(metrics.lost), 'acknowledged line')}."
+            f"receivers, which rejected {self._refused}. {count_of(self.violation_count, 'violation')}; "
+            f"the unfenced control lost {count_of(len(metrics.lost), 'acknowledged line')}."
         )
 
     @property
     def _refused(self) -> str:
         stale = self.metrics.stale
         others = Counter(each.outcome for each in stale if each.error != STALE)
-        endings: dict[Outcome, str] = {
+        outcome_labels: dict[Outcome, str] = {
             "fail": "failed for another reason",
             "info": "had an unknown outcome",
             "ok": "were accepted",
         }
         exceptions = ", ".join(
-            f"{others[outcome]:,} {ending}" for outcome, ending in endings.items() if others[outcome]
+            f"{others[outcome]:,} {label}" for outcome, label in outcome_labels.items() if others[outcome]
         )
         refused = f"{len(stale) - others.total():,} of {count_of(len(stale), 'stale write')}"
         return f"{refused} ({exceptions})" if exceptions else refused
@@ -131,7 +131,7 @@ class Results:
     def save(self, folder: Path) -> None:
         metrics = self.metrics
         document = {
-            **self.notes.to_dict(),
+            **self.run_info.to_dict(),
             "void": self.void,
             "faults": {
                 name: {"number": each.faults, "recovery_median": each.median, "recovery_worst": each.worst}

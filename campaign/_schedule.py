@@ -14,7 +14,7 @@ def schedule(kinds: Sequence[T], seed: str) -> Iterator[tuple[T, random.Random]]
 
     Each item comes with a separate random generator, so drawing from it does not affect later items.
     """
-    choose = random.Random(seed)  # noqa: S311  # not used for security
+    rng = random.Random(seed)  # noqa: S311  # not used for security
     while True:
-        for kind in choose.sample(kinds, len(kinds)):
-            yield kind, random.Random(choose.getrandbits(64))  # noqa: S311
+        for kind in rng.sample(kinds, len(kinds)):
+            yield kind, random.Random(rng.getrandbits(64))  # noqa: S311

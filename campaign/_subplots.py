@@ -11,8 +11,8 @@ import plotly.graph_objects as go
 
 from . import _plot_style
 
-_TITLE, _FOOT, _LEFT, _RIGHT = 40, 40, 92, 34  # pixels
-_EACH: Final = {"fixedrange": True, "ticklabelstandoff": 6, "zeroline": False}
+_TITLE_HEIGHT, _FOOTER_HEIGHT, _LEFT, _RIGHT = 40, 40, 92, 34  # pixels
+_AXIS_DEFAULTS: Final = {"fixedrange": True, "ticklabelstandoff": 6, "zeroline": False}
 
 
 @dataclass(frozen=True)
@@ -27,18 +27,18 @@ class Row:
 
 
 def subplots(rows: Sequence[Row], start: datetime, end: datetime) -> go.Figure:
-    height = sum(row.height + (_TITLE if row.title else 0) for row in rows)
-    figure = _plot_style.figure(height + _FOOT, margin={"l": _LEFT, "r": _RIGHT, "t": 0, "b": _FOOT})
+    height = sum(row.height + (_TITLE_HEIGHT if row.title else 0) for row in rows)
+    figure = _plot_style.figure(height + _FOOTER_HEIGHT, margin={"l": _LEFT, "r": _RIGHT, "t": 0, "b": _FOOTER_HEIGHT})
     top = height
     for number, row in enumerate(rows, 1):
         suffix = "" if number == 1 else str(number)
         if row.title:
-            top -= _TITLE
+            top -= _TITLE_HEIGHT
             _write(figure, f"<b>{row.title}</b>", top + 8, x=-_LEFT, xanchor="left", yanchor="bottom", height=height)
         bottom = top - row.height
         if row.label:
             _write(figure, row.label, (top + bottom) / 2, x=-8, xanchor="right", yanchor="middle", height=height)
-        axis = {"domain": [bottom / height, (top - 4) / height], **_EACH, **row.axis}
+        axis = {"domain": [bottom / height, (top - 4) / height], **_AXIS_DEFAULTS, **row.axis}
         figure.update_layout({f"yaxis{suffix}": axis})
         for trace in row.traces:
             figure.add_trace(trace.update(yaxis=f"y{suffix}"))

@@ -9,23 +9,23 @@ from rich.table import Table
 from ._metrics import Metrics
 from ._results import Results, count_of
 
-_NOTHING = "–"
-_SHOWN = 3  # violations printed per program; results.json lists all
+_NO_VALUE = "–"
+_MAX_SHOWN = 3  # violations printed per program; results.json lists all
 
 
-def print_tables(results: Results, screen: Console) -> None:
-    for name, value in results.notes.facts.items():
-        screen.print(f"[bold]{name}[/bold]: {escape(value)}", highlight=False)
-    screen.print(_faults(results.metrics))
-    screen.print(_latencies(results.metrics))
+def print_tables(results: Results, console: Console) -> None:
+    for name, value in results.run_info.facts.items():
+        console.print(f"[bold]{name}[/bold]: {escape(value)}", highlight=False)
+    console.print(_faults(results.metrics))
+    console.print(_latencies(results.metrics))
     if results.programs:
-        screen.print(_programs(results))
-    screen.print(_totals(results))
+        console.print(_programs(results))
+    console.print(_totals(results))
     for name, each in results.programs.items():
-        for violation in each.violations[:_SHOWN]:
-            screen.print(f"[red]{name}:[/red] {escape(violation)}", highlight=False)
-    for complaint in results.notes.complaints:
-        screen.print(f"[red]violation:[/red] {escape(complaint)}", highlight=False)
+        for violation in each.violations[:_MAX_SHOWN]:
+            console.print(f"[red]{name}:[/red] {escape(violation)}", highlight=False)
+    for complaint in results.run_info.complaints:
+        console.print(f"[red]violation:[/red] {escape(complaint)}", highlight=False)
 
 
 def _faults(metrics: Metrics) -> Table:
@@ -42,7 +42,7 @@ def _faults(metrics: Metrics) -> Table:
 
 
 def in_seconds(value: float | None) -> str:
-    return _NOTHING if value is None else f"{value:.2f}"
+    return _NO_VALUE if value is None else f"{value:.2f}"
 
 
 def _latencies(metrics: Metrics) -> Table:
@@ -76,5 +76,5 @@ def _totals(results: Results) -> Table:
     table.add_column(justify="right")
     for _, title, value in results.totals:
         table.add_row(title, f"{value:,}")
-    table.add_row("violations", f"{results.wrong:,}", style="bold")
+    table.add_row("violations", f"{results.violation_count:,}", style="bold")
     return table

@@ -21,7 +21,7 @@
 
 static const signed char none;
 static const volatile signed char *hours = &none; /* a single byte, so reads are atomic */
-static int (*machines_clock)(clockid_t, struct timespec *);
+static int (*real_clock_gettime)(clockid_t, struct timespec *);
 
 /* Map the offset file, which is named after the initial working directory. Forked children inherit the mapping. */
 __attribute__((constructor)) static void find_hours(void) {
@@ -40,9 +40,9 @@ __attribute__((constructor)) static void find_hours(void) {
 }
 
 int clock_gettime(clockid_t clock, struct timespec *now) {
-    if (machines_clock == NULL)
-        machines_clock = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
-    int status = machines_clock(clock, now);
+    if (real_clock_gettime == NULL)
+        real_clock_gettime = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
+    int status = real_clock_gettime(clock, now);
     if (status == 0 && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE))
         now->tv_sec += 3600 * *hours;
     return status;

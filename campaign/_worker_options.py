@@ -58,16 +58,16 @@ class WorkerOptions:
         return zkfence.connect(self.hosts, session_timeout=self.session_timeout, connect_timeout=_CONNECT_TIMEOUT)
 
 
-class Place:
+class GuardedStore:
     """A lock, the store that it guards, and an unfenced control store that receives the same workload."""
 
     def __init__(
-        self, name: str, options: WorkerOptions, client: zkfence.Client, recorder: Recorder, ends: ExitStack
+        self, name: str, options: WorkerOptions, client: zkfence.Client, recorder: Recorder, stack: ExitStack
     ) -> None:
         self.name = name
         self.lock = recorder.lock(zkfence.FencedLock(client, name))
         self.read_lock = recorder.lock(zkfence.FencedReadLock(client, name))
-        store = ends.enter_context(_open(options.stores[name], ends))
+        store = stack.enter_context(_open(options.stores[name], stack))
         self.store = recorder.receiver(store, store=name, appending=True)
         self._control = Path(options.folder, CONTROL, name)
         self.control = recorder.receiver(Unfenced(self._control), store=f"{CONTROL} {name}", appending=True)
@@ -80,7 +80,7 @@ class Place:
         return [path.name for path in self._control.glob("page-*") if not path.suffix]
 
 
-def _open(address: str, ends: ExitStack) -> Receiver:
+def _open(address: str, stack: ExitStack) -> Receiver:
     if address.startswith("/"):
         return FileReceiver(address)
     if address.startswith("http:"):
@@ -92,5 +92,5 @@ def _open(address: str, ends: ExitStack) -> Receiver:
     if address.startswith("redis:"):
         import redis
 
-        return RedisReceiver(ends.enter_context(redis.Redis.from_url(address, socket_timeout=5.0)))
+        return RedisReceiver(stack.enter_context(redis.Redis.from_url(address, socket_timeout=5.0)))
     return PostgresReceiver(address)

@@ -78,6 +78,6 @@ class Workers:
                 self.crashes.append(f"{worker.name} exited unexpectedly:\n{worker.log_tail()}")
                 self.start_one(worker)
 
-    def choose_one(self, choose: random.Random) -> ServerProcess:
+    def choose_one(self, rng: random.Random) -> ServerProcess:
         self.restart_crashed()
-        return choose.choice(list(self.processes.values()))
+        return rng.choice(list(self.processes.values()))

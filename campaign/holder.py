@@ -15,10 +15,10 @@ import zkfence
 from zkfence import Grant
 from zkfence._session import _lease
 
-_EVERY = 0.002
+_POLL_INTERVAL = 0.002
 
 
-def listens(grant: Grant) -> tuple[float, float]:
+def wait_for_notification(grant: Grant) -> tuple[float, float]:
     """Wait for the lock to be lost. Return the lease deadline and the time of the notification."""
     deadline = 0.0
     while not grant.lost.wait(0.05):
@@ -26,18 +26,18 @@ def listens(grant: Grant) -> tuple[float, float]:
     return deadline, _lease.now()
 
 
-def calls(grant: Grant) -> tuple[float, float]:
+def check_until_lost(grant: Grant) -> tuple[float, float]:
     """Call `Grant.check` until it fails. Return the lease deadline and the time of the last successful call."""
     deadline = passed = 0.0
     while True:
         deadline = _deadline(grant) or deadline
-        began = _lease.now()
+        started = _lease.now()
         try:
             grant.check()
         except zkfence.LockLost:
             return deadline, passed
-        passed = began
-        time.sleep(_EVERY)
+        passed = started
+        time.sleep(_POLL_INTERVAL)
 
 
 def _deadline(grant: Grant) -> float | None:
@@ -46,19 +46,19 @@ def _deadline(grant: Grant) -> float | None:
     return now + left if left else None
 
 
-def _say(words: str) -> None:
-    os.write(sys.stdout.fileno(), f"{words}\n".encode())
+def _print_line(line: str) -> None:
+    os.write(sys.stdout.fileno(), f"{line}\n".encode())
 
 
-def main(hosts: str, name: str, session_timeout: float, way: str) -> None:
+def main(hosts: str, name: str, session_timeout: float, mode: str) -> None:
     with (
         zkfence.exit_on_signals(),
         zkfence.connect(hosts, session_timeout=session_timeout) as client,
         zkfence.FencedLock(client, name).acquire() as grant,
     ):
-        _say("holding")
-        deadline, moment = (calls if way == "calls" else listens)(grant)
-        _say(json.dumps({"late": moment - deadline, "moment": moment}))
+        _print_line("holding")
+        deadline, moment = (check_until_lost if mode == "calls" else wait_for_notification)(grant)
+        _print_line(json.dumps({"late": moment - deadline, "moment": moment}))
         while True:
             time.sleep(1)
 

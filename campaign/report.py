@@ -22,43 +22,43 @@ from ._options import FOLDER
 from ._programs._oracle import audit
 from ._programs._tally import Tally
 from ._restore import LOST
-from ._results import Notes, Results
+from ._results import Results, RunInfo
 from ._tables import print_tables
 
-VIOLATED: Final = 1
-VOID: Final = 3
-_FILE_WIDTH: Final = 120  # columns, when stdout is not a terminal
+EXIT_VIOLATION: Final = 1
+EXIT_INCONCLUSIVE: Final = 3
+_DEFAULT_WIDTH: Final = 120  # columns, when stdout is not a terminal
 
 
-def open_screen() -> Console:
-    return Console(width=None if sys.stdout.isatty() else _FILE_WIDTH)
+def create_console() -> Console:
+    return Console(width=None if sys.stdout.isatty() else _DEFAULT_WIDTH)
 
 
-def report(folder: Path, screen: Console) -> int:
+def report(folder: Path, console: Console) -> int:
     """Verify a saved run, print the results and write the report files.
 
     Return the exit status: 0 on success, 1 if a violation was found, 3 if the run was inconclusive or interrupted.
     """
-    notes = Notes.load(folder)
+    run_info = RunInfo.load(folder)
     history = read_history(folder / "history")
     if not history.operations:
         raise HistoryError(f"the history in {folder} is empty")
     servers = sorted(folder.glob("node-*"))  # empty if the campaign was interrupted
     checked = check(history, Nodes.read(*servers) if servers else None)
     for lost in folder.glob(LOST):  # each directory has the transaction logs from before one restore
-        of_that_time = check(history, Nodes.read(*sorted(lost.iterdir()))).violations
-        checked.violations.extend(each for each in of_that_time if each not in checked.violations)
-    results = Results(notes, Metrics.of(history.operations, checked), audit(folder), Tally.load(folder))
-    show_violations(checked, results.metrics.violations, screen)
-    print_tables(results, screen)
+        earlier_violations = check(history, Nodes.read(*sorted(lost.iterdir()))).violations
+        checked.violations.extend(each for each in earlier_violations if each not in checked.violations)
+    results = Results(run_info, Metrics.of(history.operations, checked), audit(folder), Tally.load(folder))
+    show_violations(checked, results.metrics.violations, console)
+    print_tables(results, console)
     results.save(folder)
     page = save_page(folder, results, history.operations, checked)
-    screen.print(
+    console.print(
         f"{results.verdict}\nplots: {page}\nhistory, logs and results: {folder}", highlight=False, markup=False
     )
-    if results.wrong:
-        return VIOLATED
-    return VOID if results.void else 0
+    if results.violation_count:
+        return EXIT_VIOLATION
+    return EXIT_INCONCLUSIVE if results.void else 0
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -69,7 +69,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "folder", type=Path, nargs="?", default=FOLDER, help="the campaign's output directory (default: %(default)s)"
     )
     try:
-        return report(parser.parse_args(arguments).folder, open_screen())
+        return report(parser.parse_args(arguments).folder, create_console())
     except (HistoryError, OSError) as error:
         parser.error(str(error))
 

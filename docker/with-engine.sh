@@ -5,11 +5,11 @@
 #     docker/with-engine.sh make test
 set -eu
 
-say() {
+info() {
     echo "with-engine.sh: $*" >&2
 }
 
-answers() {
+engine_running() {
     docker version >/dev/null 2>&1
 }
 
@@ -26,11 +26,11 @@ install_engine() {
 
 start_engine() {
     if [ "$(id -u)" != 0 ]; then
-        say 'no Docker engine is running, and only root can start one'
+        info 'no Docker engine is running, and only root can start one'
         return 1
     fi
     if ! { have docker && have dockerd && have debootstrap && have iptables; }; then
-        say 'installing docker.io, debootstrap and iptables'
+        info 'installing docker.io, debootstrap and iptables'
         install_engine >>"$log" 2>&1 || return
     fi
     if ! pidof dockerd >/dev/null; then # the installation may have started the service
@@ -40,7 +40,7 @@ start_engine() {
         engine=$!
     fi
     for _ in $(seq 60); do
-        answers && return
+        engine_running && return
         [ -z "$engine" ] || kill -0 "$engine" 2>/dev/null || return
         sleep 1
     done
@@ -57,11 +57,11 @@ engine=
 trap stop_engine EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
-if ! answers; then
+if ! engine_running; then
     : >"$log"
     start_engine || {
         tail -n 5 "$log" >&2
-        say "NO DOCKER ENGINE, so the container tests will be skipped. See $log"
+        info "NO DOCKER ENGINE, so the container tests will be skipped. See $log"
     }
 fi
 "$@"

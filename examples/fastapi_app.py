@@ -52,5 +52,5 @@ async def busy(*_: object) -> JSONResponse:
 @app.exception_handler(zkfence.NoAnswer)
 @app.exception_handler(StoreFailed)  # Redis is unreachable
 @app.exception_handler(OutcomeUnknown)  # the write may have been applied, but retrying it is safe
-async def not_done(*_: object) -> JSONResponse:
+async def unavailable(*_: object) -> JSONResponse:
     return JSONResponse({"detail": "the prices could not be changed: try again"}, 503)

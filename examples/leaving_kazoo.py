@@ -5,13 +5,13 @@ from contextlib import contextmanager
 
 import zkfence
 
-OURS = "zkfence"
+IDENTIFIER = "zkfence"
 
 
 @contextmanager
 def both_locks(zk: zkfence.Client, name: str) -> Iterator[zkfence.Grant]:
     """Acquire both locks (step 1, while old workers remain). Always take the old lock first to avoid deadlock."""
-    with zk.Lock(f"/locks/{name}", OURS), zkfence.FencedLock(zk, name) as grant:
+    with zk.Lock(f"/locks/{name}", IDENTIFIER), zkfence.FencedLock(zk, name) as grant:
         yield grant
 
 
@@ -22,9 +22,9 @@ def new_lock(zk: zkfence.Client, name: str) -> zkfence.FencedLock:
 
 def old_workers(zk: zkfence.Client, name: str) -> list[str]:
     """Return the unmigrated workers that hold or wait for the old lock."""
-    return [worker for worker in zk.Lock(f"/locks/{name}").contenders() if worker != OURS]
+    return [worker for worker in zk.Lock(f"/locks/{name}").contenders() if worker != IDENTIFIER]
 
 
 def close_old_lock(zk: zkfence.Client, name: str) -> None:
     """Hold the old lock permanently, even after this program exits, to block any overlooked old worker."""
-    zk.Lock(f"/locks/{name}", OURS).acquire(ephemeral=False)
+    zk.Lock(f"/locks/{name}", IDENTIFIER).acquire(ephemeral=False)

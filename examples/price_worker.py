@@ -12,9 +12,9 @@ def set_price(zk: zkfence.Client, service: str, item: int, price: int) -> None:
         stamp = grant.stamp("prices").to_headers()  # use a new stamp for each request
         url = f"{service}/prices/{item}?price={price}"
         # If there is no response, rerun the whole function.
-        answer = urllib3.request("PUT", url, headers=stamp, retries=False)
-        if answer.status != 200:
-            raise RuntimeError(answer.json()["detail"])
+        response = urllib3.request("PUT", url, headers=stamp, retries=False)
+        if response.status != 200:
+            raise RuntimeError(response.json()["detail"])
 
 
 if __name__ == "__main__":

@@ -18,12 +18,12 @@ zookeeper_suite=trixie # Debian 13
 servers=${ZKFENCE_CURRENT_SERVERS:-/var/tmp/zkfence-servers-$(id -u)}
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 
-say() {
+info() {
     printf 'set-up: %s\n' "$*" >&2
 }
 
 die() {
-    say "$*"
+    info "$*"
     exit 1
 }
 
@@ -36,7 +36,7 @@ require() {
 install() {
     target=$servers/$1
     [ ! -e "$target/installed" ] || return 0
-    say "installing $target"
+    info "installing $target"
     shift
     for _ in 1 2 3; do # retry transient download failures
         rm -rf "$target"

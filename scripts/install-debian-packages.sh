@@ -20,11 +20,11 @@ wanted() {
     return 1
 }
 
-trap 'clear_away' EXIT
+trap 'clean_up' EXIT
 trap 'exit 129' HUP
 trap 'exit 130' INT
 trap 'exit 143' TERM
-clear_away() {
+clean_up() {
     for file in "$policy" "$no_database"; do
         if grep -qxF "$note" "$file" 2>/dev/null; then
             rm -f "$file"

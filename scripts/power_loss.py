@@ -38,13 +38,13 @@ from tests.kill_stores.tools.killing import HEADER, Outcome, Writers  # noqa: E4
 from tests.kill_stores.tools.store import Store  # noqa: E402
 from tests.kill_stores.tools.stores import STORES  # noqa: E402
 
-SUBJECTS: Final = ("files", "files with sidecars", "sqlite", "redis")
+STORE_NAMES: Final = ("files", "files with sidecars", "sqlite", "redis")
 SHUTDOWN: Final = (2 << 30) | (4 << 16) | (ord("X") << 8) | 125  # _IOR('X', 125, __u32)
-IN_OWN_NAMESPACE: Final = "ZKFENCE_POWER_LOSS"
+IN_PRIVATE_NAMESPACE: Final = "ZKFENCE_POWER_LOSS"
 NO_LOG_FLUSH: Final = 2
 SIZE: Final = "192M"
 
-say = functools.partial(print, flush=True)
+log = functools.partial(print, flush=True)
 
 
 class Disk:
@@ -52,8 +52,8 @@ class Disk:
 
     def __init__(self, folder: Path) -> None:
         self._image = folder / "disk.img"
-        self.place = folder / "mnt"
-        self.place.mkdir()
+        self.mount_point = folder / "mnt"
+        self.mount_point.mkdir()
         run("truncate", "-s", SIZE, self._image)
         run("mkfs.ext4", "-q", "-F", self._image)
         self._device = run("losetup", "--find", "--show", self._image)
@@ -65,22 +65,22 @@ class Disk:
             raise
 
     def mount(self) -> None:
-        run("mount", "-t", "ext4", self._device, self.place)
+        run("mount", "-t", "ext4", self._device, self.mount_point)
         self._mounted = True
 
     def lose_power(self) -> None:
-        place = os.open(self.place, os.O_RDONLY)
+        mount_point = os.open(self.mount_point, os.O_RDONLY)
         try:
-            fcntl.ioctl(place, SHUTDOWN, struct.pack("=I", NO_LOG_FLUSH))
+            fcntl.ioctl(mount_point, SHUTDOWN, struct.pack("=I", NO_LOG_FLUSH))
         finally:
-            os.close(place)
+            os.close(mount_point)
 
     def unmount(self) -> None:
         deadline = time.monotonic() + 30
         while self._mounted:
             gc.collect()  # close files leaked by a failed attempt to open a damaged store
             try:
-                run("umount", self.place)
+                run("umount", self.mount_point)
                 self._mounted = False
             except subprocess.CalledProcessError:
                 if time.monotonic() > deadline:
@@ -98,27 +98,27 @@ class Disk:
         self._image.unlink()
 
 
-class Subject:
+class StoreUnderTest:
     """A store on a dedicated disk, with its writer processes."""
 
     def __init__(self, name: str, make: Callable[[Path], Store], folder: Path, *, control: bool = False) -> None:
         self._control = control
         self.outcome = Outcome(name)
-        self._ends = contextlib.ExitStack()
+        self._stack = contextlib.ExitStack()
         folder.mkdir()
-        with self._ends:
+        with self._stack:
             self._disk = Disk(folder)
-            self._ends.callback(self._disk.close)
-            self._store = make(self._disk.place)
-            self._ends.callback(self._store.close)
+            self._stack.callback(self._disk.close)
+            self._store = make(self._disk.mount_point)
+            self._stack.callback(self._store.close)
             self._store.start()
             self._load = self._store.load()
             with closing(self._load.open()):  # opening the store initializes it
                 pass
             self._history = History(folder / "logs")
             self._writers = Writers(self._load, self._history.folder)
-            self._ends.callback(self._writers.kill)
-            self._ends = self._ends.pop_all()
+            self._stack.callback(self._writers.kill)
+            self._stack = self._stack.pop_all()
 
     def load(self) -> None:
         self._writers.start()
@@ -134,7 +134,7 @@ class Subject:
         self._disk.unmount()
         self._disk.mount()
 
-    def look(self) -> None:
+    def verify(self) -> None:
         """Restart the store and record any violations."""
         outcome, history = self.outcome, self._history
         outcome.kills += 1
@@ -146,13 +146,13 @@ class Subject:
             found = [f"it cannot be opened any more: {error!r}"]
         outcome.violations += found
         if not self._control:
-            for what in found:
-                say(f"  {outcome.store}: {what}")
+            for violation in found:
+                log(f"  {outcome.store}: {violation}")
         counts = history.count
         outcome.acknowledged, outcome.refused, outcome.unknown = counts["="], counts["!"], counts["?"]
 
     def close(self) -> None:
-        self._ends.close()
+        self._stack.close()
 
 
 def slug(name: str, number: int) -> str:
@@ -164,11 +164,11 @@ def run(*command: str | Path) -> str:
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
 
 
-def lose_power_once(subject: Subject, seconds: float) -> None:
+def lose_power_once(subject: StoreUnderTest, seconds: float) -> None:
     subject.load()
     time.sleep(seconds)  # cut the power at a random time
     subject.lose_power()
-    subject.look()
+    subject.verify()
 
 
 def interrupt(signum: int, frame: object) -> None:
@@ -180,48 +180,48 @@ def interrupt(signum: int, frame: object) -> None:
 
 def main(rounds: int) -> int:
     if sys.platform != "linux" or os.geteuid() != 0:
-        say("This mounts file systems on loop devices and shuts them down: it needs Linux, and root.")
+        log("This mounts file systems on loop devices and shuts them down: it needs Linux, and root.")
         return 2
-    if IN_OWN_NAMESPACE not in os.environ:
+    if IN_PRIVATE_NAMESPACE not in os.environ:
         # Use a private namespace. Otherwise, any mount namespace created during the run would keep copies of our
         # mounts.
         command = ["unshare", "--mount", "--propagation", "private", sys.executable, __file__, str(rounds)]
-        os.execvpe(command[0], command, {**os.environ, IN_OWN_NAMESPACE: "yes"})  # noqa: S606
+        os.execvpe(command[0], command, {**os.environ, IN_PRIVATE_NAMESPACE: "yes"})  # noqa: S606
     for each in (signal.SIGINT, signal.SIGTERM):
         signal.signal(each, interrupt)
-    say(f"POWER LOSS: {rounds} rounds on {len(SUBJECTS) + len(CONTROLS)} ext4 file systems on loop devices.")
-    choose = random.Random(rounds)  # noqa: S311  # not used for security
+    log(f"POWER LOSS: {rounds} rounds on {len(STORE_NAMES) + len(CONTROLS)} ext4 file systems on loop devices.")
+    rng = random.Random(rounds)  # noqa: S311  # not used for security
     folder = Path(tempfile.mkdtemp(prefix="zkfence-power-"))
     controls = {name: Outcome(name) for name in CONTROLS}
     try:
-        with contextlib.ExitStack() as ends:
-            opened: list[Subject] = []
-            for name in SUBJECTS:
-                subject = Subject(name, STORES[name], folder / slug(name, 0))
-                ends.callback(subject.close)
+        with contextlib.ExitStack() as stack:
+            opened: list[StoreUnderTest] = []
+            for name in STORE_NAMES:
+                subject = StoreUnderTest(name, STORES[name], folder / slug(name, 0))
+                stack.callback(subject.close)
                 opened.append(subject)
             for number in range(rounds):
                 for subject in opened:
-                    lose_power_once(subject, choose.uniform(0.0, 0.5))
+                    lose_power_once(subject, rng.uniform(0.0, 0.5))
                 for name, make in CONTROLS.items():
                     # Recreate the control store in each round, because its earlier losses are permanent.
-                    with closing(Subject(name, make, folder / slug(name, number), control=True)) as control:
-                        lose_power_once(control, choose.uniform(0.0, 0.5))
+                    with closing(StoreUnderTest(name, make, folder / slug(name, number), control=True)) as control:
+                        lose_power_once(control, rng.uniform(0.0, 0.5))
                         controls[name].add(control.outcome)
-                wrong = sum(len(subject.outcome.violations) for subject in opened)
+                violation_count = sum(len(subject.outcome.violations) for subject in opened)
                 lost = sum(len(outcome.violations) for outcome in controls.values())
-                say(f"round {number + 1}: {wrong} violations; the controls lost something {lost} times")
+                log(f"round {number + 1}: {violation_count} violations; the controls lost something {lost} times")
             outcomes = [subject.outcome for subject in opened]
     finally:
-        if not any((place / "mnt").is_mount() for place in folder.glob("*")):
+        if not any((mount_point / "mnt").is_mount() for mount_point in folder.glob("*")):
             shutil.rmtree(folder)
-    say(HEADER)
+    log(HEADER)
     for outcome in (*outcomes, *controls.values()):
-        say(outcome)
+        log(outcome)
     violations = sum(len(outcome.violations) for outcome in outcomes)
     survivors = [name for name, outcome in controls.items() if not outcome.violations]
     if survivors:
-        say(f"VOID: {', '.join(survivors)} lost nothing, so this run proves nothing.")
+        log(f"VOID: {', '.join(survivors)} lost nothing, so this run proves nothing.")
     return 1 if violations or survivors else 0
 
 

@@ -18,18 +18,18 @@ root=$(pwd -P)
 venv=$root/.venv
 log=$root/build/setup.log
 
-say() {
+info() {
     printf 'set-up: %s\n' "$*" >&2
 }
 
 die() {
-    say "$*"
+    info "$*"
     exit 1
 }
 
 # quietly MESSAGE COMMAND...: print one progress line, and show the command's output only if it fails.
 quietly() {
-    say "$1"
+    info "$1"
     shift
     printf '\n$ %s\n' "$*" >>"$log"
     if ! "$@" >>"$log" 2>&1 </dev/null; then
@@ -123,7 +123,7 @@ have_mysql_headers() {
 
 # Prints the package with the C headers of the Python that .venv has or will have, if they are missing.
 missing_python_headers() {
-    if is_venv_whole; then
+    if is_venv_current; then
         python=$venv/bin/python
     else
         python=$(find_python) || return 0
@@ -152,7 +152,7 @@ have_curator() {
 
 # Prints the names of the Debian packages that need to be installed.
 missing_packages() {
-    if ! is_venv_whole && ! find_python >/dev/null; then
+    if ! is_venv_current && ! find_python >/dev/null; then
         # On Ubuntu 22.04 and its derivatives, python3 is 3.10, so install python3.11.
         # shellcheck source=/dev/null
         codename=$(. /etc/os-release 2>/dev/null && printf %s "${UBUNTU_CODENAME:-}") || codename=
@@ -185,9 +185,9 @@ missing_packages() {
     fi
 }
 
-ask_for_other_systems() {
-    say 'only Debian packages can be installed automatically. Install the following, then run this command again:'
-    say '  Python 3.11 to 3.14 with the venv module, Java 11 or later, redis-server 6.2 or later, and' \
+request_manual_install() {
+    info 'only Debian packages can be installed automatically. Install the following, then run this command again:'
+    info '  Python 3.11 to 3.14 with the venv module, Java 11 or later, redis-server 6.2 or later, and' \
         'Apache ZooKeeper 3.6 or later, with ZOOKEEPER_HOME set to its directory. The tests also need' \
         'PostgreSQL 13 or later (set ZKFENCE_POSTGRES_BIN to its bin directory), PgBouncer, etcd 3.4 or later,' \
         'MariaDB with its client headers, pkg-config and the Python C headers'
@@ -195,14 +195,14 @@ ask_for_other_systems() {
 }
 
 install_packages() {
-    have apt-get || ask_for_other_systems "$@"
+    have apt-get || request_manual_install "$@"
     if [ "$(id -u)" = 0 ]; then
         sudo=
     elif have sudo && { sudo -n true 2>/dev/null || { [ -t 2 ] && sudo -v; }; }; then
         sudo=sudo
     else
-        say 'system packages are missing, and installing them requires root or sudo. As root, run'
-        say "  apt-get update && apt-get install --no-install-recommends $*"
+        info 'system packages are missing, and installing them requires root or sudo. As root, run'
+        info "  apt-get update && apt-get install --no-install-recommends $*"
         die 'then run this command again'
     fi
     quietly "installing Debian packages: $*" $sudo sh scripts/install-debian-packages.sh "$@"
@@ -216,7 +216,7 @@ install_packages() {
 #   made-from/pyproject.toml    the editable install of zkfence: version, entry points, extras
 #   made-from/test-packages     an empty marker for $test_only and mysqlclient
 
-venv_place() {
+venv_identity() {
     "$venv/bin/python" -c 'import sys; print(sys.prefix, *sys.version_info[:2])'
 }
 
@@ -224,9 +224,9 @@ real_interpreter() {
     "$1" -c 'import os, sys; print(os.path.realpath(sys._base_executable))' 2>/dev/null
 }
 
-is_venv_whole() {
+is_venv_current() {
     [ -z "${PYTHON:-}" ] || [ "$(real_interpreter "$PYTHON")" = "$(real_interpreter "$venv/bin/python")" ] || return 1
-    [ "$(cat "$venv/made-from/place" 2>/dev/null)" = "$(venv_place 2>/dev/null)" ] &&
+    [ "$(cat "$venv/made-from/place" 2>/dev/null)" = "$(venv_identity 2>/dev/null)" ] &&
         cmp -s constraints.txt "$venv/made-from/constraints.txt"
 }
 
@@ -265,7 +265,7 @@ make_venv() {
     mkdir -p "$venv/made-from" # create this first, so that the next run recognizes .venv as ours
     quietly "creating .venv with $("$python" -V)" "$python" -m venv "$venv"
     install_wheels 'the packages of constraints.txt' except "$test_only|mysqlclient"
-    venv_place >"$venv/made-from/place"
+    venv_identity >"$venv/made-from/place"
     cp constraints.txt "$venv/made-from/"
 }
 
@@ -287,14 +287,14 @@ install_project() {
 # --- Main -------------------------------------------------------------------------------------------------------------
 
 if [ -e "$venv" ] && [ ! -d "$venv/made-from" ]; then
-    say '.venv exists but was not created by this script, which would overwrite it.'
+    info '.venv exists but was not created by this script, which would overwrite it.'
     die 'Move it (mv .venv ../venv) or delete it, then run this command again'
 fi
 if [ -n "${PYTHON:-}" ] && ! find_python >/dev/null; then
     die "PYTHON must be a Python 3.11 or later with the venv and ensurepip modules, got '$PYTHON'"
 fi
 missing=$(missing_packages)
-if [ -z "$missing" ] && is_venv_whole && is_project_installed && ! needs_test_packages; then
+if [ -z "$missing" ] && is_venv_current && is_project_installed && ! needs_test_packages; then
     exit 0
 fi
 
@@ -311,15 +311,15 @@ if [ -n "$missing" ]; then
     install_packages $missing
     missing=$(missing_packages)
     if [ -n "$missing" ]; then
-        say "still missing or too old after the installation: $missing"
-        say 'Debian 12, Ubuntu 24.04 and later have recent enough packages. On other systems, install'
-        say '  redis-server 6.2 or later and ZooKeeper 3.6 or later, with ZOOKEEPER_HOME set to its directory,'
+        info "still missing or too old after the installation: $missing"
+        info 'Debian 12, Ubuntu 24.04 and later have recent enough packages. On other systems, install'
+        info '  redis-server 6.2 or later and ZooKeeper 3.6 or later, with ZOOKEEPER_HOME set to its directory,'
         die 'then run this command again'
     fi
 fi
-is_venv_whole || make_venv
+is_venv_current || make_venv
 is_project_installed || install_project
 if needs_test_packages; then
     install_test_packages
 fi
-say 'done'
+info 'done'

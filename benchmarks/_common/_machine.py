@@ -34,9 +34,9 @@ def _processor() -> str:
 def _commit() -> str:
     """Return the git commit of the source tree, or "no commit" if it is unavailable."""
     try:
-        told = subprocess.run(
+        result = subprocess.run(
             ["git", "describe", "--always", "--dirty"], cwd=_ROOT, capture_output=True, text=True, check=True
         )
     except (OSError, subprocess.CalledProcessError):
         return "no commit"
-    return f"commit {told.stdout.strip()}"
+    return f"commit {result.stdout.strip()}"

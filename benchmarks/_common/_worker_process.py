@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 _ROOT: Final = Path(__file__).parents[2]
-_END_TIMEOUT: Final = 10.0
+_EXIT_TIMEOUT: Final = 10.0
 _TAIL_LINES: Final = 15
 
 
@@ -37,9 +37,9 @@ class WorkerProcess:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.end()
+        self.close()
 
-    def ask(self, command: str, *, timeout: float) -> dict[str, Any]:
+    def request(self, command: str, *, timeout: float) -> dict[str, Any]:
         """Send a command and return the response. Raise `WorkerFailed` if none arrives within ``timeout`` seconds."""
         process = self._process or self._start()
         assert process.stdin is not None
@@ -47,10 +47,10 @@ class WorkerProcess:
             process.stdin.write(f"{command}\n".encode())
         except BrokenPipeError:
             raise self._failed("has exited") from None
-        answer: dict[str, Any] = json.loads(self._line(process, command, timeout))
-        return answer
+        response: dict[str, Any] = json.loads(self._line(process, command, timeout))
+        return response
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Close the worker's stdin and wait for it to exit. Kill it on timeout."""
         process, self._process = self._process, None
         if process is None:
@@ -59,7 +59,7 @@ class WorkerProcess:
         assert process.stdout is not None
         process.stdin.close()
         try:
-            process.wait(_END_TIMEOUT)
+            process.wait(_EXIT_TIMEOUT)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
@@ -69,7 +69,7 @@ class WorkerProcess:
         """Kill the worker immediately."""
         if self._process is not None:
             self._process.kill()
-        self.end()
+        self.close()
 
     def _start(self) -> subprocess.Popen[bytes]:
         self._unread = b""
@@ -99,6 +99,6 @@ class WorkerProcess:
         line, _, self._unread = self._unread.partition(b"\n")
         return line
 
-    def _failed(self, what: str) -> WorkerFailed:
+    def _failed(self, reason: str) -> WorkerFailed:
         tail = self._log.read_text(errors="replace").splitlines()[-_TAIL_LINES:]
-        return WorkerFailed("\n".join([f"the worker {what}", *tail]))
+        return WorkerFailed("\n".join([f"the worker {reason}", *tail]))

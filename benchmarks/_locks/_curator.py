@@ -50,8 +50,8 @@ def version() -> str:
 
 
 def _javac() -> str | None:
-    beside = Path(find_installation().java).with_name("javac")
-    return shutil.which(beside) or shutil.which("javac")
+    sibling = Path(find_installation().java).with_name("javac")
+    return shutil.which(sibling) or shutil.which("javac")
 
 
 def _classpath() -> str:

@@ -23,6 +23,6 @@ def describe() -> dict[str, str]:
 
 
 def _java() -> str:
-    told = subprocess.run([find_installation().java, "-version"], capture_output=True, text=True, check=False).stderr
-    named = re.search(r'version "([^"]+)"', told)
-    return named[1] if named else "?"
+    output = subprocess.run([find_installation().java, "-version"], capture_output=True, text=True, check=False).stderr
+    match = re.search(r'version "([^"]+)"', output)
+    return match[1] if match else "?"

@@ -43,30 +43,30 @@ class Options:
     def parse(cls, arguments: Sequence[str] | None) -> Options:
         """Parse the arguments. Exit with a usage message if they are invalid."""
         parser = _parser()
-        given = parser.parse_args(arguments)
-        if (given.check or given.save) and (given.only or given.servers or given.link or not given.fsync):
+        args = parser.parse_args(arguments)
+        if (args.check or args.save) and (args.only or args.servers or args.link or not args.fsync):
             parser.error("--check and --save cannot be combined with --only, --servers, --link or --no-fsync")
-        if given.save and given.rows:
+        if args.save and args.rows:
             parser.error("--save measures all rows")
-        if given.check and IDLE in (given.rows or ()):
+        if args.check and IDLE in (args.rows or ()):
             parser.error(f"--check has no target for {IDLE.name}")
-        servers, link = given.servers or [], given.link
+        servers, link = args.servers or [], args.link
         if not servers and not link:
-            servers, link = ([1], None) if given.quick else ([] if given.check else [3], _LINK)
-        settings = [Setting(number, given.fsync) for number in servers]
+            servers, link = ([1], None) if args.quick else ([] if args.check else [3], _LINK)
+        settings = [Setting(number, args.fsync) for number in servers]
         if link:
             settings.append(Setting(1, fsync=False, link=link / 1000))
         return cls(
-            rounds=given.rounds or (1 if given.quick else None),
-            seconds=given.seconds or (0.3 if given.quick else None),
-            warm_up=given.warm_up if given.warm_up is not None else (0.0 if given.quick else 4.0),
+            rounds=args.rounds or (1 if args.quick else None),
+            seconds=args.seconds or (0.3 if args.quick else None),
+            warm_up=args.warm_up if args.warm_up is not None else (0.0 if args.quick else 4.0),
             settings=settings,
-            check=given.check,
-            save=given.save,
-            contenders=given.only or ((ZKFENCE, KAZOO) if given.check else (ZKFENCE, KAZOO, CURATOR, RAW)),
-            rows=given.rows or [row for row in ROWS if not (given.quick and row is IDLE)],
-            json=given.json,
-            plot=given.plot,
+            check=args.check,
+            save=args.save,
+            contenders=args.only or ((ZKFENCE, KAZOO) if args.check else (ZKFENCE, KAZOO, CURATOR, RAW)),
+            rows=args.rows or [row for row in ROWS if not (args.quick and row is IDLE)],
+            json=args.json,
+            plot=args.plot,
         )
 
 

@@ -16,7 +16,7 @@ PAGE: Final = Path("docs/internals/benchmarks.md")
 _FIGURES: Final = re.compile(r"(?<=<!-- figures of the locks, by --save -->\n).*?(?=<!-- end -->)", re.DOTALL)
 
 
-def renew(measured: Sequence[Results], facts: Mapping[str, str], root: Path = ROOT) -> None:
+def update(measured: Sequence[Results], facts: Mapping[str, str], root: Path = ROOT) -> None:
     """Write the results between the markers in the benchmark page."""
     command = f'`make bench-locks ARGS="--save"`, {time.strftime("%Y-%m-%d")}.'
     _replace(root / PAGE, f"{command}\n{report(measured, facts)}")

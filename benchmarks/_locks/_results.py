@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from .._common._spread import Spread
+from .._common._summary import Summary
 from ._contender import KAZOO, ZKFENCE, Contender
 from ._row import IDLE, Row
 from ._servers import Setting
@@ -29,9 +29,9 @@ class Series:
     failures: list[str] = field(default_factory=list)
 
     @property
-    def rate(self) -> Spread | None:
+    def rate(self) -> Summary | None:
         rates = [cell.rate for cell in self.cells if cell]
-        return Spread.of(rates) if rates else None
+        return Summary.of(rates) if rates else None
 
     def wait(self, percentile: int) -> float | None:
         """Return a nearest-rank percentile of the acquire times of all rounds, in seconds."""
@@ -57,14 +57,14 @@ class Results:
         self.rate_rows = [row for row in rows if row is not IDLE]
         self.series = {(row, contender): Series() for row in self.rows for contender in contenders}
 
-    def ratio(self, row: Row, subject: Contender, rival: Contender) -> Spread | None:
+    def ratio(self, row: Row, subject: Contender, baseline: Contender) -> Summary | None:
         """Return the ratio of the rates, or ``None`` if there is no round in which both succeeded.
 
         Rates are compared within each round, so that background load affects both equally.
         """
-        ours, theirs = (self.series.get((row, each), Series()).cells for each in (subject, rival))
+        ours, theirs = (self.series.get((row, each), Series()).cells for each in (subject, baseline))
         ratios = [our.rate / their.rate for our, their in zip(ours, theirs, strict=False) if our and their]
-        return Spread.of(ratios) if ratios else None
+        return Summary.of(ratios) if ratios else None
 
     def failures(self) -> Iterator[str]:
         for (row, contender), series in self.series.items():

@@ -72,20 +72,20 @@ class Servers:
 
     @property
     def version(self) -> str:
-        return self._says("srvr", "Zookeeper version:").split("-")[0]
+        return self._query_stat("srvr", "Zookeeper version:").split("-")[0]
 
     @property
     def node_count(self) -> int:
-        return int(self._says("srvr", "Node count:"))
+        return int(self._query_stat("srvr", "Node count:"))
 
     @property
     def _serving(self) -> LocalNode:
         assert self._node is not None
         return self._node
 
-    def _says(self, word: str, label: str) -> str:
+    def _query_stat(self, command: str, label: str) -> str:
         with socket.create_connection(("127.0.0.1", self.port), _PROBE_TIMEOUT) as server:
-            server.sendall(word.encode())
+            server.sendall(command.encode())
             with server.makefile(encoding="utf-8", errors="replace") as lines:
                 for line in lines:
                     if line.startswith(label):

@@ -21,10 +21,18 @@ def report(measured: Sequence[Results], facts: Mapping[str, str]) -> str:
 
 def headline(measured: Sequence[Results]) -> str:
     """Return a table of zkfence's rate relative to kazoo and Curator."""
-    columns = [(results, rival) for rival in (KAZOO, CURATOR) for results in measured if rival in results.contenders]
+    columns = [
+        (results, baseline) for baseline in (KAZOO, CURATOR) for results in measured if baseline in results.contenders
+    ]
     return _table(
-        ["zkfence's rate as a multiple of", *(f"{rival.title}, {results.setting.title}" for results, rival in columns)],
-        ([row.title, *(_ratio(results, row, rival) for results, rival in columns)] for row in measured[0].rate_rows),
+        [
+            "zkfence's rate as a multiple of",
+            *(f"{baseline.title}, {results.setting.title}" for results, baseline in columns),
+        ],
+        (
+            [row.title, *(_ratio(results, row, baseline) for results, baseline in columns)]
+            for row in measured[0].rate_rows
+        ),
     )
 
 
@@ -57,11 +65,11 @@ def _figures(results: Results, row: Row, contender: Contender) -> str:
     return f"{speed} ({_ms(series.wait(50))} / {_ms(series.wait(99))})"
 
 
-def _ratio(results: Results, row: Row, rival: Contender, *, with_range: bool = False) -> str:
-    ratio = results.ratio(row, ZKFENCE, rival)
+def _ratio(results: Results, row: Row, baseline: Contender, *, with_range: bool = False) -> str:
+    ratio = results.ratio(row, ZKFENCE, baseline)
     if ratio is None:
         return "–"
-    return f"{ratio.median:.2f}" + (f" ({ratio.least:.2f} – {ratio.most:.2f})" if with_range else "")
+    return f"{ratio.median:.2f}" + (f" ({ratio.minimum:.2f} – {ratio.maximum:.2f})" if with_range else "")
 
 
 def _ms(seconds: float | None) -> str:

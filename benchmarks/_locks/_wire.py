@@ -25,7 +25,7 @@ def _text(text: bytes) -> bytes:
 
 
 # ACL that grants all permissions to everyone
-_ANYONE: Final = struct.pack(">ii", 1, 31) + _text(b"world") + _text(b"anyone")
+_OPEN_ACL: Final = struct.pack(">ii", 1, 31) + _text(b"world") + _text(b"anyone")
 
 
 class Connection:
@@ -68,7 +68,7 @@ class Connection:
         self._result()
 
     def _create(self, operation: int, path: bytes, flags: int) -> bytes:
-        return self._request(operation, _text(path) + _text(b"") + _ANYONE + _LENGTH.pack(flags))
+        return self._request(operation, _text(path) + _text(b"") + _OPEN_ACL + _LENGTH.pack(flags))
 
     def _request(self, operation: int, body: bytes) -> bytes:
         self._xid += 1

@@ -84,15 +84,15 @@ class Worker:
         name, waits = _NAMES[names], list[float]()
         with self._locks(names) as make:
             kept = make(name(0)) if use == "kept" else None
-            began = time.perf_counter()
-            while (now := time.perf_counter()) - began < seconds or len(waits) < cycles:
+            started = time.perf_counter()
+            while (now := time.perf_counter()) - started < seconds or len(waits) < cycles:
                 with kept or make(name(len(waits))) as grant:
                     waits.append(time.perf_counter() - now)
                     if use == "redis":
                         self._increment(grant)
                 if use == "paced":
                     time.sleep(_PACE)
-        return {"seconds": now - began, "waits": waits}
+        return {"seconds": now - started, "waits": waits}
 
     def _increment(self, grant: object) -> None:
         if isinstance(grant, zkfence.Grant):

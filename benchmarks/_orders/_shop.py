@@ -46,11 +46,11 @@ class Shop:
             stack.enter_context(WorkerProcess([*command, postgres.dsn, redis.url], logs / str(number)))
             for number in range(workers)
         ]
-        self._memory = {worker: worker.ask("0 0", timeout=_TIMEOUT)["memory"] for worker in self._workers}
+        self._memory = {worker: worker.request("0 0", timeout=_TIMEOUT)["memory"] for worker in self._workers}
 
     def mark_sizes(self) -> tuple[int, int]:
         """Process order 0, which creates the namespace. Return the bytes of its marks in PostgreSQL and Redis."""
-        self._workers[0].ask("0 1", timeout=_TIMEOUT)
+        self._workers[0].request("0 1", timeout=_TIMEOUT)
         row = self._number("SELECT pg_column_size(marks.*) FROM zkfence.marks")
         return row, cast(int, self._redis.memory_usage("zkfence:{order-0}:mark"))
 
@@ -79,7 +79,7 @@ class Shop:
         def work(worker: WorkerProcess) -> None:
             while not stop.is_set() and (start := next(starts, 0)):
                 end = min(start + _BATCH, orders + 1)
-                self._memory[worker] = worker.ask(f"{start} {end}", timeout=_TIMEOUT)["memory"]
+                self._memory[worker] = worker.request(f"{start} {end}", timeout=_TIMEOUT)["memory"]
                 done[worker] += end - start
 
         samples = []

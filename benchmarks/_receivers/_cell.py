@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from .._common._worker_process import WorkerProcess
-from ._flushes import Flushes
-from ._pair import Pair, Place, Side
+from ._flush_counter import FlushCounter
+from ._pair import Location, Pair, Side
 from ._row import Row
 
-_PATIENCE: Final = 60.0  # seconds allowed for a response beyond the measurement duration
+_RESPONSE_TIMEOUT: Final = 60.0  # seconds allowed for a response beyond the measurement duration
 _WARM_UP: Final = 0.2
 
 
@@ -48,12 +48,12 @@ class Cell:
 class Clients:
     """The client processes for one side of one scenario. They start once and write on command."""
 
-    def __init__(self, pair: Pair, side: Side, place: Place, row: Row, logs: Path) -> None:
+    def __init__(self, pair: Pair, side: Side, location: Location, row: Row, logs: Path) -> None:
         self._row = row
         self._stack = ExitStack()
         self._workers = [
             self._stack.enter_context(WorkerProcess(command, logs / f"{log}.log"))
-            for command, log in (_command(pair, side, place, row, number) for number in range(row.clients))
+            for command, log in (_command(pair, side, location, row, number) for number in range(row.clients))
         ]
         self._threads = self._stack.enter_context(ThreadPoolExecutor(row.clients))
 
@@ -66,28 +66,33 @@ class Clients:
     def warm_up(self) -> None:
         self._write(_WARM_UP)
 
-    def measure(self, seconds: float, flushes: Flushes) -> Cell:
+    def measure(self, seconds: float, flushes: FlushCounter) -> Cell:
         """Write for ``seconds`` and return the measurement. Raise `WorkerFailed` if a client fails."""
         before = flushes.now()
-        told = self._write(seconds)
+        responses = self._write(seconds)
         after = flushes.now()
         return Cell(
-            writes=sum(client["writes"] for client in told),
-            seconds=max(client["seconds"] for client in told),
-            cpu=sum(client["cpu"] for client in told),
+            writes=sum(client["writes"] for client in responses),
+            seconds=max(client["seconds"] for client in responses),
+            cpu=sum(client["cpu"] for client in responses),
             flushes=None if before is None or after is None else after - before,
         )
 
     def _write(self, seconds: float) -> Sequence[dict[str, Any]]:
-        asked = [
-            self._threads.submit(worker.ask, f"run {seconds} {self._row.size}", timeout=seconds + _PATIENCE)
+        pending = [
+            self._threads.submit(worker.request, f"run {seconds} {self._row.size}", timeout=seconds + _RESPONSE_TIMEOUT)
             for worker in self._workers
         ]
-        return [future.result() for future in asked]
+        return [future.result() for future in pending]
 
 
-def _command(pair: Pair, side: Side, place: Place, row: Row, number: int) -> tuple[list[str], str]:
+def _command(pair: Pair, side: Side, location: Location, row: Row, number: int) -> tuple[list[str], str]:
     resource = f"{row.name}" if row.shared else f"{row.name}-{number}"
     kind, clients = type(pair), "shared" if row.shared else "own"
-    told = [kind.__module__, kind.__name__, side.value, json.dumps(place), resource, clients]
-    return [sys.executable, "-m", "benchmarks._receivers._worker", *told], f"{pair.name}-{side}-{row.name}-{number}"
+    arguments = [kind.__module__, kind.__name__, side.value, json.dumps(location), resource, clients]
+    return [
+        sys.executable,
+        "-m",
+        "benchmarks._receivers._worker",
+        *arguments,
+    ], f"{pair.name}-{side}-{row.name}-{number}"

@@ -11,31 +11,31 @@ from typing import ClassVar
 
 from zkfence_receivers import FileReceiver
 
-from ._pair import FOLDER, Pair, Place, Write, claimed_write, whole_job
+from ._pair import FOLDER, Location, Pair, Write, claimed_write, whole_job
 
 
 class FilePair(Pair):
     name = "file"
     title = "files, extended attributes"
-    rival = "a file beside it, fsync, rename, fsync of the folder"
+    baseline = "a file beside it, fsync, rename, fsync of the folder"
     xattrs: ClassVar[bool] = True
 
     def missing(self) -> str:
         return ""
 
     @contextmanager
-    def serve(self) -> Iterator[Place]:
+    def serve(self) -> Iterator[Location]:
         with tempfile.TemporaryDirectory(dir=FOLDER.absolute()) as folder:
             yield {"folder": folder}
 
     @contextmanager
-    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
-        with FileReceiver(Path(place["folder"], "fenced"), _xattrs=self.xattrs) as store:
+    def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
+        with FileReceiver(Path(location["folder"], "fenced"), _xattrs=self.xattrs) as store:
             yield claimed_write(store, resource, shared=shared)
 
     @contextmanager
-    def unfenced(self, place: Place, resource: str) -> Iterator[Write]:
-        root = Path(place["folder"], "unfenced")
+    def unfenced(self, location: Location, resource: str) -> Iterator[Write]:
+        root = Path(location["folder"], "unfenced")
         root.mkdir(exist_ok=True)
         folder = os.open(root, os.O_RDONLY | os.O_DIRECTORY)
         temp = f"{resource}.{os.getpid()}"  # concurrent writers of one file need separate temporary files
@@ -62,11 +62,11 @@ class FilePair(Pair):
 class FileJobPair(FilePair):
     name = "file-job"
     title = "files, whole job"
-    alone = True
+    single_client = True
 
     @contextmanager
-    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
-        with FileReceiver(Path(place["folder"], "fenced")) as store:
+    def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
+        with FileReceiver(Path(location["folder"], "fenced")) as store:
             yield whole_job(store, resource)
 
 

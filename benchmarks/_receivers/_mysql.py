@@ -9,7 +9,7 @@ from typing import Any, Final
 from zkfence_receivers import MySQLReceiver
 from zkfence_receivers.testing import LocalMariaDB, ServerNotFound
 
-from ._pair import Pair, Place, Write, claimed_write
+from ._pair import Location, Pair, Write, claimed_write
 from ._sql_jobs import BULK, ProtectedPair, SqlJobPair
 
 _TABLE: Final = "CREATE TABLE plain (resource varbinary(255) PRIMARY KEY, data longblob NOT NULL) ENGINE = InnoDB"
@@ -19,7 +19,7 @@ _UPSERT: Final = "INSERT INTO plain VALUES (%s, %s) ON DUPLICATE KEY UPDATE data
 class MySQLPair(Pair):
     name = "mysql"
     title = "MariaDB"
-    rival = "an upsert that commits itself"
+    baseline = "an upsert that commits itself"
 
     def missing(self) -> str:
         try:
@@ -29,7 +29,7 @@ class MySQLPair(Pair):
         return ""
 
     @contextmanager
-    def serve(self) -> Iterator[Place]:
+    def serve(self) -> Iterator[Location]:
         with LocalMariaDB() as server, MySQLReceiver(server.url) as store:
             store.migrate(routines=True)
             with closing(server.connect()) as connection:
@@ -37,13 +37,13 @@ class MySQLPair(Pair):
             yield {"url": server.url}
 
     @contextmanager
-    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
-        with MySQLReceiver(place["url"]) as store:
+    def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
+        with MySQLReceiver(location["url"]) as store:
             yield claimed_write(store, resource, shared=shared)
 
     @contextmanager
-    def unfenced(self, place: Place, resource: str) -> Iterator[Write]:
-        with closing(MySQLReceiver(place["url"])._connect()) as connection:
+    def unfenced(self, location: Location, resource: str) -> Iterator[Write]:
+        with closing(MySQLReceiver(location["url"])._connect()) as connection:
             connection.autocommit(True)
             cursor = connection.cursor()
             yield lambda payload: cursor.execute(_UPSERT, (resource, payload))
@@ -54,11 +54,11 @@ class MySQLJobPair(SqlJobPair, MySQLPair):
     title = "MariaDB, whole job"
     blob = "longblob"
 
-    def receiver(self, place: Place) -> MySQLReceiver:
-        return MySQLReceiver(place["url"])
+    def receiver(self, location: Location) -> MySQLReceiver:
+        return MySQLReceiver(location["url"])
 
-    def connect(self, place: Place) -> Any:
-        connection = self.receiver(place)._connect()
+    def connect(self, location: Location) -> Any:
+        connection = self.receiver(location)._connect()
         connection.autocommit(False)  # saves the round trip of BEGIN
         return connection
 

@@ -26,16 +26,16 @@ class Options:
     @classmethod
     def parse(cls, arguments: Sequence[str] | None) -> Options:
         """Parse the arguments. Exit with a usage message if they are invalid."""
-        given = _parser().parse_args(arguments)
-        wanted = rows(tuple(given.sizes or (SIZES[:1] if given.quick else SIZES)))
-        if given.clients or given.quick:
-            wanted = tuple(row for row in wanted if row.clients in (given.clients or [1]))
+        args = _parser().parse_args(arguments)
+        wanted = rows(tuple(args.sizes or (SIZES[:1] if args.quick else SIZES)))
+        if args.clients or args.quick:
+            wanted = tuple(row for row in wanted if row.clients in (args.clients or [1]))
         return cls(
-            rounds=given.rounds or (1 if given.quick else 5),
-            seconds=given.seconds or (0.3 if given.quick else 1.0),
-            pairs=given.only or PAIRS,
+            rounds=args.rounds or (1 if args.quick else 5),
+            seconds=args.seconds or (0.3 if args.quick else 1.0),
+            pairs=args.only or PAIRS,
             rows=wanted,
-            json=given.json,
+            json=args.json,
         )
 
 

@@ -15,7 +15,7 @@ from zkfence_receivers import Receiver, Stamp, Token
 
 FOLDER: Final = Path("build/bench-receivers")  # not /tmp, which is often a tmpfs where fsync does nothing
 
-Place: TypeAlias = Mapping[str, str]  # a store's address, as passed to worker processes
+Location: TypeAlias = Mapping[str, str]  # a store's address, as passed to worker processes
 Write: TypeAlias = Callable[[bytes], object]
 
 
@@ -32,9 +32,9 @@ class Pair(ABC):
 
     name: ClassVar[str]
     title: ClassVar[str]
-    rival: ClassVar[str]  # human-readable description of the unfenced side
+    baseline: ClassVar[str]  # human-readable description of the unfenced side
     per_write: ClassVar[int] = 1
-    alone: ClassVar[bool] = False  # if true, run only the single-client scenarios
+    single_client: ClassVar[bool] = False  # if true, run only the single-client scenarios
     sized: ClassVar[bool] = True  # if false, write 8 bytes per row and run only with the first payload size
 
     @abstractmethod
@@ -42,15 +42,15 @@ class Pair(ABC):
         """Return the reason why this benchmark cannot run here, or an empty string if it can."""
 
     @abstractmethod
-    def serve(self) -> AbstractContextManager[Place]:
+    def serve(self) -> AbstractContextManager[Location]:
         """Start the store for all rounds and yield its location."""
 
     @abstractmethod
-    def fenced(self, place: Place, resource: str, *, shared: bool) -> AbstractContextManager[Write]:
+    def fenced(self, location: Location, resource: str, *, shared: bool) -> AbstractContextManager[Write]:
         """Yield a function that writes through the receiver. If ``shared``, clients share the resource and a grant."""
 
     @abstractmethod
-    def unfenced(self, place: Place, resource: str) -> AbstractContextManager[Write]:
+    def unfenced(self, location: Location, resource: str) -> AbstractContextManager[Write]:
         """Yield a function that writes durably without zkfence."""
 
 

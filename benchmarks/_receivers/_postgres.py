@@ -12,7 +12,7 @@ from zkfence_receivers import PostgresReceiver
 from zkfence_receivers.testing import LocalPostgres, ServerNotFound
 from zkfence_receivers.testing._postgres import find_postgres
 
-from ._pair import Pair, Place, Write, claimed_write
+from ._pair import Location, Pair, Write, claimed_write
 from ._sql_jobs import BULK, ProtectedPair, SqlJobPair
 
 _TABLE = "CREATE TABLE IF NOT EXISTS plain (resource text PRIMARY KEY, data bytea NOT NULL)"
@@ -22,7 +22,7 @@ _UPSERT = "INSERT INTO plain VALUES (%s, %s) ON CONFLICT (resource) DO UPDATE SE
 class PostgresPair(Pair):
     name = "postgres"
     title = "PostgreSQL"
-    rival = "an upsert that commits itself"
+    baseline = "an upsert that commits itself"
 
     def missing(self) -> str:
         try:
@@ -32,7 +32,7 @@ class PostgresPair(Pair):
         return ""
 
     @contextmanager
-    def serve(self) -> Iterator[Place]:
+    def serve(self) -> Iterator[Location]:
         with LocalPostgres() as server:
             with PostgresReceiver(server.dsn) as store:
                 store.migrate()
@@ -41,13 +41,13 @@ class PostgresPair(Pair):
             yield {"dsn": server.dsn}
 
     @contextmanager
-    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
-        with PostgresReceiver(place["dsn"]) as store:
+    def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
+        with PostgresReceiver(location["dsn"]) as store:
             yield claimed_write(store, resource, shared=shared)
 
     @contextmanager
-    def unfenced(self, place: Place, resource: str) -> Iterator[Write]:
-        with psycopg.connect(place["dsn"], autocommit=True) as connection:
+    def unfenced(self, location: Location, resource: str) -> Iterator[Write]:
+        with psycopg.connect(location["dsn"], autocommit=True) as connection:
             yield lambda payload: connection.execute(_UPSERT, (resource, payload))
 
 
@@ -56,11 +56,11 @@ class PostgresJobPair(SqlJobPair, PostgresPair):
     title = "PostgreSQL, whole job"
     blob = "bytea"
 
-    def receiver(self, place: Place) -> PostgresReceiver:
-        return PostgresReceiver(place["dsn"])
+    def receiver(self, location: Location) -> PostgresReceiver:
+        return PostgresReceiver(location["dsn"])
 
-    def connect(self, place: Place) -> Any:
-        return psycopg.connect(place["dsn"])
+    def connect(self, location: Location) -> Any:
+        return psycopg.connect(location["dsn"])
 
 
 class PostgresProtectedPair(ProtectedPair, PostgresJobPair):

@@ -16,17 +16,17 @@ from zkfence_receivers import RedisReceiver, Stamp
 from zkfence_receivers.testing import LocalRedis, ServerNotFound
 from zkfence_receivers.testing._redis import find_redis_server
 
-from ._pair import Pair, Place, Write, claim_stamp, claimed_write, whole_job
+from ._pair import Location, Pair, Write, claim_stamp, claimed_write, whole_job
 
 _BATCH: Final = 10
-_DEPTH: Final = 100
-_MANY: Final = 10_000
+_PIPELINE_DEPTH: Final = 100
+_SATURATION_REQUESTS: Final = 10_000
 
 
 class RedisPair(Pair):
     name = "redis"
     title = "Redis"
-    rival = "SET"
+    baseline = "SET"
 
     def missing(self) -> str:
         try:
@@ -36,42 +36,42 @@ class RedisPair(Pair):
         return ""
 
     @contextmanager
-    def serve(self) -> Iterator[Place]:
+    def serve(self) -> Iterator[Location]:
         with LocalRedis() as server:
             yield {"host": server.host, "port": str(server.port)}
 
     @contextmanager
-    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
-        with _client(place) as client:
+    def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
+        with _client(location) as client:
             yield claimed_write(RedisReceiver(client), resource, shared=shared)
 
     @contextmanager
-    def unfenced(self, place: Place, resource: str) -> Iterator[Write]:
-        with _client(place) as client:
+    def unfenced(self, location: Location, resource: str) -> Iterator[Write]:
+        with _client(location) as client:
             yield lambda payload: client.set(f"unfenced:{resource}", payload)
 
 
 class RedisJobPair(RedisPair):
     name = "redis-job"
     title = "Redis, whole job"
-    alone = True
+    single_client = True
 
     @contextmanager
-    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
-        with _client(place) as client:
+    def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
+        with _client(location) as client:
             yield whole_job(RedisReceiver(client), resource)
 
 
 class RedisBatchPair(RedisPair):
     name = "redis-batch"
     title = "Redis, 10 SETs in one step"
-    rival = "MULTI, 10 SETs, EXEC"
+    baseline = "MULTI, 10 SETs, EXEC"
     per_write = _BATCH
-    alone = True  # pipeline() is only available to the client that claimed the resource
+    single_client = True  # pipeline() is only available to the client that claimed the resource
 
     @contextmanager
-    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
-        with _client(place) as client:
+    def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
+        with _client(location) as client:
             handle = RedisReceiver(client).claim(resource, claim_stamp())
             keys = [handle.key(str(number)) for number in range(_BATCH)]
 
@@ -83,8 +83,8 @@ class RedisBatchPair(RedisPair):
             yield write
 
     @contextmanager
-    def unfenced(self, place: Place, resource: str) -> Iterator[Write]:
-        with _client(place) as client:
+    def unfenced(self, location: Location, resource: str) -> Iterator[Write]:
+        with _client(location) as client:
             keys = [f"unfenced:{resource}:{number}" for number in range(_BATCH)]
 
             def write(payload: bytes) -> None:
@@ -104,14 +104,14 @@ class RedisPipelinedPair(RedisPair):
 
     name = "redis-pipelined"
     title = "Redis, 100 requests at a time"
-    rival = "SETs"
-    per_write = _DEPTH
-    alone = True
+    baseline = "SETs"
+    per_write = _PIPELINE_DEPTH
+    single_client = True
 
     @contextmanager
-    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
-        with _client(place) as client:
-            calls = [_claimed_call(client, f"{resource}-{number}") for number in range(_DEPTH)]
+    def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
+        with _client(location) as client:
+            calls = [_claimed_call(client, f"{resource}-{number}") for number in range(_PIPELINE_DEPTH)]
             ops = itertools.count(1)
 
             def write(payload: bytes) -> None:
@@ -119,15 +119,15 @@ class RedisPipelinedPair(RedisPair):
                 for *call, _ in calls:
                     digest = hashlib.sha256(b"write\0" + payload).hexdigest()
                     pipe.execute_command(*call, f"{op} {digest}", payload)
-                answers = pipe.execute()
-                assert answers == [b"admitted"] * _DEPTH
+                responses = pipe.execute()
+                assert responses == [b"admitted"] * _PIPELINE_DEPTH
 
             yield write
 
     @contextmanager
-    def unfenced(self, place: Place, resource: str) -> Iterator[Write]:
-        with _client(place) as client:
-            keys = [f"unfenced:{resource}:{number}" for number in range(_DEPTH)]
+    def unfenced(self, location: Location, resource: str) -> Iterator[Write]:
+        with _client(location) as client:
+            keys = [f"unfenced:{resource}:{number}" for number in range(_PIPELINE_DEPTH)]
 
             def write(payload: bytes) -> None:
                 pipe = client.pipeline(transaction=False)
@@ -143,26 +143,26 @@ class RedisSaturatedPair(RedisPair):
 
     name = "redis-saturated"
     title = "Redis, saturated (redis-benchmark -P 100)"
-    rival = "SETs"
-    per_write = _MANY
-    alone = True
+    baseline = "SETs"
+    per_write = _SATURATION_REQUESTS
+    single_client = True
 
     def missing(self) -> str:
         return super().missing() or ("" if shutil.which("redis-benchmark") else "redis-benchmark was not found")
 
     @contextmanager
-    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
-        with _client(place) as client:
+    def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
+        with _client(location) as client:
             call = _claimed_call(client, resource)
-        yield lambda payload: _saturate(place, [*call, "x" * len(payload)])
+        yield lambda payload: _saturate(location, [*call, "x" * len(payload)])
 
     @contextmanager
-    def unfenced(self, place: Place, resource: str) -> Iterator[Write]:
-        yield lambda payload: _saturate(place, ["SET", f"unfenced:{resource}", "x" * len(payload)])
+    def unfenced(self, location: Location, resource: str) -> Iterator[Write]:
+        yield lambda payload: _saturate(location, ["SET", f"unfenced:{resource}", "x" * len(payload)])
 
 
-def _client(place: Place) -> redis.Redis:
-    return redis.Redis(place["host"], int(place["port"]))
+def _client(location: Location) -> redis.Redis:
+    return redis.Redis(location["host"], int(location["port"]))
 
 
 def _claimed_call(client: redis.Redis, resource: str) -> list[str]:
@@ -178,8 +178,20 @@ def _claimed_call(client: redis.Redis, resource: str) -> list[str]:
     return ["FCALL", "zkfence_1_write", "2", f"{stem}mark", f"{stem}data", "write+", sender, ""]
 
 
-def _saturate(place: Place, command: Sequence[str]) -> None:
-    options = ["-h", place["host"], "-p", place["port"], "-P", str(_DEPTH), "-c", "10", "-n", str(_MANY), "-q"]
-    told = subprocess.run(["redis-benchmark", *options, *command], check=True, capture_output=True, text=True)
-    if "requests per second" not in told.stdout:
-        raise RuntimeError(told.stdout)
+def _saturate(location: Location, command: Sequence[str]) -> None:
+    options = [
+        "-h",
+        location["host"],
+        "-p",
+        location["port"],
+        "-P",
+        str(_PIPELINE_DEPTH),
+        "-c",
+        "10",
+        "-n",
+        str(_SATURATION_REQUESTS),
+        "-q",
+    ]
+    result = subprocess.run(["redis-benchmark", *options, *command], check=True, capture_output=True, text=True)
+    if "requests per second" not in result.stdout:
+        raise RuntimeError(result.stdout)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
-from .._common._spread import Spread
+from .._common._summary import Summary
 from ._cell import Cell
 from ._pair import Pair, Side
 from ._row import Row
@@ -21,15 +21,15 @@ class Series:
     cells: dict[Side, list[Cell | None]] = field(default_factory=lambda: {side: [] for side in Side})
     failures: list[str] = field(default_factory=list)
 
-    def spread(self, side: Side, quantity: Quantity) -> Spread | None:
+    def summary(self, side: Side, quantity: Quantity) -> Summary | None:
         values = [value for cell in self.cells[side] if cell is not None and (value := quantity(cell)) is not None]
-        return Spread.of(values) if values else None
+        return Summary.of(values) if values else None
 
-    def ratio(self) -> Spread | None:
+    def ratio(self) -> Summary | None:
         """Return the ratio of fenced to unfenced rates, compared per round so that background load affects both."""
         rounds = zip(self.cells[Side.FENCED], self.cells[Side.UNFENCED], strict=False)
         ratios = [ours.rate / theirs.rate for ours, theirs in rounds if ours and theirs and theirs.writes]
-        return Spread.of(ratios) if ratios else None
+        return Summary.of(ratios) if ratios else None
 
     def to_json(self) -> dict[str, Any]:
         ratio = self.ratio()
@@ -52,7 +52,7 @@ class Results:
             (pair, row)
             for pair in pairs
             for row in rows
-            if (row.clients == 1 or not pair.alone) and (pair.sized or row.size == rows[0].size)
+            if (row.clients == 1 or not pair.single_client) and (pair.sized or row.size == rows[0].size)
         ]
         return cls(pairs, rows, {key: Series() for key in wanted})
 

@@ -20,9 +20,9 @@ class Row:
 
     @property
     def title(self) -> str:
-        many = "one resource" if self.shared else "a resource each"
-        who = "1 client" if self.clients == 1 else f"{self.clients} processes, {many}"
-        return f"{who}, {_human(self.size)}"
+        sharing = "one resource" if self.shared else "a resource each"
+        prefix = "1 client" if self.clients == 1 else f"{self.clients} processes, {sharing}"
+        return f"{prefix}, {_human(self.size)}"
 
 
 SIZES: Final = (100, 10_000)

@@ -9,8 +9,8 @@ from pathlib import Path
 
 from .._common._worker_process import WorkerFailed
 from ._cell import Clients
-from ._flushes import Flushes
-from ._pair import Pair, Place, Side
+from ._flush_counter import FlushCounter
+from ._pair import Location, Pair, Side
 from ._results import Results, Series
 from ._row import Row
 
@@ -22,21 +22,27 @@ class Plan:
     logs: Path
 
 
-def run(plan: Plan, results: Results, flushes: Flushes, progress: Callable[[str], object]) -> None:
+def run(plan: Plan, results: Results, flushes: FlushCounter, progress: Callable[[str], object]) -> None:
     """Fill in ``results`` incrementally, so that an interrupted run still has partial results."""
     for pair in results.pairs:
-        with pair.serve() as place:
+        with pair.serve() as location:
             for (of, row), series in results.series.items():
                 if of is pair:
-                    _measure(plan, pair, place, row, series, flushes, progress)
+                    _measure(plan, pair, location, row, series, flushes, progress)
 
 
 def _measure(
-    plan: Plan, pair: Pair, place: Place, row: Row, series: Series, flushes: Flushes, progress: Callable[[str], object]
+    plan: Plan,
+    pair: Pair,
+    location: Location,
+    row: Row,
+    series: Series,
+    flushes: FlushCounter,
+    progress: Callable[[str], object],
 ) -> None:
     with ExitStack() as stack:
         try:
-            clients = {side: stack.enter_context(Clients(pair, side, place, row, plan.logs)) for side in Side}
+            clients = {side: stack.enter_context(Clients(pair, side, location, row, plan.logs)) for side in Side}
             for side in Side:
                 clients[side].warm_up()
         except WorkerFailed as failure:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import Any, ClassVar, Final
 
-from ._pair import Pair, Place, Side, Write, claim_stamp
+from ._pair import Location, Pair, Side, Write, claim_stamp
 
 BULK: Final = 10_000  # rows
 
@@ -15,27 +15,27 @@ BULK: Final = 10_000  # rows
 class SqlJobPair(Pair):
     """Base class for SQL job benchmarks. Each side updates all ``per_write`` rows of a separate table."""
 
-    rival = "a transaction with the same UPDATE"
-    alone = True
+    baseline = "a transaction with the same UPDATE"
+    single_client = True
     blob: ClassVar[str] = "blob"
     placeholder: ClassVar[str] = "%s"
 
     @abstractmethod
-    def receiver(self, place: Place) -> Any: ...
+    def receiver(self, location: Location) -> Any: ...
 
     @abstractmethod
-    def connect(self, place: Place) -> Any:
+    def connect(self, location: Location) -> Any:
         """Return a durable DB-API connection to the receiver's database, with autocommit disabled."""
 
     @contextmanager
-    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
-        with self._jobs(place, Side.FENCED, resource) as write:
+    def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
+        with self._jobs(location, Side.FENCED, resource) as write:
             yield write
 
     @contextmanager
-    def unfenced(self, place: Place, resource: str) -> Iterator[Write]:
-        update = self._create_table(place, Side.UNFENCED, resource)
-        with closing(self.connect(place)) as connection:
+    def unfenced(self, location: Location, resource: str) -> Iterator[Write]:
+        update = self._create_table(location, Side.UNFENCED, resource)
+        with closing(self.connect(location)) as connection:
 
             def write(payload: bytes) -> None:
                 connection.cursor().execute(update, [payload])
@@ -44,9 +44,9 @@ class SqlJobPair(Pair):
             yield write
 
     @contextmanager
-    def _jobs(self, place: Place, table: str, account: str, *, protect: bool = False) -> Iterator[Write]:
-        update, resource = self._create_table(place, table, account), f"{table}-{account}"
-        with self.receiver(place) as store:
+    def _jobs(self, location: Location, table: str, account: str, *, protect: bool = False) -> Iterator[Write]:
+        update, resource = self._create_table(location, table, account), f"{table}-{account}"
+        with self.receiver(location) as store:
             if protect:
                 store.protect(table, resource=f"{table}-{{account}}")
 
@@ -56,9 +56,9 @@ class SqlJobPair(Pair):
 
             yield write
 
-    def _create_table(self, place: Place, table: str, account: str) -> str:
+    def _create_table(self, location: Location, table: str, account: str) -> str:
         """Create and populate the table. Return the UPDATE statement to benchmark."""
-        with closing(self.connect(place)) as connection:
+        with closing(self.connect(location)) as connection:
             cursor, value = connection.cursor(), self.placeholder
             cursor.execute(f"DROP TABLE IF EXISTS {table}")
             cursor.execute(f"CREATE TABLE {table} (id integer PRIMARY KEY, account varchar(64), data {self.blob})")
@@ -71,14 +71,14 @@ class SqlJobPair(Pair):
 class ProtectedPair(SqlJobPair):
     """Benchmark of a protected table's trigger overhead. Both sides run fenced jobs."""
 
-    rival = "the same job on an unprotected table"
+    baseline = "the same job on an unprotected table"
 
     @contextmanager
-    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
-        with self._jobs(place, Side.FENCED, resource, protect=True) as write:
+    def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
+        with self._jobs(location, Side.FENCED, resource, protect=True) as write:
             yield write
 
     @contextmanager
-    def unfenced(self, place: Place, resource: str) -> Iterator[Write]:
-        with self._jobs(place, Side.UNFENCED, resource) as write:
+    def unfenced(self, location: Location, resource: str) -> Iterator[Write]:
+        with self._jobs(location, Side.UNFENCED, resource) as write:
             yield write

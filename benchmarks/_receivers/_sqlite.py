@@ -10,7 +10,7 @@ from pathlib import Path
 
 from zkfence_receivers import SqliteReceiver
 
-from ._pair import FOLDER, Pair, Place, Write, claimed_write
+from ._pair import FOLDER, Location, Pair, Write, claimed_write
 from ._sql_jobs import SqlJobPair
 
 _TABLE = "CREATE TABLE IF NOT EXISTS plain (resource TEXT PRIMARY KEY, data BLOB NOT NULL) WITHOUT ROWID"
@@ -20,24 +20,24 @@ _UPSERT = "INSERT INTO plain VALUES (?, ?) ON CONFLICT (resource) DO UPDATE SET 
 class SqlitePair(Pair):
     name = "sqlite"
     title = "SQLite"
-    rival = "an upsert"
+    baseline = "an upsert"
 
     def missing(self) -> str:
         return ""
 
     @contextmanager
-    def serve(self) -> Iterator[Place]:
+    def serve(self) -> Iterator[Location]:
         with tempfile.TemporaryDirectory(dir=FOLDER.absolute()) as folder:
             yield {"folder": folder}
 
     @contextmanager
-    def fenced(self, place: Place, resource: str, *, shared: bool) -> Iterator[Write]:
-        with SqliteReceiver(Path(place["folder"], "fenced.db")) as store:
+    def fenced(self, location: Location, resource: str, *, shared: bool) -> Iterator[Write]:
+        with SqliteReceiver(Path(location["folder"], "fenced.db")) as store:
             yield claimed_write(store, resource, shared=shared)
 
     @contextmanager
-    def unfenced(self, place: Place, resource: str) -> Iterator[Write]:
-        path = Path(place["folder"], "unfenced.db")
+    def unfenced(self, location: Location, resource: str) -> Iterator[Write]:
+        path = Path(location["folder"], "unfenced.db")
         with closing(sqlite3.connect(path, timeout=60, isolation_level=None)) as connection:
             connection.execute("PRAGMA journal_mode = WAL")
             connection.execute("PRAGMA synchronous = FULL")
@@ -51,17 +51,17 @@ class SqliteJobPair(SqlJobPair, SqlitePair):
     placeholder = "?"
 
     @contextmanager
-    def serve(self) -> Iterator[Place]:
-        with super().serve() as place:
-            with closing(self.connect(place)) as connection:
+    def serve(self) -> Iterator[Location]:
+        with super().serve() as location:
+            with closing(self.connect(location)) as connection:
                 # set it up front, because two workers would race to do so
                 connection.execute("PRAGMA journal_mode = WAL")
-            yield place
+            yield location
 
-    def receiver(self, place: Place) -> SqliteReceiver:
-        return SqliteReceiver(Path(place["folder"], "jobs.db"))
+    def receiver(self, location: Location) -> SqliteReceiver:
+        return SqliteReceiver(Path(location["folder"], "jobs.db"))
 
-    def connect(self, place: Place) -> sqlite3.Connection:
-        connection = sqlite3.connect(Path(place["folder"], "jobs.db"), timeout=60)
+    def connect(self, location: Location) -> sqlite3.Connection:
+        connection = sqlite3.connect(Path(location["folder"], "jobs.db"), timeout=60)
         connection.execute("PRAGMA synchronous = FULL")
         return connection

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 
 from rich.table import Table
 
-from .._common._spread import Spread
+from .._common._summary import Summary
 from ._cell import Cell
 from ._pair import Side
 from ._results import Quantity, Results, Series
 from ._target import target_of
 
-_NOTHING = "–"
+_NO_VALUE = "–"
 
 
 def ratios(results: Results) -> Table:
@@ -51,23 +51,23 @@ def failures(results: Results) -> Iterator[str]:
 def _figures(series: Series, target: float | None) -> tuple[str, ...]:
     ratio = series.ratio()
     return (
-        *(_of(series.spread(side, _rate), "{:,.0f}") for side in Side),
-        _both(series, _flushes, 1.0, "{:.1f}"),
-        _both(series, _cpu, 1e6, "{:,.0f}"),
-        _of(ratio, "{:.2f}"),
-        f"{ratio.least:.2f} – {ratio.most:.2f}" if ratio else _NOTHING,
+        *(_format_median(series.summary(side, _rate), "{:,.0f}") for side in Side),
+        _format_sides(series, _flushes, 1.0, "{:.1f}"),
+        _format_sides(series, _cpu, 1e6, "{:,.0f}"),
+        _format_median(ratio, "{:.2f}"),
+        f"{ratio.minimum:.2f} – {ratio.maximum:.2f}" if ratio else _NO_VALUE,
         f"≥ {target:g}" if target else "",
         "" if target is None or ratio is None else "[green]yes" if ratio.median >= target else "[red]no",
     )
 
 
-def _both(series: Series, quantity: Quantity, unit: float, form: str) -> str:
-    spreads = (series.spread(side, quantity) for side in Side)
-    return " / ".join(_NOTHING if spread is None else form.format(spread.median * unit) for spread in spreads)
+def _format_sides(series: Series, quantity: Quantity, unit: float, form: str) -> str:
+    summaries = (series.summary(side, quantity) for side in Side)
+    return " / ".join(_NO_VALUE if summary is None else form.format(summary.median * unit) for summary in summaries)
 
 
-def _of(spread: Spread | None, form: str) -> str:
-    return _NOTHING if spread is None else form.format(spread.median)
+def _format_median(summary: Summary | None, form: str) -> str:
+    return _NO_VALUE if summary is None else form.format(summary.median)
 
 
 def _rate(cell: Cell) -> float:

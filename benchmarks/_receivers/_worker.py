@@ -15,13 +15,13 @@ from importlib import import_module
 from ._pair import Pair, Side, Write
 
 
-def main(module: str, name: str, side: str, place: str, resource: str, shared: str) -> None:
+def main(module: str, name: str, side: str, location: str, resource: str, shared: str) -> None:
     pair: Pair = getattr(import_module(module), name)()  # importing the other stores' drivers would add a second
-    where = json.loads(place)
+    parsed_location = json.loads(location)
     if side == Side.FENCED:
-        opened = pair.fenced(where, resource, shared=shared == "shared")
+        opened = pair.fenced(parsed_location, resource, shared=shared == "shared")
     else:
-        opened = pair.unfenced(where, resource)
+        opened = pair.unfenced(parsed_location, resource)
     with opened as write:
         for line in sys.stdin:
             _, seconds, size = line.split()
@@ -29,7 +29,7 @@ def main(module: str, name: str, side: str, place: str, resource: str, shared: s
             sys.stdout.flush()
 
 
-def _run(write: Write, each: int, seconds: float, size: int) -> dict[str, float]:
+def _run(write: Write, per_write: int, seconds: float, size: int) -> dict[str, float]:
     body = bytearray(os.urandom(size))
     number = 0
     cpu, started = time.process_time(), time.perf_counter()
@@ -38,7 +38,7 @@ def _run(write: Write, each: int, seconds: float, size: int) -> dict[str, float]
         number += 1
         body[:8] = number.to_bytes(8, "big")  # vary the payload, because a database may skip identical writes
         write(bytes(body))
-    return {"writes": number * each, "seconds": now - started, "cpu": time.process_time() - cpu}
+    return {"writes": number * per_write, "seconds": now - started, "cpu": time.process_time() - cpu}
 
 
 if __name__ == "__main__":

@@ -19,7 +19,7 @@ Fault: TypeAlias = Callable[[Environment, random.Random], Iterator[None]]
 class Lane(NamedTuple):
     """The faults injected by one thread, with a random pause of up to ``max_gap`` seconds before each."""
 
-    calm: float
+    max_gap: float
     faults: tuple[Fault, ...]
 
 
@@ -108,7 +108,7 @@ def name_of(fault: Fault) -> str:
     return fault.__name__.replace("_", " ")
 
 
-def missing(fault: Fault, env: Environment) -> str | None:
+def skip_reason(fault: Fault, env: Environment) -> str | None:
     """Return the reason why the environment cannot run ``fault``, or ``None`` if it can."""
     redis, postgres = (env.redis, "no such store"), (env.postgres, "no such store")
     mariadb, gateway = (env.mariadb, "no such store"), (env.gateway, "no such store")
@@ -135,4 +135,4 @@ def missing(fault: Fault, env: Environment) -> str | None:
         _clocks.wrong_redis_clock: [redis, clocks],
         _clocks.wrong_postgres_clock: [postgres, clocks],
     }
-    return next((why for what, why in needed.get(fault, ()) if what is None), None)
+    return next((reason for requirement, reason in needed.get(fault, ()) if requirement is None), None)

@@ -9,15 +9,15 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from .._environment import SESSION, Environment
+from .._breakpoint import Breakpoint
+from .._environment import SESSION_TIMEOUT, Environment
 from .._programs import UNFENCED, program_of
 from .._programs._journal import Journal
-from .._stale_write import Breakpoint
 
 _TIMEOUT: Final = 60.0  # seconds; longer than any outage
 
 
-def overtaken_programs(env: Environment, choose: random.Random) -> Iterator[None]:
+def overtaken_programs(env: Environment, rng: random.Random) -> Iterator[None]:
     """Stop each program's lock holder in the middle of a job until the next holder has written."""
     with ThreadPoolExecutor(len(env.programs)) as threads:
         list(threads.map(partial(_overtake, env), env.programs))
@@ -26,7 +26,7 @@ def overtaken_programs(env: Environment, choose: random.Random) -> Iterator[None
 
 def _overtake(env: Environment, program: str) -> None:
     breakpoint = Breakpoint(Path(env.worker_options.folder), program)
-    stopped = breakpoint.stop_somebody(lambda hit: env.wait_for(hit, _TIMEOUT))
+    stopped = breakpoint.stop_next_worker(lambda hit: env.wait_for(hit, _TIMEOUT))
     if stopped is None:
         return
     worker = env.program_workers.processes[stopped.worker]
@@ -39,22 +39,22 @@ def _overtake(env: Environment, program: str) -> None:
     breakpoint.release()
 
 
-def paused_programs(env: Environment, choose: random.Random) -> Iterator[None]:
+def paused_programs(env: Environment, rng: random.Random) -> Iterator[None]:
     """Pause half of the workers for a random time, which may exceed the session timeout."""
     env.program_workers.restart_crashed()
     workers = [each for name, each in env.program_workers.processes.items() if program_of(name) != UNFENCED]
-    paused = choose.sample(workers, len(workers) // 2)
+    paused = rng.sample(workers, len(workers) // 2)
     for worker in paused:
         worker.pause()
     yield
-    env.wait(choose.uniform(0.3, 2.0) * SESSION)
+    env.wait(rng.uniform(0.3, 2.0) * SESSION_TIMEOUT)
     for worker in paused:
         worker.resume()
 
 
-def killed_program(env: Environment, choose: random.Random) -> Iterator[None]:
+def killed_program(env: Environment, rng: random.Random) -> Iterator[None]:
     """Send SIGKILL to a worker and its direct children, then restart it."""
-    worker = env.program_workers.choose_one(choose)
+    worker = env.program_workers.choose_one(rng)
     worker.kill()
     yield
     env.program_workers.start_one(worker)

@@ -15,7 +15,7 @@ from redis.retry import Retry
 import zkfence
 from zkfence_receivers import FileReceiver, MySQLReceiver, PostgresReceiver
 
-from .._stale_write import Breakpoint
+from .._breakpoint import Breakpoint
 from .._worker_options import WorkerOptions
 from . import program_of
 from ._journal import Journal

@@ -85,10 +85,10 @@ def _wrong_outcomes(records: Sequence[Record], entries: Sequence[Entry]) -> Iter
     events = Counter((each.job, each.event) for each in records)
     stored = Counter(each.job for each in entries)
     for job in sorted({each.job for each in records} | set(stored)):
-        if stored[job] < (least := events[job, "acknowledged"]):
-            yield f"lost write: {job}: {least} acknowledged, {stored[job]} stored"
-        if stored[job] > (most := events[job, "started"] - events[job, "rejected"]):
-            yield f"extra write: {job}: {most} attempted and not rejected, {stored[job]} stored"
+        if stored[job] < (minimum := events[job, "acknowledged"]):
+            yield f"lost write: {job}: {minimum} acknowledged, {stored[job]} stored"
+        if stored[job] > (maximum := events[job, "started"] - events[job, "rejected"]):
+            yield f"extra write: {job}: {maximum} attempted and not rejected, {stored[job]} stored"
 
 
 def _lost_updates(entries: Sequence[Entry]) -> Iterator[str]:

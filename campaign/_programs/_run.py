@@ -23,7 +23,7 @@ echo "$1 $ZKFENCE_TOKEN" >> "$2"
 echo "$ZKFENCE_TOKEN" > "$1.new" && mv "$1.new" "$1"
 while [ -e "$1" ]; do echo "$1 $ZKFENCE_TOKEN" >> "$2"; sleep 0.05; done
 """
-_WORK: Final = 1.5  # seconds
+_WORK_SECONDS: Final = 1.5  # seconds
 
 
 @contextmanager
@@ -39,7 +39,7 @@ def jobs(context: Context) -> Iterator[Callable[[], None]]:
                 return 0
             time.sleep(0.05)
         token = int(running.read_text())
-        time.sleep(_WORK)
+        time.sleep(_WORK_SECONDS)
         context.slow_work(token, on_stop=cut_off)
         for link in links:
             link.heal()

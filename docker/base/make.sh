@@ -3,15 +3,15 @@
 # from Debian packages, which requires root and debootstrap. The default suite is the one that our images use.
 set -eu
 
-say() {
+info() {
     echo "$*" >&2
 }
 
 # make SUITE IMAGE: build a minimal image without documentation, like the official one.
 make() {
-    say "$2 cannot be pulled; building it from Debian's packages"
+    info "$2 cannot be pulled; building it from Debian's packages"
     if [ "$(id -u)" != 0 ] || ! command -v debootstrap >/dev/null; then
-        say 'this requires root and debootstrap: run `apt-get install debootstrap`, then retry as root'
+        info 'this requires root and debootstrap: run `apt-get install debootstrap`, then retry as root'
         exit 1
     fi
     mkdir -p "$root/etc/dpkg/dpkg.cfg.d" "$root/etc/apt/apt.conf.d"

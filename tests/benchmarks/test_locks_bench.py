@@ -21,7 +21,7 @@ from benchmarks._locks._row import REDIS, ROWS
 from benchmarks._locks._servers import Setting
 
 ROOT = Path(__file__).parents[2]
-ALONE = ROWS[0]
+SINGLE_CLIENT = ROWS[0]
 
 
 @pytest.mark.long
@@ -30,8 +30,16 @@ def test_quick_run_reports_all_contenders(tmp_path: Path) -> None:
     command += ["--link", "10"]
     paths = [str(ROOT), *filter(None, [os.environ.get("PYTHONPATH")])]
 
-    ran = subprocess.run(
-        [*command, "--rows", f"{ALONE.name},{REDIS.name}", "--json", "out/results.json", "--plot", "out/plot.html"],
+    result = subprocess.run(
+        [
+            *command,
+            "--rows",
+            f"{SINGLE_CLIENT.name},{REDIS.name}",
+            "--json",
+            "out/results.json",
+            "--plot",
+            "out/plot.html",
+        ],
         cwd=tmp_path,
         env={**os.environ, "PYTHONPATH": os.pathsep.join(paths)},
         stdin=subprocess.DEVNULL,
@@ -40,14 +48,22 @@ def test_quick_run_reports_all_contenders(tmp_path: Path) -> None:
         timeout=60,
     )
 
-    assert (ran.returncode, ran.stderr) == (0, "")
-    for told in (ALONE.title, REDIS.title, ZKFENCE.title, KAZOO.title, "zkfence / kazoo", "10 ms link", "p99"):
-        assert told in ran.stdout
+    assert (result.returncode, result.stderr) == (0, "")
+    for expected in (
+        SINGLE_CLIENT.title,
+        REDIS.title,
+        ZKFENCE.title,
+        KAZOO.title,
+        "zkfence / kazoo",
+        "10 ms link",
+        "p99",
+    ):
+        assert expected in result.stdout
     document = json.loads((tmp_path / "out" / "results.json").read_text(encoding="utf-8"))
     assert {"processor", "Python", "Java", "ZooKeeper", "kazoo", "measured"} <= document["facts"].keys()
     (results,) = document["results"]
     assert results["servers"] == 1
-    for row in (ALONE, REDIS):
+    for row in (SINGLE_CLIENT, REDIS):
         assert results["rows"][row.name].keys() == {ZKFENCE.name, KAZOO.name, "raw"}
         for series in results["rows"][row.name].values():
             assert series["failures"] == []
@@ -55,7 +71,10 @@ def test_quick_run_reports_all_contenders(tmp_path: Path) -> None:
             assert 0.01 <= series["p50"] <= series["p99"]
             assert len(series["rounds"]) == 1
     plot = (tmp_path / "out" / "plot.html").read_text(encoding="utf-8")
-    assert all(told in plot for told in (ALONE.name, REDIS.name, ZKFENCE.title, KAZOO.title, "cycles per second"))
+    assert all(
+        expected in plot
+        for expected in (SINGLE_CLIENT.name, REDIS.name, ZKFENCE.title, KAZOO.title, "cycles per second")
+    )
 
 
 def test_percentiles_cover_all_rounds():
@@ -65,42 +84,42 @@ def test_percentiles_cover_all_rounds():
 
 @pytest.mark.parametrize(("rate", "status"), [(14, 1), (16, 0)])
 def test_check_fails_below_target(rate, status, tmp_path, monkeypatch, capsys):
-    def made_up(options, servers, results, progress):
-        results.series[ALONE, ZKFENCE].cells.append(_cell(rate))
-        results.series[ALONE, KAZOO].cells.append(_cell(10))
+    def fake_run(options, servers, results, progress):
+        results.series[SINGLE_CLIENT, ZKFENCE].cells.append(_cell(rate))
+        results.series[SINGLE_CLIENT, KAZOO].cells.append(_cell(10))
 
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(locks, "run", made_up)
+    monkeypatch.setattr(locks, "run", fake_run)
     monkeypatch.setattr(locks, "Servers", lambda *_, **__: nullcontext(SimpleNamespace(version="3")))
     assert locks.main(["--check"]) == status
     assert capsys.readouterr().out.count("below target: 40 ms link, uncontended-1") == status
 
 
 @pytest.mark.parametrize(
-    ("arguments", "advice"),
+    ("arguments", "hint"),
     [
         ("--check --only zkfence", "cannot be combined"),
         ("--save --rows per-use-1", "--save measures all rows"),
         ("--rows contended-3", "choose from uncontended-1,"),
     ],
 )
-def test_invalid_arguments_are_rejected_with_hint(arguments, advice, capsys):
+def test_invalid_arguments_are_rejected_with_hint(arguments, hint, capsys):
     with pytest.raises(SystemExit):
         Options.parse(arguments.split())
-    assert advice in capsys.readouterr().err
+    assert hint in capsys.readouterr().err
 
 
 def test_ratio_is_computed_per_round() -> None:
-    results = Results(Setting(1, fsync=True), [ZKFENCE, KAZOO], [ALONE])
-    ours, theirs = results.series[ALONE, ZKFENCE], results.series[ALONE, KAZOO]
+    results = Results(Setting(1, fsync=True), [ZKFENCE, KAZOO], [SINGLE_CLIENT])
+    ours, theirs = results.series[SINGLE_CLIENT, ZKFENCE], results.series[SINGLE_CLIENT, KAZOO]
     # The machine was much slower in the second round, and kazoo failed in the third.
     ours.cells += [_cell(200), _cell(30), _cell(900)]
     theirs.cells += [_cell(100), _cell(10), None]
 
-    ratio = results.ratio(ALONE, ZKFENCE, KAZOO)
+    ratio = results.ratio(SINGLE_CLIENT, ZKFENCE, KAZOO)
 
     assert ratio is not None
-    assert (ratio.least, ratio.median, ratio.most) == (2.0, 2.5, 3.0)
+    assert (ratio.minimum, ratio.median, ratio.maximum) == (2.0, 2.5, 3.0)
 
 
 def test_worker_exit_error_includes_stderr(tmp_path: Path) -> None:
@@ -110,7 +129,7 @@ def test_worker_exit_error_includes_stderr(tmp_path: Path) -> None:
         WorkerProcess(command, tmp_path / "log") as worker,
         pytest.raises(WorkerFailed, match="no session"),
     ):
-        worker.ask("start", timeout=10)
+        worker.request("start", timeout=10)
 
 
 def _cell(cycles: int) -> Cell:

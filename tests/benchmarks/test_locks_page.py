@@ -20,7 +20,7 @@ def test_save_replaces_figures_and_preserves_other_text(tmp_path: Path) -> None:
         for (_, contender), series in results.series.items():
             series.cells.append(Cell({ZKFENCE: 25, KAZOO: 10}.get(contender, 5), [0.001, 0.002]))
 
-    _page.renew(measured, {"processor": "an abacus"}, tmp_path)
+    _page.update(measured, {"processor": "an abacus"}, tmp_path)
 
     page, old = ((root / _page.PAGE).read_text(encoding="utf-8") for root in (tmp_path, _page.ROOT))
     assert "processor: an abacus." in page

@@ -13,21 +13,21 @@ import pytest
 
 from benchmarks._receivers._cell import Cell
 from benchmarks._receivers._file import FilePair
-from benchmarks._receivers._flushes import Flushes
+from benchmarks._receivers._flush_counter import FlushCounter
 from benchmarks._receivers._pair import Side
 from benchmarks._receivers._pairs import PAIRS
 from benchmarks._receivers._results import Results
 from benchmarks._receivers._row import Row
 
 ROOT = Path(__file__).parents[2]
-ALONE = Row(1, False, 100)
+SINGLE_CLIENT = Row(1, False, 100)
 
 
 @pytest.mark.long
 def test_quick_run_reports_all_pairs(tmp_path: Path) -> None:
     paths = [str(ROOT), *filter(None, [os.environ.get("PYTHONPATH")])]
 
-    ran = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-m", "benchmarks.receivers", "--quick", "--seconds", "0.1", "--json", "out/results.json"],
         cwd=tmp_path,
         # TMPDIR is for the benchmark's servers
@@ -38,11 +38,11 @@ def test_quick_run_reports_all_pairs(tmp_path: Path) -> None:
         timeout=280,
     )
 
-    assert (ran.returncode, ran.stderr) == (0, "")
+    assert (result.returncode, result.stderr) == (0, "")
     document = json.loads((tmp_path / "out" / "results.json").read_text(encoding="utf-8"))
     assert document["results"].keys() == {pair.name for pair in PAIRS}
     for pair in PAIRS:
-        assert pair.title in ran.stdout
+        assert pair.title in result.stdout
         (series,) = document["results"][pair.name].values()
         assert series["failures"] == []
         assert series["ratio"] > 0
@@ -54,8 +54,8 @@ def test_quick_run_reports_all_pairs(tmp_path: Path) -> None:
 
 def test_ratio_is_computed_per_round() -> None:
     pair = FilePair()
-    results = Results.empty([pair], [ALONE])
-    series = results.series[pair, ALONE]
+    results = Results.empty([pair], [SINGLE_CLIENT])
+    series = results.series[pair, SINGLE_CLIENT]
     # The machine was much slower in the second round, and the unfenced side failed in the third.
     series.cells[Side.FENCED] += [_cell(50), _cell(10), _cell(900)]
     series.cells[Side.UNFENCED] += [_cell(100), _cell(10), None]
@@ -63,22 +63,22 @@ def test_ratio_is_computed_per_round() -> None:
     ratio = series.ratio()
 
     assert ratio is not None
-    assert (ratio.least, ratio.median, ratio.most) == (0.5, 0.75, 1.0)
+    assert (ratio.minimum, ratio.median, ratio.maximum) == (0.5, 0.75, 1.0)
 
 
 def test_all_clients_can_write_shared_resource(tmp_path: Path) -> None:
-    place = {"folder": str(tmp_path)}
+    location = {"folder": str(tmp_path)}
     pair = FilePair()
 
-    with pair.fenced(place, "r", shared=True) as one, pair.fenced(place, "r", shared=True) as other:
+    with pair.fenced(location, "r", shared=True) as one, pair.fenced(location, "r", shared=True) as other:
         for payload, write in ((b"1", one), (b"2", other), (b"3", one)):
             write(payload)
             assert (tmp_path / "fenced" / "r").read_bytes() == payload
 
 
-@pytest.mark.skipif(Flushes(Path.cwd()).now() is None, reason="this system does not count its disk's flushes")
+@pytest.mark.skipif(FlushCounter(Path.cwd()).now() is None, reason="this system does not count its disk's flushes")
 def test_disk_flushes_are_counted() -> None:
-    counter = Flushes(Path.cwd())
+    counter = FlushCounter(Path.cwd())
     before = counter.now()
     Path("build").mkdir(exist_ok=True)
     with Path("build/flushed").open("wb") as file:

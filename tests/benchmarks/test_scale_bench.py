@@ -15,9 +15,9 @@ from benchmarks.scale import Cost, main
 @pytest.mark.long
 def test_quick_run_reports_time_memory_and_exponents(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--quick", "--only", "data"]) == 0
-    told = capsys.readouterr().out
-    assert told.count("exponent") == 2
-    (row,) = (line.split("│")[1:-1] for line in told.splitlines() if "│ data" in line)
+    output = capsys.readouterr().out
+    assert output.count("exponent") == 2
+    (row,) = (line.split("│")[1:-1] for line in output.splitlines() if "│ data" in line)
     name, number, *figures = (cell.strip() for cell in row)
     assert (name, number) == ("data", "1,000,000")
     assert [figure.partition(" ")[2] for figure in figures] == ["s", "s", "", "MiB", "MiB", ""]

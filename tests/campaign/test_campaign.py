@@ -34,14 +34,14 @@ def test_only_unfenced_control_loses_writes(tmp_path: Path) -> None:
     faults = ["stale-writers", "killed-worker", "killed-leader", "killed-gateway", "wrong-worker-clocks"]
     faults += ["cut-off-server"]
     folder, stores = tmp_path / "campaign", "files,redis,gateway"
-    ended = campaign(folder, "--once", "--workers", "4", "--stores", stores, "--faults", ",".join(faults))
-    assert ended.returncode == 0, ended.stdout + ended.stderr
+    result = campaign(folder, "--once", "--workers", "4", "--stores", stores, "--faults", ",".join(faults))
+    assert result.returncode == 0, result.stdout + result.stderr
     results = json.loads((folder / "results.json").read_text())
-    left_out = re.findall(
-        "(?:left out: |; )([a-z ]+) [(]", ended.stderr
+    skipped = re.findall(
+        "(?:left out: |; )([a-z ]+) [(]", result.stderr
     )  # faults that need root or a C compiler may be skipped
     assert {name: each["number"] for name, each in results["faults"].items()} == {
-        name.replace("-", " "): 1 for name in faults if name.replace("-", " ") not in left_out
+        name.replace("-", " "): 1 for name in faults if name.replace("-", " ") not in skipped
     }
     assert results["refused_as_stale"] >= results["stale_writes"] >= 2
     assert results["lost_by_control"] >= 1
@@ -52,8 +52,8 @@ def test_only_unfenced_control_loses_writes(tmp_path: Path) -> None:
 @pytest.mark.long
 def test_all_programs_survive_lock_takeover_without_violations(tmp_path):
     faults = "stale-writers,overtaken-programs,paused-programs,killed-program"
-    ended = campaign(tmp_path, "--once", "--workers", "4", "--faults", faults)
-    assert ended.returncode == 0, ended.stdout + ended.stderr
+    result = campaign(tmp_path, "--once", "--workers", "4", "--faults", faults)
+    assert result.returncode == 0, result.stdout + result.stderr
     programs = json.loads((tmp_path / "results.json").read_text())["programs"]
     assert set(programs) == set(PROGRAMS)
     assert all(each["acknowledged"] and each["overtaken"] for each in programs.values())
@@ -63,8 +63,8 @@ def test_all_programs_survive_lock_takeover_without_violations(tmp_path):
 @pytest.mark.long
 def test_unfenced_writer_fails_campaign_without_triggers(tmp_path):
     options = ["--stores", "postgres", "--programs", "rogue", "--faults", "overtaken-programs", "--drop-triggers"]
-    ended = campaign(tmp_path, "--minutes", "0.25", "--workers", "1", *options)
-    assert ended.returncode == 1, ended.stdout + ended.stderr
+    result = campaign(tmp_path, "--minutes", "0.25", "--workers", "1", *options)
+    assert result.returncode == 1, result.stdout + result.stderr
     results = json.loads((tmp_path / "results.json").read_text())
     assert any(each.startswith("unfenced write") for each in results["programs"]["rogue"]["violations"])
     assert any(each.startswith("postgres: lost update") for each in results["complaints"])
@@ -74,7 +74,7 @@ def test_output_directory_in_use_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "history").mkdir()
     with (tmp_path / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        ended = campaign(tmp_path, "--once")
-    assert ended.returncode == 3
-    assert "--folder" in ended.stderr
+        result = campaign(tmp_path, "--once")
+    assert result.returncode == 3
+    assert "--folder" in result.stderr
     assert (tmp_path / "history").exists()

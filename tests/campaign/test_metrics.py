@@ -14,7 +14,7 @@ def metrics(story: Story) -> Metrics:
     return Metrics.of(story.history.operations, check(story.history))
 
 
-def overwritten(story: Story) -> None:
+def record_stale_overwrite(story: Story) -> None:
     """Record a stale holder overwriting a newer holder's write in the unfenced control store."""
     story.grant(1)
     story.grant(2)
@@ -28,9 +28,9 @@ def overwritten(story: Story) -> None:
 
 def test_write_after_newer_claim_counts_as_stale() -> None:
     story = Story()
-    overwritten(story)
-    seen = metrics(story)
-    assert (len(seen.stale), seen.refused, seen.failed) == (1, 1, 0)
+    record_stale_overwrite(story)
+    actual = metrics(story)
+    assert (len(actual.stale), actual.refused, actual.failed) == (1, 1, 0)
     story.request("write", 2, op=2, value="1:c")
     assert len(metrics(story).stale) == 1
 
@@ -38,9 +38,9 @@ def test_write_after_newer_claim_counts_as_stale() -> None:
 def test_control_store_loss_is_counted_but_not_violation() -> None:
     story = Story()
     assert metrics(story).void
-    overwritten(story)
-    seen = metrics(story)
-    assert (len(seen.lost), seen.violations, seen.void) == (1, [], False)
+    record_stale_overwrite(story)
+    actual = metrics(story)
+    assert (len(actual.lost), actual.violations, actual.void) == (1, [], False)
 
 
 def test_recovery_ends_at_first_write_of_new_holder() -> None:

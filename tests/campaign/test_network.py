@@ -9,11 +9,11 @@ import pytest
 
 from campaign import _namespace
 
-LOSES = """
+PACKET_LOSS_SCRIPT = """
 import os
 import socket
-from campaign._namespace import raise_loopback
-from campaign._network import can_lose_packets, cut_off, lost
+from campaign._namespace import bring_up_loopback
+from campaign._network import can_lose_packets, cut_off, drop_packets
 
 def connects():
     try:
@@ -22,12 +22,12 @@ def connects():
         return False
     return True
 
-raise_loopback()
+bring_up_loopback()
 if can_lose_packets():
     server = socket.create_server(("127.0.0.1", 0))
     port = server.getsockname()[1]
     print(connects())
-    with lost(f"tcp dport {port}"):
+    with drop_packets(f"tcp dport {port}"):
         print(connects())
     with cut_off(61_001, [port], open_port=1):
         print(connects())
@@ -41,9 +41,11 @@ if can_lose_packets():
 
 
 def test_packets_are_dropped_only_during_fault() -> None:
-    if not _namespace.may_be_made():
-        pytest.skip("needs root, and a network of its own")
-    ran = subprocess.run([*_namespace.UNSHARE, sys.executable, "-c", LOSES], capture_output=True, text=True, check=True)
-    if not ran.stdout:
+    if not _namespace.can_create():
+        pytest.skip("needs root and a private network namespace")
+    result = subprocess.run(
+        [*_namespace.UNSHARE, sys.executable, "-c", PACKET_LOSS_SCRIPT], capture_output=True, text=True, check=True
+    )
+    if not result.stdout:
         pytest.skip("needs nftables")
-    assert ran.stdout.split() == ["True", "False", "False", "True", "False", "True"]
+    assert result.stdout.split() == ["True", "False", "False", "True", "False", "True"]

@@ -8,7 +8,7 @@ from pathlib import Path
 from campaign._html import save_page
 from campaign._metrics import Metrics
 from campaign._nemesis import FAULT
-from campaign._results import Notes, Results
+from campaign._results import Results, RunInfo
 from tests.tools.histories import Story
 from zkfence.verify import check
 
@@ -34,11 +34,11 @@ class Page(HTMLParser):
 
 def page(story: Story, folder: Path, *complaints: str) -> Page:
     report = check(story.history)
-    results = Results(Notes({"seed": "7"}, complaints), Metrics.of(story.history.operations, report))
+    results = Results(RunInfo({"seed": "7"}, complaints), Metrics.of(story.history.operations, report))
     return Page(save_page(folder, results, story.history.operations, report))
 
 
-def told(story: Story) -> None:
+def record_sample_run(story: Story) -> None:
     story.grant(1)
     story.happens("nemesis", FAULT, resource="killed leader")
     story.happens("nemesis", FAULT, resource="a fault of an older version")
@@ -49,7 +49,7 @@ def told(story: Story) -> None:
 
 def test_report_shows_verdict_counts_and_faults(tmp_path: Path) -> None:
     story = Story()
-    told(story)
+    record_sample_run(story)
     text = page(story, tmp_path).text
     assert "Void" in text
     assert "2 faults of 2 kinds" in text
@@ -61,35 +61,35 @@ def test_report_shows_verdict_counts_and_faults(tmp_path: Path) -> None:
 
 def test_report_shows_violations_with_evidence(tmp_path: Path) -> None:
     story = Story()
-    told(story)
-    story.grant(2, holder="somebody else")
-    text = page(story, tmp_path, "worker-3 has ended by itself").text
+    record_sample_run(story)
+    story.grant(2, holder="other holder")
+    text = page(story, tmp_path, "worker-3 exited unexpectedly").text
     assert "2 violations" in text
     assert "token-unique" in text
     assert text.count("granted 1.2") == 2
-    assert "worker-3 has ended by itself" in text
+    assert "worker-3 exited unexpectedly" in text
 
 
 def test_html_in_names_is_escaped(tmp_path: Path) -> None:
     name = "<img src=x>&amp;"
     story = Story()
-    told(story)
+    record_sample_run(story)
     story.happens("nemesis", FAULT, resource=name)
     story.request("write", 9, resource=f"{name}:page", op=1, value="1:x")  # token 9 was never granted
-    seen = page(story, tmp_path, name)
-    assert seen.text.count(name) >= 4  # fault, store, violation, complaint
-    assert "img" not in seen.tags
+    actual = page(story, tmp_path, name)
+    assert actual.text.count(name) >= 4  # fault, store, violation, complaint
+    assert "img" not in actual.tags
 
 
 def test_report_has_no_external_resources(tmp_path: Path) -> None:
     story = Story()
-    told(story)
+    record_sample_run(story)
     assert page(story, tmp_path).addresses == []
 
 
 def test_interrupted_campaign_is_inconclusive_without_violations() -> None:
     story = Story()
-    told(story)
-    results = Results(Notes({}, finished=False), Metrics.of(story.history.operations, check(story.history)))
+    record_sample_run(story)
+    results = Results(RunInfo({}, finished=False), Metrics.of(story.history.operations, check(story.history)))
     assert results.verdict.startswith("Interrupted")
-    assert (results.wrong, results.void) == (0, True)
+    assert (results.violation_count, results.void) == (0, True)

@@ -11,7 +11,7 @@ KINDS = ("killed", "paused", "cut", "cut")
 
 
 def first(number: int, seed: str) -> list[tuple[str, float]]:
-    return [(kind, choose.random()) for kind, choose in islice(schedule(KINDS, seed), number)]
+    return [(kind, rng.random()) for kind, rng in islice(schedule(KINDS, seed), number)]
 
 
 def test_same_seed_gives_same_schedule() -> None:
@@ -21,9 +21,9 @@ def test_same_seed_gives_same_schedule() -> None:
 
 def test_extra_random_draws_do_not_affect_later_faults() -> None:
     greedy = []
-    for kind, choose in islice(schedule(KINDS, "a"), 40):
-        greedy.append((kind, choose.random()))
-        choose.random()
+    for kind, rng in islice(schedule(KINDS, "a"), 40):
+        greedy.append((kind, rng.random()))
+        rng.random()
     assert greedy == first(40, "a")
 
 

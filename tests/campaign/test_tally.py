@@ -4,11 +4,11 @@ from types import SimpleNamespace
 
 from campaign._programs import _tally
 from campaign._programs._journal import Journal
-from campaign._results import Notes, Results
+from campaign._results import Results, RunInfo
 
 
 def results(folder):
-    return Results(Notes({}), SimpleNamespace(void=False, violations=[]), tally=_tally.Tally.load(folder))
+    return Results(RunInfo({}), SimpleNamespace(void=False, violations=[]), tally=_tally.Tally.load(folder))
 
 
 def test_zero_counter_makes_run_inconclusive(tmp_path):

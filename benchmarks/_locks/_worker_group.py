@@ -19,7 +19,7 @@ SESSION_TIMEOUT: Final = 10.0  # seconds: the default of zkfence and kazoo
 _RESPONSE_TIMEOUT: Final = 120.0
 
 
-class Team:
+class WorkerGroup:
     def __init__(self, contender: Contender, hosts: str, redis_port: int) -> None:
         self._is_one_process = contender is CURATOR
         python = [sys.executable, "-m", "benchmarks._locks._worker", contender.name]
@@ -40,7 +40,7 @@ class Team:
         timeout = seconds + _RESPONSE_TIMEOUT
         try:
             with ThreadPoolExecutor(count) as pool:
-                responses = list(pool.map(lambda each: each.ask(command, timeout=timeout), self._processes[:count]))
+                responses = list(pool.map(lambda each: each.request(command, timeout=timeout), self._processes[:count]))
         except WorkerFailed:
             for process in self._processes:
                 process.kill()
@@ -53,5 +53,5 @@ class Team:
 
     def close(self) -> None:
         for process in self._processes:
-            process.end()
+            process.close()
         self._logs.cleanup()

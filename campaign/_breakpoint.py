@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 
 from zkfence_receivers.testing._wait import wait_until
 
-_EVERY: Final = 0.001
-_PATIENCE: Final = 10.0  # seconds for a worker that hit the breakpoint to report it
+_POLL_INTERVAL: Final = 0.001
+_REPORT_TIMEOUT: Final = 10.0  # seconds for a worker that hit the breakpoint to report it
 
 
 class StoppedWorker(NamedTuple):
@@ -38,18 +38,16 @@ class Breakpoint:
         draft.write_text(f"{worker}\n{detail}")
         draft.rename(self._hit)
         while self._hit.exists():
-            time.sleep(_EVERY)
+            time.sleep(_POLL_INTERVAL)
 
-    def stop_somebody(self, wait_for: Callable[[Callable[[], bool]], object]) -> StoppedWorker | None:
-        """Set the breakpoint and return the worker that hits it, or ``None`` if none does before ``wait_for``
-        returns.
-        """
+    def stop_next_worker(self, wait_for: Callable[[Callable[[], bool]], object]) -> StoppedWorker | None:
+        """Set the breakpoint and return the worker that hits it, or ``None`` if ``wait_for`` times out."""
         self._set.touch()
         wait_for(self._hit.exists)
         try:
             self._set.unlink()
         except FileNotFoundError:  # a worker hit the breakpoint, possibly just now
-            wait_until(self._hit.exists, _PATIENCE, every=_EVERY)
+            wait_until(self._hit.exists, _REPORT_TIMEOUT, every=_POLL_INTERVAL)
             return StoppedWorker(*self._hit.read_text().splitlines())
         return None
 

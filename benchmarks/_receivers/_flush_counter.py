@@ -9,7 +9,7 @@ from typing import Final
 _FLUSHES: Final = 15  # field index in /sys/dev/block/*/stat (Linux 5.5 and later)
 
 
-class Flushes:
+class FlushCounter:
     """Counter of completed flushes on the disks of ``folders``. It includes all processes, so use an idle machine."""
 
     def __init__(self, *folders: Path) -> None:
@@ -17,9 +17,7 @@ class Flushes:
         self._stats = [Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat") for device in devices]
 
     def now(self) -> int | None:
-        """Return the current count, or ``None`` if the platform is not Linux or no block device backs the
-        directories.
-        """
+        """Return the current count, or ``None`` without Linux or without an underlying block device."""
         counts = [count for stat in self._stats if (count := _count(stat)) is not None]
         return sum(counts) if counts else None
 
