@@ -24,9 +24,7 @@ def drop_packets(*expressions: str) -> Iterator[None]:
 
 @contextmanager
 def cut_off(group: int, ports: Iterable[int], open_port: int | None = None) -> Iterator[None]:
-    """Block all traffic of the processes with group ID ``group``, which listen on ``ports``, except on
-    ``open_port``.
-    """
+    """Isolate the processes with group ID ``group``, which listen on ``ports``. Only ``open_port`` stays open."""
     open_rules = [] if open_port is None else [f"tcp sport {open_port} accept", f"tcp dport {open_port} accept"]
     listening = ", ".join(map(str, ports))
     # nftables can match the group ID only on outgoing packets, so record their source ports in a set.
