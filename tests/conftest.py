@@ -22,13 +22,15 @@ from zkfence_receivers._mounts import mount_of
 
 # Disable Hypothesis deadlines so that a loaded machine does not fail tests, and derandomize so that runs are
 # reproducible. Use `--hypothesis-profile search` to try new examples.
-settings.register_profile("patient", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True)
-settings.register_profile("search", settings.get_profile("patient"), derandomize=False)
-settings.load_profile("patient")
+settings.register_profile(
+    "deterministic", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True
+)
+settings.register_profile("search", settings.get_profile("deterministic"), derandomize=False)
+settings.load_profile("deterministic")
 
 # Background jobs and nohup ignore these signals, and child processes inherit that across exec. Tests that send them
 # need the default handlers.
-_AS_ON_A_TERMINAL = {
+_DEFAULT_HANDLERS = {
     signal.SIGINT: signal.default_int_handler,
     signal.SIGQUIT: signal.SIG_DFL,
     signal.SIGHUP: signal.SIG_DFL,
@@ -62,17 +64,17 @@ def pytest_terminal_summary(terminalreporter):
 
 
 @pytest.fixture(scope="session", autouse=True)
-def signals_as_on_a_terminal() -> Iterator[None]:
-    ignored = [signum for signum in _AS_ON_A_TERMINAL if signal.getsignal(signum) is signal.SIG_IGN]
+def default_signal_handlers() -> Iterator[None]:
+    ignored = [signum for signum in _DEFAULT_HANDLERS if signal.getsignal(signum) is signal.SIG_IGN]
     for signum in ignored:
-        signal.signal(signum, _AS_ON_A_TERMINAL[signum])
+        signal.signal(signum, _DEFAULT_HANDLERS[signum])
     yield
     for signum in ignored:
         signal.signal(signum, signal.SIG_IGN)
 
 
 @pytest.fixture(autouse=True)
-def log_levels_of_its_own() -> Iterator[None]:
+def restore_log_levels() -> Iterator[None]:
     """Restore the log levels after each test, because in-process commands and examples change them."""
     before = {name: logging.getLogger(name).level for name in ("zkfence", "zkfence.exposure")}
     yield

@@ -70,27 +70,27 @@ import json, sys
 from importlib import import_module
 absent = ["botocore", "opentelemetry", "psycopg", "pymysql", "pytest", "redis", "rich", "starlette", "typer", "urllib3"]
 sys.modules.update(dict.fromkeys(absent))
-told = {}
+errors = {}
 for package in sys.argv[1:]:
     try:
         names = import_module(package).__all__
     except ImportError as error:
-        told[package] = str(error)
+        errors[package] = str(error)
         continue
     for name in names:
         try:
             getattr(import_module(package), name)
         except ImportError as error:
-            told[f"{package}.{name}"] = str(error)
-print(json.dumps(told))
+            errors[f"{package}.{name}"] = str(error)
+print(json.dumps(errors))
 """
 
 
 def test_missing_extra_error_names_the_extra() -> None:
     done = subprocess.run([sys.executable, "-c", WITHOUT_EXTRAS, *PACKAGES], capture_output=True, text=True, check=True)
     extras = {
-        name: re.findall(r"needs .*pip install 'zkfence\[(\w+)]'", told)
-        for name, told in json.loads(done.stdout).items()
+        name: re.findall(r"needs .*pip install 'zkfence\[(\w+)]'", message)
+        for name, message in json.loads(done.stdout).items()
     }
     assert extras == {
         "zkfence.etcd": ["http"],

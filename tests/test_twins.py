@@ -13,16 +13,16 @@ from pathlib import Path
 from typing import Any, Final
 
 ROOT: Final = Path(__file__).parents[1]
-UNLIKE: Final = {
+EXCLUDED: Final = {
     "zkfence/_connect_async.py",  # calls the blocking version in a thread
     "zkfence/_session/_driver_async.py",  # tasks differ from threads in wake-up, cancellation and timeouts
 }
 TWINS: Final = sorted(
     {str(path.relative_to(ROOT)) for top in ("zkfence", "receivers") for path in (ROOT / top).rglob("*_async.py")}
-    - UNLIKE
+    - EXCLUDED
 )
 
-WORDS: Final = {  # patterns of async names and their blocking equivalents
+ASYNC_NAMES: Final = {  # patterns of async names and their blocking equivalents
     r"\basync_(orm_block|run|slot)\b": r"\1",
     r"\b[Aa]sync(?=[A-Z_c])": "",
     r"\b__a(enter|exit)__": r"__\1__",
@@ -34,7 +34,7 @@ WORDS: Final = {  # patterns of async names and their blocking equivalents
 RECORDED: Final = Path(__file__).with_name("twins.diff")
 
 
-class Bare(ast.NodeTransformer):
+class Normalizer(ast.NodeTransformer):
     """Strips docstrings, type annotations, casts and async syntax from an AST."""
 
     def visit(self, node: ast.AST) -> Any:
@@ -58,12 +58,12 @@ class Bare(ast.NodeTransformer):
 def functions_of(path: Path) -> dict[str, list[str]]:
     """Return the normalized source lines of each function and method in a module."""
     found = {}
-    for node in Bare().visit(ast.parse(path.read_text())).body:
+    for node in Normalizer().visit(ast.parse(path.read_text())).body:
         prefix, functions = (f"{node.name}.", node.body) if isinstance(node, ast.ClassDef) else ("", [node])
         for function in functions:
             if isinstance(function, ast.FunctionDef):
                 text = ast.unparse(function).replace('"', "'")  # quotes in f-strings vary by Python version
-                for word, plain in WORDS.items():
+                for word, plain in ASYNC_NAMES.items():
                     text = re.sub(word, plain, text)
                 found[prefix + re.search(r"def (\w+)", text)[1]] = text.splitlines()  # type: ignore[index]
     return found

@@ -12,11 +12,11 @@ from tests.tools.waiting import eventually
 from zkfence import FencedLock
 
 from .tools.containers import Cluster
-from .tools.ensemble import PATIENCE, Ensemble, Server, take_once
+from .tools.ensemble import TIMEOUT, Ensemble, Server, acquire_once
 
 pytestmark = pytest.mark.timeout(1200)  # the first test includes building the images
 
-Fate = Callable[[Cluster, Server], Iterator[None]]
+Fault = Callable[[Cluster, Server], Iterator[None]]
 
 
 @pytest.fixture(scope="module", params=["zookeeper-3.8", "zookeeper"])
@@ -44,34 +44,34 @@ def disconnected(cluster: Cluster, server: Server) -> Iterator[None]:
     cluster.reconnect(server.container)
 
 
-@pytest.mark.parametrize("fate", [killed, paused, disconnected])
-def test_lock_survives_leader_failure(cluster: Cluster, ensemble: Ensemble, fate: Fate) -> None:
+@pytest.mark.parametrize("fault", [killed, paused, disconnected])
+def test_lock_survives_leader_failure(cluster: Cluster, ensemble: Ensemble, fault: Fault) -> None:
     leader = ensemble.leader()
     with (
         ensemble.connect(without=leader) as one,
         ensemble.connect(without=leader) as other,
         ThreadPoolExecutor() as thread,
     ):
-        rival = FencedLock(other, fate.__name__)
-        with FencedLock(one, fate.__name__).acquire(timeout=PATIENCE) as grant:
-            waiting = thread.submit(rival.acquire, timeout=PATIENCE)
-            eventually(lambda: len(rival.contenders()) == 2, "the rival stands in line", within=PATIENCE)
-            with contextmanager(fate)(cluster, leader):
-                take_once(other, "another")  # waits for a new leader
+        rival = FencedLock(other, fault.__name__)
+        with FencedLock(one, fault.__name__).acquire(timeout=TIMEOUT) as grant:
+            waiting = thread.submit(rival.acquire, timeout=TIMEOUT)
+            eventually(lambda: len(rival.contenders()) == 2, "the rival stands in line", within=TIMEOUT)
+            with contextmanager(fault)(cluster, leader):
+                acquire_once(other, "another")  # waits for a new leader
                 grant.check()
                 assert not waiting.done()
                 assert [contender.holds for contender in rival.contenders()] == [True, False]
                 grant.release()
-                with waiting.result(PATIENCE) as later:
+                with waiting.result(TIMEOUT) as later:
                     assert later.token > grant.token
-    ensemble.wait_until_whole()
+    ensemble.wait_until_healthy()
 
 
 def test_tokens_increase_across_full_ensemble_restart(ensemble: Ensemble) -> None:
     with ensemble.connect() as client:
-        before = take_once(client, "a")
+        before = acquire_once(client, "a")
         ensemble.remove()
         ensemble.start()
-        assert take_once(client, "a") > before
+        assert acquire_once(client, "a") > before
         with ensemble.connect() as another:
-            assert take_once(another, "a") > before
+            assert acquire_once(another, "a") > before

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.deployment.tools.scenario import use_across_a_failover
+from tests.deployment.tools.scenario import run_failover_scenario
 from tests.deployment.tools.servers import Deployment
 
 pytestmark = pytest.mark.timeout(1200)  # includes building the images
@@ -19,4 +19,4 @@ def test_quickstart_and_commands_work_across_failover(cluster, image, tmp_path, 
         classpath="/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar",
         redis_server="redis-server",
     )
-    use_across_a_failover(deployment, monkeypatch)
+    run_failover_scenario(deployment, monkeypatch)

@@ -11,7 +11,7 @@ from tests.tools.waiting import eventually
 from zkfence import FencedLock
 
 from .tools.containers import Cluster
-from .tools.ensemble import PATIENCE, Ensemble, take_once
+from .tools.ensemble import TIMEOUT, Ensemble, acquire_once
 
 pytestmark = pytest.mark.timeout(1200)  # includes building the images
 
@@ -19,14 +19,14 @@ pytestmark = pytest.mark.timeout(1200)  # includes building the images
 def test_lock_survives_rolling_upgrade(cluster: Cluster, image: Callable[[str], str]) -> None:
     ensemble = Ensemble(cluster, image("zookeeper-3.8"))
     for server in ensemble.servers:
-        eventually(partial(server.has_version, "3.8."), "it is an old one", within=PATIENCE)
+        eventually(partial(server.has_version, "3.8."), "it is an old one", within=TIMEOUT)
     with ensemble.connect() as one, ensemble.connect() as other:
-        tokens = [take_once(other, "b")]
-        with FencedLock(one, "a").acquire(timeout=PATIENCE) as grant:
+        tokens = [acquire_once(other, "b")]
+        with FencedLock(one, "a").acquire(timeout=TIMEOUT) as grant:
             for server in ensemble.upgrade(image("zookeeper")):
-                eventually(partial(server.has_version, "3.9."), "it is a new one", within=PATIENCE)
-                tokens.append(take_once(other, "b"))
+                eventually(partial(server.has_version, "3.9."), "it is a new one", within=TIMEOUT)
+                tokens.append(acquire_once(other, "b"))
                 assert FencedLock(other, "a").try_acquire() is None
                 grant.check()
         assert tokens == sorted(set(tokens))
-        assert take_once(other, "a") > grant.token
+        assert acquire_once(other, "a") > grant.token

@@ -13,7 +13,7 @@ from tests.tools.waiting import eventually
 from zkfence_receivers import OutcomeUnknown, StaleToken, StoreFailed
 
 from .tools.containers import Cluster
-from .tools.ensemble import PATIENCE
+from .tools.ensemble import TIMEOUT
 from .tools.playground import Playground, log
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.timeout(1200)  # the first test includes building the images
 
-BELIEVING_WORKER = Path(__file__).with_name("tools") / "believing_worker.py"
+LEASE_WORKER = Path(__file__).with_name("tools") / "lease_worker.py"
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +31,7 @@ def playground(cluster: Cluster, image: Callable[[str], str]) -> Iterator[Playgr
     playground.close()
 
 
-def pause_a_holder(playground: Playground) -> Container:
+def pause_holder(playground: Playground) -> Container:
     """Pause and return a worker that has claimed the report but not yet written to it."""
     while True:
         holder, mark = playground.lock.holder(), playground.mark()
@@ -44,25 +44,25 @@ def pause_a_holder(playground: Playground) -> Container:
         worker.unpause()  # its write was already in flight
 
 
-def what_comes_of_a_pause(playground: Playground) -> str:
+def log_line_after_pause(playground: Playground) -> str:
     """Pause a holder until another worker has written. Return its first log line after resuming."""
-    worker = pause_a_holder(playground)
+    worker = pause_holder(playground)
     before = log(worker)
     playground.wait_for_line(after=playground.mark().token)
     worker.unpause()
-    eventually(lambda: "\n" in log(worker).removeprefix(before), "it goes on", within=PATIENCE, every=0.1)
+    eventually(lambda: "\n" in log(worker).removeprefix(before), "it goes on", within=TIMEOUT, every=0.1)
     return log(worker).removeprefix(before).splitlines()[0]
 
 
 def test_stale_write_of_paused_worker_is_rejected_and_alerted(playground: Playground) -> None:
-    while "REFUSED: 'report': token" not in (said := what_comes_of_a_pause(playground)):
-        assert "LockLost" in said  # the worker detected the loss before sending its write
+    while "REFUSED: 'report': token" not in (line := log_line_after_pause(playground)):
+        assert "LockLost" in line  # the worker detected the loss before sending its write
     playground.check_report()
-    eventually(lambda: "ZkfenceStaleWriteRefused" in playground.alerts(), "it is raised", within=PATIENCE, every=0.1)
+    eventually(lambda: "ZkfenceStaleWriteRefused" in playground.alerts(), "it is raised", within=TIMEOUT, every=0.1)
 
 
 def test_acknowledged_writes_survive_redis_kill(playground: Playground) -> None:
-    with playground.lock.acquire(timeout=PATIENCE) as grant:
+    with playground.lock.acquire(timeout=TIMEOUT) as grant:
         late = grant.stamp("report")
     playground.wait_for_line(after=grant.token)
     playground.redis.kill()
@@ -73,7 +73,7 @@ def test_acknowledged_writes_survive_redis_kill(playground: Playground) -> None:
             playground.store.apply_stamped("report", b"late", late)
         return refusal.type is StaleToken
 
-    eventually(is_refused, "Redis is back", within=PATIENCE, every=0.1)
+    eventually(is_refused, "Redis is back", within=TIMEOUT, every=0.1)
     playground.wait_for_line(after=playground.mark().token)
     playground.check_report()
 
@@ -82,22 +82,22 @@ def test_partitioned_worker_detects_loss_before_next_grant(
     cluster: Cluster, image: Callable[[str], str], playground: Playground
 ) -> None:
     def start(name: str) -> Container:
-        command = ["python", "-c", BELIEVING_WORKER.read_text()]
+        command = ["python", "-c", LEASE_WORKER.read_text()]
         return cluster.run(image("worker"), name, command=command, environment={"ZOOKEEPER": "zk1:2181"})
 
-    def told_by(worker: Container, number: int) -> dict[str, Any]:
-        eventually(lambda: log(worker).count("\n") > number, f"line {number}", within=PATIENCE, every=0.1)
+    def output_of(worker: Container, number: int) -> dict[str, Any]:
+        eventually(lambda: log(worker).count("\n") > number, f"line {number}", within=TIMEOUT, every=0.1)
         return json.loads(log(worker).splitlines()[number])
 
     one = start("dan")
-    first = told_by(one, 0)
+    first = output_of(one, 0)
     other = start("eve")
     cluster.disconnect(one)
-    second = told_by(other, 0)
-    lost = told_by(one, 1)
+    second = output_of(other, 0)
+    lost = output_of(one, 1)
     assert second["token"] > first["token"] == lost["token"]
     assert lost["until"] < second["since"]
 
     cluster.reconnect(one)
     other.stop()
-    assert told_by(one, 2)["token"] > second["token"]
+    assert output_of(one, 2)["token"] > second["token"]

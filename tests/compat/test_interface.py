@@ -31,7 +31,7 @@ def recorded(release: str) -> dict[str, Any]:
 
 
 @pytest.fixture(scope="module")
-def today() -> dict[str, Any]:
+def current_interface() -> dict[str, Any]:
     return interface()
 
 
@@ -50,19 +50,19 @@ def test_classes_keep_their_public_base_classes(recorded: dict[str, Any]) -> Non
         module, _, own = name.rpartition(".")
         return getattr(import_module(module), own)
 
-    estranged = [
+    broken = [
         f"{name} is no {ancestor}"
         for name, ancestors in recorded["ancestors"].items()
         for ancestor in ancestors
         if not issubclass(find(name), find(ancestor))
     ]
-    assert not estranged, "\n".join(estranged)
+    assert not broken, "\n".join(broken)
 
 
 @pytest.mark.parametrize("release", since("0.2.0"))
-def test_lock_constructors_accept_recorded_arguments(release: str, today: dict[str, Any]) -> None:
+def test_lock_constructors_accept_recorded_arguments(release: str, current_interface: dict[str, Any]) -> None:
     for name, before in json.loads(inherited(HERE / release / "interface.json").read_text())["locks"].items():
-        now = today["locks"][name]
+        now = current_interface["locks"][name]
         assert set(before) - set(now) == set(), name
         positional = [each for each in before if "positional" in each]
         assert now[: len(positional)] == positional, name
@@ -83,20 +83,24 @@ def test_errors_are_pickled_by_public_name() -> None:
 
 @pytest.mark.parametrize("kind", ["fixtures", "environment"])
 def test_recorded_fixtures_and_variables_still_exist(
-    kind: str, recorded: dict[str, Any], today: dict[str, Any]
+    kind: str, recorded: dict[str, Any], current_interface: dict[str, Any]
 ) -> None:
-    assert set(recorded[kind]) - set(today[kind]) == set()
+    assert set(recorded[kind]) - set(current_interface[kind]) == set()
 
 
-def test_recorded_extras_scripts_and_plugins_still_exist(recorded: dict[str, Any], today: dict[str, Any]) -> None:
+def test_recorded_extras_scripts_and_plugins_still_exist(
+    recorded: dict[str, Any], current_interface: dict[str, Any]
+) -> None:
     for kind, names in recorded["distribution"].items():
-        assert set(names) - set(today["distribution"][kind]) == set(), kind
+        assert set(names) - set(current_interface["distribution"][kind]) == set(), kind
 
 
-def test_commands_accept_recorded_arguments_and_options(recorded: dict[str, Any], today: dict[str, Any]) -> None:
+def test_commands_accept_recorded_arguments_and_options(
+    recorded: dict[str, Any], current_interface: dict[str, Any]
+) -> None:
     changed = []
     for name, before in recorded["commands"].items():
-        now = today["commands"].get(name)
+        now = current_interface["commands"].get(name)
         if now is None:
             changed.append(f"there is no {name}")
             continue

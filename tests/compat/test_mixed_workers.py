@@ -148,10 +148,10 @@ def test_current_commands_work_under_old_run(old, zkfence_ensemble, zkfence_name
     monkeypatch.setenv("ZKFENCE_ZK", zkfence_ensemble.hosts)
     monkeypatch.setenv("ZKFENCE_NAMESPACE", zkfence_namespace)
     monkeypatch.setenv("ZKFENCE_SESSION_TIMEOUT", "30s")
-    today = ["env", "-u", "PYTHONPATH", *ZKFENCE]
+    current = ["env", "-u", "PYTHONPATH", *ZKFENCE]
     outer = [*old.zkfence, "run", "a", "--store", tmp_path, "--"]
-    subprocess.run([*outer, *today, "put", "--", "echo", "new"], check=True, timeout=120)
+    subprocess.run([*outer, *current, "put", "--", "echo", "new"], check=True, timeout=120)
     assert (tmp_path / "a").read_text() == "new\n"
     # The innermost run can detect the outermost run's lock only through ZKFENCE_RUN_HOLDERS.
-    nested = [*outer, *old.zkfence, "run", "b", "--", *today, "run", "a", "--timeout", "1m", "--", "true"]
+    nested = [*outer, *old.zkfence, "run", "b", "--", *current, "run", "a", "--timeout", "1m", "--", "true"]
     assert "WouldDeadlock" in subprocess.run(nested, capture_output=True, text=True, timeout=120, check=False).stderr

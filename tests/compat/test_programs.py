@@ -44,9 +44,9 @@ def configured(monkeypatch: pytest.MonkeyPatch, zkfence_ensemble: LocalEnsemble,
 
 
 def test_lock_with_file_receiver(run: Run, zkfence_ensemble: LocalEnsemble) -> None:
-    said = run(sys.executable, "reports.py", zkfence_ensemble.hosts, "store")
-    assert said.splitlines()[-1] == "one more line"
-    assert " is older than " in said
+    output = run(sys.executable, "reports.py", zkfence_ensemble.hosts, "store")
+    assert output.splitlines()[-1] == "one more line"
+    assert " is older than " in output
 
 
 def test_asyncio_lock_with_redis_receiver(run: Run, zkfence_ensemble: LocalEnsemble, zkfence_redis: LocalRedis) -> None:

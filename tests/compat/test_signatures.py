@@ -41,7 +41,7 @@ def load(top: Path) -> dict[str, griffe.Module]:
     return {package: loader.load(package, try_relative_path=False) for package in PACKAGES}
 
 
-def told(each: griffe.Breakage) -> str:
+def describe(each: griffe.Breakage) -> str:
     parameter = each.old_value or each.new_value
     which = f"({parameter.name})" if isinstance(parameter, griffe.Parameter) else ""
     return f"{each.obj.path}{which}: {each.kind.value}"
@@ -51,5 +51,5 @@ def told(each: griffe.Breakage) -> str:
 def test_signatures_are_backward_compatible(release: str, tmp_path: Path) -> None:
     before, now = load(sources_of(release, tmp_path)), load(TOP)
     breaks = [each for package in PACKAGES for each in griffe.find_breaking_changes(before[package], now[package])]
-    changed = sorted({told(each) for each in breaks if not is_configured(each) and not is_argument_check(each)})
+    changed = sorted({describe(each) for each in breaks if not is_configured(each) and not is_argument_check(each)})
     assert not changed, "\n".join(changed)

@@ -24,7 +24,7 @@ def release(request: pytest.FixtureRequest) -> Path:
 
 
 @pytest.fixture(scope="module")
-def found(release: Path) -> dict[str, Any]:
+def recorded(release: Path) -> dict[str, Any]:
     """The recorded locks, their last tokens, and the contenders of the held lock."""
     return json.loads(release.with_suffix(".json").read_text())
 
@@ -38,21 +38,21 @@ def client(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         yield client
 
 
-def test_old_contenders_are_listed_and_block_acquisition(client: zkfence.Client, found: dict[str, Any]) -> None:
+def test_old_contenders_are_listed_and_block_acquisition(client: zkfence.Client, recorded: dict[str, Any]) -> None:
     lock = FencedLock(client, "held")
     listed = [asdict(each) for each in lock.contenders()]
-    assert [each | before for before, each in zip(found["held"], listed, strict=True)] == listed, "and perhaps more"
+    assert [each | before for before, each in zip(recorded["held"], listed, strict=True)] == listed, "and perhaps more"
     assert lock.try_acquire() is None
-    for each in found["held"]:
+    for each in recorded["held"]:
         client.delete(each["path"])  # the processes were killed, but their sessions last a minute
     with lock.acquire(timeout=30) as grant:
-        assert grant.token > max(each["token"] for each in found["held"])
+        assert grant.token > max(each["token"] for each in recorded["held"])
 
 
-def test_tokens_of_every_lock_keep_increasing(client: zkfence.Client, found: dict[str, Any]) -> None:
-    for kind, namespace, name, options in found["locks"]:
+def test_tokens_of_every_lock_keep_increasing(client: zkfence.Client, recorded: dict[str, Any]) -> None:
+    for kind, namespace, name, options in recorded["locks"]:
         lock = getattr(zkfence, kind)(client, name, namespace=namespace, **options)
         with lock.acquire(timeout=30) as grant:
-            last = Token.parse(found["last"][grant.stamp("any").lock])  # keyed by the lock ID that stores record
+            last = Token.parse(recorded["last"][grant.stamp("any").lock])  # keyed by the lock ID that stores record
             assert grant.token > last, name
             assert (grant.token.epoch > last.epoch) == (name == "comes to the end"), f"{name}: its sequence goes on"

@@ -14,7 +14,7 @@ from zkfence._core._downgrade import downgrade
 from zkfence._core._layout import Layout
 from zkfence._core._operations import Created, Node
 
-from .test_release import COUNTER, SessionView, Stat, attempt, landed, path
+from .test_release import COUNTER, SessionView, Stat, attempt, path, replies
 
 NEW = 99  # czxid of the new node
 
@@ -75,12 +75,12 @@ def test_downgraded_node_is_found_after_interrupt() -> None:
         one = attempt(1)
         steps = downgrade(one, SessionView())
         next(steps)
-        steps.send(landed(Node(b'{"guid":"guid-1"}', Stat(one.czxid))))
-        steps.send(landed(None))
+        steps.send(replies(Node(b'{"guid":"guid-1"}', Stat(one.czxid))))
+        steps.send(replies(None))
 
         def end() -> None:
             with suppress(StopIteration):
-                steps.send(landed(Node(b'{"guid":"guid-1"}', Stat(NEW)), Stat(0)))
+                steps.send(replies(Node(b'{"guid":"guid-1"}', Stat(NEW)), Stat(0)))
 
         return one, end
 

@@ -15,7 +15,7 @@ def lock():
 
 
 @pytest.fixture
-def crowd(lock):
+def queue(lock):
     """A holder and a long queue, alternating between two sessions that have used the lock before."""
     for session in (0, 1):
         lock.acquire(session=session).release()
@@ -89,26 +89,26 @@ def test_same_session_handoff_needs_no_read(lock):
         assert lock.round_trips == ["Delete"]
 
 
-def test_long_queue_handoff_wakes_two_waiters_without_listing(lock, crowd):
-    for holder in crowd[:18]:  # these contenders joined while the queue was short
+def test_long_queue_handoff_wakes_two_waiters_without_listing(lock, queue):
+    for holder in queue[:18]:  # these contenders joined while the queue was short
         holder.release()
-        crowd.append(lock.acquire(session=len(crowd) % 2))
+        queue.append(lock.acquire(session=len(queue) % 2))
     for place in range(18, 22):
-        crowd[place].release()
-        assert sorted(lock.woken, key=crowd.index) == crowd[place + 1 : place + 3]
+        queue[place].release()
+        assert sorted(lock.woken, key=queue.index) == queue[place + 1 : place + 3]
         assert lock.round_trips == ["Multi", "Get Get"]
 
 
-def test_joining_long_queue_needs_no_listing(lock, crowd):
-    for holder in crowd[:2]:
+def test_joining_long_queue_needs_no_listing(lock, queue):
+    for holder in queue[:2]:
         holder.release()
     assert not lock.acquire().holds
     assert lock.round_trips == ["Create Get", "Get Get Get"]
 
 
-def test_cancellation_in_long_queue_costs_one_listing(lock, crowd):
-    impatient, behind = lock.acquire(session=2), lock.acquire(session=3)
-    impatient.give_up()
+def test_cancellation_in_long_queue_costs_one_listing(lock, queue):
+    cancelled, behind = lock.acquire(session=2), lock.acquire(session=3)
+    cancelled.give_up()
     assert not behind.holds
     assert lock.woken == [behind]
     assert lock.round_trips == ["Delete", "Get Get", "Children", "Get"]

@@ -12,7 +12,7 @@ from zkfence._core._layout import Layout
 from zkfence._core._operations import Batch, Children, Deleted, Listing, Node, PastHolder, Seal, WaitChanged
 from zkfence._core._queue import Queue, StartOver
 
-from .test_release import COUNTER, SessionView, Stat, landed, path
+from .test_release import COUNTER, SessionView, Stat, path, replies
 
 HOLDER = PastHolder(path(0), 5, "id")
 SEAL = Seal("/zkfence", 0)
@@ -27,7 +27,7 @@ def waiting(owner=8) -> Any:
     facts = LockFacts(Namespace(SEAL, "id", 0), 1, older_epochs_empty=True)
     steps = Queue(attempt, SessionView(), facts, 1, wait=True, ceiling=9).run(Node(b"", Stat(3, numChildren=2)))
     next(steps)
-    assert steps.send(landed(Node(b'{"handoff":1}', Stat(5, owner)))) == WaitChanged()
+    assert steps.send(replies(Node(b'{"handoff":1}', Stat(5, owner)))) == WaitChanged()
     return steps
 
 
@@ -63,4 +63,4 @@ def test_listing_with_only_foreign_child_restarts_acquisition() -> None:
     steps = waiting()
     assert steps.send({path(0)}) == Batch((Children(COUNTER, shared=True),))
     with pytest.raises(StartOver):
-        steps.send(landed(Listing([path(2).rpartition("/")[2]], Stat(3, numChildren=1))))
+        steps.send(replies(Listing([path(2).rpartition("/")[2]], Stat(3, numChildren=1))))

@@ -63,68 +63,68 @@ def path(number: int) -> str:
     return f"{COUNTER}/x-{number:010d}"
 
 
-def landed(*results: object) -> Replies:
+def replies(*results: object) -> Replies:
     return Replies(0.0, results)
 
 
 def test_watched_nodes_are_deleted_in_one_batch() -> None:
-    crowd = [attempt(number) for number in range(100)]
-    crowd[3].watermark = 3
-    steps = leave_all(crowd, SessionView())
+    attempts = [attempt(number) for number in range(100)]
+    attempts[3].watermark = 3
+    steps = leave_all(attempts, SessionView())
     batch = next(steps)
     assert isinstance(batch, Batch)
     assert batch.operations[:3] == tuple(Delete(path(number)) for number in range(3))
     assert batch.operations[3] == Multi((Delete(path(3)), SetData(COUNTER, b'{"v":1,"gone":3,"by":3}')))
     assert len(batch.operations) == 100
     with pytest.raises(StopIteration):
-        steps.send(landed(*[None] * 50, *[NoNode()] * 50))
-    assert all(each.nothing_left for each in crowd)
+        steps.send(replies(*[None] * 50, *[NoNode()] * 50))
+    assert all(each.nothing_left for each in attempts)
 
 
 def test_unconfirmed_deletion_is_retried() -> None:
-    crowd = [attempt(0), attempt(1)]
-    steps = leave_all(crowd, SessionView())
+    attempts = [attempt(0), attempt(1)]
+    steps = leave_all(attempts, SessionView())
     next(steps)
-    assert steps.send(landed(None, ConnectionLost())) == Batch((Delete(path(1)),))
-    assert steps.send(landed(ConnectionLost())) == Batch((Exists(path(1)),))
+    assert steps.send(replies(None, ConnectionLost())) == Batch((Delete(path(1)),))
+    assert steps.send(replies(ConnectionLost())) == Batch((Exists(path(1)),))
     with pytest.raises(StopIteration):
-        steps.send(landed(NoNode()))
-    assert all(each.nothing_left for each in crowd)
+        steps.send(replies(NoNode()))
+    assert all(each.nothing_left for each in attempts)
 
 
 def test_unwatched_node_is_checked_before_deletion() -> None:
     """In a recreated namespace, the node at that path may belong to another client."""
-    crowd = [attempt(number, watched=False) for number in range(3)]
-    steps = leave_all(crowd, SessionView())
+    attempts = [attempt(number, watched=False) for number in range(3)]
+    steps = leave_all(attempts, SessionView())
     assert next(steps) == Batch(tuple(Exists(path(number)) for number in range(3)))
-    looked = landed(Stat(czxid=0), Stat(czxid=99), NoNode())
-    assert steps.send(looked) == Batch((Delete(path(0)),))
+    stats = replies(Stat(czxid=0), Stat(czxid=99), NoNode())
+    assert steps.send(stats) == Batch((Delete(path(0)),))
     with pytest.raises(StopIteration):
-        steps.send(landed(None))
-    assert all(each.nothing_left for each in crowd)
+        steps.send(replies(None))
+    assert all(each.nothing_left for each in attempts)
 
 
 def test_unconfirmed_creates_share_one_lookup() -> None:
-    crowd = [attempt(number) for number in range(3)]
-    for each in crowd[1:]:
+    attempts = [attempt(number) for number in range(3)]
+    for each in attempts[1:]:
         each.creating(1)
-    steps = leave_all(crowd, SessionView())
+    steps = leave_all(attempts, SessionView())
     assert next(steps) == Batch((Sync(COUNTER), Children(COUNTER)))
     names = [path(number).rpartition("/")[2] for number in (1, 4, 5)]
-    assert steps.send(landed(None, Listing(names, Stat(1)))) == Batch(tuple(Get(path(each)) for each in (1, 4, 5)))
+    assert steps.send(replies(None, Listing(names, Stat(1)))) == Batch(tuple(Get(path(each)) for each in (1, 4, 5)))
     nodes = [
         Node(b'{"guid":"guid-1"}', Stat(1)),
         Node(b'{"guid":"guid-2"}', Stat(4, ephemeralOwner=6)),  # expires with its earlier session
         Node(b'{"guid":"somebody"}', Stat(5)),
     ]
-    assert steps.send(landed(*nodes)) == Batch((Delete(path(0)), Delete(path(1))))
+    assert steps.send(replies(*nodes)) == Batch((Delete(path(0)), Delete(path(1))))
     with pytest.raises(StopIteration):
-        steps.send(landed(None, None))
-    assert all(each.state is State.IDLE for each in crowd)
+        steps.send(replies(None, None))
+    assert all(each.state is State.IDLE for each in attempts)
 
 
 def test_session_loss_aborts_release() -> None:
     steps = leave_all([attempt(0)], SessionView())
     next(steps)
     with pytest.raises(SessionLost):
-        steps.send(landed(SessionLost()))
+        steps.send(replies(SessionLost()))

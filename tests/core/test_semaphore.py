@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.simulation.chance import Chance
+from tests.simulation.randomness import Randomness
 from tests.simulation.zookeeper import Connection, Leader
 from zkfence._core import _operations as core
 from zkfence._core._acquire import Acquisition
@@ -52,14 +52,14 @@ class Client:
 
     def run(self, steps: Any, before: Callable[[core.Batch], object] = lambda batch: None) -> Any:
         """Run the generator and return its result, calling ``before`` before each batch."""
-        answer: object = None
+        response: object = None
         for _ in range(BATCHES):
             try:
-                effect = steps.send(answer)
+                effect = steps.send(response)
             except StopIteration as stop:
                 return stop.value
             assert not isinstance(effect, core.WaitChanged)
-            answer = None
+            response = None
             if isinstance(effect, core.Batch):
                 before(effect)
                 self._server.advance(self._server.leader.zxid)
@@ -71,7 +71,7 @@ class Client:
                     self._unbroken.clear()
                 self._unbroken |= {getattr(each, "seal", None) for each in effect.operations}
                 self._server.out.clear()
-                answer = core.Replies(0.0, tuple(results))
+                response = core.Replies(0.0, tuple(results))
         raise AssertionError("it goes on for ever")
 
     def exclusive(self, slot: int, *, ceiling: int = 5) -> Acquisition:
@@ -90,7 +90,7 @@ class Client:
 
 @pytest.fixture
 def leader() -> Leader:
-    return Leader(Chance(0))
+    return Leader(Randomness(0))
 
 
 def test_slot_held_in_older_epoch_does_not_hide_free_slot(leader: Leader) -> None:

@@ -20,7 +20,7 @@ TOP = Path(__file__).parents[2]
 def test_invariants_hold_under_random_faults() -> None:
     found = run(range(600))
     assert not found.failures, "\n".join(f"{each.text}\n{command(each.seed)}" for each in found.failures)
-    assert min(found.figures.values()) > 10, f"the runs show too little: {found.figures}"
+    assert min(found.stats.values()) > 10, f"the runs show too little: {found.stats}"
 
 
 @pytest.mark.long

@@ -8,7 +8,7 @@ from contextlib import closing
 from zkfence.testing._installation import find_installation
 from zkfence_receivers.testing._process import ServerProcess, Workspace
 
-from .tools.scenario import use_across_a_failover
+from .tools.scenario import run_failover_scenario
 from .tools.servers import Deployment
 
 
@@ -21,4 +21,4 @@ def test_quickstart_and_commands_work_across_failover(monkeypatch):
     found, redis = find_installation(), os.environ.get("ZKFENCE_REDIS_SERVER", "redis-server")
     with closing(Workspace("secured")) as workspace:
         deployment = Deployment(workspace.path, launch, java=found.java, classpath=found.classpath, redis_server=redis)
-        use_across_a_failover(deployment, monkeypatch)
+        run_failover_scenario(deployment, monkeypatch)

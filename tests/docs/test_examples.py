@@ -40,7 +40,7 @@ from zkfence_receivers import MySQLReceiver, Receiver
 from ..tools.pages import FOR_MAINTAINERS, FOR_USERS, ROOT, Block, blocks
 
 # Maps each placeholder in the documentation to the fixture that replaces it.
-READERS = {
+PLACEHOLDERS = {
     "zk1:2181,zk2:2181,zk3:2181": "zookeeper",
     "etcd1:2379,etcd2:2379,etcd3:2379": "etcd",
     "redis.example:6379": "redis_server",
@@ -62,14 +62,14 @@ def name_of(page: Path) -> str:
 
 @pytest.mark.parametrize("page", FOR_USERS, ids=name_of)
 def test_every_example_works(page: Path, session: Session, request: pytest.FixtureRequest) -> None:
-    def in_its_place(name: re.Match[str]) -> str:
-        return str(request.getfixturevalue(READERS[name[0]]))
+    def substitute(name: re.Match[str]) -> str:
+        return str(request.getfixturevalue(PLACEHOLDERS[name[0]]))
 
     for block in blocks(page):
         if block.note.startswith("not run: "):
             check_syntax(block)
         else:
-            session.run(block, re.sub("|".join(map(re.escape, READERS)), in_its_place, block.code))
+            session.run(block, re.sub("|".join(map(re.escape, PLACEHOLDERS)), substitute, block.code))
 
 
 def test_documented_make_targets_exist() -> None:
@@ -82,11 +82,11 @@ def test_documented_make_targets_exist() -> None:
 class Session:
     """Runs the code blocks of one page in order, with shared state."""
 
-    def __init__(self, ends: contextlib.ExitStack) -> None:
-        self._ends = ends
+    def __init__(self, cleanup: contextlib.ExitStack) -> None:
+        self._cleanup = cleanup
         self._names: dict[str, Any] = {"__name__": "__main__"}
-        self._tasks = ends.enter_context(asyncio.Runner())
-        ends.callback(self._disconnect)
+        self._tasks = cleanup.enter_context(asyncio.Runner())
+        cleanup.callback(self._disconnect)
 
     def run(self, block: Block, code: str) -> None:
         if name := re.match(r"# (\w+\.py)\n", code):
@@ -110,7 +110,7 @@ class Session:
         lines = code.splitlines()
         if all(re.fullmatch(r"zkfence [^|>]+", line) for line in lines):
             for line in lines:
-                assert run_here(shlex.split(line, comments=True)) == 0, f"{block}: {line}"
+                assert run_in_process(shlex.split(line, comments=True)) == 0, f"{block}: {line}"
             return
         expected = re.search(r"#.* exit status (\d+)\n$", code)
         ran = subprocess.run(self._bash(code), input="y\n", capture_output=True, text=True)
@@ -124,8 +124,8 @@ class Session:
             text=True,
             start_new_session=True,
         )
-        self._ends.enter_context(server)
-        self._ends.callback(os.killpg, server.pid, signal.SIGTERM)
+        self._cleanup.enter_context(server)
+        self._cleanup.callback(os.killpg, server.pid, signal.SIGTERM)
         assert server.stdout is not None
         assert server.stdout.readline(), "a server says when it is ready"
 
@@ -133,14 +133,14 @@ class Session:
         return ["bash", "-eu", "-o", "pipefail", "-c", f'PATH="{sysconfig.get_path("scripts")}:$PATH"\n{code}']
 
     def _disconnect(self) -> None:
-        for thing in self._names.values():
-            if isinstance(thing, KazooClient):
-                thing.stop()
-            if isinstance(thing, KazooClient | Receiver):
-                thing.close()
+        for obj in self._names.values():
+            if isinstance(obj, KazooClient):
+                obj.stop()
+            if isinstance(obj, KazooClient | Receiver):
+                obj.close()
 
 
-def run_here(command: list[str]) -> int:
+def run_in_process(command: list[str]) -> int:
     """Run a `zkfence` command in-process to save import time, confirming its prompt. Return the exit status."""
     with pytest.MonkeyPatch.context() as patch, contextlib.redirect_stdout(io.StringIO()):
         patch.setattr(sys, "argv", command)
@@ -174,8 +174,8 @@ def check_syntax(block: Block) -> None:
 @pytest.fixture
 def session(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Session]:
     monkeypatch.chdir(tmp_path)
-    with contextlib.ExitStack() as ends:
-        yield Session(ends)
+    with contextlib.ExitStack() as cleanup:
+        yield Session(cleanup)
 
 
 @pytest.fixture

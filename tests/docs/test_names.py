@@ -19,7 +19,7 @@ def code_in(text: str) -> list[str]:
     return re.findall(r"`([^`\n]+)`", text)
 
 
-def place(path: str) -> Path:
+def resolve_path(path: str) -> Path:
     first, _, rest = path.partition("/")
     return PACKAGES.get(first, ROOT / first) / rest
 
@@ -41,7 +41,7 @@ def test_documented_paths_and_names_exist(page: Path) -> None:
     paths = {span for span in spans if re.fullmatch(r"[\w./-]+", span) and span.partition("/")[0] in FOLDERS}
     names = {span for span in spans if re.fullmatch(r"(_\w+|words|zkfence\w*)(\.\w+)+", span) and not is_file(span)}
 
-    assert [path for path in sorted(paths) if "/" in path and not place(path).exists()] == []
+    assert [path for path in sorted(paths) if "/" in path and not resolve_path(path).exists()] == []
     assert [name for name in sorted(names) if not exists(name)] == []
 
 

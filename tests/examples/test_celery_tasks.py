@@ -19,7 +19,7 @@ from zkfence_receivers import RedisReceiver
 
 from ..tools.pages import ROOT
 from ..tools.waiting import PATIENCE, eventually
-from .tools.taking_over import end_turn_of_holder
+from .tools.takeover import break_current_lock
 
 CELERY = Path(sysconfig.get_path("scripts")) / "celery"
 WORKER = [CELERY, "-A", "celery_tasks", "worker", "--concurrency=2", "--without-gossip", "--without-mingle", "-lINFO"]
@@ -48,7 +48,7 @@ def test_stale_duplicate_task_is_rejected(
     with Celery(broker=url) as broker, redis.Redis.from_url(url) as client, RedisReceiver(client) as store:
         broker.send_task("celery_tasks.import_catalog", [str(slow)])
         eventually(lambda: store.mark("catalog"), "the first one at work")
-        end_turn_of_holder(zk, "catalog")
+        break_current_lock(zk, "catalog")
         broker.send_task("celery_tasks.import_catalog", [str(quick)])
         eventually(lambda: store.size("catalog"), "what the second one writes")
         slow.write_text("old")

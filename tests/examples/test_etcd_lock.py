@@ -19,12 +19,12 @@ from ..tools.waiting import PATIENCE
 def test_replaced_holder_cannot_append(zkfence_etcd: LocalEtcd, tmp_path: Path) -> None:
     with zkfence_etcd.client() as etcd, zkfence_etcd.client() as other, FileReceiver(tmp_path) as store:
 
-        def replaced_meanwhile() -> str:
+        def lose_lock() -> str:
             [holder] = EtcdLock(other, "diary").contenders()
             other.ask("lease/revoke", {"ID": int(holder.path.rpartition("/")[2], 16)}, now() + PATIENCE)
             add_line(other, store, lambda: "new")
             return "late"
 
         with pytest.raises((zkfence.LockLost, StaleToken)):
-            add_line(etcd, store, replaced_meanwhile)
+            add_line(etcd, store, lose_lock)
     assert (tmp_path / "diary").read_bytes() == b"new\n"

@@ -14,7 +14,7 @@ from examples import fastapi_app
 from zkfence_receivers import RedisReceiver, aio
 from zkfence_receivers.testing import LocalRedis
 
-from .tools.taking_over import end_turn_of_holder
+from .tools.takeover import break_current_lock
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ def test_stale_write_returns_503(
         return handle
 
     def take_over() -> None:
-        end_turn_of_holder(zk, "prices")
+        break_current_lock(zk, "prices")
         with (
             redis.Redis.from_url(f"redis://{redis_server}") as client,
             RedisReceiver(client) as store,

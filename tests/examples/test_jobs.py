@@ -9,7 +9,7 @@ import zkfence
 from examples.jobs import work_off
 from zkfence_receivers import PostgresReceiver, StaleToken
 
-from .tools.taking_over import end_turn_of_holder
+from .tools.takeover import break_current_lock
 
 
 def test_workers_share_jobs_and_replaced_worker_cannot_commit(
@@ -20,14 +20,14 @@ def test_workers_share_jobs_and_replaced_worker_cannot_commit(
         def results() -> list[tuple[str | None]]:
             return connection.execute("SELECT result FROM jobs ORDER BY id").fetchall()
 
-        def replaced_meanwhile(_: str) -> str:
+        def lose_lock(_: str) -> str:
             work_off(other_zk, store, connection, str.upper)
             assert results() == [(None,), ("MILK",)]
-            end_turn_of_holder(other_zk, "job-1")
+            break_current_lock(other_zk, "job-1")
             work_off(other_zk, store, connection, str.upper)
             return "late"
 
         with pytest.raises((zkfence.LockLost, StaleToken)):
-            work_off(zk, store, connection, replaced_meanwhile)
+            work_off(zk, store, connection, lose_lock)
         work_off(zk, store, connection, str.lower)
         assert results() == [("TEA",), ("MILK",)]

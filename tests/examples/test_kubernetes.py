@@ -28,9 +28,9 @@ def test_container_command_and_readiness_probe_work(zookeeper: str, tmp_path: Pa
     command = container["command"] + container["args"]
     with (
         subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE, text=True) as scheduler,
-        contextlib.ExitStack() as ends,
+        contextlib.ExitStack() as cleanup,
     ):
-        ends.callback(scheduler.kill)
+        cleanup.callback(scheduler.kill)
         assert scheduler.stdout is not None
         assert scheduler.stdout.readline() == "at work\n"
         subprocess.run(container["readinessProbe"]["exec"]["command"], env=environment, check=True)

@@ -9,16 +9,16 @@ import zkfence
 from examples.own_table import Prices, a_tenth_off, reprice
 from zkfence_receivers import PostgresReceiver, StaleToken
 
-from .tools.taking_over import end_turn_of_holder
+from .tools.takeover import break_current_lock
 
 
 def test_replaced_holder_cannot_update_prices(zk: zkfence.Client, other_zk: zkfence.Client, database: str) -> None:
-    def replaced_meanwhile(prices: Prices) -> Prices:
-        end_turn_of_holder(other_zk, "prices")
+    def lose_lock(prices: Prices) -> Prices:
+        break_current_lock(other_zk, "prices")
         reprice(other_zk, store, a_tenth_off)
         return prices
 
     with PostgresReceiver(database) as store, pytest.raises((zkfence.LockLost, StaleToken)):
-        reprice(zk, store, replaced_meanwhile)
+        reprice(zk, store, lose_lock)
     with psycopg.connect(database) as connection:
         assert connection.execute("SELECT price FROM prices").fetchall() == [(90,)]

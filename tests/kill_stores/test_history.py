@@ -7,45 +7,45 @@ from pathlib import Path
 
 import pytest
 
-from tests.kill_stores.tools.history import History, Known, Log, Seen, check, payload_of, stamp_of, violations
+from tests.kill_stores.tools.history import Expected, History, Log, Observed, check, payload_of, stamp_of, violations
 from zkfence_receivers import Mark, MemoryReceiver
 
-WRITTEN = Known(token=8, changed=(8, 2), writes={(7, 2), (8, 2), (8, 4)}, deletions={(8, 3)})
-DELETED = Known(token=8, changed=(8, 3), writes={(8, 2)}, deletions={(8, 3)})
+WRITTEN = Expected(token=8, changed=(8, 2), writes={(7, 2), (8, 2), (8, 4)}, deletions={(8, 3)})
+DELETED = Expected(token=8, changed=(8, 3), writes={(8, 2)}, deletions={(8, 3)})
 MARK = Mark(8, 8)  # type: ignore[arg-type]
 OLDER = Mark(7, 7)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
-    ("known", "seen"),
+    ("expected", "observed"),
     [
-        (WRITTEN, Seen(MARK, payload_of(8, 2))),
-        (WRITTEN, Seen(MARK, payload_of(8, 4))),  # the write was in flight during the crash
-        (WRITTEN, Seen(MARK, None)),  # the deletion was in flight
-        (DELETED, Seen(MARK, None)),
-        (Known(token=8), Seen(MARK, None)),
-        (Known(), Seen(None, None)),
+        (WRITTEN, Observed(MARK, payload_of(8, 2))),
+        (WRITTEN, Observed(MARK, payload_of(8, 4))),  # the write was in flight during the crash
+        (WRITTEN, Observed(MARK, None)),  # the deletion was in flight
+        (DELETED, Observed(MARK, None)),
+        (Expected(token=8), Observed(MARK, None)),
+        (Expected(), Observed(None, None)),
     ],
 )
-def test_valid_state_has_no_violations(known: Known, seen: Seen) -> None:
-    assert list(violations(known, seen, lambda: known)) == []
+def test_valid_state_has_no_violations(expected: Expected, observed: Observed) -> None:
+    assert list(violations(expected, observed, lambda: expected)) == []
 
 
 @pytest.mark.parametrize(
-    ("known", "seen", "what"),
+    ("expected", "observed", "what"),
     [
-        (WRITTEN, Seen(OLDER, payload_of(8, 2)), "below the acknowledged"),
-        (WRITTEN, Seen(None, None), "below the acknowledged"),
-        (WRITTEN, Seen(MARK, payload_of(7, 2)), "was acknowledged"),
-        (WRITTEN, Seen(MARK, payload_of(8, 4)[:-1]), "torn"),
-        (WRITTEN, Seen(MARK, payload_of(9, 2)), "sent by nobody"),
-        (WRITTEN, Seen(MARK, b"something else"), "written by nobody"),
-        (DELETED, Seen(MARK, payload_of(8, 2)), "was acknowledged"),
-        (Known(8, (8, 2), writes={(8, 2)}), Seen(MARK, None), "nothing is there"),
+        (WRITTEN, Observed(OLDER, payload_of(8, 2)), "below the acknowledged"),
+        (WRITTEN, Observed(None, None), "below the acknowledged"),
+        (WRITTEN, Observed(MARK, payload_of(7, 2)), "was acknowledged"),
+        (WRITTEN, Observed(MARK, payload_of(8, 4)[:-1]), "torn"),
+        (WRITTEN, Observed(MARK, payload_of(9, 2)), "sent by nobody"),
+        (WRITTEN, Observed(MARK, b"something else"), "written by nobody"),
+        (DELETED, Observed(MARK, payload_of(8, 2)), "was acknowledged"),
+        (Expected(8, (8, 2), writes={(8, 2)}), Observed(MARK, None), "nothing is there"),
     ],
 )
-def test_invalid_state_is_reported(known: Known, seen: Seen, what: str) -> None:
-    assert any(what in violation for violation in violations(known, seen, lambda: known))
+def test_invalid_state_is_reported(expected: Expected, observed: Observed, what: str) -> None:
+    assert any(what in violation for violation in violations(expected, observed, lambda: expected))
 
 
 def test_logs_are_read_incrementally_and_partial_lines_deferred(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-from tests.kill_stores.tools.killing import ROW, Outcome, kill_again_and_again
+from tests.kill_stores.tools.killing import ROW, Outcome, kill_repeatedly
 from tests.kill_stores.tools.redis import Redis
 from tests.kill_stores.tools.stores import STORES
 
@@ -29,7 +29,7 @@ def test_acknowledged_changes_survive_kill(name: str, tmp_path: Path, record_pro
 
 def test_non_durable_store_is_detected(tmp_path: Path) -> None:
     store = Redis(tmp_path, appendonly="no")
-    outcome = kill_again_and_again("redis without a file", store, 1, tmp_path, freezing=True)
+    outcome = kill_repeatedly("redis without a file", store, 1, tmp_path, freezing=True)
     assert any("below the acknowledged token" in violation for violation in outcome.violations)
 
 
@@ -42,7 +42,7 @@ def test_acknowledged_changes_survive_repeated_kills(name: str, tmp_path: Path, 
 
 
 def kill(name: str, kills: int, folder: Path, record_property: Record) -> Outcome:
-    outcome = kill_again_and_again(name, STORES[name](folder), kills, folder)
+    outcome = kill_repeatedly(name, STORES[name](folder), kills, folder)
     record_property(ROW, str(outcome))
     assert outcome.violations == []
     assert outcome.kills == kills

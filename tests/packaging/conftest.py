@@ -20,13 +20,13 @@ class Environment:
     """A virtual environment and a working directory outside the repository."""
 
     folder: Path
-    workplace: Path
+    workdir: Path
 
     def run(self, program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Run a program from the virtual environment, without checking its exit status."""
         return subprocess.run(
             [self.folder / "bin" / program, *arguments],
-            cwd=self.workplace,
+            cwd=self.workdir,
             env={key: value for key, value in os.environ.items() if not key.startswith("PYTHON")},
             capture_output=True,
             text=True,
@@ -65,7 +65,7 @@ def from_git(tmp_path_factory: pytest.TempPathFactory) -> Environment:
 def install(requirement: str, tmp_path_factory: pytest.TempPathFactory) -> Environment:
     if not WHEELHOUSE.is_dir():
         pytest.fail(f"{WHEELHOUSE} is missing: `make setup` puts the packages of constraints.txt there", pytrace=False)
-    made = Environment(tmp_path_factory.mktemp("venv"), tmp_path_factory.mktemp("workplace"))
+    made = Environment(tmp_path_factory.mktemp("venv"), tmp_path_factory.mktemp("workdir"))
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", made.folder], check=True)
     offline = ["--isolated", "--no-index", "--find-links", WHEELHOUSE]
     pip = [sys.executable, "-m", "pip", "--python", made.folder / "bin" / "python"]  # the new environment has no pip

@@ -18,11 +18,11 @@ LINES = re.sub(r"^ *#.*\n", "", LOCK, flags=re.MULTILINE).replace("\\\n", " ").s
 _HASHED = re.compile(r"(?P<requirement>[a-z0-9-]+==[^ ]+(?: ; [^-]+?)?)(?: +--hash=sha256:[0-9a-f]{64})+ *")
 
 
-def _asked_for() -> list[str]:
+def _requirements() -> list[str]:
     project, groups = PYPROJECT["project"], PYPROJECT["dependency-groups"]
-    asked = {*PYPROJECT["build-system"]["requires"], *project["dependencies"]}
-    asked.update(*project["optional-dependencies"].values(), *groups.values())
-    return sorted(text for text in asked if Requirement(text).name != project["name"])
+    required = {*PYPROJECT["build-system"]["requires"], *project["dependencies"]}
+    required.update(*project["optional-dependencies"].values(), *groups.values())
+    return sorted(text for text in required if Requirement(text).name != project["name"])
 
 
 @pytest.mark.parametrize("line", LINES, ids=lambda line: line.split("==")[0])
@@ -35,7 +35,7 @@ def test_constraints_have_no_urls_or_options() -> None:
     assert not [line for line in LINES if line.startswith(("-", "/"))]
 
 
-@pytest.mark.parametrize("text", _asked_for())
+@pytest.mark.parametrize("text", _requirements())
 def test_constraints_satisfy_project_requirement(text: str) -> None:
     wanted = Requirement(text)
     pinned = [Requirement(line.partition("--hash")[0]) for line in LINES]

@@ -109,7 +109,7 @@ def test_cli_error_names_missing_extra(bare: Environment) -> None:
 
 
 def test_metadata_lists_extras_and_entry_points(bare: Environment) -> None:
-    told = bare.run(
+    metadata = bare.run(
         "python",
         "-c",
         "from importlib.metadata import distribution\n"
@@ -118,7 +118,7 @@ def test_metadata_lists_extras_and_entry_points(bare: Environment) -> None:
         "print(*sorted(f'{entry.group}:{entry.name}' for entry in zkfence.entry_points))",
     )
 
-    assert told.stdout.splitlines() == [
+    assert metadata.stdout.splitlines() == [
         "all cli gateway http metrics mysql objects postgres redis s3 sasl testing",
         "console_scripts:zkfence pytest11:zkfence",
     ]

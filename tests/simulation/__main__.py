@@ -7,8 +7,8 @@ import time
 from argparse import ArgumentParser
 from collections import Counter
 
+from .checker import Violation
 from .mutants import MUTANTS
-from .referee import Violation
 from .search import Failure, command, mutated, search
 from .world import seeded
 
@@ -33,13 +33,13 @@ def replay(seed: int, mutant: str | None, lines: int) -> int:
 def simulate(first: int, seeds: int, mutant: str | None) -> int:
     began = time.monotonic()
     failures: list[Failure] = []
-    figures: Counter[str] = Counter()
+    stats: Counter[str] = Counter()
     for found in search(range(first, first + seeds), mutant):
         failures += found.failures
-        figures += found.figures
+        stats += found.stats
     took = time.monotonic() - began
     print(f"{seeds} seeds from {first}, {seeds / took:.0f} in a second")
-    print(", ".join(f"{count} {name}" for name, count in figures.items()))
+    print(", ".join(f"{count} {name}" for name, count in stats.items()))
     print(f"{len(failures)} violations")
     for rule, count in Counter(failure.rule for failure in failures).items():
         shortest = min((failure for failure in failures if failure.rule == rule), key=lambda each: each.steps)
@@ -49,11 +49,11 @@ def simulate(first: int, seeds: int, mutant: str | None) -> int:
 
 def main() -> int:
     parser = ArgumentParser("python -m tests.simulation", description=__doc__)
-    parser.add_argument("--seeds", type=int, default=20_000, help="how many")
-    parser.add_argument("--first", type=int, default=0, help="the first one")
-    parser.add_argument("--seed", type=int, help="only this one, with its trace")
-    parser.add_argument("--lines", type=int, default=100, help="of the trace, the last ones")
-    parser.add_argument("--mutant", choices=[mutant.name for mutant in MUTANTS], help="with this bug")
+    parser.add_argument("--seeds", type=int, default=20_000, help="number of seeds")
+    parser.add_argument("--first", type=int, default=0, help="first seed")
+    parser.add_argument("--seed", type=int, help="replay this seed with its trace")
+    parser.add_argument("--lines", type=int, default=100, help="number of final trace lines to print")
+    parser.add_argument("--mutant", choices=[mutant.name for mutant in MUTANTS], help="inject this bug")
     arguments = parser.parse_args()
     if arguments.seed is not None:
         return replay(arguments.seed, arguments.mutant, arguments.lines)

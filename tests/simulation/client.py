@@ -24,12 +24,12 @@ class Client:
         self.world = world
         self.name = f"c{number}"
         self.session_id: int | None = None
-        self.is_legacy = number < world.weather.legacy
+        self.is_legacy = number < world.profile.legacy
         self.connection = 0
         self.session_timeout = 10.0
         self.epoch_versions: dict[str, int] = {}
         self.cache = Cache(self)
-        self._under: dict[str, list[core.Seal]] = {}  # keyed by watched path
+        self._seals_by_path: dict[str, list[core.Seal]] = {}  # keyed by watched path
         self._unbroken: set[core.Seal] = set()
         self.link: Connection | None = None
         self.tasks: list[Task] = []
@@ -37,14 +37,14 @@ class Client:
         self.held: dict[str, tuple[Attempt, Task]] = {}
         self.listings: dict[str, tuple[Batch, int]] = {}  # latest shareable listing per path
         self._leaving: set[str] = set()  # nodes being deleted by their holders
-        self.latency, self.lag = world.weather.links[number]
+        self.latency, self.lag = world.profile.links[number]
         self.throttled_until = 0.0
-        self._seen = 0  # highest zxid seen in a response
-        self._unanswered: list[Request] = []  # pending until the session's state is known
+        self._last_zxid = 0  # highest zxid seen in a response
+        self._pending: list[Request] = []  # pending until the session's state is known
 
     def remaining(self) -> float:
         """Return the remaining lease time, or occasionally 0 to force a write that confirms the grant."""
-        return 0.0 if self.world.chance.happens(self.world.weather.doubt) else self.session_timeout
+        return 0.0 if self.world.rng.happens(self.world.profile.confirm_rate) else self.session_timeout
 
     def is_awaited(self, path: str) -> bool:
         return any(task.awaits(path) for task in self.tasks)
@@ -65,9 +65,9 @@ class Client:
             self._leaving.add(leaving.path)
         for index, operation in enumerate(operations):
             if type(operation) is core.Children and operation.shared:
-                under_way, place = self.listings.get(operation.path, (batch, index))
-                if place in under_way.shared:
-                    under_way.shared[place].append((batch, index))
+                in_flight, place = self.listings.get(operation.path, (batch, index))
+                if place in in_flight.shared:
+                    in_flight.shared[place].append((batch, index))
                     continue
                 batch.shared[index] = []
                 self.listings[operation.path] = batch, index
@@ -77,7 +77,7 @@ class Client:
             world.timeline.after(self._delay(), self._serve, link)
 
     def _delay(self) -> float:
-        return self.world.chance.up_to(self.latency)
+        return self.world.rng.up_to(self.latency)
 
     def _serve(self, link: Connection) -> None:
         """Execute the queued requests in order on the server. Other clients' requests may interleave."""
@@ -88,14 +88,14 @@ class Client:
                 world.timeline.after(0, self.cut, link)  # expired session: the server closes the connection
                 return
             before = leader.zxid
-            if world.timeline.now < self.throttled_until and world.chance.happens(0.5):
+            if world.timeline.now < self.throttled_until and world.rng.happens(0.5):
                 link.refuse(core.Throttled())
             else:
                 result = link.execute()
                 if leader.zxid != before:
                     world.committed(batch.owner, operation, result)
-            self.answer(link)
-            if link.requests and world.chance.happens(world.weather.split):
+            self._schedule_delivery(link)
+            if link.requests and world.rng.happens(world.profile.interleave_rate):
                 world.timeline.after(self._delay(), self._serve, link)
                 return
         link.is_serving = False
@@ -111,7 +111,7 @@ class Client:
         if not self.lag:
             self._advance(link)
         else:
-            self.world.timeline.after(self.world.chance.up_to(self.lag), self._advance, link)
+            self.world.timeline.after(self.world.rng.up_to(self.lag), self._advance, link)
 
     def _advance(self, link: Connection) -> None:
         if link is not self.link:
@@ -119,13 +119,13 @@ class Client:
         link.is_advancing = False
         last = self.world.leader.zxid
         if link.view < last:
-            link.advance(last if self.world.chance.happens(0.7) else self.world.chance.randint(link.view + 1, last))
-            self.answer(link)
+            link.advance(last if self.world.rng.happens(0.7) else self.world.rng.randint(link.view + 1, last))
+            self._schedule_delivery(link)
             self.follow()
         if link.session_id not in self.world.leader.live and link.view == last:
             self.world.timeline.after(self._delay(), self.cut, link)
 
-    def answer(self, link: Connection) -> None:
+    def _schedule_delivery(self, link: Connection) -> None:
         if link.out and not link.is_delivering:
             link.is_delivering = True
             self.world.timeline.after(self._delay(), self._deliver, link)
@@ -138,15 +138,15 @@ class Client:
                 self._fired(first)
             else:
                 request, result, view = first
-                if view > self._seen:  # servers behind this zxid reject the client on reconnect
-                    self._seen = view
+                if view > self._last_zxid:  # servers behind this zxid reject the client on reconnect
+                    self._last_zxid = view
                 operation = request[0]
                 if isinstance(operation, core.Get) and operation.seal and not isinstance(result, Exception):
                     self._unbroken.add(operation.seal)
                 if isinstance(operation, core.Get) and operation.under and not isinstance(result, Exception):
-                    self._under.setdefault(operation.path, []).append(operation.under)
-                request[1].answer(request[2], result)
-            if link.out and world.chance.happens(world.weather.split):
+                    self._seals_by_path.setdefault(operation.path, []).append(operation.under)
+                request[1].set_result(request[2], result)
+            if link.out and world.rng.happens(world.profile.interleave_rate):
                 world.timeline.after(self._delay(), self._deliver, link)
                 return
         link.is_delivering = False
@@ -155,20 +155,20 @@ class Client:
         self._unbroken = {seal for seal in self._unbroken if seal.path != path}
         held = self.held.get(path)
         if held is not None and isinstance(path, Deletion):
-            self._lose(*held)
+            self._handle_loss(*held)
         elif held is not None:
             self._verify([held])
-        seals = self._under.pop(path, None)
+        seals = self._seals_by_path.pop(path, None)
         if path not in self._leaving:  # otherwise `left` notifies the waiters
-            self._tell(path, core.Deleted(path, seals[-1]) if seals and isinstance(path, Deletion) else None)
+            self._notify_tasks(path, core.Deleted(path, seals[-1]) if seals and isinstance(path, Deletion) else None)
 
     def left(self, holder: core.PastHolder, *, deleted: bool) -> None:
         self._leaving.discard(holder.path)
-        self._tell(holder.path, holder if deleted else None)
+        self._notify_tasks(holder.path, holder if deleted else None)
 
-    def _tell(self, path: str, departure: core.Departure | None = None) -> None:
+    def _notify_tasks(self, path: str, departure: core.Departure | None = None) -> None:
         for task in self.tasks:
-            task.told(path, departure)
+            task.notify(path, departure)
 
     # --- held locks -------------------------------------------------------------------------------------------------
 
@@ -176,7 +176,7 @@ class Client:
         """Register the held nodes, so that the holder is notified if one is deleted."""
         held = [(attempt, task) for attempt in attempts]
         self.held.update((attempt.path, (attempt, task)) for attempt in attempts)
-        if task.is_woken:  # a watch fired before the grant was returned
+        if task.has_events:  # a watch fired before the grant was returned
             self._verify(held)
         elif any(attempt.connection != self.connection for attempt in attempts):
             self.world.timeline.after(self._delay(), self._watch, held)
@@ -196,11 +196,11 @@ class Client:
         if held:
             self._verify(held)
 
-    def _lose(self, attempt: Attempt, task: Task) -> None:
+    def _handle_loss(self, attempt: Attempt, task: Task) -> None:
         """Handle the deletion of a holder's node. A new node at the same path belongs to another contender."""
         self.drop(task, [attempt])
         attempt.gone()
-        self.world.hurry(task)
+        self.world.wake_holder(task)
 
     def _verify(self, held: Sequence[tuple[Attempt, Task]]) -> None:
         """Check that the held nodes still exist and renew their watches, which do not survive a reconnect."""
@@ -216,7 +216,7 @@ class Client:
         for (attempt, path, task), node in zip(held, nodes, strict=True):
             is_gone = isinstance(node, core.NoNode) or core.unwrap(node).stat.czxid != attempt.czxid
             if is_gone and attempt.path == path:
-                self._lose(attempt, task)
+                self._handle_loss(attempt, task)
 
     # --- connection -------------------------------------------------------------------------------------------------
 
@@ -229,64 +229,64 @@ class Client:
             self.session_id = None
             held, self.held = self.held, {}
             for _, holder in held.values():
-                world.hurry(holder)
-            self._land(core.SessionLost())
+                world.wake_holder(holder)
+            self._fail_pending(core.SessionLost())
             for task in self.tasks:
-                task.told("")
+                task.notify("")
             world.timeline.after(self._delay(), self.connect)
             return
         if self.session_id is None:
             self.session_id = world.new_session()
-        newest = world.chance.happens(0.5)
-        view = leader.zxid if newest else world.chance.randint(self._seen, leader.zxid)
+        newest = world.rng.happens(0.5)
+        view = leader.zxid if newest else world.rng.randint(self._last_zxid, leader.zxid)
         self.link = Connection(leader, self.session_id, view)
         if world.trace is not None:
-            world.tell(f"{self.name} is connected, session {self.session_id}, {leader.zxid - view} behind")
+            world.log(f"{self.name} is connected, session {self.session_id}, {leader.zxid - view} behind")
         self.follow()
         for task in self.tasks:
-            task.told("")
-        self._land(core.ConnectionLost())
+            task.notify("")
+        self._fail_pending(core.ConnectionLost())
         parked, self.parked = self.parked, []
-        for task, answer in parked:
-            task.wake(answer)
+        for task, response in parked:
+            task.wake(response)
         if self.held:
             self._verify(list(self.held.values()))
 
-    def cut(self, link: Connection | None = None, away: float = 1.0) -> None:
+    def cut(self, link: Connection | None = None, downtime: float = 1.0) -> None:
         """Drop the connection. Each in-flight request is applied now, late or never, and all responses are lost."""
         world, leader = self.world, self.world.leader
         if self.link is None or link not in (None, self.link):
             return
         link = self.link
         if world.trace is not None:
-            world.tell(f"{self.name} is cut off")
+            world.log(f"{self.name} is cut off")
         is_live = link.session_id in leader.live
-        while is_live and link.requests and world.chance.happens(0.5):
+        while is_live and link.requests and world.rng.happens(0.5):
             before, (operation, batch, _) = leader.zxid, link.requests[0]
             result = link.execute()
             if leader.zxid != before:
                 world.committed(batch.owner, operation, result)
         lost = [entry[0] for entry in link.out if not isinstance(entry, str)]
         lost += link.requests
-        if is_live and link.requests and world.chance.happens(0.5):
+        if is_live and link.requests and world.rng.happens(0.5):
             writes = [each[0] for each in link.requests if type(each[0]) in (core.Create, core.Delete, core.Multi)]
             leader.late[link.session_id] = deque(writes[:2])
-            world.timeline.after(world.chance.up_to(away * 2), world.write_late, link.session_id)
+            world.timeline.after(world.rng.up_to(downtime * 2), world.write_late, link.session_id)
         self.link = None
         self.listings.clear()
         self._unbroken.clear()
-        self._under.clear()
+        self._seals_by_path.clear()
         self.connection += 1
         for attempt, _ in self.held.values():
             attempt.connection = None
         for task in self.tasks:
-            task.told("")
-        self._unanswered += lost
-        if world.chance.happens(0.5):
-            self._land(core.ConnectionLost())
-        world.timeline.after(world.chance.up_to(away), self.connect)
+            task.notify("")
+        self._pending += lost
+        if world.rng.happens(0.5):
+            self._fail_pending(core.ConnectionLost())
+        world.timeline.after(world.rng.up_to(downtime), self.connect)
 
-    def _land(self, failure: core.Failure) -> None:
-        unanswered, self._unanswered = self._unanswered, []
-        for _, batch, index in unanswered:
-            batch.answer(index, failure)
+    def _fail_pending(self, failure: core.Failure) -> None:
+        pending, self._pending = self._pending, []
+        for _, batch, index in pending:
+            batch.set_result(index, failure)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from .chance import Chance
+from .randomness import Randomness
 
 _T = TypeVar("_T")
 
@@ -20,7 +20,7 @@ class Deviation(NamedTuple):
     option: int
 
 
-class Decisions(Chance):
+class Decisions(Randomness):
     def __init__(self, deviations: Iterable[Deviation]) -> None:
         super().__init__(0)
         self.options: list[int] = []  # option count of each decision so far

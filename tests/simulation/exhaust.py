@@ -14,9 +14,9 @@ from multiprocessing.pool import Pool
 from shlex import quote
 from typing import NamedTuple
 
+from .checker import Violation
 from .decisions import Decisions, Deviation
 from .mutants import MUTANTS
-from .referee import Violation
 from .search import mutated
 from .small_world import CONFIGURATIONS, Configuration, SmallWorld
 
@@ -36,7 +36,7 @@ class Run(NamedTuple):
 def run(configuration: Configuration, deviations: Deviations) -> Run:
     decisions = Decisions(deviations)
     try:
-        SmallWorld(decisions, configuration.weather, configuration.faults).run()
+        SmallWorld(decisions, configuration.profile, configuration.faults).run()
     except Violation as violation:
         return Run(deviations, decisions.options, violation.rule, str(violation))
     return Run(deviations, decisions.options)
@@ -91,19 +91,19 @@ def _pool() -> Pool:
 
 def command(configuration: Configuration, deviations: Deviations, mutant: str | None = None) -> str:
     """Return the shell command that replays a run with its trace."""
-    said = ",".join(f"{number}.{option}" for number, option in deviations)
+    encoded = ",".join(f"{number}.{option}" for number, option in deviations)
     bug = f" --mutant {quote(mutant)}" if mutant else ""
-    return f"{sys.executable} -m tests.simulation.exhaust --only {quote(configuration.name)} --run '{said}'{bug}"
+    return f"{sys.executable} -m tests.simulation.exhaust --only {quote(configuration.name)} --run '{encoded}'{bug}"
 
 
 def replay(configuration: Configuration, deviations: Deviations, mutant: str | None) -> int:
     """Replay one run and print its trace. Return 1 if it violates an invariant."""
-    world = SmallWorld(Decisions(deviations), configuration.weather, configuration.faults, is_traced=True)
+    world = SmallWorld(Decisions(deviations), configuration.profile, configuration.faults, is_traced=True)
     with mutated(mutant):
         try:
             world.run()
         except Violation as violation:
-            world.tell(f"VIOLATION: {violation}")
+            world.log(f"VIOLATION: {violation}")
             outcome = 1
         else:
             outcome = 0
@@ -138,9 +138,9 @@ def _deviations(text: str) -> Deviations:
 def main() -> int:
     parser = ArgumentParser("python -m tests.simulation.exhaust", description=__doc__)
     parser.add_argument("--only", default="", help="configurations with this text in their names")
-    parser.add_argument("--most", type=int, default=9, help="deviations, where a configuration has more")
+    parser.add_argument("--most", type=int, default=9, help="maximum number of deviations")
     parser.add_argument("--run", type=_deviations, help="only the run with these deviations, with its trace")
-    parser.add_argument("--mutant", choices=[mutant.name for mutant in MUTANTS], help="with this bug")
+    parser.add_argument("--mutant", choices=[mutant.name for mutant in MUTANTS], help="inject this bug")
     arguments = parser.parse_args()
     chosen = [number for number, each in enumerate(CONFIGURATIONS) if arguments.only in each.name]
     exactly = [number for number in chosen if arguments.only == CONFIGURATIONS[number].name]

@@ -27,18 +27,18 @@ class Faults:
 
     def __init__(self, world: World) -> None:
         self._world = world
-        self._chance = world.chance
+        self._rng = world.rng
         self.count = 0
 
-    def strike(self, kind: str, task: Task) -> None:
+    def inject(self, kind: str, task: Task) -> None:
         self.count += 1
         fault: Callable[[Task], None] = getattr(self, kind)
         if self._world.trace is not None:
-            self._world.tell(f"FAULT {kind} {task.name}")
+            self._world.log(f"FAULT {kind} {task.name}")
         fault(task)
 
     def cut(self, task: Task) -> None:
-        task.client.cut(away=self._chance.span((1.0, 10.0, 100.0)))
+        task.client.cut(downtime=self._rng.span((1.0, 10.0, 100.0)))
 
     def expire(self, task: Task) -> None:
         """Expire the session on the server without notifying the client. Its nodes are deleted after a delay."""
@@ -46,37 +46,35 @@ class Faults:
         if session_id in world.leader.live:
             assert session_id is not None
             world.leader.live.discard(session_id)
-            world.timeline.after(
-                self._chance.up_to(1.0) * self._chance.span((0.0, 10.0, 100.0)), world.close, session_id
-            )
+            world.timeline.after(self._rng.up_to(1.0) * self._rng.span((0.0, 10.0, 100.0)), world.close, session_id)
 
-    def vanish(self, task: Task) -> None:
+    def partition(self, task: Task) -> None:
         """Disconnect the client and expire its session."""
-        task.client.cut(away=self._chance.span((1.0, 10.0, 100.0)))
+        task.client.cut(downtime=self._rng.span((1.0, 10.0, 100.0)))
         self.expire(task)
 
     def interrupt(self, task: Task) -> None:
         """Cancel one of the client's acquisitions, preferring this task's."""
         acquiring = [each for each in task.client.tasks if each.is_acquiring]
         if acquiring:
-            (task if task.is_acquiring else self._chance.choice(acquiring)).interrupt()
+            (task if task.is_acquiring else self._rng.choice(acquiring)).interrupt()
 
     def freeze(self, task: Task) -> None:
         """Pause the worker."""
-        task.frozen_until = self._world.timeline.now + self._chance.span((10.0, 100.0, 1000.0))
+        task.frozen_until = self._world.timeline.now + self._rng.span((10.0, 100.0, 1000.0))
 
-    def oversleep(self, task: Task) -> None:
+    def freeze_and_expire(self, task: Task) -> None:
         """Pause the worker and expire its session. The worker later resumes where it stopped."""
         self.freeze(task)
         self.expire(task)
 
     def lag(self, task: Task) -> None:
         """Increase the replication lag of the client's servers."""
-        task.client.lag = self._chance.span((100.0, 1000.0))
+        task.client.lag = self._rng.span((100.0, 1000.0))
 
     def throttle(self, task: Task) -> None:
         """Make the client's server throttle half of its requests for a while."""
-        task.client.throttled_until = self._world.timeline.now + self._chance.span((10.0, 100.0))
+        task.client.throttled_until = self._world.timeline.now + self._rng.span((10.0, 100.0))
 
     def restart_store(self, task: Task) -> None:
         self._world.store.restart()
@@ -85,14 +83,14 @@ class Faults:
         self._world.store.restore()
 
     def break_store(self, task: Task) -> None:
-        self._world.store.broken = self._chance.choice((1, 3))
+        self._world.store.broken = self._rng.choice((1, 3))
 
     # --- changes by other clients -----------------------------------------------------------------------------------
 
     def delete_contender(self, task: Task) -> None:
         tree = self._world.leader.tree
         contenders = [path for path, entry in tree.items() if entry.ephemeralOwner]
-        if self._chance.happens(0.5):
+        if self._rng.happens(0.5):
             contenders = contenders[-1:]  # the newest contender
         self._delete(contenders)
 
@@ -101,7 +99,7 @@ class Faults:
         leader = self._world.leader
         contenders = [path for path, entry in leader.tree.items() if entry.ephemeralOwner]
         if contenders:
-            path = self._chance.choice(contenders)
+            path = self._rng.choice(contenders)
             leader.write(core.SetData(path, leader.tree[path].data), 0)
             self._world.follow()
 
@@ -160,7 +158,7 @@ class Faults:
     def retire(self, task: Task) -> None:
         """Retire marks, using this worker's connection. Several retirements may overlap."""
         retirer = Task(task.client, "retirer")
-        retirer.steps = self._retiring(self._chance.choice(("", "a")))
+        retirer.steps = self._retiring(self._rng.choice(("", "a")))
         retirer.wake()
 
     def _retiring(self, names: str) -> Steps:
@@ -170,24 +168,24 @@ class Faults:
             prefix, floor = f"{found.namespace_id}/{names}", Token.of(found.epoch, 0)
             yield core.Backoff(0)
             store.raise_floor(prefix, floor)
-            while self._chance.happens(0.9) and store.retire_one(prefix, floor):  # simulate an interrupted retirement
+            while self._rng.happens(0.9) and store.retire_one(prefix, floor):  # simulate an interrupted retirement
                 yield core.Backoff(0)
 
     def _delete(self, paths: list[str]) -> None:
         if paths:
-            leader, path = self._world.leader, self._chance.choice(paths)
+            leader, path = self._world.leader, self._rng.choice(paths)
             if self._world.trace is not None:
-                self._world.tell(f"somebody deletes {path}")
+                self._world.log(f"an operator deletes {path}")
             draft = leader.draft()
             draft.delete_all(path)
             leader.commit(draft)
             self._world.follow()
 
-    def make_a_stranger(self, task: Task) -> None:
+    def create_foreign_node(self, task: Task) -> None:
         """Create a node that is not a contender in a counter path."""
         leader = self._world.leader
         counters = [path for path in leader.tree if path.startswith(f"{LAYOUT.locks}/") and path.count("/") == 4]
         counters = [path for path in counters if not leader.tree[path].ephemeralOwner]
         if counters:
-            leader.write(core.Create(f"{self._chance.choice(counters)}/stranger"), 0)
+            leader.write(core.Create(f"{self._rng.choice(counters)}/stranger"), 0)
             self._world.follow()

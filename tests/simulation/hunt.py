@@ -20,7 +20,7 @@ def first_failure(mutant: str, seeds: int) -> Failure | None:
 
 def main() -> int:
     parser = ArgumentParser("python -m tests.simulation.hunt", description=__doc__)
-    parser.add_argument("--seeds", type=int, default=50_000, help="that a mutant has, at most")
+    parser.add_argument("--seeds", type=int, default=50_000, help="maximum number of seeds per mutant")
     parser.add_argument("--only", default="", help="mutants with this text in their names")
     arguments = parser.parse_args()
     alive = 0

@@ -6,7 +6,7 @@ from zkfence._core import _operations as core
 from zkfence._core._kinds import EXCLUSIVE
 from zkfence._core._release import leave
 
-from .chance import Chance
+from .randomness import Randomness
 from .small_world import CONFIGURATIONS
 from .task import INTERRUPTED, Task
 from .worker import Worker
@@ -17,10 +17,10 @@ class Scenario:
     """A simulation with four sessions. Every action runs until the simulation is idle."""
 
     def __init__(self):
-        weather = replace(
-            CONFIGURATIONS[0].weather, workers=0, clients=4, links=[(0.0, 0.0)] * 4, end=1001, ceiling=1000
+        profile = replace(
+            CONFIGURATIONS[0].profile, workers=0, clients=4, links=[(0.0, 0.0)] * 4, end=1001, ceiling=1000
         )
-        self.world = World(Chance(0), weather)
+        self.world = World(Randomness(0), profile)
         for client in self.world.clients:
             client.connect()
         self.round_trips = []  # requests of the last action, such as ["Create Get", "Children"]
@@ -52,11 +52,11 @@ class Contender(Worker):
 
     @property
     def holds(self):
-        return self._task in self._world.patient
+        return self._task in self._world.idle_waiters
 
     def release(self):
         assert self.holds
-        self._scenario.run(lambda: self._world.hurry(self._task))
+        self._scenario.run(lambda: self._world.wake_holder(self._task))
 
     def give_up(self):
         self._scenario.run(self._task.interrupt)

@@ -11,8 +11,8 @@ from multiprocessing import get_context
 from shlex import quote
 from typing import NamedTuple
 
+from .checker import Violation
 from .mutants import MUTANTS
-from .referee import Violation
 from .world import seeded
 
 _CHUNK = 50
@@ -25,10 +25,10 @@ class Failure(NamedTuple):
     steps: int  # shorter runs are easier to debug
 
 
-class Found(NamedTuple):
+class SearchResult(NamedTuple):
     seeds: int
     failures: Sequence[Failure]
-    figures: Counter[str]
+    stats: Counter[str]
 
 
 def command(seed: int, mutant: str | None = None) -> str:
@@ -41,10 +41,10 @@ def mutated(mutant: str | None) -> AbstractContextManager[None]:
     return nullcontext() if mutant is None else next(each for each in MUTANTS if each.name == mutant).applied()
 
 
-def run(seeds: Sequence[int], mutant: str | None = None) -> Found:
+def run(seeds: Sequence[int], mutant: str | None = None) -> SearchResult:
     """Run the seeds in the current process."""
     failures: list[Failure] = []
-    figures: Counter[str] = Counter()
+    stats: Counter[str] = Counter()
     with mutated(mutant):
         for seed in seeds:
             world = seeded(seed)
@@ -52,16 +52,16 @@ def run(seeds: Sequence[int], mutant: str | None = None) -> Found:
                 world.run()
             except Violation as violation:
                 failures.append(Failure(seed, violation.rule, str(violation), world.steps))
-            figures.update(world.figures())
-    return Found(len(seeds), failures, figures)
+            stats.update(world.stats())
+    return SearchResult(len(seeds), failures, stats)
 
 
-def search(seeds: Sequence[int], mutant: str | None = None) -> Iterator[Found]:
+def search(seeds: Sequence[int], mutant: str | None = None) -> Iterator[SearchResult]:
     """Run the seeds on all cores and yield the results in seed order."""
     chunks = [(seeds[start : start + _CHUNK], mutant) for start in range(0, len(seeds), _CHUNK)]
     with get_context("fork").Pool(len(os.sched_getaffinity(0))) as pool:
         yield from pool.imap(_run, chunks)
 
 
-def _run(chunk: tuple[Sequence[int], str | None]) -> Found:
+def _run(chunk: tuple[Sequence[int], str | None]) -> SearchResult:
     return run(*chunk)

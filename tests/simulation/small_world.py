@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 from zkfence._core._kinds import EXCLUSIVE, READ, semaphore
 
 from .decisions import Decisions
+from .profile import Profile
 from .task import Task
 from .timeline import Timeline
-from .weather import Weather
 from .world import World
 from .zookeeper import END
 
@@ -25,16 +25,16 @@ class Configuration(NamedTuple):
     name: str
     deviations: int  # maximum per run
     faults: Sequence[str]
-    weather: Weather
+    profile: Profile
 
 
-class Line(Timeline):
+class ReorderingTimeline(Timeline):
     """A timeline in which a decision can delay a step until after the next step, or until all others are idle."""
 
-    def __init__(self, decisions: Decisions, tell: Callable[[str], object]) -> None:
+    def __init__(self, decisions: Decisions, log: Callable[[str], object]) -> None:
         super().__init__()
         self._decisions = decisions
-        self._tell = tell
+        self._log = log
 
     def run(self, before_each: Callable[[], object]) -> None:
         due = self._due
@@ -42,7 +42,7 @@ class Line(Timeline):
             self.now, _, action, arguments = heappop(due)
             wait = self._decisions.decide(3) if due else 0
             if wait:
-                self._tell(f"{action.__qualname__} has to wait" + (" for long" if wait == 2 else ""))
+                self._log(f"{action.__qualname__} has to wait" + (" for long" if wait == 2 else ""))
                 self.after(LATE if wait == 2 else due[0][0] - self.now, action, *arguments)
                 continue
             before_each()
@@ -53,31 +53,32 @@ class SmallWorld(World):
     """A world that may inject any of ``faults`` at each trigger point."""
 
     def __init__(
-        self, decisions: Decisions, weather: Weather, faults: Sequence[str], *, is_traced: bool = False
+        self, decisions: Decisions, profile: Profile, faults: Sequence[str], *, is_traced: bool = False
     ) -> None:
-        super().__init__(decisions, weather, is_traced=is_traced)
-        self.timeline = Line(decisions, self.tell if is_traced else str)
+        super().__init__(decisions, profile, is_traced=is_traced)
+        self.timeline = ReorderingTimeline(decisions, self.log if is_traced else str)
         self._decisions = decisions
         self._kinds = (None, *faults)
 
-    def reach(self, moment: str, task: Task) -> None:
+    def trigger(self, event: str, task: Task) -> None:
         kind = self._kinds[self._decisions.decide(len(self._kinds))]
         if kind is not None:
-            self.timeline.after(0.0, self._faults.strike, kind, task)
+            self.timeline.after(0.0, self._faults.inject, kind, task)
 
 
 def _small(name: str, deviations: int, faults: Sequence[str] = (), **changes: Any) -> Configuration:
     """Build a configuration. The default is two workers that acquire one lock once in an existing namespace."""
-    weather: dict[str, Any] = {
-        "kinds": [EXCLUSIVE], "locks": 1, "workers": 2, "rounds": 1, "waits": 1.0, "patience": 1.0, "downgrades": 0.0,
-        "uses_store": False, "is_deaf": True, "end": END, "ceiling": 5, "crowd": 16, "first_epoch": 1, "split": 0.0,
-        "hesitation": 0.0, "pause": 0.0, "doubt": 0.0, "distance": 0.0, "losses": 0.0, "doubles": 0.0, "faults": (),
+    profile: dict[str, Any] = {
+        "kinds": [EXCLUSIVE], "locks": 1, "workers": 2, "rounds": 1, "waits": 1.0, "long_hold_rate": 1.0,
+        "downgrades": 0.0, "uses_store": False, "ignores_loss": True, "end": END, "ceiling": 5, "crowd": 16,
+        "first_epoch": 1, "interleave_rate": 0.0, "pause_rate": 0.0, "pause": 0.0, "confirm_rate": 0.0,
+        "store_latency": 0.0, "drop_rate": 0.0, "duplicate_rate": 0.0, "faults": (),
     }  # fmt: skip
-    weather |= changes
-    lag = weather.pop("lag", 0.0)
-    clients = weather.setdefault("clients", weather["workers"])
-    weather["links"] = [(0.0, lag)] * clients
-    return Configuration(name, deviations, faults, Weather(**weather))
+    profile |= changes
+    lag = profile.pop("lag", 0.0)
+    clients = profile.setdefault("clients", profile["workers"])
+    profile["links"] = [(0.0, lag)] * clients
+    return Configuration(name, deviations, faults, Profile(**profile))
 
 
 CONFIGURATIONS: Final = (
@@ -89,7 +90,7 @@ CONFIGURATIONS: Final = (
     _small("two at the counter's end", 1, rounds=6),
     _small("three roll", 2, workers=3, ceiling=1),
     _small("threads of one client", 2, workers=3, clients=1, rounds=2),
-    _small("threads of one client, and a stranger", 2, workers=3, clients=2, rounds=2),
+    _small("threads of one client, and a second client", 2, workers=3, clients=2, rounds=2),
     _small(
         "threads of one client whose nodes are deleted",
         2,
@@ -98,7 +99,7 @@ CONFIGURATIONS: Final = (
         clients=1,
     ),
     _small(
-        "threads of one client that expect each other",
+        "threads of one client with a warm cache",
         1,
         ["delete_contender", "cut"],
         rounds=4,
@@ -107,7 +108,7 @@ CONFIGURATIONS: Final = (
         ceiling=12,
     ),
     _small(
-        "threads of one client that expect each other, and give up",
+        "threads of one client with a warm cache, cancelled",
         1,
         ["interrupt"],
         workers=3,
@@ -117,7 +118,7 @@ CONFIGURATIONS: Final = (
         ceiling=12,
     ),
     _small(
-        "one that expects nobody, and a stranger",
+        "an unexpected second client",
         1,
         ["delete_namespace", "delete_lock", "cut"],
         rounds=5,
@@ -127,12 +128,12 @@ CONFIGURATIONS: Final = (
     _small("a writer and two readers", 2, workers=3, kinds=[EXCLUSIVE, READ, READ]),
     _small("a reader in front of writers", 1, workers=3, rounds=2, kinds=[READ, EXCLUSIVE, EXCLUSIVE], crowd=1),
     _small("a downgrade", 2, workers=3, kinds=[EXCLUSIVE, EXCLUSIVE, READ], downgrades=1.0),
-    _small("a downgrade that breaks off", 2, ["cut", "interrupt"], downgrades=1.0),
+    _small("an interrupted downgrade", 2, ["cut", "interrupt"], downgrades=1.0),
     _small("two permits for three", 1, workers=3, kinds=[semaphore(2)]),
     _small("servers lag", 2, rounds=2, lag=1.0),
     _small("connections break", 2, ["cut"], lag=1.0),
-    _small("sessions end", 2, ["expire", "vanish"], rounds=2, doubt=0.1),
-    _small("acquisitions are given up", 2, ["interrupt"], rounds=2),
+    _small("sessions expire", 2, ["expire", "partition"], rounds=2, confirm_rate=0.1),
+    _small("acquisitions are cancelled", 2, ["interrupt"], rounds=2),
     _small("contenders are deleted", 2, ["delete_contender"], rounds=2),
     _small("locks are deleted", 2, ["delete_counter", "delete_lock", "delete_namespace"], rounds=2, first_epoch=0),
     _small("locks are opened during a repair", 2, ["repair_namespace"], workers=3, locks=2, clients=1),
@@ -148,10 +149,10 @@ CONFIGURATIONS: Final = (
     _small("handoffs", 1, ["interrupt", "expire", "touch_contender"], workers=4, legacy=1, downgrades=1.0),
     _small("temporary locks", 2, rounds=2, temporary=1.0),
     _small("temporary locks in shared epochs", 1, ["cut", "interrupt"], rounds=2, shares=True, temporary=1.0),
-    _small("somebody tidies", 2, ["tidy"], rounds=2),
+    _small("idle locks are removed", 2, ["tidy"], rounds=2),
     _small("a store", 2, uses_store=True, first_epoch=2**28),
     _small("a store that fails", 2, ["restart_store", "break_store"], uses_store=True),
-    _small("a store, and holders that sleep", 2, ["oversleep"], uses_store=True, first_epoch=2**28),
-    _small("a store that is restored", 2, ["restore_store", "oversleep"], uses_store=True),
-    _small("a store, and a reader that sleeps", 2, ["oversleep"], uses_store=True, kinds=[READ, EXCLUSIVE]),
+    _small("a store, and paused holders", 2, ["freeze_and_expire"], uses_store=True, first_epoch=2**28),
+    _small("a store that is restored", 2, ["restore_store", "freeze_and_expire"], uses_store=True),
+    _small("a store, and a paused reader", 2, ["freeze_and_expire"], uses_store=True, kinds=[READ, EXCLUSIVE]),
 )

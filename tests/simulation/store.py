@@ -8,13 +8,13 @@ from zkfence_receivers._receiver import Reply, Request
 from zkfence_receivers.words import Action, Decision, Mark, MarkCorrupt, Refused, Token, Verdict
 from zkfence_receivers.words._admit import floor_of
 
-from .task import Ask
+from .task import StoreRequest
 
 if TYPE_CHECKING:
     from .task import Task
     from .world import World
 
-PATIENCE = 20.0  # in virtual time
+RESPONSE_TIMEOUT = 20.0  # in virtual time
 
 
 class DiskFull(Exception):
@@ -28,19 +28,19 @@ class Kept(NamedTuple):
     data: bytes | None = None
 
 
-class Letter:
+class PendingRequest:
     """An in-flight request, pending until its first response or its timeout."""
 
-    __slots__ = ("is_over", "request", "task")
+    __slots__ = ("is_done", "request", "task")
 
     def __init__(self, request: Request, task: Task) -> None:
         self.request = request
         self.task = task
-        self.is_over = False
+        self.is_done = False
 
     def reply(self, result: object) -> None:
-        if not self.is_over:
-            self.is_over = True
+        if not self.is_done:
+            self.is_done = True
             self.task.wake(result)
 
 
@@ -49,7 +49,7 @@ class Store:
         self._world = world
         self._disk: dict[str, Kept] = {}
         self._marks: dict[str, Mark | None] = {}  # in-memory copy, reloaded on restart
-        self._past: list[tuple[str, Kept]] = []  # history of disk writes
+        self._history: list[tuple[str, Kept]] = []  # history of disk writes
         self._floors: dict[str, Token] = {}  # survives restarts
         self.broken = 0  # number of upcoming writes that fail
 
@@ -58,20 +58,22 @@ class Store:
 
     def send(self, request: Request, task: Task) -> None:
         """Send a request. The task resumes with a `Reply`, an error, or ``None`` on timeout."""
-        chance, weather, timeline = self._world.chance, self._world.weather, self._world.timeline
-        letter = Letter(request, task)
-        for _ in range(1 + chance.happens(weather.doubles)):
-            if not chance.happens(weather.losses):
+        rng, profile, timeline = self._world.rng, self._world.profile, self._world.timeline
+        letter = PendingRequest(request, task)
+        for _ in range(1 + rng.happens(profile.duplicate_rate)):
+            if not rng.happens(profile.drop_rate):
                 timeline.after(
-                    chance.up_to(weather.distance) * (30 if chance.happens(weather.losses) else 1), self._arrive, letter
+                    rng.up_to(profile.store_latency) * (30 if rng.happens(profile.drop_rate) else 1),
+                    self._arrive,
+                    letter,
                 )
-        timeline.after(PATIENCE, letter.reply, None)
+        timeline.after(RESPONSE_TIMEOUT, letter.reply, None)
 
-    def _arrive(self, letter: Letter) -> None:
+    def _arrive(self, letter: PendingRequest) -> None:
         request = letter.request
         kept = self._disk.get(request.resource, Kept())
         # With retirement, the data is in the user's own tables and outlives the marks.
-        data_present = kept.data is not None and not self._world.weather.retires
+        data_present = kept.data is not None and not self._world.profile.retires
         floor = floor_of(self._floors, request.stamp.lock)
         try:
             decision = request.judge(self._marks.get(request.resource), data_present=data_present, floor=floor)
@@ -80,7 +82,7 @@ class Store:
             return
         self._carry_out(letter, decision)
 
-    def _carry_out(self, letter: Letter, decision: Decision) -> None:
+    def _carry_out(self, letter: PendingRequest, decision: Decision) -> None:
         """Apply the decision, atomically with the check that produced it."""
         request = letter.request
         before = self._disk.get(request.resource, Kept())
@@ -94,8 +96,8 @@ class Store:
             else:
                 data = self._changed(request, before.data)
                 self._keep(request.resource, decision.mark, data)
-                self._world.referee.accepted(request, data)
-                self._world.reach(request.action.value, letter.task)
+                self._world.checker.accepted(request, data)
+                self._world.trigger(request.action.value, letter.task)
         self.check(request.resource)
         self._reply(letter, result)
 
@@ -107,32 +109,32 @@ class Store:
 
     def _without_op(self, before: Mark | None, after: Mark | None) -> Mark | None:
         """Return the mark after a failed write. The token may have been raised, but the op is not recorded."""
-        if before is None or after is None or after.token == before.token or self._world.chance.happens(0.5):
+        if before is None or after is None or after.token == before.token or self._world.rng.happens(0.5):
             return before
         return Mark(after.token, before.written, after.lock, after.holder)
 
     def _keep(self, resource: str, mark: Mark | None, data: bytes | None) -> None:
         self._marks[resource] = mark
         self._disk[resource] = Kept(mark, data)
-        self._past.append((resource, self._disk[resource]))
+        self._history.append((resource, self._disk[resource]))
 
     def raise_floor(self, prefix: str, floor: Token) -> None:
         self._floors[prefix] = max(floor, self._floors.get(prefix, floor))
-        self._world.referee.floor_raised(prefix, floor)
+        self._world.checker.floor_raised(prefix, floor)
 
     def retire_one(self, prefix: str, floor: Token) -> bool:
         """Delete one mark below the floor. Return whether there was one."""
         for resource, mark in self._marks.items():
             if mark is not None and mark.lock.startswith(prefix) and mark.token < floor:
                 if self._world.trace is not None:
-                    self._world.tell(f"the store retires the mark of {resource}, below {floor.dotted}")
+                    self._world.log(f"the store retires the mark of {resource}, below {floor.dotted}")
                 self._keep(resource, None, self.data(resource))
-                self._world.referee.retired(resource, mark)
+                self._world.checker.retired(resource, mark)
                 return True
         return False
 
     def check(self, resource: str) -> None:
-        self._world.referee.check_mark(resource, self._marks.get(resource), self.data(resource))
+        self._world.checker.check_mark(resource, self._marks.get(resource), self.data(resource))
 
     def restart(self) -> None:
         """Reload the marks from disk. In-flight requests are still delivered."""
@@ -142,19 +144,19 @@ class Store:
 
     def restore(self) -> None:
         """Restore a backup, resetting marks and data to the same earlier point in time."""
-        if self._past:
-            self._past = self._past[: self._world.chance.randrange(len(self._past))]
-            self._disk = dict(self._past)
-            self._world.referee.restored(self._disk)
+        if self._history:
+            self._history = self._history[: self._world.rng.randrange(len(self._history))]
+            self._disk = dict(self._history)
+            self._world.checker.restored(self._disk)
             self.restart()
 
     def check_end(self) -> None:
         for resource, kept in self._disk.items():
-            self._world.referee.check_data(resource, kept.data)
+            self._world.checker.check_data(resource, kept.data)
 
-    def _reply(self, letter: Letter, result: object) -> None:
+    def _reply(self, letter: PendingRequest, result: object) -> None:
         world = self._world
         if world.trace is not None:
-            world.tell(f"the store, to {letter.task.name}: {Ask(letter.request)}: {result}")
-        if not world.chance.happens(world.weather.losses):
-            world.timeline.after(world.chance.up_to(world.weather.distance), letter.reply, result)
+            world.log(f"the store, to {letter.task.name}: {StoreRequest(letter.request)}: {result}")
+        if not world.rng.happens(world.profile.drop_rate):
+            world.timeline.after(world.rng.up_to(world.profile.store_latency), letter.reply, result)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from zkfence._core import _operations as core
 
-from .wording import say
+from .formatting import describe
 
 if TYPE_CHECKING:
     from zkfence_receivers._receiver import Request
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 Steps = Generator[Any, Any, Any]
 
 
-class Ask(NamedTuple):
+class StoreRequest(NamedTuple):
     """An effect that sends a request to the store and results in a `Reply`, an error, or ``None`` on timeout."""
 
     request: Request
@@ -28,7 +28,7 @@ class Ask(NamedTuple):
         return f"{self.request.action}{payload}, token {stamp.token.dotted}, op {stamp.op}"
 
 
-class Patience(NamedTuple):
+class WaitIdle(NamedTuple):
     """An effect that suspends the task until the simulation is idle."""
 
 
@@ -50,7 +50,7 @@ class Task:
         self._subscribed = {""}
 
     @property
-    def is_woken(self) -> bool:
+    def has_events(self) -> bool:
         """Whether a watch event is pending."""
         return bool(self._fired)
 
@@ -58,7 +58,7 @@ class Task:
         """Return whether the task is acquiring a lock and watching ``path``."""
         return self.is_acquiring and path in self._subscribed
 
-    def told(self, path: str, departure: core.Departure | None = None) -> None:
+    def notify(self, path: str, departure: core.Departure | None = None) -> None:
         """Deliver a watch event. An empty path means that the connection state changed."""
         if path in self._subscribed:
             self._fired.add(path)
@@ -77,33 +77,33 @@ class Task:
             self.is_waiting = False
             self.wake(INTERRUPTED)
 
-    def wake(self, answer: object = None) -> None:
+    def wake(self, response: object = None) -> None:
         """Resume the task, after a delay if its process is paused."""
         world = self.client.world
         now = world.timeline.now
         if self.frozen_until > now:
-            world.timeline.after(self.frozen_until - now, self.wake, answer)
-        elif world.chance.happens(world.weather.hesitation):
-            world.timeline.after(world.chance.up_to(world.weather.pause), self._go_on, answer)
+            world.timeline.after(self.frozen_until - now, self.wake, response)
+        elif world.rng.happens(world.profile.pause_rate):
+            world.timeline.after(world.rng.up_to(world.profile.pause), self._resume, response)
         else:
-            self._go_on(answer)
+            self._resume(response)
 
-    def _go_on(self, answer: object) -> None:
+    def _resume(self, response: object) -> None:
         client = self.client
         world = client.world
         while True:
-            if answer is _CHANGED:
-                answer, self._fired = self._fired, set()
-            if world.trace is not None and answer is not None:
-                world.tell(f"{self.name} <- {say(answer)}")
+            if response is _CHANGED:
+                response, self._fired = self._fired, set()
+            if world.trace is not None and response is not None:
+                world.log(f"{self.name} <- {describe(response)}")
             try:
-                effect = self.steps.send(answer)
+                effect = self.steps.send(response)
             except StopIteration:
                 self.is_done = True
                 return None
             if world.trace is not None:
-                world.tell(f"{self.name} -> {say(effect)}")
-            answer = None
+                world.log(f"{self.name} -> {describe(effect)}")
+            response = None
             kind = type(effect)
             if kind is core.Batch:
                 for operation in effect.operations:
@@ -114,19 +114,19 @@ class Task:
                 if not self._fired:
                     self.is_waiting = True
                     return None
-                answer = _CHANGED
+                response = _CHANGED
             elif kind is core.WaitConnected:
                 if client.link is None:
                     client.parked.append((self, None))
                     return None
             elif kind is core.Backoff:
-                pause = world.chance.up_to(2 ** min(effect.attempt, 6))
+                pause = world.rng.up_to(2 ** min(effect.attempt, 6))
                 return world.timeline.after(pause, self.wake)
-            elif kind is Ask:
+            elif kind is StoreRequest:
                 return world.store.send(effect.request, self)
             else:
-                assert kind is Patience, effect
-                return world.patient.append(self)
+                assert kind is WaitIdle, effect
+                return world.idle_waiters.append(self)
 
 
 class Batch:
@@ -143,9 +143,9 @@ class Batch:
         self.sent_at = sent_at
         self.shared: dict[int, list[tuple[Batch, int]]] = {}  # other batches sharing each response
 
-    def answer(self, index: int, result: object) -> None:
+    def set_result(self, index: int, result: object) -> None:
         for other, place in self.shared.pop(index, ()):
-            other.answer(place, result)
+            other.set_result(place, result)
         self.results[index] = result
         self.missing -= 1
         if self.leaving is not None:

@@ -21,14 +21,14 @@ from zkfence._errors import LockLost
 from zkfence_receivers._receiver import Reply, Request
 from zkfence_receivers.words import Action, MarkCorrupt, Mode, Refused, Stamp, Stamps
 
-from .referee import Holding
-from .task import INTERRUPTED, Ask, Patience, Steps, Task
+from .checker import Holding
+from .task import INTERRUPTED, Steps, StoreRequest, Task, WaitIdle
 
 if TYPE_CHECKING:
     from .world import World
 
 LAYOUT: Final = Layout("/z")
-TRIES: Final = 3  # maximum attempts per store request
+MAX_ATTEMPTS: Final = 3  # maximum attempts per store request
 
 
 class LostGrant(Exception):
@@ -47,22 +47,22 @@ class Worker:
 
     def work(self) -> Steps:
         world, client = self._world, self._client
-        for _ in range(world.weather.rounds):
-            if world.weather.shares and not client.is_legacy:
+        for _ in range(world.profile.rounds):
+            if world.profile.shares and not client.is_legacy:
                 yield from self._share()
             self.procedure = procedure = self._begin()
             granted: Granted | None = yield from self._until_interrupted(procedure.run())
             attempts = procedure.attempts
             if granted is not None:
                 if world.trace is not None:
-                    world.tell(f"{self._task.name} IS GRANTED {granted.token.dotted}, {granted.attempt.path}")
-                holding = world.referee.granted(self._task.name, client.session_id, granted, attempts)
+                    world.log(f"{self._task.name} IS GRANTED {granted.token.dotted}, {granted.attempt.path}")
+                holding = world.checker.granted(self._task.name, client.session_id, granted, attempts)
                 client.hold(self._task, attempts)
-                world.reach("grant", self._task)
+                world.trigger("grant", self._task)
                 yield from self._hold(granted, attempts)
-                if world.chance.happens(world.weather.downgrades):
+                if world.rng.happens(world.profile.downgrades):
                     holding = yield from self._downgrade(holding)
-                world.referee.released(holding)
+                world.checker.released(holding)
                 client.drop(self._task, attempts)
             yield from self._leave(attempts)
         self.procedure = None
@@ -79,9 +79,9 @@ class Worker:
     def _begin(self) -> Procedure:
         world, client, kind = self._world, self._client, self._kind
         guid = world.fresh_id()
-        if world.weather.names:
-            self._lock_name = world.chance.choice(world.weather.names)
-        wait = world.chance.happens(world.weather.waits)
+        if world.profile.names:
+            self._lock_name = world.rng.choice(world.profile.names)
+        wait = world.rng.happens(world.profile.waits)
         data = dump(guid=guid) if client.is_legacy else dump(guid=guid, handoff=1)
         queue = self._acquisition(Attempt(LAYOUT, self._lock_name, guid, data, kind), wait=wait)
         if not kind.permits:
@@ -91,37 +91,37 @@ class Worker:
             attempt = Attempt(LAYOUT, slot_name(self._lock_name, slot), guid, data, EXCLUSIVE)
             return self._acquisition(attempt, wait=False)
 
-        slots = world.chance.sample(range(kind.permits), kind.permits)
+        slots = world.rng.sample(range(kind.permits), kind.permits)
         return SlotAcquisition(queue, client, slots, enter, wait=wait)
 
     def _acquisition(self, attempt: Attempt, *, wait: bool) -> Acquisition:
         world = self._world
         attempt.may_write = lambda: not self._client.is_legacy
-        if world.weather.temporary and not self._client.is_legacy:
-            attempt.temporary = world.chance.happens(world.weather.temporary)
-        return Acquisition(attempt, self._client, fresh_id=world.fresh_id, wait=wait, ceiling=world.weather.ceiling)
+        if world.profile.temporary and not self._client.is_legacy:
+            attempt.temporary = world.rng.happens(world.profile.temporary)
+        return Acquisition(attempt, self._client, fresh_id=world.fresh_id, wait=wait, ceiling=world.profile.ceiling)
 
     def _until_interrupted(self, steps: Steps) -> Steps:
         """Run the generator and return its result, or ``None`` if it is cancelled, as by a timeout or Ctrl-C."""
         self._task.is_acquiring = True
-        answer: object = None
-        while answer is not INTERRUPTED:
+        response: object = None
+        while response is not INTERRUPTED:
             try:
-                effect = steps.send(answer)
+                effect = steps.send(response)
             except StopIteration as stop:
                 self._task.is_acquiring = False
                 return stop.value
             except (core.SessionLost, LockLost):
                 self._task.is_acquiring = False
                 raise
-            answer = yield effect
+            response = yield effect
         self._task.is_acquiring = False
         steps.close()
         return None
 
     def _leave(self, attempts: Sequence[Attempt]) -> Steps:
         attempts = [each for each in attempts if not each.nothing_left]
-        if self._world.chance.happens(0.3):
+        if self._world.rng.happens(0.3):
             with suppress(core.SessionLost):
                 yield from leave_all(attempts, self._client)
             return
@@ -140,8 +140,8 @@ class Worker:
         with suppress(core.SessionLost, LockLost):
             yield from self._until_interrupted(downgrade(granted.attempt, client))
             if granted.attempt.kind is READ:
-                world.referee.released(holding)
-                holding = world.referee.granted(self._task.name, client.session_id, granted, attempts, before=holding)
+                world.checker.released(holding)
+                holding = world.checker.granted(self._task.name, client.session_id, granted, attempts, before=holding)
                 client.hold(self._task, attempts)
                 yield from self._hold(granted, attempts)
         return holding
@@ -150,13 +150,13 @@ class Worker:
 
     def _hold(self, granted: Granted, attempts: Sequence[Attempt]) -> Steps:
         world, client = self._world, self._client
-        if world.weather.uses_store:
+        if world.profile.uses_store:
             try:
                 yield from self._use(granted)
             except (LostGrant, Refused, MarkCorrupt):
                 return
-        if world.chance.happens(world.weather.patience) and all(client.holds(self._task, each) for each in attempts):
-            yield Patience()
+        if world.rng.happens(world.profile.long_hold_rate) and all(client.holds(self._task, each) for each in attempts):
+            yield WaitIdle()
         else:
             yield core.Backoff(0)
 
@@ -167,25 +167,25 @@ class Worker:
         mode = attempt.kind.mode
         lock = f"{granted.namespace_id}/{attempt.lock_name}"
         first = Stamp(granted.token, lock, attempt.guid, mode, 1 if mode is Mode.WRITE else None)
-        stamps = Stamps(first, (lambda: None) if world.weather.is_deaf else (lambda: self._check(attempt)))
+        stamps = Stamps(first, (lambda: None) if world.profile.ignores_loss else (lambda: self._check(attempt)))
         is_certain = False
-        for number in range(world.chance.randint(1, 3)):
-            if not is_certain and (yield from self._ask(Request(resource, Action.CLAIM, stamps.take()))) is None:
+        for number in range(world.rng.randint(1, 3)):
+            if not is_certain and (yield from self._send(Request(resource, Action.CLAIM, stamps.take()))) is None:
                 return
-            found = yield from self._ask(Request(resource, Action.READ, stamps.reading(), claimed=True))
+            found = yield from self._send(Request(resource, Action.READ, stamps.reading(), claimed=True))
             if found is None:
                 return
-            world.referee.read(resource, found.data)
+            world.checker.read(resource, found.data)
             is_certain = True
             if mode is Mode.READ:
                 continue
             entry = b"%d.%d" % (granted.token, number)
-            world.referee.sending(entry)
+            world.checker.sending(entry)
             action, payload = Action.CHANGE, entry
-            if world.chance.happens(0.7):
+            if world.rng.happens(0.7):
                 action, payload = Action.WRITE, b" ".join([*(found.data or b"").split(), entry])
-            if (yield from self._ask(Request(resource, action, stamps.take(), payload, claimed=True))) is not None:
-                world.referee.acknowledged(resource, entry, world.store.data(resource))
+            if (yield from self._send(Request(resource, action, stamps.take(), payload, claimed=True))) is not None:
+                world.checker.acknowledged(resource, entry, world.store.data(resource))
             else:
                 is_certain = False  # the write may still be in flight, so fence it with a claim before reading
 
@@ -193,12 +193,12 @@ class Worker:
         if not self._client.holds(self._task, attempt):
             raise LostGrant
 
-    def _ask(self, request: Request) -> Steps:
+    def _send(self, request: Request) -> Steps:
         """Send a request with retries. Return the reply, or ``None`` if every attempt timed out or failed."""
-        for _ in range(self._world.chance.randint(1, TRIES)):
-            reply = yield Ask(request)
+        for _ in range(self._world.rng.randint(1, MAX_ATTEMPTS)):
+            reply = yield StoreRequest(request)
             if isinstance(reply, Refused | MarkCorrupt):
-                self._world.referee.refused(self._task.name, request, reply)
+                self._world.checker.refused(self._task.name, request, reply)
                 raise reply
             if isinstance(reply, Reply):
                 return reply

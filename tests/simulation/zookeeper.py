@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from zkfence._core import _operations as core
 
-from .chance import Chance
+from .randomness import Randomness
 
 END: Final = 7  # sequence numbers saturate at this value
 
@@ -50,12 +50,12 @@ class Deletion(str):
 class Draft:
     """An uncommitted transaction on a copy of the tree."""
 
-    def __init__(self, tree: Tree, zxid: int, session_id: int, chance: Chance, end: int) -> None:
+    def __init__(self, tree: Tree, zxid: int, session_id: int, rng: Randomness, end: int) -> None:
         self.tree = dict(tree)
         self.changed: list[str] = []  # nodes whose watches fire
         self._zxid = zxid
         self._session_id = session_id
-        self._chance = chance
+        self._rng = rng
         self._end = end
 
     def apply(self, operation: Any) -> object:
@@ -112,8 +112,8 @@ class Draft:
         return core.Created(path, entry)
 
     def _next_number(self, sequence: int) -> str:
-        if sequence == self._end and self._chance.happens(0.2):
-            return f"-{self._chance.randrange(1, 4):09d}"  # real servers do this for pipelined creates at overflow
+        if sequence == self._end and self._rng.happens(0.2):
+            return f"-{self._rng.randrange(1, 4):09d}"  # real servers do this for pipelined creates at overflow
         return f"{sequence:010d}"
 
     def delete(self, path: str) -> None:
@@ -143,13 +143,13 @@ class Draft:
 class Leader:
     """The ZooKeeper leader, with the history of all states. The last state is the current one."""
 
-    def __init__(self, chance: Chance, end: int = END) -> None:
+    def __init__(self, rng: Randomness, end: int = END) -> None:
         self.states: list[Tree] = [{"/": Entry(b"", 0)}]
         self.changes: list[list[str]] = [[]]
         self.zxid = 0
         self.live: set[int] = set()
         self.late: dict[int, deque[core.Operation]] = {}  # delayed in-flight writes per session
-        self._chance = chance
+        self._rng = rng
         self._end = end
 
     @property
@@ -157,7 +157,7 @@ class Leader:
         return self.states[-1]
 
     def draft(self, session_id: int = 0) -> Draft:
-        return Draft(self.states[-1], len(self.states), session_id, self._chance, self._end)
+        return Draft(self.states[-1], len(self.states), session_id, self._rng, self._end)
 
     def commit(self, draft: Draft) -> None:
         self._order(draft.tree, draft.changed)
@@ -192,7 +192,7 @@ class Leader:
     def settle(self, session_id: int) -> None:
         """Apply or discard the session's delayed writes, which must not be ordered after its newer requests."""
         while self.late.get(session_id):
-            if self._chance.happens(0.5):
+            if self._rng.happens(0.5):
                 self.write_late(session_id)
             else:
                 self.late[session_id].clear()

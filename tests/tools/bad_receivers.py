@@ -80,15 +80,15 @@ class Good(Receiver):
         self.disk = disk
 
     def mark(self, resource: str) -> Mark | None:
-        with self.alone():
+        with self.locked():
             return self.get_mark(check_name(resource, "resource"))
 
     def perform(self, request: Request) -> Reply:
-        with self.alone():
+        with self.locked():
             data = self.disk.data.get(request.resource)
             decision = self.judge(request, self.get_mark(request.resource), data)
             if decision.verdict is Verdict.DUPLICATE:
-                return self.reply_again(decision)
+                return self.duplicate_reply(decision)
             mark = decision.mark
             if request.action is Action.DELETE and mark is not None:
                 mark = with_reply(mark, request.stamp, b"0" if data is None else b"1")
@@ -96,13 +96,13 @@ class Good(Receiver):
             self.flush(request)
             return Reply(data=data if request.action is Action.READ else None, existed=data is not None)
 
-    def alone(self) -> AbstractContextManager[object]:
+    def locked(self) -> AbstractContextManager[object]:
         return self.disk.lock
 
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
         return request.judge(mark, data_present=data is not None)
 
-    def reply_again(self, decision: Decision) -> Reply:
+    def duplicate_reply(self, decision: Decision) -> Reply:
         assert decision.mark is not None
         return Reply(existed=decision.mark.reply == b"1", duplicate=True)
 
@@ -133,7 +133,7 @@ class Good(Receiver):
         self.disk.flush()
 
     def put_reset(self, reset: Reset) -> None:
-        with self.alone():
+        with self.locked():
             if self.get_mark(reset.resource) != reset.before:
                 raise ReceiverError(reset.resource, "the mark has changed")
             self.record(reset)
@@ -150,10 +150,10 @@ class Good(Receiver):
 class AdmitsRandomTokens(Good):
     def __init__(self, disk: Disk) -> None:
         super().__init__(disk)
-        self.chance = random.Random(1)  # fixed seed for reproducibility
+        self.rng = random.Random(1)  # fixed seed for reproducibility
 
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
-        if mark is not None and self.chance.random() < 0.5:
+        if mark is not None and self.rng.random() < 0.5:
             mark = replace(mark, token=min(mark.token, request.stamp.token), written=None)
         return super().judge(request, mark, data)
 
@@ -166,7 +166,7 @@ class ForgetsOnRestart(Good):
 
 
 class ChecksAndWritesInTwoSteps(Good):
-    def alone(self) -> AbstractContextManager[object]:
+    def locked(self) -> AbstractContextManager[object]:
         return contextlib.nullcontext()
 
 
@@ -286,7 +286,7 @@ class DoesNotMindForgottenClaims(Good):
 # --- atomicity and durability ----------------------------------------------------------------------------------------
 
 
-def speak_to_a_server() -> None:
+def make_system_call() -> None:
     """Make a system call. The kit pauses threads after such calls, so it hits the race window reliably."""
     os.getppid()
 
@@ -295,14 +295,14 @@ class DeletesInTwoSteps(Good):
     def perform(self, request: Request) -> Reply:
         if request.action is not Action.DELETE:
             return super().perform(request)
-        with self.alone():
+        with self.locked():
             data = self.disk.data.get(request.resource)
             decision = self.judge(request, self.get_mark(request.resource), data)
         if decision.verdict is Verdict.DUPLICATE:
-            return self.reply_again(decision)
+            return self.duplicate_reply(decision)
         assert decision.mark is not None
-        speak_to_a_server()
-        with self.alone():
+        make_system_call()
+        with self.locked():
             mark = with_reply(decision.mark, request.stamp, b"0" if data is None else b"1")
             self.change(request, mark)
             self.flush(request)
@@ -313,11 +313,11 @@ class ClaimsInTwoSteps(Good):
     def perform(self, request: Request) -> Reply:
         if request.action not in CLAIMS:
             return super().perform(request)
-        with self.alone():
+        with self.locked():
             mark = self.get_mark(request.resource)
             decision = self.judge(request, mark, self.disk.data.get(request.resource))
-        speak_to_a_server()
-        with self.alone():
+        make_system_call()
+        with self.locked():
             self.change(request, decision.mark)
             self.flush(request)
         return Reply(duplicate=decision.verdict is Verdict.DUPLICATE)
@@ -329,7 +329,7 @@ class PutsDataAndMarkInTwoSteps(Good):
     def put_data(self, request: Request) -> None:
         super().put_data(request)
         self.disk.lock.release()
-        speak_to_a_server()
+        make_system_call()
         self.disk.lock.acquire()
 
 
@@ -337,7 +337,7 @@ class LetsGoForOneLine(Good):
     """Releases its lock around one system call among hundreds of executed lines. Waiters poll for the lock."""
 
     @contextlib.contextmanager
-    def alone(self) -> Iterator[None]:
+    def locked(self) -> Iterator[None]:
         while not self.disk.lock.acquire(blocking=False):
             time.sleep(0.002)
         try:
@@ -350,7 +350,7 @@ class LetsGoForOneLine(Good):
         while lines < 500:
             lines += 1
         self.disk.lock.release()
-        speak_to_a_server()
+        make_system_call()
         self.disk.lock.acquire()
         super().change(request, mark)
 
@@ -362,7 +362,7 @@ class LocksOnlyWhatIsThere(Good):
         decision = super().judge(request, mark, data)
         if mark is None:
             self.disk.lock.release()
-            speak_to_a_server()
+            make_system_call()
             self.disk.lock.acquire()
         return decision
 
@@ -459,12 +459,12 @@ class AcknowledgesAnotherPayload(Good):
 
 
 class ForgetsReplies(Good):
-    def reply_again(self, decision: Decision) -> Reply:
+    def duplicate_reply(self, decision: Decision) -> Reply:
         return Reply(duplicate=True)
 
 
 class RefusesCopies(Good):
-    def reply_again(self, decision: Decision) -> Reply:
+    def duplicate_reply(self, decision: Decision) -> Reply:
         assert decision.mark is not None
         raise OutOfOrder("r", Stamp(decision.mark.token, op=decision.mark.op), decision.mark)
 
@@ -474,14 +474,14 @@ class BelievesWhatItRemembers(Good):
 
     def __init__(self, disk: Disk) -> None:
         super().__init__(disk)
-        self.remembered: dict[str, Mark | None] = {}
+        self.cache: dict[str, Mark | None] = {}
 
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
-        known = self.remembered.get(request.resource)
+        known = self.cache.get(request.resource)
         if mark is not None and known is not None and mark.digest == known.digest:
             mark = known
         decision = super().judge(request, mark, data)
-        self.remembered[request.resource] = decision.mark
+        self.cache[request.resource] = decision.mark
         return decision
 
 
@@ -557,14 +557,14 @@ class TakesAnUnreadableMarkForNone(Good):
 
 class ResetsWhateverIsThere(Good):
     def put_reset(self, reset: Reset) -> None:
-        with self.alone():
+        with self.locked():
             self.record(reset)
             self.put_mark(reset.resource, reset.after)
 
 
 class DoesNotFlushResets(Good):
     def put_reset(self, reset: Reset) -> None:
-        with self.alone():
+        with self.locked():
             flushed = self.disk.flushed
             super().put_reset(reset)
             self.disk.flushed = flushed
@@ -622,7 +622,7 @@ class DiskHarness(Harness):
         return receiver.perform(Request(resource, Action.CHANGE, stamp, payload))
 
 
-class Short(ReceiverConformance):
+class QuickConformance(ReceiverConformance):
     """The full conformance kit, with the smallest sizes that reliably detect each bug."""
 
     required = HOOKS.keys() - {"opener"}
@@ -632,8 +632,8 @@ class Short(ReceiverConformance):
     kills = 2
 
 
-def _kit_for(receiver: type[Good]) -> type[Short]:
-    class Kit(Short):
+def _kit_for(receiver: type[Good]) -> type[QuickConformance]:
+    class Kit(QuickConformance):
         @pytest.fixture
         def harness(self) -> Harness:
             return DiskHarness(receiver)
@@ -675,22 +675,22 @@ class TwoStepsForTasks(GoodForTasks):
         self.blocking = ChecksAndWritesInTwoSteps(disk)
 
 
-class TasksHarness(DiskHarness):
+class AsyncHarness(DiskHarness):
     def change(self, receiver: Receiver | aio.Receiver, resource: str, stamp: Stamp, payload: bytes) -> Reply:
         assert isinstance(receiver, GoodForTasks)
         return receiver.blocking.perform(Request(resource, Action.CHANGE, stamp, payload))
 
 
-class TestGoodForTasks(Short):
+class TestGoodForTasks(QuickConformance):
     @pytest.fixture
     def harness(self) -> Harness:
-        return TasksHarness(GoodForTasks)
+        return AsyncHarness(GoodForTasks)
 
 
-class TestTwoStepsForTasks(Short):
+class TestTwoStepsForTasks(QuickConformance):
     @pytest.fixture
     def harness(self) -> Harness:
-        return TasksHarness(TwoStepsForTasks)
+        return AsyncHarness(TwoStepsForTasks)
 
 
 # --- multiple processes ---------------------------------------------------------------------------------------------
@@ -704,7 +704,7 @@ class GoodInAFile(Good):
         self._path = path
 
     @contextlib.contextmanager
-    def alone(self) -> Iterator[None]:
+    def locked(self) -> Iterator[None]:
         with self.file_lock():
             self.load()
             yield
@@ -717,9 +717,9 @@ class GoodInAFile(Good):
 
     def load(self) -> None:
         with contextlib.suppress(FileNotFoundError):
-            kept = json.loads(self._path.read_text())
-            self.disk.marks = kept["marks"]
-            self.disk.data = {name: bytes.fromhex(data) for name, data in kept["data"].items()}
+            stored = json.loads(self._path.read_text())
+            self.disk.marks = stored["marks"]
+            self.disk.data = {name: bytes.fromhex(data) for name, data in stored["data"].items()}
 
     def flush(self, request: Request) -> None:
         self.save()
@@ -745,7 +745,7 @@ class ExcludesThreadsOnly(GoodInAFile):
         super().__init__(path)
         self.load()
 
-    def alone(self) -> AbstractContextManager[object]:
+    def locked(self) -> AbstractContextManager[object]:
         return self.disk.lock
 
 
@@ -761,22 +761,22 @@ class LeavesItsLockBehind(GoodInAFile):
 
     @contextlib.contextmanager
     def file_lock(self) -> Iterator[None]:
-        in_line = self._path.with_suffix(".in-line")  # queue of clients, with the lock's owner first
+        queue_file = self._path.with_suffix(".in-line")  # queue of clients, with the lock's owner first
         with super().file_lock():
-            names = in_line.read_text().split() if in_line.exists() else []
+            names = queue_file.read_text().split() if queue_file.exists() else []
             if self._name not in names:
                 names.append(self._name)
-                self._replace(in_line, " ".join(names))
+                self._replace(queue_file, " ".join(names))
             if names[0] != self._name:
                 raise StoreBusy("", "it is locked")
             try:
                 yield
             finally:
                 if len(names) > 1:
-                    self._replace(in_line, " ".join(names[1:]))
+                    self._replace(queue_file, " ".join(names[1:]))
 
 
-class InAFileHarness(Harness):
+class FileHarness(Harness):
     def __init__(self, receiver: type[GoodInAFile], folder: Path) -> None:
         self._receiver, self._path = receiver, folder / "store"
 
@@ -788,17 +788,17 @@ class InAFileHarness(Harness):
 
     def data(self, resource: str) -> bytes | None:
         receiver = self._receiver(self._path)
-        with receiver.alone():
+        with receiver.locked():
             return receiver.disk.data.get(resource)
 
     def plant(self, resource: str, data: bytes) -> None:
         receiver = self._receiver(self._path)
-        with receiver.alone():
+        with receiver.locked():
             receiver.disk.data[resource] = data
             receiver.save()
 
 
-class _InAFile(ReceiverConformance):
+class _FileConformance(ReceiverConformance):
     required = ("opener",)
     receiver: ClassVar[type[GoodInAFile]]
     seconds = 0.5
@@ -806,16 +806,16 @@ class _InAFile(ReceiverConformance):
 
     @pytest.fixture
     def harness(self, tmp_path: Path) -> Harness:
-        return InAFileHarness(self.receiver, tmp_path)
+        return FileHarness(self.receiver, tmp_path)
 
 
-class TestGoodInAFile(_InAFile):
+class TestGoodInAFile(_FileConformance):
     receiver = GoodInAFile
 
 
-class TestExcludesThreadsOnly(_InAFile):
+class TestExcludesThreadsOnly(_FileConformance):
     receiver = ExcludesThreadsOnly
 
 
-class TestLeavesItsLockBehind(_InAFile):
+class TestLeavesItsLockBehind(_FileConformance):
     receiver = LeavesItsLockBehind

@@ -17,21 +17,21 @@ class BusyLink(Link):
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._heard: set[tuple[int, bytes]] = set()
-        self._refused: set[int] = set()
+        self._seen: set[tuple[int, bytes]] = set()
+        self._throttled: set[int] = set()
 
-    def _pass_on(self, frame: bytes, to: socket.socket, gate: Gate) -> None:
+    def _forward(self, frame: bytes, to: socket.socket, gate: Gate) -> None:
         if len(frame) > 12:
             xid, opcode = struct.unpack_from(">ii", frame, 4)
-            if to is self._client and xid in self._refused:
+            if to is self._client and xid in self._throttled:
                 frame = struct.pack(">iiqi", 16, xid, 0, _THROTTLED)
-            elif to is self._server and xid > 0 and opcode != CLOSE and self._refuses(opcode, frame[12:40]):
-                self._refused.add(xid)
-                harmless = struct.pack(">iii1s?", xid, _EXISTS, 1, b"/", False)  # preserves response order
-                frame = struct.pack(">i", len(harmless)) + harmless
-        super()._pass_on(frame, to, gate)
+            elif to is self._server and xid > 0 and opcode != CLOSE and self._should_throttle(opcode, frame[12:40]):
+                self._throttled.add(xid)
+                placeholder = struct.pack(">iii1s?", xid, _EXISTS, 1, b"/", False)  # preserves response order
+                frame = struct.pack(">i", len(placeholder)) + placeholder
+        super()._forward(frame, to, gate)
 
-    def _refuses(self, opcode: int, body: bytes) -> bool:
-        known = len(self._heard)
-        self._heard.add((opcode, body))
-        return len(self._heard) > known
+    def _should_throttle(self, opcode: int, body: bytes) -> bool:
+        known = len(self._seen)
+        self._seen.add((opcode, body))
+        return len(self._seen) > known

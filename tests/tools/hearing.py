@@ -11,14 +11,14 @@ from zkfence_receivers import events
 @contextmanager
 def hearing() -> Iterator[list[events.Event]]:
     """Yield a list that collects events. The list is complete when the block exits."""
-    heard: list[events.Event] = []
-    end = events.listen(heard.append)
+    captured: list[events.Event] = []
+    unsubscribe = events.listen(captured.append)
     try:
-        yield heard
+        yield captured
     finally:
-        end()
+        unsubscribe()
 
 
-def errors_in(heard: list[events.Event]) -> list[type[BaseException] | None]:
+def errors_in(captured: list[events.Event]) -> list[type[BaseException] | None]:
     """Return the error type of each request in order, with ``None`` for a success."""
-    return [event.error for event in heard if isinstance(event, events.Requested)]
+    return [event.error for event in captured if isinstance(event, events.Requested)]

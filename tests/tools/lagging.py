@@ -86,7 +86,7 @@ class Lag:
 
     def __exit__(self, *exception: object) -> None:
         for each in (self._listener, self._follower, self._leader):
-            _end(each)
+            _shutdown(each)
         self._serving.join()
         self._listener.close()
 
@@ -120,8 +120,8 @@ class Lag:
                 back.start()
                 with contextlib.suppress(OSError):
                     self._to_follower(self._leader, self._follower)
-                _end(self._leader)
-                _end(self._follower)
+                _shutdown(self._leader)
+                _shutdown(self._follower)
                 back.join()
 
     def _to_leader(self) -> None:
@@ -130,8 +130,8 @@ class Lag:
         with contextlib.suppress(OSError):
             while data := self._follower.recv(65536):
                 self._leader.sendall(data)
-        _end(self._leader)
-        _end(self._follower)
+        _shutdown(self._leader)
+        _shutdown(self._follower)
 
     def _to_follower(self, leader: socket.socket, follower: socket.socket) -> None:
         stream = leader.makefile("rb")
@@ -154,7 +154,7 @@ class Lag:
                     follower.sendall(snapshot)
 
 
-def _end(connection: socket.socket | None) -> None:
+def _shutdown(connection: socket.socket | None) -> None:
     if connection is not None:
         with contextlib.suppress(OSError):  # already disconnected
             connection.shutdown(socket.SHUT_RDWR)

@@ -65,11 +65,11 @@ class Proxy:
                 continue
             server = socket.create_connection(("127.0.0.1", self._port))
             self._sockets += [client, server]
-            silent = threading.Event()
-            self._start(self._requests, client, server, silent)
-            self._start(self._replies, client, server, silent)
+            drop_reply = threading.Event()
+            self._start(self._requests, client, server, drop_reply)
+            self._start(self._replies, client, server, drop_reply)
 
-    def _requests(self, client: socket.socket, server: socket.socket, silent: threading.Event) -> None:
+    def _requests(self, client: socket.socket, server: socket.socket, drop_reply: threading.Event) -> None:
         with contextlib.suppress(OSError):
             while data := client.recv(1 << 20):
                 if self._request and self._request in data:
@@ -77,7 +77,7 @@ class Proxy:
                     break
                 if self._reply and self._reply in data:
                     self._reply = None
-                    silent.set()
+                    drop_reply.set()
                 server.sendall(data)
             else:
                 _cut(client, server)
@@ -85,10 +85,10 @@ class Proxy:
             self.lost += 1
         _cut(client, server)
 
-    def _replies(self, client: socket.socket, server: socket.socket, silent: threading.Event) -> None:
+    def _replies(self, client: socket.socket, server: socket.socket, drop_reply: threading.Event) -> None:
         with contextlib.suppress(OSError):
             while data := server.recv(1 << 20):
-                if silent.is_set():
+                if drop_reply.is_set():
                     self._then()
                     self.lost += 1
                     break

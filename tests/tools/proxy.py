@@ -41,10 +41,10 @@ def of(*opcodes: int, naming: str = "") -> Chosen:
 
 
 @dataclass(frozen=True, slots=True)
-class Strike:
+class Fault:
     """A one-shot fault triggered by a matching request. ``done`` is set once it has fired."""
 
-    chosen: Chosen
+    matches: Chosen
     at_reply: bool  # fire on the response instead of before forwarding the request
     cuts: bool
     act: Callable[[], object]
@@ -67,7 +67,7 @@ class Gate:
             self._is_open = True
             self._opened.notify_all()
 
-    def look(self) -> None:
+    def wake_waiters(self) -> None:
         """Wake all waiting threads so that they recheck whether their connection is closed."""
         with self._opened:
             self._opened.notify_all()
@@ -104,7 +104,7 @@ class Proxy:
         self.bytes_to_server = 0
         self.bytes_to_client = 0
         self._refusing = False
-        self._strikes: list[Strike] = []
+        self._faults: list[Fault] = []
         self._links: set[Link] = set()
         self._lock = threading.Lock()
         self._listener = socket.create_server((_LOOPBACK, 0))
@@ -119,7 +119,7 @@ class Proxy:
         self._listener.shutdown(socket.SHUT_RDWR)  # unblocks accept()
         self._accepting.join()
         self._listener.close()
-        for link in self._present():
+        for link in self._open_links():
             link.join()
 
     @property
@@ -135,7 +135,7 @@ class Proxy:
 
     def cut(self) -> None:
         """Close all connections. Clients can reconnect immediately."""
-        for link in self._present():
+        for link in self._open_links():
             link.cut()
 
     def refuse(self) -> None:
@@ -159,37 +159,37 @@ class Proxy:
         self.to_server.open()
         self.to_client.open()
 
-    def lose_reply(self, chosen: Chosen, then: Callable[[], object] = lambda: None) -> Strike:
+    def lose_reply(self, matches: Chosen, then: Callable[[], object] = lambda: None) -> Fault:
         """Close the connection instead of forwarding the response to the next matching request.
 
         ``then`` is called just before the connection is closed. It must not wait for the client.
         """
-        return self._add(Strike(chosen, at_reply=True, cuts=True, act=then))
+        return self._add(Fault(matches, at_reply=True, cuts=True, act=then))
 
-    def lose_request(self, chosen: Chosen, then: Callable[[], object] = lambda: None) -> Strike:
+    def lose_request(self, matches: Chosen, then: Callable[[], object] = lambda: None) -> Fault:
         """Close the connection instead of forwarding the next matching request. See `lose_reply` for ``then``."""
-        return self._add(Strike(chosen, at_reply=False, cuts=True, act=then))
+        return self._add(Fault(matches, at_reply=False, cuts=True, act=then))
 
-    def hold_reply(self, chosen: Chosen) -> Strike:
+    def hold_reply(self, matches: Chosen) -> Fault:
         """Hold the response to the next matching request, and all later responses, until `heal` is called."""
-        return self._add(Strike(chosen, at_reply=True, cuts=False, act=self.to_client.hold))
+        return self._add(Fault(matches, at_reply=True, cuts=False, act=self.to_client.hold))
 
-    def _add(self, strike: Strike) -> Strike:
+    def _add(self, fault: Fault) -> Fault:
         with self._lock:
-            self._strikes.append(strike)
-        return strike
+            self._faults.append(fault)
+        return fault
 
     # --- called by links --------------------------------------------------------------------------------------------
 
-    def request_seen(self, request: Request, size: int) -> Strike | None:
+    def request_seen(self, request: Request, size: int) -> Fault | None:
         """Count a request and return the fault that it triggers, if any."""
         with self._lock:
             self.requests[request.opcode] += 1
             self.bytes_to_server += size
-            strike = next((strike for strike in self._strikes if strike.chosen(request)), None)
-            if strike is not None:
-                self._strikes.remove(strike)
-            return strike
+            fault = next((fault for fault in self._faults if fault.matches(request)), None)
+            if fault is not None:
+                self._faults.remove(fault)
+            return fault
 
     def reply_seen(self, size: int) -> None:
         with self._lock:
@@ -199,7 +199,7 @@ class Proxy:
         with self._lock:
             self._links.discard(link)
 
-    def _present(self) -> list[Link]:
+    def _open_links(self) -> list[Link]:
         with self._lock:
             return list(self._links)
 
@@ -226,7 +226,7 @@ class Link:
         self._client = client
         self._server = socket.socket()
         self._cut = threading.Event()
-        self._awaited: dict[int, Strike] = {}  # pending response faults by xid
+        self._awaited: dict[int, Fault] = {}  # pending response faults by xid
         self._thread = threading.Thread(target=self._run, daemon=True)
 
     def start(self) -> None:
@@ -241,8 +241,8 @@ class Link:
         for each in (self._client, self._server):
             with contextlib.suppress(OSError):  # not connected, or closed by the peer
                 each.shutdown(socket.SHUT_RDWR)
-        self._proxy.to_server.look()
-        self._proxy.to_client.look()
+        self._proxy.to_server.wake_waiters()
+        self._proxy.to_client.wake_waiters()
 
     def _run(self) -> None:
         with self._client, self._server:
@@ -268,33 +268,33 @@ class Link:
             self.cut()
 
     def _requests(self) -> None:
-        self._pass_on(_frame(self._client), self._server, self._proxy.to_server)  # session handshake
-        while (frame := _frame(self._client)) and not self._cut.is_set():
+        self._forward(_read_frame(self._client), self._server, self._proxy.to_server)  # session handshake
+        while (frame := _read_frame(self._client)) and not self._cut.is_set():
             xid, opcode = struct.unpack_from(">ii", frame, 4)
             request = Request(xid, opcode, frame[12:])
-            strike = self._proxy.request_seen(request, len(frame))
-            if strike is not None and strike.at_reply:
-                self._awaited[request.xid] = strike
-            elif strike is not None:
-                self._strike(strike)
-            self._pass_on(frame, self._server, self._proxy.to_server)
+            fault = self._proxy.request_seen(request, len(frame))
+            if fault is not None and fault.at_reply:
+                self._awaited[request.xid] = fault
+            elif fault is not None:
+                self._fire(fault)
+            self._forward(frame, self._server, self._proxy.to_server)
 
     def _replies(self) -> None:
-        self._pass_on(_frame(self._server), self._client, self._proxy.to_client)
-        while (frame := _frame(self._server)) and not self._cut.is_set():
+        self._forward(_read_frame(self._server), self._client, self._proxy.to_client)
+        while (frame := _read_frame(self._server)) and not self._cut.is_set():
             self._proxy.reply_seen(len(frame))
             (xid,) = struct.unpack_from(">i", frame, 4)
             if xid in self._awaited:
-                self._strike(self._awaited.pop(xid))
-            self._pass_on(frame, self._client, self._proxy.to_client)
+                self._fire(self._awaited.pop(xid))
+            self._forward(frame, self._client, self._proxy.to_client)
 
-    def _strike(self, strike: Strike) -> None:
-        strike.act()
-        strike.done.set()
-        if strike.cuts:
+    def _fire(self, fault: Fault) -> None:
+        fault.act()
+        fault.done.set()
+        if fault.cuts:
             self.cut()
 
-    def _pass_on(self, frame: bytes, to: socket.socket, gate: Gate) -> None:
+    def _forward(self, frame: bytes, to: socket.socket, gate: Gate) -> None:
         gate.pass_through(self._cut.is_set)
         if not self._cut.is_set():
             to.sendall(frame)
@@ -311,19 +311,19 @@ class PlainLink(Link):
 
     def _copy(self, source: socket.socket, to: socket.socket, gate: Gate) -> None:
         while (data := source.recv(65536)) and not self._cut.is_set():
-            self._pass_on(data, to, gate)
+            self._forward(data, to, gate)
 
 
-def _frame(connection: socket.socket) -> bytes:
+def _read_frame(connection: socket.socket) -> bytes:
     """Read the next frame including its length prefix. Return empty bytes at EOF."""
-    head = _exactly(connection, 4)
+    head = _read_exactly(connection, 4)
     if len(head) < 4:
         return b""
-    body = _exactly(connection, int.from_bytes(head))
+    body = _read_exactly(connection, int.from_bytes(head))
     return head + body if len(body) == int.from_bytes(head) else b""
 
 
-def _exactly(connection: socket.socket, size: int) -> bytes:
+def _read_exactly(connection: socket.socket, size: int) -> bytes:
     data = bytearray()
     while len(data) < size and (chunk := connection.recv(size - len(data))):
         data += chunk

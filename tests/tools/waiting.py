@@ -27,15 +27,15 @@ def raised(error: type[E], match: str, call: Callable[[], object]) -> E:
     """
     found: list[E] = []
 
-    def says_it() -> bool:
+    def matches() -> bool:
         try:
             call()
-        except error as said:
-            found.append(said)
-            return re.search(match, str(said)) is not None
+        except error as caught:
+            found.append(caught)
+            return re.search(match, str(caught)) is not None
         raise AssertionError(f"it did not raise {error.__name__}")
 
-    assert wait_until(says_it, PATIENCE), f"it never says {match!r}: {found[-1]}"
+    assert wait_until(matches, PATIENCE), f"it never says {match!r}: {found[-1]}"
     return found[-1]
 
 
@@ -45,14 +45,14 @@ class Stopwatch:
     A thread polls the clock. If it wakes late, the delay is added to ``held_up`` instead of ``seconds``.
     """
 
-    _LOOK: ClassVar = 0.01
-    _AT_MOST: ClassVar = 0.05  # maximum seconds counted per poll
+    _POLL_INTERVAL: ClassVar = 0.01
+    _MAX_STEP: ClassVar = 0.05  # maximum seconds counted per poll
 
     def __init__(self) -> None:
         self.seconds = 0.0
         self._held_up = 0.0
         self._last = time.monotonic()
-        self._over = threading.Event()
+        self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._count, name="stopwatch")
 
     def __enter__(self) -> Self:
@@ -60,20 +60,20 @@ class Stopwatch:
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self._over.set()
+        self._stopped.set()
         self._thread.join()
 
     @property
     def held_up(self) -> float:
-        return self._held_up + max(time.monotonic() - self._last - self._AT_MOST, 0.0)
+        return self._held_up + max(time.monotonic() - self._last - self._MAX_STEP, 0.0)
 
     def _count(self) -> None:
-        self._last, is_over = time.monotonic(), False
-        while not is_over:
-            is_over = self._over.wait(self._LOOK)
+        self._last, is_stopped = time.monotonic(), False
+        while not is_stopped:
+            is_stopped = self._stopped.wait(self._POLL_INTERVAL)
             now = time.monotonic()
-            self.seconds += min(now - self._last, self._AT_MOST)
-            self._held_up += max(now - self._last - self._AT_MOST, 0.0)
+            self.seconds += min(now - self._last, self._MAX_STEP)
+            self._held_up += max(now - self._last - self._MAX_STEP, 0.0)
             self._last = now
 
 

@@ -19,7 +19,7 @@ from .containers import Cluster
 if TYPE_CHECKING:
     from docker.models.containers import Container
 
-PATIENCE = 120.0  # seconds; allows for a heavily loaded machine
+TIMEOUT = 120.0  # seconds; allows for a heavily loaded machine
 
 
 class Server:
@@ -53,16 +53,16 @@ class Server:
         self.container.remove()
 
     def has_version(self, version: str) -> bool:
-        return self.says("Zookeeper version").startswith(version)
+        return self.status_field("Zookeeper version").startswith(version)
 
-    def says(self, label: str) -> str:
+    def status_field(self, label: str) -> str:
         """Return a field of the server's ``srvr`` response, or an empty string if it is unavailable."""
-        answer = b""
+        response = b""
         with suppress(OSError), socket.create_connection(("127.0.0.1", self._port), 1.0) as connection:
             connection.sendall(b"srvr")
             while chunk := connection.recv(4096):
-                answer += chunk
-        found = re.search(f"^{label}: (.*)", answer.decode(), re.MULTILINE)
+                response += chunk
+        found = re.search(f"^{label}: (.*)", response.decode(), re.MULTILINE)
         return found[1] if found else ""
 
 
@@ -77,7 +77,7 @@ class Ensemble:
     def start(self) -> None:
         for server in self.servers:
             server.start(self._image)
-        self.wait_until_whole()
+        self.wait_until_healthy()
 
     def remove(self) -> None:
         """Remove all containers. `start` creates new ones on the same volumes."""
@@ -91,34 +91,34 @@ class Ensemble:
         for server in sorted(self.servers, key=lambda server: server is leader):
             server.remove()
             server.start(image)
-            self.wait_until_whole()
+            self.wait_until_healthy()
             yield server
 
-    def wait_until_whole(self) -> None:
-        eventually(self._is_whole, "all servers serve", within=PATIENCE, every=0.1)
+    def wait_until_healthy(self) -> None:
+        eventually(self._is_healthy, "all servers serve", within=TIMEOUT, every=0.1)
 
     def leader(self) -> Server:
         """Wait for a leader and return it. Requires a healthy ensemble, since a partitioned leader may still claim
         to lead.
         """
-        leader = wait_until(self._find_leader, PATIENCE)
+        leader = wait_until(self._find_leader, TIMEOUT)
         assert leader, "there is no leader"
         return leader
 
     def connect(self, *, without: Server | None = None) -> zkfence.Client:
         """Connect to all servers except ``without``, with a session timeout long enough to survive elections."""
         hosts = ",".join(server.address for server in self.servers if server is not without)
-        return zkfence.connect(hosts, session_timeout=40.0, connect_timeout=PATIENCE)
+        return zkfence.connect(hosts, session_timeout=40.0, connect_timeout=TIMEOUT)
 
     def _find_leader(self) -> Server | None:
-        return next((server for server in self.servers if server.says("Mode") == "leader"), None)
+        return next((server for server in self.servers if server.status_field("Mode") == "leader"), None)
 
-    def _is_whole(self) -> bool:
-        modes = sorted(server.says("Mode") for server in self.servers)
+    def _is_healthy(self) -> bool:
+        modes = sorted(server.status_field("Mode") for server in self.servers)
         return modes in (["standalone"], ["follower", "follower", "leader"])
 
 
-def take_once(client: zkfence.Client, name: str) -> Token:
+def acquire_once(client: zkfence.Client, name: str) -> Token:
     """Acquire and release a lock, which proves that there is a quorum. Return the token."""
-    with FencedLock(client, name).acquire(timeout=PATIENCE) as grant:
+    with FencedLock(client, name).acquire(timeout=TIMEOUT) as grant:
         return grant.token

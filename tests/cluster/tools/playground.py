@@ -17,7 +17,7 @@ from zkfence_receivers import Mark, RedisReceiver
 from zkfence_receivers.testing._server import free_ports
 
 from .containers import Cluster
-from .ensemble import PATIENCE, Ensemble
+from .ensemble import TIMEOUT, Ensemble
 
 if TYPE_CHECKING:
     from docker.models.containers import Container
@@ -49,19 +49,19 @@ class Playground:
 
     def mark(self) -> Mark:
         """Wait until a worker has claimed the report, and return its mark."""
-        eventually(lambda: self.store.mark("report") is not None, "somebody has claimed", within=PATIENCE, every=0.1)
+        eventually(lambda: self.store.mark("report") is not None, "somebody has claimed", within=TIMEOUT, every=0.1)
         mark = self.store.mark("report")
         assert mark is not None
         return mark
 
     def wait_for_line(self, after: Token) -> None:
         """Wait until a holder with a token above ``after`` has written to the report."""
-        eventually(lambda: (self.mark().written or 0) > after, "a later holder writes", within=PATIENCE, every=0.1)
+        eventually(lambda: (self.mark().written or 0) > after, "a later holder writes", within=TIMEOUT, every=0.1)
 
     def alerts(self) -> set[str]:
         """Return the names of the active Prometheus alerts."""
-        with urllib.request.urlopen(f"http://127.0.0.1:{self._metrics_port}/api/v1/alerts") as answer:
-            return {alert["labels"]["alertname"] for alert in json.load(answer)["data"]["alerts"]}
+        with urllib.request.urlopen(f"http://127.0.0.1:{self._metrics_port}/api/v1/alerts") as response:
+            return {alert["labels"]["alertname"] for alert in json.load(response)["data"]["alerts"]}
 
     def check_report(self) -> None:
         """Assert that the report contains every acknowledged line, in token order."""

@@ -40,26 +40,26 @@ def commands(*words: str) -> Iterator[tuple[str, dict[str, Any]]]:
         yield from commands(*words, word)
 
 
-_made_once: Final = cache(typer.main.get_command)  # building the command tree is slower than printing help
+_cached_get_command: Final = cache(typer.main.get_command)  # building the command tree is slower than printing help
 
 
 def _help(words: tuple[str, ...]) -> str:
-    said = io.StringIO()
+    output = io.StringIO()
     with (
         mock.patch.object(sys, "argv", ["zkfence", *words, "--help"]),
         mock.patch.object(sys, "excepthook", sys.excepthook),  # typer replaces it
-        mock.patch.object(typer.main, "get_command", _made_once),
-        redirect_stdout(said),
+        mock.patch.object(typer.main, "get_command", _cached_get_command),
+        redirect_stdout(output),
         suppress(SystemExit),
     ):
         zkfence.cli.main()
-    return said.getvalue()
+    return output.getvalue()
 
 
 def _entry(text: str) -> tuple[str, str]:
     """Split a help entry into its name and the bracketed notes at the end of its description."""
-    head, _, said = re.sub(r"\n +", "  ", text).partition("  ")
-    return head, " ".join(said.rpartition("[")[2].split()) if said.endswith("]") else ""
+    head, _, output = re.sub(r"\n +", "  ", text).partition("  ")
+    return head, " ".join(output.rpartition("[")[2].split()) if output.endswith("]") else ""
 
 
 def _options(entries: list[tuple[str, str]]) -> Iterator[tuple[str, dict[str, Any]]]:

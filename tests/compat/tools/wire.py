@@ -20,10 +20,10 @@ from .places import bytes_of, text_of
 KEY = "the-secret-of-the-gateway"
 LOCK = "4711c0ffee/reports/7"
 # Prefixes of the recorded headers. Other headers depend on the HTTP libraries.
-_KEPT = ("authorization", "content-type", "fencing-")
+_RECORDED_HEADERS = ("authorization", "content-type", "fencing-")
 
 _KEYED = {"authorization": f"Bearer {KEY}"}
-BY_HAND: list[dict[str, Any]] = [
+MANUAL_REQUESTS: list[dict[str, Any]] = [
     {"method": method, "target": target, "headers": headers, "body": body}
     for method, target, headers, body in [
         ("GET", "/health", {}, ""),
@@ -63,27 +63,27 @@ def call(client: redis.Redis) -> list[Any]:
     return [_text(client.fcall(f"zkfence_1_{action}", 2, *keys, *arguments)) for action, *arguments in CALLS]
 
 
-def _text(answer: Any) -> Any:
-    if isinstance(answer, list):
-        return [_text(each) for each in answer]
-    return None if answer is None else text_of(answer)
+def _text(response: Any) -> Any:
+    if isinstance(response, list):
+        return [_text(each) for each in response]
+    return None if response is None else text_of(response)
 
 
-def talk(store: HttpReceiver) -> list[Any]:
+def exercise_client(store: HttpReceiver) -> list[Any]:
     """Call every client operation and return the repr of each result."""
     name = "Bücher/7 {a}:100%"
     report = store.claim(name, Stamp(Token(7), LOCK, "first", op=1))
-    heard: list[Any] = [report.read()]
+    results: list[Any] = [report.read()]
     report.write(b"by the first holder")
-    heard += [report.read(), store.mark(name), store.mark("nobody's")]
+    results += [report.read(), store.mark(name), store.mark("nobody's")]
     late = Stamp(Token(7), LOCK, "first", op=9)
-    heard += [store.apply_stamped(name, b"numbered", late), store.apply_stamped(name, b"numbered", late)]
+    results += [store.apply_stamped(name, b"numbered", late), store.apply_stamped(name, b"numbered", late)]
     store.adopt(name, Stamp(Token(8), LOCK, "second", op=1))
     with suppress(StaleToken):
         store.apply_stamped(name, b"late", late)
         raise AssertionError("a stale write was accepted")
-    heard += [store.apply_stamped(name, None, Stamp(Token(8), LOCK, "second", op=2))]
-    return [repr(each) for each in heard]
+    results += [store.apply_stamped(name, None, Stamp(Token(8), LOCK, "second", op=2))]
+    return [repr(each) for each in results]
 
 
 @contextmanager
@@ -104,21 +104,21 @@ def recording(gateway: Any, exchanges: list[dict[str, Any]]) -> Any:
     """Wrap the gateway in an ASGI application that appends each request and response to ``exchanges``."""
 
     async def application(scope: Any, receive: Any, send: Any) -> None:
-        body, answer = await _body_of(receive), {"headers": {}, "body": ""}
+        body, response = await _body_of(receive), {"headers": {}, "body": ""}
         bodies = iter([{"type": "http.request", "body": body}])
 
-        async def hand_over() -> Any:
+        async def receive_body() -> Any:
             return next(bodies, None) or await receive()
 
-        async def note(message: Any) -> None:
+        async def record(message: Any) -> None:
             if message["type"] == "http.response.start":
-                answer.update(status=message["status"], headers=_kept(message["headers"]))
+                response.update(status=message["status"], headers=_recorded_headers(message["headers"]))
             else:
-                answer["body"] += text_of(message.get("body", b""))
+                response["body"] += text_of(message.get("body", b""))
             await send(message)
 
-        await gateway(scope, hand_over, note)
-        exchanges.append({"request": _request(scope, body), "answer": answer})
+        await gateway(scope, receive_body, record)
+        exchanges.append({"request": _request(scope, body), "answer": response})
 
     return application
 
@@ -132,24 +132,24 @@ def replaying(exchanges: list[dict[str, Any]], unexpected: list[Any]) -> Any:
         request = _request(scope, await _body_of(receive))
         if request != exchange["request"]:
             unexpected.append((request, exchange["request"]))
-        answer = exchange["answer"]
-        body = bytes_of(answer["body"])
-        length = [] if answer["status"] == 204 else [(b"content-length", b"%d" % len(body))]
-        headers = [(name.encode(), value.encode()) for name, value in answer["headers"].items()]
-        await send({"type": "http.response.start", "status": answer["status"], "headers": headers + length})
+        response = exchange["answer"]
+        body = bytes_of(response["body"])
+        length = [] if response["status"] == 204 else [(b"content-length", b"%d" % len(body))]
+        headers = [(name.encode(), value.encode()) for name, value in response["headers"].items()]
+        await send({"type": "http.response.start", "status": response["status"], "headers": headers + length})
         await send({"type": "http.response.body", "body": body})
 
     return application
 
 
-def ask(url: str, request: dict[str, Any]) -> dict[str, Any]:
+def send_request(url: str, request: dict[str, Any]) -> dict[str, Any]:
     """Send a recorded request and return the response."""
     connection = http.client.HTTPConnection(urlsplit(url).netloc, timeout=30)
     try:
         connection.request(request["method"], request["target"], bytes_of(request["body"]), request["headers"])
-        answer = connection.getresponse()
-        headers = _kept([(name.lower().encode(), value.encode()) for name, value in answer.getheaders()])
-        return {"status": answer.status, "headers": headers, "body": text_of(answer.read())}
+        response = connection.getresponse()
+        headers = _recorded_headers([(name.lower().encode(), value.encode()) for name, value in response.getheaders()])
+        return {"status": response.status, "headers": headers, "body": text_of(response.read())}
     finally:
         connection.close()
 
@@ -164,8 +164,13 @@ async def _body_of(receive: Any) -> bytes:
 
 def _request(scope: Any, body: bytes) -> dict[str, Any]:
     target = f"{scope['raw_path'].decode()}?{scope['query_string'].decode()}"
-    return {"method": scope["method"], "target": target, "headers": _kept(scope["headers"]), "body": text_of(body)}
+    return {
+        "method": scope["method"],
+        "target": target,
+        "headers": _recorded_headers(scope["headers"]),
+        "body": text_of(body),
+    }
 
 
-def _kept(headers: Any) -> dict[str, str]:
-    return {name.decode(): value.decode() for name, value in headers if name.decode().startswith(_KEPT)}
+def _recorded_headers(headers: Any) -> dict[str, str]:
+    return {name.decode(): value.decode() for name, value in headers if name.decode().startswith(_RECORDED_HEADERS)}

@@ -30,7 +30,7 @@ def stamp(sequence: int, op: int | None = 1, *, epoch: int = 3, mode: Mode = Mod
     return Stamp(Token.of(epoch, sequence), LOCK, f"holder-{sequence}", mode, op)
 
 
-class Story:
+class RequestLog:
     """Sends requests to a store and remembers the last one for each resource."""
 
     def __init__(self, store: Receiver) -> None:
@@ -52,49 +52,49 @@ class Story:
         self.apply(resource, data, stamp(holder, 3))
 
 
-def tell(story: Story, place: places.Place, store: Receiver) -> None:
+def populate(log: RequestLog, place: places.Place, store: Receiver) -> None:
     """Create a resource in each state that has a distinct stored representation."""
     for name in ("written", ODD_NAME, LONG_NAME):
-        story.write(name, b"by the first holder")
-        story.write(name, b"by the second holder", holder=7)
-    story.write("binary", BINARY)
-    story.write("empty", b"")
-    story.write("claimed since", b"by the first holder")
-    story.claim("claimed since", stamp(7))
-    story.write("read since", b"by the first holder")
-    story.claim("read since", stamp(7, None, mode=Mode.READ))
-    story.claim("only claimed", stamp(0))
-    story.write("deleted", b"gone")
-    story.apply("deleted", None, stamp(0, 4))
-    story.write("deleted twice", b"gone")
-    story.apply("deleted twice", None, stamp(0, 4))
-    story.apply("deleted twice", None, stamp(0, 5))
-    story.write("written again", b"gone")
-    story.apply("written again", None, stamp(0, 4))
-    story.apply("written again", b"there", stamp(0, 5))
+        log.write(name, b"by the first holder")
+        log.write(name, b"by the second holder", holder=7)
+    log.write("binary", BINARY)
+    log.write("empty", b"")
+    log.write("claimed since", b"by the first holder")
+    log.claim("claimed since", stamp(7))
+    log.write("read since", b"by the first holder")
+    log.claim("read since", stamp(7, None, mode=Mode.READ))
+    log.claim("only claimed", stamp(0))
+    log.write("deleted", b"gone")
+    log.apply("deleted", None, stamp(0, 4))
+    log.write("deleted twice", b"gone")
+    log.apply("deleted twice", None, stamp(0, 4))
+    log.apply("deleted twice", None, stamp(0, 5))
+    log.write("written again", b"gone")
+    log.apply("written again", None, stamp(0, 4))
+    log.apply("written again", b"there", stamp(0, 5))
     for name in ("adopted", "adopted-and-written"):
         place.plant(name, b"from before")
         store.adopt(name, stamp(0))
-        story.last[name] = None
-    story.apply("adopted-and-written", b"anew", stamp(0, 2))
-    story.write("uncounted", b"by its number")
-    story.apply("uncounted", b"without a number", stamp(0, None))
-    story.apply("foreign", b"from another language", Stamp(Token(8)))
+        log.last[name] = None
+    log.apply("adopted-and-written", b"anew", stamp(0, 2))
+    log.write("uncounted", b"by its number")
+    log.apply("uncounted", b"without a number", stamp(0, None))
+    log.apply("foreign", b"from another language", Stamp(Token(8)))
     for name in ("forged", "reset"):
-        story.write(name, b"by the last whom we trust")
-        story.apply(name, b"forged", Stamp(FORGED, LOCK, "who knows"))
+        log.write(name, b"by the last whom we trust")
+        log.apply(name, b"forged", Stamp(FORGED, LOCK, "who knows"))
     store.reset_mark("reset", expect=FORGED, to=stamp(0).token, reason="forged, ticket 4711")
 
 
-def tell_of_folders(story: Story, store: FileReceiver) -> None:
+def populate_folders(log: RequestLog, store: FileReceiver) -> None:
     changes: dict[str, bytes | None] = {"a.csv": BINARY, "sub/ä.csv": b"b", "c.csv": None}
     with store.claim_folder("folder", stamp(0)).batch() as files:
         files.write("c.csv", b"c")
     store.apply_stamped_files("folder", changes, stamp(0, 3))
-    story.last["folder"] = stamp(0, 3), changes
+    log.last["folder"] = stamp(0, 3), changes
 
 
-def interrupt(story: Story, open_store: Callable[[], FileReceiver]) -> None:
+def interrupt(log: RequestLog, open_store: Callable[[], FileReceiver]) -> None:
     """Crash each kind of request before each of its renames and removals in turn."""
     folder: dict[str, bytes | None] = {"a": b"new", "b": None, "c": b"new"}
     kinds: dict[str, tuple[Any, Callable[[FileReceiver, str, Stamp], object]]] = {
@@ -112,7 +112,7 @@ def interrupt(story: Story, open_store: Callable[[], FileReceiver]) -> None:
                 else:
                     store.claim(name, stamp(0))
                     store.apply_stamped(name, b"old", stamp(0, 2))
-            story.last[name] = stamp(0, 3), payload
+            log.last[name] = stamp(0, 3), payload
             if not dies_at(step, lambda name=name, send=send: send(open_store(), name, stamp(0, 3))):
                 break
 
@@ -138,7 +138,7 @@ def dies_at(step: int, work: Callable[[], object]) -> bool:
     return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 1
 
 
-def look(store: Receiver, resource: str, last: tuple[Stamp, Any] | None) -> dict[str, Any]:
+def read_back(store: Receiver, resource: str, last: tuple[Stamp, Any] | None) -> dict[str, Any]:
     """Return a resource's mark and content, and the reply to a replay of its last request."""
     mark = store.mark(resource)
     assert mark is not None
@@ -202,20 +202,20 @@ def write_store(kind: str, place: places.Place, release: Path) -> None:
     with place.open() as store:
         if isinstance(store, PostgresReceiver | MySQLReceiver):
             store.migrate()
-        story = Story(store)
-        tell(story, place, store)
-        common = list(story.last)
+        log = RequestLog(store)
+        populate(log, place, store)
+        common = list(log.last)
         if isinstance(store, FileReceiver):
-            tell_of_folders(story, store)
+            populate_folders(log, store)
         if kind in ("sqlite", "postgres", "mysql"):
             (release / f"{kind}.outbox").write_bytes(places.to_json(outbox.fill(store)))
     if isinstance(place, places.Files):
-        interrupt(story, place.open)
+        interrupt(log, place.open)
     dump = place.dump()
     (release / f"{kind}.stored").write_bytes(dump)
     place.load(dump)
     with place.open() as store:
-        found = {name: look(store, name, last) for name, last in story.last.items()}
+        found = {name: read_back(store, name, last) for name, last in log.last.items()}
     resources, shared = release / "resources.json", places.to_json({name: found.pop(name) for name in common})
     if kind != "files":
         assert resources.read_bytes() == shared, f"{kind} has something else than files"

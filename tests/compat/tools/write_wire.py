@@ -28,15 +28,15 @@ def write_wire(release: Path) -> None:
     exchanges: list[dict[str, object]] = []
     application = wire.recording(gateway(MemoryReceiver(), key=wire.KEY), exchanges)
     with wire.serving(application) as url, HttpReceiver(url, key=wire.KEY) as store:
-        heard = wire.talk(store)
-        by_hand = [{"request": each, "answer": wire.ask(url, each)} for each in wire.BY_HAND]
+        results = wire.exercise_client(store)
+        by_hand = [{"request": each, "answer": wire.send_request(url, each)} for each in wire.MANUAL_REQUESTS]
     with LocalRedis() as server, server.client() as client:
         answers = wire.call(client)
     stamps = [{"json": each.to_json(), "headers": each.to_headers(), "is": repr(each)} for each in STAMPS]
     found = {
         "stamps": stamps,
         "exchanges": exchanges[: -len(by_hand)],
-        "heard": heard,
+        "heard": results,
         "by_hand": by_hand,
         "answers": answers,
     }
@@ -65,6 +65,6 @@ def write_history(release: Path) -> None:
         unfenced.apply_stamped("r", b"late\n", late)
     (file,) = (release / "history").iterdir()
     start, *operations = file.read_text().splitlines(keepends=True)
-    of_no_machine = json.loads(start) | {"clock": "4711", "program": "worker.py"}
-    file.write_text(json.dumps(of_no_machine) + "\n" + "".join(operations))
+    anonymized = json.loads(start) | {"clock": "4711", "program": "worker.py"}
+    file.write_text(json.dumps(anonymized) + "\n" + "".join(operations))
     file.rename(file.with_name("worker.jsonl"))

@@ -26,7 +26,7 @@ from .zookeeper_data import snapshot_of
 
 LAST_NUMBER: Final = 2**31 - 1  # ZooKeeper's maximum sequence number
 SESSION: Final = 60.0
-CROWD: Final = 20
+QUEUE_LENGTH: Final = 20
 
 # (class, namespace, name, keyword arguments), in the order in which the test acquires the locks.
 LOCKS: Final[list[tuple[str, str, str, dict[str, int]]]] = [
@@ -56,7 +56,7 @@ def write_locks(release: Path) -> None:
             _take_all(client)
             _repair(ensemble, "epoch", "raise", "--above=9.5", "--namespace=/apps/raised")
             _take_all(client)
-            _crowd(client, "crowded")
+            _fill_queue(client, "crowded")
             earlier, later = (_counter_of(client, name) for name in ("had come to the end", "comes to the end"))
         set_counters(ensemble, {earlier: LAST_NUMBER})
         with zkfence.connect(ensemble.hosts) as client:
@@ -87,7 +87,7 @@ def _counter_of(client: zkfence.Client, name: str) -> str:
         return str(Path(grant.path).parent)
 
 
-def _crowd(client: zkfence.Client, name: str) -> None:
+def _fill_queue(client: zkfence.Client, name: str) -> None:
     """Queue enough contenders for the lock to record a watermark."""
     lock = FencedLock(client, name)
 
@@ -95,11 +95,11 @@ def _crowd(client: zkfence.Client, name: str) -> None:
         with lock:
             pass
 
-    threads = [threading.Thread(target=take) for _ in range(CROWD)]
+    threads = [threading.Thread(target=take) for _ in range(QUEUE_LENGTH)]
     with lock:
         for thread in threads:
             thread.start()
-        eventually(lambda: len(lock.contenders()) > CROWD, "all stand in line", within=20)
+        eventually(lambda: len(lock.contenders()) > QUEUE_LENGTH, "all stand in line", within=20)
     for thread in threads:
         thread.join()
 

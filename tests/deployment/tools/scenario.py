@@ -24,7 +24,7 @@ from .servers import SECRET
 ZKFENCE = str(Path(sys.executable).with_name("zkfence"))
 
 
-def use_across_a_failover(deployment, monkeypatch):
+def run_failover_scenario(deployment, monkeypatch):
     for name, value in deployment.environment.items():
         monkeypatch.setenv(name, value)
     url, listen = os.environ["STORE"], f"127.0.0.1:{free_ports(1)[0]}"

@@ -23,7 +23,7 @@ def no_synchronous() -> None:
 
 
 CONTROLS: dict[str, Callable[[Path], Store]] = {
-    "files, no fsync": functools.partial(Files, spoil=no_fsync),
-    "sqlite, no fsync": functools.partial(Sqlite, spoil=no_synchronous),
+    "files, no fsync": functools.partial(Files, disable_durability=no_fsync),
+    "sqlite, no fsync": functools.partial(Sqlite, disable_durability=no_synchronous),
     "redis, no fsync": functools.partial(Redis, appendfsync="no"),
 }

@@ -60,7 +60,7 @@ class Log:
 
 
 @dataclass
-class Known:
+class Expected:
     """The logged state of one resource."""
 
     token: int = 0  # highest acknowledged token
@@ -77,10 +77,10 @@ class History:
         self.folder = folder
         self.count: Counter[str] = Counter()
         self.by_writer: Counter[str] = Counter()  # acknowledgement counts
-        self._known: dict[str, Known] = {}
+        self._expected: dict[str, Expected] = {}
         self._read: Counter[Path] = Counter()
 
-    def read(self) -> dict[str, Known]:
+    def read(self) -> dict[str, Expected]:
         """Read new log lines and return the logged state of each resource."""
         for path in sorted(self.folder.glob("*.log")):
             with path.open("rb") as log:
@@ -89,50 +89,50 @@ class History:
                     if not line.endswith(b"\n"):  # partial line: read it in full next time
                         break
                     self._read[path] += len(line)
-                    self._learn(path.stem, line.decode())
-        return self._known
+                    self._parse_line(path.stem, line.decode())
+        return self._expected
 
-    def _learn(self, writer: str, line: str) -> None:
+    def _parse_line(self, writer: str, line: str) -> None:
         kind, token, op, action, resource = line.split()
         number = int(token), int(op)
-        known = self._known.setdefault(resource, Known())
+        expected = self._expected.setdefault(resource, Expected())
         self.count[kind] += 1
         if kind == ">":
             if action == "write":
-                known.writes.add(number)
+                expected.writes.add(number)
             elif action == "delete":
-                known.deletions.add(number)
+                expected.deletions.add(number)
         elif kind == "=":
             self.by_writer[writer] += 1
-            known.token = max(known.token, number[0])
+            expected.token = max(expected.token, number[0])
             if action in ("write", "delete"):
-                known.changed = max(known.changed, number)
+                expected.changed = max(expected.changed, number)
             elif action == "batch":
-                known.batches.add(number)
+                expected.batches.add(number)
 
 
 @dataclass(frozen=True)
-class Seen:
+class Observed:
     """The mark and data that the store returned for one resource."""
 
     mark: Mark | None
     data: bytes | None
 
 
-def look(store: Receiver, resource: str, patience: float) -> Seen:
+def observe(store: Receiver, resource: str, patience: float) -> Observed:
     """Read the mark and then the data, without a claim, while writers are active."""
 
-    def attempt() -> Seen:
+    def attempt() -> Observed:
         mark = store.mark(resource)
         if mark is None:
-            return Seen(None, None)
+            return Observed(None, None)
         reading = Stamp(mark.token, mark.lock, mark.holder, Mode.READ)
-        return Seen(mark, store.perform(Request(resource, Action.READ, reading)).data)
+        return Observed(mark, store.perform(Request(resource, Action.READ, reading)).data)
 
-    return _in_time(attempt, patience, StaleToken)  # retry if a newer holder wrote in between
+    return _retry(attempt, patience, StaleToken)  # retry if a newer holder wrote in between
 
 
-def _in_time(attempt: Callable[[], T], patience: float, *transient: type[ReceiverError]) -> T:
+def _retry(attempt: Callable[[], T], patience: float, *transient: type[ReceiverError]) -> T:
     """Call ``attempt``, retrying transient errors until the timeout. Parts of a restarted store may still be
     starting.
     """
@@ -146,28 +146,28 @@ def _in_time(attempt: Callable[[], T], patience: float, *transient: type[Receive
             time.sleep(0.05)
 
 
-def violations(known: Known, seen: Seen, sent_later: Callable[[], Known]) -> Iterator[str]:
-    """Yield the violations in ``seen``, which was read after ``known``. ``sent_later`` returns the latest logged
+def violations(expected: Expected, observed: Observed, sent_later: Callable[[], Expected]) -> Iterator[str]:
+    """Yield the violations in ``observed``, which was read after ``expected``. ``sent_later`` returns the latest logged
     state.
     """
-    if known.token and (seen.mark is None or seen.mark.token < known.token):
-        yield f"the mark is {seen.mark}, below the acknowledged token {known.token}"
-    if seen.data is None:
-        if known.changed > (0, 0) and not any(number >= known.changed for number in sent_later().deletions):
-            yield f"nothing is there, and the last acknowledged change, {known.changed}, was no deletion"
+    if expected.token and (observed.mark is None or observed.mark.token < expected.token):
+        yield f"the mark is {observed.mark}, below the acknowledged token {expected.token}"
+    if observed.data is None:
+        if expected.changed > (0, 0) and not any(number >= expected.changed for number in sent_later().deletions):
+            yield f"nothing is there, and the last acknowledged change, {expected.changed}, was no deletion"
         return
     try:
-        token, op = map(int, seen.data.split(b" ", 2)[:2])
+        token, op = map(int, observed.data.split(b" ", 2)[:2])
     except ValueError:
-        yield f"what is there was written by nobody: {seen.data[:40]!r}"
+        yield f"what is there was written by nobody: {observed.data[:40]!r}"
         return
-    if seen.data != payload_of(token, op):
+    if observed.data != payload_of(token, op):
         yield f"the data of {(token, op)} is torn"
     if (token, op) not in sent_later().writes:
         yield f"the data of {(token, op)} was sent by nobody"
-    if (token, op) < known.changed:
-        yield f"the data is of {(token, op)}, and the later change {known.changed} was acknowledged"
-    if (token, op) in known.deletions:
+    if (token, op) < expected.changed:
+        yield f"the data is of {(token, op)}, and the later change {expected.changed} was acknowledged"
+    if (token, op) in expected.deletions:
         yield f"the data is of {(token, op)}, a deletion"
 
 
@@ -181,12 +181,12 @@ def check(
     """
     found: list[str] = []
     batches: set[Number] = set()
-    known = {resource: Known(k.token, k.changed) for resource, k in history.read().items()}
-    for resource, before in known.items():
+    expected = {resource: Expected(k.token, k.changed) for resource, k in history.read().items()}
+    for resource, before in expected.items():
         try:
-            seen = look(store, resource, patience)
-            wrong = list(violations(before, seen, lambda r=resource: history.read()[r]))  # type: ignore[misc]
-            if before.token > 1 and not _refuses_a_zombie(store, resource, patience):
+            observed = observe(store, resource, patience)
+            wrong = list(violations(before, observed, lambda r=resource: history.read()[r]))  # type: ignore[misc]
+            if before.token > 1 and not _rejects_stale_write(store, resource, patience):
                 wrong.append("an old token was accepted")
         except ReceiverError as error:
             wrong = [f"it cannot be read: {error}"]
@@ -198,9 +198,9 @@ def check(
     return found
 
 
-def _refuses_a_zombie(store: Receiver, resource: str, patience: float) -> bool:
+def _rejects_stale_write(store: Receiver, resource: str, patience: float) -> bool:
     try:
-        _in_time(lambda: store.apply_stamped(resource, b"of a zombie", stamp_of(1, 1)), patience)
+        _retry(lambda: store.apply_stamped(resource, b"of a zombie", stamp_of(1, 1)), patience)
     except StaleToken:
         return True
     return False

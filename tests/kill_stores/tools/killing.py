@@ -58,7 +58,7 @@ class Writers:
     def __init__(self, load: Load, folder: Path, number: int = WRITERS) -> None:
         self._specification = pickle.dumps(load).hex()
         self._folder = folder
-        self._lives = 0
+        self._started = 0
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self.number = number
         folder.mkdir(exist_ok=True)
@@ -66,9 +66,9 @@ class Writers:
     def start(self) -> None:
         """Start writers until the pool is full."""
         while len(self._processes) < self.number:
-            self._lives += 1
-            name = f"writer-{self._lives}"
-            arguments = [self._specification, str(self._folder / f"{name}.log"), str(self._lives % 16)]
+            self._started += 1
+            name = f"writer-{self._started}"
+            arguments = [self._specification, str(self._folder / f"{name}.log"), str(self._started % 16)]
             with (self._folder / f"{name}.errors").open("wb") as errors:
                 self._processes[name] = subprocess.Popen(
                     [sys.executable, "-m", "tests.kill_stores.tools.writer", *arguments],
@@ -77,11 +77,11 @@ class Writers:
                     stderr=errors,
                 )
 
-    def wait_for_work(self, history: History, patience: float = 60.0) -> None:
+    def wait_for_work(self, history: History, timeout: float = 60.0) -> None:
         """Wait until every writer has received a new acknowledgement."""
         history.read()
         before = history.by_writer.copy()
-        deadline = time.monotonic() + patience
+        deadline = time.monotonic() + timeout
         waiting = set(self._processes)
         while waiting:
             for name in self._processes:
@@ -97,14 +97,14 @@ class Writers:
         for process in self._processes.values():
             process.send_signal(signal.SIGSTOP)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Resume all writers with SIGCONT."""
         for process in self._processes.values():
             process.send_signal(signal.SIGCONT)
 
-    def kill(self, how_many: int | None = None) -> None:
-        """Kill ``how_many`` writers, or all. Signal them all before waiting, because they can block each other."""
-        victims = dict(list(self._processes.items())[:how_many])
+    def kill(self, limit: int | None = None) -> None:
+        """Kill ``limit`` writers, or all. Signal them all before waiting, because they can block each other."""
+        victims = dict(list(self._processes.items())[:limit])
         for process in victims.values():
             process.send_signal(signal.SIGKILL)
         for name, process in victims.items():
@@ -112,7 +112,7 @@ class Writers:
             del self._processes[name]
 
 
-def kill_again_and_again(
+def kill_repeatedly(
     name: str, store: Store, kills: int, folder: Path, *, seed: int = 1, freezing: bool = False
 ) -> Outcome:
     """Kill the store ``kills`` times and return the results. A violation does not stop the run.
@@ -120,7 +120,7 @@ def kill_again_and_again(
     With ``freezing``, the writers are paused from each kill until the check, so that new writes cannot mask a loss.
     Otherwise they keep running, as in production.
     """
-    choose = random.Random(seed)
+    rng = random.Random(seed)
     outcome = Outcome(name)
     history = History(folder / "logs")
     store.start()
@@ -132,9 +132,9 @@ def kill_again_and_again(
             for _ in range(kills):
                 writers.start()
                 writers.wait_for_work(history)
-                time.sleep(choose.uniform(0, 0.05))  # kill at a random moment
-                if store.is_its_writers:
-                    writers.kill(choose.randrange(1, WRITERS + 1))
+                time.sleep(rng.uniform(0, 0.05))  # kill at a random moment
+                if store.is_embedded:
+                    writers.kill(rng.randrange(1, WRITERS + 1))
                 else:
                     if freezing:
                         writers.freeze()
@@ -145,7 +145,7 @@ def kill_again_and_again(
                 with closing(load.open()) as receiver:
                     outcome.violations += check(receiver, history, store.journal)
                 if freezing:
-                    writers.go_on()
+                    writers.resume()
         finally:
             writers.kill()
         with closing(load.open()) as receiver:  # final check with all writers stopped

@@ -31,7 +31,7 @@ class Store:
         return None
 
     @property
-    def is_its_writers(self) -> bool:
+    def is_embedded(self) -> bool:
         """Whether the store runs inside the writer processes instead of in a server."""
         return type(self).kill is Store.kill
 

@@ -36,7 +36,7 @@ class Load:
     open: Callable[[], Receiver]
     batch: Batch | None = None
     """Runs one block of native store operations that records ``token`` and ``op`` in a journal."""
-    spoil: Callable[[], None] | None = None
+    disable_durability: Callable[[], None] | None = None
     """Disables durability for a negative control. Called first in the writer process."""
 
 
@@ -58,12 +58,12 @@ class Writer:
         self._batch = load.batch
         self._log = log
         self._number = number
-        self._choose = random.Random(number)
+        self._rng = random.Random(number)
 
     def work(self) -> None:
         """Claim a resource with a new token, then send a few random reads, writes, deletions or batches."""
         token = time.monotonic_ns() * 16 + self._number  # increases across all writers on this machine
-        resource = self._choose.choice(RESOURCES)
+        resource = self._rng.choice(RESOURCES)
         self._log.note(">", token, 1, "claim", resource)
         try:
             handle = self._store.claim(resource, _Numbered(token))  # type: ignore[arg-type]
@@ -77,17 +77,17 @@ class Writer:
             time.sleep(PAUSE)
             return
         self._log.note("=", token, 1, "claim", resource)
-        for op in range(2, self._choose.randrange(3, 7)):
+        for op in range(2, self._rng.randrange(3, 7)):
             if not self._request(handle, token, op, resource):
                 return
 
     def _request(self, handle: Handle, token: int, op: int, resource: str) -> bool:
         """Send one random request. Return whether the grant is still usable."""
         kinds = ["write", "write", "write", "delete"] + (["batch"] * 3 if self._batch else [])
-        kind = self._choose.choice(kinds)
+        kind = self._rng.choice(kinds)
         self._log.note(">", token, op, kind, resource)
         try:
-            if self._choose.random() < 0.2:
+            if self._rng.random() < 0.2:
                 handle.read()
             if kind == "write":
                 handle.write(payload_of(token, op))
@@ -101,7 +101,7 @@ class Writer:
             return False
         except OutcomeUnknown as error:
             self._log.note("?", token, op, kind, resource)
-            if kind == "batch" or not self._again(kind, resource, error.stamp):
+            if kind == "batch" or not self._retry_until_resolved(kind, resource, error.stamp):
                 return False
         except ReceiverError:
             time.sleep(PAUSE)
@@ -114,7 +114,7 @@ class Writer:
         self._log.note("=", token, op, kind, resource)
         return True
 
-    def _again(self, kind: str, resource: str, stamp: Stamp) -> bool:
+    def _retry_until_resolved(self, kind: str, resource: str, stamp: Stamp) -> bool:
         """Retry a request with an unknown outcome until it is resolved. Return whether it was applied."""
         payload = payload_of(stamp.token, stamp.op or 0) if kind == "write" else None
         while True:
@@ -132,8 +132,8 @@ class Writer:
 
 def main(specification: str, log: str, number: str) -> None:
     load = pickle.loads(bytes.fromhex(specification))  # trusted input from the parent process
-    if load.spoil is not None:
-        load.spoil()
+    if load.disable_durability is not None:
+        load.disable_durability()
     writer = Writer(load, Log(log), int(number))
     while True:
         writer.work()

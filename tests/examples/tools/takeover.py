@@ -6,7 +6,7 @@ import zkfence
 from zkfence._admin import break_lock
 
 
-def end_turn_of_holder(zk: zkfence.Client, lock_name: str) -> None:
+def break_current_lock(zk: zkfence.Client, lock_name: str) -> None:
     holder = zkfence.FencedLock(zk, lock_name).holder()
     assert holder is not None
     break_lock(zk, lock_name, holder.token)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from random import Random
 
 
-class Chance(Random):
+class Randomness(Random):
     """A seeded random number generator."""
 
     def happens(self, probability: float) -> bool:

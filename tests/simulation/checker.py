@@ -64,7 +64,7 @@ def is_blocked(tree: Tree, attempt: Attempt, number: int, ceiling: int, gone: Se
     return ahead >= max(attempt.kind.permits, 1)
 
 
-class Referee:
+class Checker:
     def __init__(self, leader: Leader, ceiling: int) -> None:
         self._leader = leader
         self._ceiling = ceiling
@@ -80,7 +80,7 @@ class Referee:
         self._acknowledged: defaultdict[str, set[bytes]] = defaultdict(set)
         self._sent: set[bytes] = set()
         self._reads: defaultdict[str, set[bytes]] = defaultdict(set)
-        self._excused: set[bytes] = set()  # updates missing from a restored backup
+        self._rolled_back: set[bytes] = set()  # updates missing from a restored backup
 
     # --- lock invariants --------------------------------------------------------------------------------------------
 
@@ -141,7 +141,7 @@ class Referee:
             theirs = other_holding.granted.attempt
             excludes = theirs.lock_name == name and not theirs.kind.prefix == prefix == "r-"
             if excludes and all(self._is_live(*node) for node in other_holding.nodes):
-                raise Violation("one holds at a time", f"{worker} and {other_holding.worker} hold")
+                raise Violation("holders exclude each other", f"{worker} and {other_holding.worker} hold")
         self.holdings.append(holding)
         self._check_floors()
         return holding
@@ -207,14 +207,14 @@ class Referee:
         if not attempt.path:
             return  # waiting for a closing node to be deleted
         if not self._is_live(attempt.path, attempt.czxid):
-            raise Violation("who waits stands in line", f"{worker} waits without a node")
+            raise Violation("a waiter has a node", f"{worker} waits without a node")
         if not is_blocked(self._leader.tree, attempt, int(attempt.path[-10:]), self._ceiling):
-            raise Violation("nobody waits in vain", f"it is {worker}'s turn, and nothing will tell it")
+            raise Violation("no wake-up is lost", f"{worker} is not blocked, but will never be woken")
 
     def check_left(self) -> None:
         left = [path for path, entry in self._leader.tree.items() if entry.ephemeralOwner]
         if left:
-            raise Violation("nothing stays behind", ", ".join(left))
+            raise Violation("no node is leaked", ", ".join(left))
 
     def _is_rollover(self, zxid: int) -> bool:
         """Return whether the transaction deleted a closing node, and so could not create the first contender."""
@@ -226,7 +226,9 @@ class Referee:
         """Check that the mark never decreases and matches the data. Called after every store step and restart."""
         token = self._retired.get(resource, 0) if mark is None else mark.token
         if token < self._claimed[resource]:
-            raise Violation("a mark never falls", f"{resource} has {token}, {self._claimed[resource]} was acknowledged")
+            raise Violation(
+                "a mark never decreases", f"{resource} has {token}, {self._claimed[resource]} was acknowledged"
+            )
         if mark is not None and mark.op:
             entry = (data or b"").rpartition(b" ")[2]
             possible = ((Action.CLAIM, b""), (Action.WRITE, data or b""), (Action.CHANGE, entry))
@@ -260,7 +262,7 @@ class Referee:
 
     def _check_list(self, resource: str, data: bytes) -> None:
         ids = data.split()
-        lost = self._acknowledged[resource].difference(ids, self._excused)
+        lost = self._acknowledged[resource].difference(ids, self._rolled_back)
         if lost:
             raise Violation("no acknowledged update is lost", f"{sorted(lost)} of {resource}")
         if len(set(ids)) < len(ids) or not self._sent.issuperset(ids):
@@ -270,10 +272,10 @@ class Referee:
         """Reset the expected state after the store was restored from a backup."""
         self._claimed.clear()
         self._written.clear()
-        self._excused = set(self._sent)
+        self._rolled_back = set(self._sent)
         for resource, kept in disk.items():
             self._claimed[resource] = 0 if kept.mark is None else kept.mark.token
-            self._excused.difference_update((kept.data or b"").split())
+            self._rolled_back.difference_update((kept.data or b"").split())
 
     def sending(self, entry: bytes) -> None:
         self._sent.add(entry)
@@ -299,17 +301,17 @@ class Referee:
             return
         if isinstance(error, MarkCorrupt) and request.claimed and self._claimed[request.resource] < stamp.token:
             return
-        raise Violation("a refusal has a reason", f"{worker} with {stamp.token.dotted}: {error}")
+        raise Violation("every rejection is justified", f"{worker} with {stamp.token.dotted}: {error}")
 
     def check_data(self, resource: str, data: bytes | None) -> None:
         """Check that the final data extends every claimed read and that its tokens never decrease."""
         ids = (data or b"").split()
         self._check_list(resource, data or b"")
-        there = [each for each in ids if each not in self._excused]
+        there = [each for each in ids if each not in self._rolled_back]
         for read in self._reads[resource]:
-            found = [each for each in read.split() if each not in self._excused]
+            found = [each for each in read.split() if each not in self._rolled_back]
             if there[: len(found)] != found:
-                raise Violation("what was read stays", f"{found} was read, and {ids} is there")
+                raise Violation("claimed reads persist", f"{found} was read, and {ids} is there")
         tokens = [int(each.partition(b".")[0]) for each in ids]
         if tokens != sorted(tokens):
             raise Violation("tokens rise along the data", f"{tokens}")

@@ -14,17 +14,24 @@ from zkfence._core._kinds import EXCLUSIVE, READ, Kind, semaphore
 
 from .zookeeper import END
 
-_REQUESTS: Final = ("create", "delete", "multi")  # writes committed by the leader
-_USE: Final = ("claim", "read", "write")  # requests applied by the store
-MOMENTS: Final = (*_REQUESTS, *_USE, "grant", "step")
+_WRITE_EVENTS: Final = ("create", "delete", "multi")  # writes committed by the leader
+_STORE_EVENTS: Final = ("claim", "read", "write")  # requests applied by the store
+EVENTS: Final = (*_WRITE_EVENTS, *_STORE_EVENTS, "grant", "step")
 
-_APART: Final = ("cut", "expire", "vanish", "lag", "throttle")
-_STILL: Final = ("freeze", "oversleep", "interrupt")
-_REMOVED: Final = ("delete_contender", "delete_counter", "delete_lock", "delete_namespace", "tidy")
-_STORE: Final = ("restart_store", "break_store")
-FAULTS: Final = (*_APART, *_STILL, *_REMOVED, *_STORE, "make_a_stranger", "repair_namespace")
+_NETWORK_FAULTS: Final = ("cut", "expire", "partition", "lag", "throttle")
+_STALL_FAULTS: Final = ("freeze", "freeze_and_expire", "interrupt")
+_DELETION_FAULTS: Final = ("delete_contender", "delete_counter", "delete_lock", "delete_namespace", "tidy")
+_STORE_FAULTS: Final = ("restart_store", "break_store")
+FAULTS: Final = (
+    *_NETWORK_FAULTS,
+    *_STALL_FAULTS,
+    *_DELETION_FAULTS,
+    *_STORE_FAULTS,
+    "create_foreign_node",
+    "repair_namespace",
+)
 
-_CASTS: Final[Sequence[Sequence[Kind]]] = (
+_LOCK_MIXES: Final[Sequence[Sequence[Kind]]] = (
     [EXCLUSIVE],
     [EXCLUSIVE],
     [EXCLUSIVE],
@@ -38,35 +45,35 @@ class Fault(NamedTuple):
     """A fault injected up to ``delay`` after the ``nth`` occurrence of a trigger event."""
 
     kind: str
-    moment: str
+    event: str
     nth: int
     delay: float
 
 
 @dataclass(frozen=True, slots=True)
-class Weather:
+class Profile:
     kinds: Sequence[Kind]  # assigned to the workers round-robin
     locks: int
     clients: int
     workers: int
     rounds: int
     waits: float  # probability that an acquisition is blocking
-    patience: float  # probability of holding the lock until the simulation is idle
+    long_hold_rate: float  # probability of holding the lock until the simulation is idle
     downgrades: float  # probability that a writer downgrades to a reader
     uses_store: bool
-    is_deaf: bool  # holders keep writing after losing the lock
+    ignores_loss: bool  # holders keep writing after losing the lock
     end: int  # highest ZooKeeper sequence number
     ceiling: int
     crowd: int  # queue length from which the watermark is used
     first_epoch: int
     links: Sequence[tuple[float, float]]  # (request latency, server lag) per client
-    split: float  # probability of interleaving between the requests of a batch
-    hesitation: float  # probability that a process pauses between two steps
+    interleave_rate: float  # probability of interleaving between the requests of a batch
+    pause_rate: float  # probability that a process pauses between two steps
     pause: float  # maximum duration of a process pause
-    doubt: float  # probability that a grant must be confirmed by a write
-    distance: float  # maximum normal latency to the store
-    losses: float
-    doubles: float
+    confirm_rate: float  # probability that a grant must be confirmed by a write
+    store_latency: float  # maximum normal latency to the store
+    drop_rate: float
+    duplicate_rate: float
     faults: Sequence[Fault]
     legacy: int = 0  # number of clients that use the protocol of earlier releases
     shares: bool = False  # non-legacy clients use shared epochs from the start
@@ -75,31 +82,31 @@ class Weather:
     retires: bool = False  # whether the store's marks can be retired
 
 
-def draw(random: Random, seed: int) -> Weather:
+def draw(random: Random, seed: int) -> Profile:
     """Draw the profile for a seed. Every sixth seed retires marks, and every fifth has temporary locks."""
     if seed % 6 == 5:
-        weather = replace(_anything(random), retires=True, **random.choice((_floors, _retired))(random))
+        profile = replace(_random_profile(random), retires=True, **random.choice((_floors, _retired))(random))
     else:
-        weather = _themed(random)
-    return _temporary(random, weather) if seed % 5 == 4 else weather
+        profile = _themed(random)
+    return _temporary(random, profile) if seed % 5 == 4 else profile
 
 
-def _temporary(random: Random, weather: Weather) -> Weather:
-    weather = replace(weather, temporary=random.choice((1.0, 1.0, 0.5)))
+def _temporary(random: Random, profile: Profile) -> Profile:
+    profile = replace(profile, temporary=random.choice((1.0, 1.0, 0.5)))
     if random.random() < 0.8:
-        return weather
+        return profile
     # Names are rarely reused, so nodes leaked by an interrupted acquisition remain detectable.
-    return replace(weather, names="abcdef", faults=[*weather.faults, *_faults(random, ["interrupt"], ["multi"], 2, 6)])
+    return replace(profile, names="abcdef", faults=[*profile.faults, *_faults(random, ["interrupt"], ["multi"], 2, 6)])
 
 
-def _themed(random: Random) -> Weather:
+def _themed(random: Random) -> Profile:
     """Draw a random profile and, for most seeds, override part of it with a theme."""
-    weather = _anything(random)
+    profile = _random_profile(random)
     themes = (
         _rolls,
         _pairs,
         _turns,
-        _anew,
+        _recreated,
         _openings,
         _tidied,
         _zombies,
@@ -110,51 +117,51 @@ def _themed(random: Random) -> Weather:
         _overtaken,
     )
     theme = random.choice((None, None, None, None, *themes))
-    return weather if theme is None else replace(weather, **theme(random))
+    return profile if theme is None else replace(profile, **theme(random))
 
 
-def _anything(random: Random) -> Weather:
+def _random_profile(random: Random) -> Profile:
     pick = random.choice
     workers = pick((1, 2, 2, 2, 3, 3, 4, 5))
     clients = min(workers, pick((1, 2, 2, 3)))
     lags = pick(((0.0,), (0.0, 1.0), (0.0, 1.0, 10.0, 100.0)))
-    kinds, moments = random.sample(FAULTS, pick((1, 1, 2, 3))), random.sample(MOMENTS, pick((1, 1, 2)))
-    return Weather(
-        kinds=pick(_CASTS),
+    kinds, events = random.sample(FAULTS, pick((1, 1, 2, 3))), random.sample(EVENTS, pick((1, 1, 2)))
+    return Profile(
+        kinds=pick(_LOCK_MIXES),
         locks=pick((1, 1, 1, 1, 2)),
         clients=clients,
         workers=workers,
         rounds=max(1, pick((3, 6, 12)) // workers),
         waits=pick((1.0, 1.0, 0.5)),
-        patience=pick((0.0, 0.3, 1.0)),
+        long_hold_rate=pick((0.0, 0.3, 1.0)),
         downgrades=pick((0.0, 0.0, 0.5)),
         uses_store=random.random() < 0.3,
-        is_deaf=pick((True, False)),
+        ignores_loss=pick((True, False)),
         end=END,
         ceiling=pick((1, 2, 2, 5)),
         crowd=pick((1, 16)),
         first_epoch=pick((0, 0, 2**28)),
         links=[(pick((0.1, 1.0, 1.0, 10.0)), pick(lags)) for _ in range(clients)],
-        split=pick((0.0, 0.3, 1.0)),
-        hesitation=pick((0.0, 0.05, 0.3)),
+        interleave_rate=pick((0.0, 0.3, 1.0)),
+        pause_rate=pick((0.0, 0.05, 0.3)),
         pause=pick((1.0, 10.0, 100.0)),
-        doubt=pick((0.0, 0.0, 0.3)),
-        distance=pick((0.1, 1.0, 8.0, 30.0)),
-        losses=pick((0.0, 0.0, 0.1, 0.3)),
-        doubles=pick((0.0, 0.0, 0.5)),
-        faults=_faults(random, kinds, moments, pick((0, 1, 2, 4, 8)), pick((6, 12, 30))),
+        confirm_rate=pick((0.0, 0.0, 0.3)),
+        store_latency=pick((0.1, 1.0, 8.0, 30.0)),
+        drop_rate=pick((0.0, 0.0, 0.1, 0.3)),
+        duplicate_rate=pick((0.0, 0.0, 0.5)),
+        faults=_faults(random, kinds, events, pick((0, 1, 2, 4, 8)), pick((6, 12, 30))),
         legacy=pick((0, 0, 1)),
         shares=pick((False, False, True)),
     )
 
 
-def _faults(random: Random, kinds: Sequence[str], moments: Sequence[str], number: int, latest: int) -> Sequence[Fault]:
+def _faults(random: Random, kinds: Sequence[str], events: Sequence[str], number: int, latest: int) -> Sequence[Fault]:
     """Draw ``number`` faults with trigger counts up to ``latest``, or ten times that for the frequent "step"."""
     faults = []
     for _ in range(number):
-        moment = random.choice(moments)
-        nth = random.randint(1, latest * 10 if moment == "step" else latest)
-        faults.append(Fault(random.choice(kinds), moment, nth, random.choice((0, 0, 1, 10))))
+        event = random.choice(events)
+        nth = random.randint(1, latest * 10 if event == "step" else latest)
+        faults.append(Fault(random.choice(kinds), event, nth, random.choice((0, 0, 1, 10))))
     return faults
 
 
@@ -172,15 +179,15 @@ def _rolls(random: Random) -> dict[str, Any]:
         "ceiling": random.choice((1, 2, 2, 3)),
         "uses_store": False,
         "links": [(1.0, 0.0)] * clients,
-        "split": 1.0,
-        "hesitation": 0.0,
-        "faults": _faults(random, FAULTS, _REQUESTS, random.choice((0, 0, 1)), 10),
+        "interleave_rate": 1.0,
+        "pause_rate": 0.0,
+        "faults": _faults(random, FAULTS, _WRITE_EVENTS, random.choice((0, 0, 1)), 10),
     }
 
 
 def _pairs(random: Random) -> dict[str, Any]:
     """Return a theme with two alternating clients, warm caches, and one fault type on one request type."""
-    kinds = ("cut", "expire", "vanish", "interrupt", "delete_contender", "delete_contender", "delete_namespace")
+    kinds = ("cut", "expire", "partition", "interrupt", "delete_contender", "delete_contender", "delete_namespace")
     return {
         "clients": 2,
         "workers": 2,
@@ -189,8 +196,8 @@ def _pairs(random: Random) -> dict[str, Any]:
         "ceiling": 5,
         "uses_store": False,
         "links": [(1.0, random.choice((0.0, 0.0, 10.0)))] * 2,
-        "split": 1.0,
-        "faults": _faults(random, [random.choice(kinds)], [random.choice(("create", *_REQUESTS))], 4, 10),
+        "interleave_rate": 1.0,
+        "faults": _faults(random, [random.choice(kinds)], [random.choice(("create", *_WRITE_EVENTS))], 4, 10),
     }
 
 
@@ -211,9 +218,9 @@ def _turns(random: Random) -> dict[str, Any]:
     }
 
 
-def _anew(random: Random) -> dict[str, Any]:
+def _recreated(random: Random) -> dict[str, Any]:
     """Return a theme in which nodes in use are deleted and recreated with the same names and numbers."""
-    kinds = [random.choice(_REMOVED[1:]), random.choice((*_APART, *_STILL, "delete_namespace"))]
+    kinds = [random.choice(_DELETION_FAULTS[1:]), random.choice((*_NETWORK_FAULTS, *_STALL_FAULTS, "delete_namespace"))]
     return {
         "clients": 3,
         "workers": 3,
@@ -222,7 +229,7 @@ def _anew(random: Random) -> dict[str, Any]:
         "ceiling": 5,
         "first_epoch": 0,
         "links": [(random.choice((0.1, 1.0)), random.choice((0.0, 0.0, 10.0))) for _ in range(3)],
-        "faults": _faults(random, kinds, ["grant", random.choice(_REQUESTS)], random.choice((1, 2, 3)), 8),
+        "faults": _faults(random, kinds, ["grant", random.choice(_WRITE_EVENTS)], random.choice((1, 2, 3)), 8),
     }
 
 
@@ -233,11 +240,13 @@ def _tidied(random: Random) -> dict[str, Any]:
         "clients": workers,
         "workers": workers,
         "rounds": 6 // workers,
-        "patience": 0.0,
+        "long_hold_rate": 0.0,
         "ceiling": random.choice((1, 2, 5)),
         "uses_store": False,
         "links": [(random.choice((0.1, 1.0)), random.choice((0.0, 0.0, 10.0))) for _ in range(workers)],
-        "faults": _faults(random, ("tidy", "tidy", random.choice(FAULTS)), ("delete", random.choice(_REQUESTS)), 6, 8),
+        "faults": _faults(
+            random, ("tidy", "tidy", random.choice(FAULTS)), ("delete", random.choice(_WRITE_EVENTS)), 6, 8
+        ),
     }
 
 
@@ -251,9 +260,9 @@ def _openings(random: Random) -> dict[str, Any]:
         "ceiling": 5,
         "uses_store": False,
         "links": [(1.0, 0.0)],
-        "split": 1.0,
+        "interleave_rate": 1.0,
         "faults": [
-            *_faults(random, ["repair_namespace"], _REQUESTS, 3, 8),
+            *_faults(random, ["repair_namespace"], _WRITE_EVENTS, 3, 8),
             *_faults(random, ["delete_lock"], ["grant"], 2, 6),
         ],
     }
@@ -261,7 +270,7 @@ def _openings(random: Random) -> dict[str, Any]:
 
 def _sharing(random: Random) -> dict[str, Any]:
     """Return a theme in which fast and slow clients use shared epochs while locks are deleted and repaired."""
-    trouble = ("freeze", random.choice(("repair_namespace", "delete_namespace", "interrupt", "cut", "delete_lock")))
+    fault_kinds = ("freeze", random.choice(("repair_namespace", "delete_namespace", "interrupt", "cut", "delete_lock")))
     return {
         "clients": 3,
         "workers": 3,
@@ -269,14 +278,14 @@ def _sharing(random: Random) -> dict[str, Any]:
         "shares": True,
         "names": random.choice(("a", "ab")),
         "kinds": random.choice(([EXCLUSIVE], [EXCLUSIVE], [EXCLUSIVE], [semaphore(2)])),
-        "patience": 0.0,
+        "long_hold_rate": 0.0,
         "ceiling": 5,
         "uses_store": False,
         "links": [(random.choice((0.1, 1.0, 10.0)), 0.0) for _ in range(3)],
-        "split": 1.0,
+        "interleave_rate": 1.0,
         "faults": [
             *_faults(random, ("delete_lock", "delete_lock", "tidy"), ("grant", "delete"), 6, 8),
-            *_faults(random, trouble, ["multi"], 3, 12),
+            *_faults(random, fault_kinds, ["multi"], 3, 12),
         ],
     }
 
@@ -288,7 +297,7 @@ def _handoffs(random: Random) -> dict[str, Any]:
         "clients": 4,
         "workers": random.choice((3, 4)),
         "rounds": 2,
-        "hesitation": 0.3,
+        "pause_rate": 0.3,
         "locks": 1,
         "kinds": [EXCLUSIVE],
         "waits": 1.0,
@@ -309,7 +318,7 @@ def _reused(random: Random) -> dict[str, Any]:
         "locks": 1,
         "kinds": [EXCLUSIVE],
         "waits": 1.0,
-        "patience": random.choice((0.5, 1.0)),
+        "long_hold_rate": random.choice((0.5, 1.0)),
         "ceiling": 5,
         "first_epoch": 0,
         "legacy": random.choice((0, 1)),
@@ -332,12 +341,12 @@ def _cached(random: Random) -> dict[str, Any]:
         "locks": 1,
         "kinds": [READ, READ, EXCLUSIVE],
         "waits": 0.5,
-        "patience": 0.3,
-        "hesitation": 0.3,
+        "long_hold_rate": 0.3,
+        "pause_rate": 0.3,
         "end": 32,
         "ceiling": 30,
         "uses_store": False,
-        "faults": _faults(random, ("expire", "vanish"), ["create"], random.choice((0, 3)), 8),
+        "faults": _faults(random, ("expire", "partition"), ["create"], random.choice((0, 3)), 8),
     }
 
 
@@ -350,15 +359,15 @@ def _overtaken(random: Random) -> dict[str, Any]:
         "shares": True,
         "uses_store": False,
         "links": [(0.001, 0.0), (0.04, 0.0)],
-        "split": 1.0,
-        "hesitation": 0.0,
+        "interleave_rate": 1.0,
+        "pause_rate": 0.0,
         "faults": [Fault("delete_lock", "grant", 1, 0)],
     }
 
 
 def _floors(random: Random) -> dict[str, Any]:
     """Return a theme in which floors are repeatedly computed while clients open, roll and lose locks."""
-    moments = ("multi", random.choice((*_REQUESTS, "grant", "step")))
+    events = ("multi", random.choice((*_WRITE_EVENTS, "grant", "step")))
     return {
         "clients": 3,
         "workers": 3,
@@ -368,8 +377,8 @@ def _floors(random: Random) -> dict[str, Any]:
         "uses_store": False,
         "links": [(random.choice((0.1, 1.0, 10.0)), random.choice((0.0, 0.0, 10.0))) for _ in range(3)],
         "faults": [
-            *_faults(random, ["retire"], moments, 6, 8),
-            *_faults(random, ("tidy", "freeze", random.choice(FAULTS)), moments, random.choice((0, 2, 4)), 8),
+            *_faults(random, ["retire"], events, 6, 8),
+            *_faults(random, ("tidy", "freeze", random.choice(FAULTS)), events, random.choice((0, 2, 4)), 8),
         ],
     }
 
@@ -379,7 +388,7 @@ def _retired(random: Random) -> dict[str, Any]:
 
     The namespace is never deleted: a retired resource accepts another namespace, whose tokens are not comparable.
     """
-    trouble = random.choice((*_STILL, *_APART, *_STORE, "delete_lock", "repair_namespace"))
+    fault_kinds = random.choice((*_STALL_FAULTS, *_NETWORK_FAULTS, *_STORE_FAULTS, "delete_lock", "repair_namespace"))
     return {
         "clients": 3,
         "workers": 3,
@@ -388,10 +397,10 @@ def _retired(random: Random) -> dict[str, Any]:
         "kinds": random.choice(([EXCLUSIVE], [EXCLUSIVE, READ], [READ, EXCLUSIVE, READ], [semaphore(2)])),
         "waits": random.choice((0.0, 0.5, 1.0)),
         "uses_store": True,
-        "is_deaf": True,
+        "ignores_loss": True,
         "links": [(random.choice((0.1, 1.0)), 0.0)] * 3,
         "faults": [
-            *_faults(random, ("oversleep", "oversleep", trouble), (*_USE, "grant"), 4, 6),
+            *_faults(random, ("freeze_and_expire", "freeze_and_expire", fault_kinds), (*_STORE_EVENTS, "grant"), 4, 6),
             *_faults(random, ("tidy", "delete_lock"), ("delete", "write"), 8, 6),
             *_faults(random, ["retire"], ("delete", "multi", "write"), 10, 8),
         ],
@@ -407,7 +416,13 @@ def _zombies(random: Random) -> dict[str, Any]:
         "locks": 1,
         "kinds": random.choice(([EXCLUSIVE], [EXCLUSIVE], [EXCLUSIVE, READ])),
         "uses_store": True,
-        "is_deaf": True,
+        "ignores_loss": True,
         "links": [(random.choice((0.1, 1.0)), 0.0)] * 2,
-        "faults": _faults(random, ("oversleep", random.choice((*_STILL, *_APART, *_STORE))), _USE, 3, 10),
+        "faults": _faults(
+            random,
+            ("freeze_and_expire", random.choice((*_STALL_FAULTS, *_NETWORK_FAULTS, *_STORE_FAULTS))),
+            _STORE_EVENTS,
+            3,
+            10,
+        ),
     }

@@ -9,14 +9,14 @@ from zkfence._core import _operations as core
 from .zookeeper import Entry
 
 
-def say(thing: Any) -> str:
+def describe(value: Any) -> str:
     """Format an operation or a response as one short line."""
-    match thing:
+    match value:
         case core.Batch(operations) | core.Multi(operations):
-            said = ", ".join(map(say, operations))
-            return f"[{said}]" if isinstance(thing, core.Multi) else said
+            text = ", ".join(map(describe, operations))
+            return f"[{text}]" if isinstance(value, core.Multi) else text
         case core.Replies(_, results):
-            return ", ".join(map(say, results))
+            return ", ".join(map(describe, results))
         case core.Get(path, watch):
             return f"{'watch' if watch else 'get'} {path}"
         case core.Create(path, data, contender):
@@ -24,21 +24,21 @@ def say(thing: Any) -> str:
         case core.SetData(path, data, version):
             return f"set {path} {data.decode()} if {version}"
         case core.Exists(path) | core.Children(path) | core.Delete(path) | core.Check(path) | core.Sync(path):
-            return f"{type(thing).__name__.lower()} {path}"
+            return f"{type(value).__name__.lower()} {path}"
         case core.Node(data, stat):
-            return f"{data.decode() or 'nothing'} ({say(stat)})"
+            return f"{data.decode() or 'nothing'} ({describe(stat)})"
         case core.Listing(names, stat):
-            return f"{list(names)} ({say(stat)})"
+            return f"{list(names)} ({describe(stat)})"
         case core.Created(path, stat):
-            return f"{path} ({say(stat)})"
+            return f"{path} ({describe(stat)})"
         case core.Deleted(path):
             return f"deleted {path}"
         case Entry():
-            return f"since {thing.czxid}, version {thing.version}, {thing.numChildren} children"
+            return f"since {value.czxid}, version {value.version}, {value.numChildren} children"
         case core.Failure():
-            return type(thing).__name__
+            return type(value).__name__
         case set():
-            return f"told of {sorted(map(say, thing))}"
+            return f"events {sorted(map(describe, value))}"
         case None:
             return "done"
-    return str(thing)
+    return str(value)
