@@ -79,7 +79,7 @@ def start_servers(number: int = 3) -> Iterator[BoundsServers]:
 @contextmanager
 def half_open_links(servers: BoundsServers) -> Iterator[None]:
     for link in servers.links:
-        link.go_deaf()
+        link.hold_traffic()
     yield
     _heal(servers)
 

@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from tests.tools.counters import whole_snapshot
+from tests.tools.counters import complete_snapshot
 from zkfence._repair import plan, repair
 from zkfence.testing import LocalEnsemble, LocalNode
 from zkfence_receivers import Token
@@ -41,7 +41,7 @@ def raise_copy(copy: Path, above: Token) -> None:
         with private.client() as zk:
             left = repair(zk, above, namespace=NAMESPACE).remaining
             assert not left, left
-        snapshot = whole_snapshot(node)
+        snapshot = complete_snapshot(node)
         shutil.rmtree(copy)
         copy.mkdir()
         shutil.copy(snapshot, copy)

@@ -12,7 +12,7 @@ from zkfence_receivers import PostgresReceiver, StaleToken
 OPEN = "SELECT id FROM jobs WHERE result IS NULL ORDER BY id LIMIT 1000"
 
 
-def work_off(
+def run_pending_jobs(
     zk: zkfence.Client, store: PostgresReceiver, database: psycopg.Connection, work: Callable[[str], str]
 ) -> None:
     """Run the pending jobs that no other worker has locked."""
@@ -40,4 +40,4 @@ if __name__ == "__main__":
     ):
         while not stopping.wait(1.0):
             with suppress(zkfence.LockLost, StaleToken):  # another worker has taken over; continue with other jobs
-                work_off(zk, store, database, str.upper)
+                run_pending_jobs(zk, store, database, str.upper)

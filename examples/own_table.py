@@ -22,7 +22,7 @@ def reprice(zk: zkfence.Client, store: PostgresReceiver, calculate: Callable[[Pr
             cursor.executemany("UPDATE prices SET price = %s WHERE item = %s", [(new[item], item) for item in new])
 
 
-def a_tenth_off(prices: Prices) -> Prices:
+def ten_percent_off(prices: Prices) -> Prices:
     return {item: price * 9 / 10 for item, price in prices.items()}
 
 
@@ -33,4 +33,4 @@ if __name__ == "__main__":
         PostgresReceiver(os.environ["DATABASE_URL"]) as store,
     ):
         store.migrate()  # creates the marks table if it is missing
-        reprice(zk, store, a_tenth_off)
+        reprice(zk, store, ten_percent_off)

@@ -141,7 +141,7 @@ class StoreUnderTest:
         try:
             self._store.restart()
             with closing(self._load.open()) as receiver:
-                found = check(receiver, history, self._store.journal, patience=2.0)
+                found = check(receiver, history, self._store.journal, timeout=2.0)
         except Exception as error:  # any failure to reopen the store counts as data loss
             found = [f"it cannot be opened any more: {error!r}"]
         outcome.violations += found

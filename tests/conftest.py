@@ -107,7 +107,7 @@ def caplog(caplog, monkeypatch):
 
 
 @pytest.fixture
-def nobody() -> Iterator[str]:
+def closed_address() -> Iterator[str]:
     """A reserved loopback address that refuses connections."""
     with socket.socket() as bound:
         bound.bind(("127.0.0.1", 0))

@@ -8,21 +8,21 @@ import time
 
 import pytest
 
-from tests.tools.waiting import quickly
+from tests.tools.waiting import time_limit
 from zkfence_receivers.testing._signals import freeze, thaw
 
 FROZEN = """
 import sys
-from tests.tools.waiting import Stopwatch, quickly
-with quickly(1.0), Stopwatch() as watch:
+from tests.tools.waiting import Stopwatch, time_limit
+with time_limit(1.0), Stopwatch() as watch:
     print("measuring", flush=True)
     sys.stdin.readline()
-    assert watch.held_up > 1
+    assert watch.stall_time > 1
 """
 
 
 def test_slow_block_exceeds_time_limit() -> None:
-    with pytest.raises(AssertionError), quickly(0.1):
+    with pytest.raises(AssertionError), time_limit(0.1):
         time.sleep(1)
 
 

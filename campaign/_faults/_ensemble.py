@@ -70,7 +70,7 @@ def isolated_follower(env: Environment, rng: random.Random) -> Iterator[None]:
     link = Proxy(f"127.0.0.1:{quorum_port(leader)}", PlainLink)
     with link, detour(follower, leader, link.port):
         _rebalance_workers(env)
-        link.go_deaf()
+        link.hold_traffic()
         yield
         env.wait(rng.uniform(0.5, 2.0) * SESSION_TIMEOUT)
         link.heal()

@@ -30,7 +30,7 @@ def half_open_links(env: Environment, rng: random.Random) -> Iterator[None]:
     """Keep the connections open but stop forwarding data."""
     rack = rng.choice(env.racks)
     for link in rack:
-        link.go_deaf()
+        link.hold_traffic()
     yield from _heal_after(env, rack, rng.uniform(0.2, 2.0) * SESSION_TIMEOUT)
 
 

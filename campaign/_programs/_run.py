@@ -30,7 +30,7 @@ _WORK_SECONDS: Final = 1.5  # seconds
 def jobs(context: Context) -> Iterator[Callable[[], None]]:
     def cut_off() -> None:
         for link in links:
-            link.go_deaf()
+            link.hold_traffic()
 
     def supervise(process: subprocess.Popen[bytes], running: Path) -> int:
         """Let the command run, then stop it. Return its token, or 0 if it did not start."""

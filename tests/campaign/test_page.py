@@ -9,7 +9,7 @@ from campaign._html import save_page
 from campaign._metrics import Metrics
 from campaign._nemesis import FAULT
 from campaign._results import Results, RunInfo
-from tests.tools.histories import Story
+from tests.tools.histories import HistoryBuilder
 from zkfence.verify import check
 
 
@@ -32,25 +32,25 @@ class Page(HTMLParser):
             self.text += data
 
 
-def page(story: Story, folder: Path, *complaints: str) -> Page:
-    report = check(story.history)
-    results = Results(RunInfo({"seed": "7"}, complaints), Metrics.of(story.history.operations, report))
-    return Page(save_page(folder, results, story.history.operations, report))
+def page(builder: HistoryBuilder, folder: Path, *complaints: str) -> Page:
+    report = check(builder.history)
+    results = Results(RunInfo({"seed": "7"}, complaints), Metrics.of(builder.history.operations, report))
+    return Page(save_page(folder, results, builder.history.operations, report))
 
 
-def record_sample_run(story: Story) -> None:
-    story.grant(1)
-    story.happens("nemesis", FAULT, resource="killed leader")
-    story.happens("nemesis", FAULT, resource="a fault of an older version")
-    story.grant(2)
-    story.request("claim", 2)
-    story.request("write", 1, "fail", op=1, value="1:a", ending={"error": "StaleToken"})
+def record_sample_run(builder: HistoryBuilder) -> None:
+    builder.grant(1)
+    builder.add("nemesis", FAULT, resource="killed leader")
+    builder.add("nemesis", FAULT, resource="a fault of an older version")
+    builder.grant(2)
+    builder.request("claim", 2)
+    builder.request("write", 1, "fail", op=1, value="1:a", completion={"error": "StaleToken"})
 
 
 def test_report_shows_verdict_counts_and_faults(tmp_path: Path) -> None:
-    story = Story()
-    record_sample_run(story)
-    text = page(story, tmp_path).text
+    builder = HistoryBuilder()
+    record_sample_run(builder)
+    text = page(builder, tmp_path).text
     assert "Void" in text
     assert "2 faults of 2 kinds" in text
     assert "1 of 1 stale write" in text
@@ -60,10 +60,10 @@ def test_report_shows_verdict_counts_and_faults(tmp_path: Path) -> None:
 
 
 def test_report_shows_violations_with_evidence(tmp_path: Path) -> None:
-    story = Story()
-    record_sample_run(story)
-    story.grant(2, holder="other holder")
-    text = page(story, tmp_path, "worker-3 exited unexpectedly").text
+    builder = HistoryBuilder()
+    record_sample_run(builder)
+    builder.grant(2, holder="other holder")
+    text = page(builder, tmp_path, "worker-3 exited unexpectedly").text
     assert "2 violations" in text
     assert "token-unique" in text
     assert text.count("granted 1.2") == 2
@@ -72,24 +72,24 @@ def test_report_shows_violations_with_evidence(tmp_path: Path) -> None:
 
 def test_html_in_names_is_escaped(tmp_path: Path) -> None:
     name = "<img src=x>&amp;"
-    story = Story()
-    record_sample_run(story)
-    story.happens("nemesis", FAULT, resource=name)
-    story.request("write", 9, resource=f"{name}:page", op=1, value="1:x")  # token 9 was never granted
-    actual = page(story, tmp_path, name)
+    builder = HistoryBuilder()
+    record_sample_run(builder)
+    builder.add("nemesis", FAULT, resource=name)
+    builder.request("write", 9, resource=f"{name}:page", op=1, value="1:x")  # token 9 was never granted
+    actual = page(builder, tmp_path, name)
     assert actual.text.count(name) >= 4  # fault, store, violation, complaint
     assert "img" not in actual.tags
 
 
 def test_report_has_no_external_resources(tmp_path: Path) -> None:
-    story = Story()
-    record_sample_run(story)
-    assert page(story, tmp_path).addresses == []
+    builder = HistoryBuilder()
+    record_sample_run(builder)
+    assert page(builder, tmp_path).addresses == []
 
 
 def test_interrupted_campaign_is_inconclusive_without_violations() -> None:
-    story = Story()
-    record_sample_run(story)
-    results = Results(RunInfo({}, finished=False), Metrics.of(story.history.operations, check(story.history)))
+    builder = HistoryBuilder()
+    record_sample_run(builder)
+    results = Results(RunInfo({}, finished=False), Metrics.of(builder.history.operations, check(builder.history)))
     assert results.verdict.startswith("Interrupted")
     assert (results.violation_count, results.void) == (0, True)

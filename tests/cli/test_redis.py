@@ -90,10 +90,10 @@ def test_check_detects_unsafe_server_settings(client: redis.Redis, url: str) -> 
     assert "UNKNOWN: " in blind.stdout
 
 
-def test_retire_rejects_server_with_eviction_policy(client: redis.Redis, url: str, nobody: str) -> None:
+def test_retire_rejects_server_with_eviction_policy(client: redis.Redis, url: str, closed_address: str) -> None:
     client.config_set("maxmemory-policy", "allkeys-lru")
     try:
-        refused = run("retire", url, "order-", "--all-upgraded", "--zk", nobody)
+        refused = run("retire", url, "order-", "--all-upgraded", "--zk", closed_address)
     finally:
         client.config_set("maxmemory-policy", "noeviction")
     assert refused.status == 1
@@ -120,9 +120,9 @@ def test_invalid_url_is_rejected(url: str, end: str) -> None:
     assert result.stderr.startswith(("invalid Redis URL", "unknown option"))
 
 
-def test_password_is_never_printed(server: LocalRedis, client: redis.Redis, url: str, nobody: str) -> None:
+def test_password_is_never_printed(server: LocalRedis, client: redis.Redis, url: str, closed_address: str) -> None:
     wrong = url.replace(SECRET, "wr0ng-pass")
-    unreachable = f"redis://user:{SECRET}@{nobody}/0?password={SECRET}"
+    unreachable = f"redis://user:{SECRET}@{closed_address}/0?password={SECRET}"
     for bad in (
         wrong,
         unreachable,

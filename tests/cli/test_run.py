@@ -26,7 +26,7 @@ from zkfence_receivers import open_receiver
 from zkfence_receivers._urls._parse import absolute
 
 from ..tools.proxy import Proxy
-from ..tools.waiting import PATIENCE, Stopwatch, eventually
+from ..tools.waiting import TIMEOUT, Stopwatch, eventually
 from .conftest import ON_A_TERMINAL, ZKFENCE
 
 # A shell with children, a grandchild and a process in a new session, all of which ignore TERM, INT and HUP.
@@ -80,7 +80,7 @@ class Run:
         return "(stopped)" in Path(f"/proc/{self.process.pid}/status").read_text()
 
     def wait(self) -> tuple[int, str, str]:
-        out, errors = self.process.communicate(timeout=PATIENCE)
+        out, errors = self.process.communicate(timeout=TIMEOUT)
         return self.process.returncode, out, errors
 
 
@@ -248,7 +248,7 @@ def shell_on_a_terminal() -> Iterator[tuple[Callable[[str], object], Callable[[s
     def read_until(text: str) -> None:
         nonlocal output
         while text.encode() not in output:
-            readable, _, _ = select.select([ours], [], [], PATIENCE)
+            readable, _, _ = select.select([ours], [], [], TIMEOUT)
             assert readable, f"there is no {text!r} in {output!r}"
             output += os.read(ours, 65536)
         output = output.partition(text.encode())[2]
@@ -282,9 +282,9 @@ def assert_killed_before_regrant(ensemble: LocalEnsemble, client: KazooClient, r
         watch = stack.enter_context(Stopwatch())
         network.refuse()
         for name, run in zip(names, started, strict=True):
-            with FencedLock(client, name).acquire(timeout=PATIENCE):
+            with FencedLock(client, name).acquire(timeout=TIMEOUT):
                 # If the whole machine stalls past the session timeout, the kill cannot happen in time.
-                assert run.processes() == [] or watch.held_up > 0.1
+                assert run.processes() == [] or watch.stall_time > 0.1
             status, _, errors = run.wait()
             assert (status, "is lost" in errors) == (123, True)
 
@@ -308,7 +308,7 @@ def test_slow_initial_connection_does_not_lose_lock(
 ) -> None:
     options = ("--namespace", zkfence_namespace, "--session-timeout", "4")
     with Proxy(zkfence_ensemble.nodes[0].address) as network:
-        network.go_deaf()
+        network.hold_traffic()
         with running(network.address, "a", *options, command=("sleep", "3")) as run:
             time.sleep(silent)
             network.heal()
@@ -334,7 +334,7 @@ def test_killing_supervisor_kills_command_and_removes_files(
         names = [Path(f"/proc/{run.keeper()}/{file}").read_text() for file in ("comm", "cmdline")]
         assert "zkfence" not in "".join(names)  # otherwise `killall zkfence` would kill both supervisor processes
         os.kill(run.process.pid if killed == "front" else run.keeper(), signal.SIGKILL)
-        with FencedLock(zkfence_zk, "killed", namespace=zkfence_namespace).acquire(timeout=PATIENCE):
+        with FencedLock(zkfence_zk, "killed", namespace=zkfence_namespace).acquire(timeout=TIMEOUT):
             assert run.processes() == []
         assert run.wait()[0] == (-signal.SIGKILL if killed == "front" else 125)
         assert list(tmp_path.iterdir()) == []
@@ -426,7 +426,7 @@ def test_suspended_waiter_neither_runs_nor_blocks_others(start, lock):
         eventually(lambda: len(lock.contenders()) == 2, "the run is queued")
         run.process.send_signal(signal.SIGTSTP)
         eventually(run.is_stopped, "the job is stopped")
-    with lock.acquire(timeout=PATIENCE) as other_grant:
+    with lock.acquire(timeout=TIMEOUT) as other_grant:
         run.process.send_signal(signal.SIGCONT)
     assert int(run.line()) > other_grant.token
     run.process.send_signal(signal.SIGTSTP)
@@ -465,13 +465,13 @@ def test_closed_descriptors_stay_closed(zkfence_ensemble, zkfence_namespace):
     check = "for fd in 0 1 2; do [ -e /proc/$$/fd/$fd ] && exit 9; done; exit 3"
     run = [ZKFENCE, "run", "a", "--zk", zkfence_ensemble.hosts, "--namespace", zkfence_namespace, "--"]
     for command, status in [(["sh", "-c", check], 3), (["no-such-command"], 127)]:
-        result = subprocess.run(["sh", "-c", '"$@" <&- >&- 2>&-', "sh", *run, *command], timeout=PATIENCE)
+        result = subprocess.run(["sh", "-c", '"$@" <&- >&- 2>&-', "sh", *run, *command], timeout=TIMEOUT)
         assert result.returncode == status
 
 
 def test_reader_gets_eof_when_command_closes_stdout(start):
     run = start(command=("sh", "-c", "exec sleep 1000 >&-"))
-    assert select.select([run.process.stdout], [], [], PATIENCE)[0]
+    assert select.select([run.process.stdout], [], [], TIMEOUT)[0]
     assert (run.line(), run.process.poll()) == ("", None)
 
 

@@ -14,7 +14,7 @@ import zkfence
 from zkfence.testing import MemoryZooKeeper
 
 from ..tools.proxy import Proxy
-from ..tools.waiting import PATIENCE, eventually
+from ..tools.waiting import TIMEOUT, eventually
 from .conftest import ZKFENCE
 from .test_run import running
 
@@ -49,14 +49,14 @@ def test_standby_pings_watchdog_and_restarts_inherit_socket(zkfence_memory, tmp_
         zkfence.connect(zkfence_memory.hosts, session_timeout=30) as zk,
     ):
         manager.bind(variables["NOTIFY_SOCKET"])
-        manager.settimeout(PATIENCE)
+        manager.settimeout(TIMEOUT)
         grant = zkfence.FencedLock(zk, "job").acquire()
         with subprocess.Popen([*systemd, *run], stdin=listener, env=os.environ | variables) as process:
             try:
                 assert [manager.recv(64) for _ in range(2)] == [b"WATCHDOG=1"] * 2
                 grant.release()
                 for _ in range(2):
-                    with socket.create_connection(listener.getsockname(), PATIENCE) as client:
+                    with socket.create_connection(listener.getsockname(), TIMEOUT) as client:
                         assert client.recv(64) == b"served"
             finally:
                 process.terminate()
@@ -77,7 +77,7 @@ def test_watchdog_is_not_pinged_for_hung_command(zkfence_memory, tmp_path) -> No
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(variables["NOTIFY_SOCKET"])
         run = [ZKFENCE, "run", "job", "--zk", zkfence_memory.hosts, "--", sys.executable, "-c", _HUNG]
-        subprocess.run(run, stdin=manager, env=os.environ | variables, timeout=PATIENCE, check=True)
+        subprocess.run(run, stdin=manager, env=os.environ | variables, timeout=TIMEOUT, check=True)
 
 
 def test_standby_reports_connection_loss(zkfence_memory: MemoryZooKeeper) -> None:
@@ -87,5 +87,5 @@ def test_standby_reports_connection_loss(zkfence_memory: MemoryZooKeeper) -> Non
             eventually(lambda: len(lock.contenders()) == 2, "the standby is queued")
             proxy.refuse()
             proxy.cut()
-            assert select.select([run.process.stderr], [], [], PATIENCE)[0]
+            assert select.select([run.process.stderr], [], [], TIMEOUT)[0]
             assert "no connection to ZooKeeper" in run.process.stderr.readline()

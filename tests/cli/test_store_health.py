@@ -120,10 +120,10 @@ def test_check_reports_proxy_that_drops_connections() -> None:
         proxy.shutdown(socket.SHUT_RDWR)
 
 
-def test_gateway_is_unhealthy_while_redis_is_replica(server: LocalRedis, nobody: str) -> None:
+def test_gateway_is_unhealthy_while_redis_is_replica(server: LocalRedis, closed_address: str) -> None:
     with server.client() as client, serving(gateway(RedisReceiver(client))) as url:
         assert run("check", url).status == 0
-        client.replicaof(*nobody.split(":"))
+        client.replicaof(*closed_address.split(":"))
         eventually(lambda: urllib3.request("GET", f"{url}/health", retries=False).status == 503, "it is unhealthy")
         assert "replica" in failure("check", url)
         client.replicaof("NO", "ONE")

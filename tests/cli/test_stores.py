@@ -257,9 +257,12 @@ def test_invalid_schema_name_is_usage_error(name: str) -> None:
     assert (result.status, "schema name must be" in result.stderr) == (2, True)
 
 
-def test_connection_error_hides_password(zkfence_postgres: LocalPostgres, nobody: str) -> None:
+def test_connection_error_hides_password(zkfence_postgres: LocalPostgres, closed_address: str) -> None:
     result = run(
-        "postgres", "show", psycopg.conninfo.make_conninfo(zkfence_postgres.dsn, port=nobody.partition(":")[2]), "r"
+        "postgres",
+        "show",
+        psycopg.conninfo.make_conninfo(zkfence_postgres.dsn, port=closed_address.partition(":")[2]),
+        "r",
     )
     assert (result.status, "refused" in result.stderr) == (1, True)
     assert zkfence_postgres.password not in result.stderr

@@ -7,7 +7,7 @@ import pytest
 
 from zkfence_receivers.conformance import Grant
 
-from ..receivers.large_data.tools.places import S3, Files, commit, contents
+from ..receivers.large_data.tools.backends import S3, Files, commit, contents
 from .tools.receiver_command import run
 
 NAMES = ["plain", ".eu/sales 100%", "a" * 255, "é" * 127]

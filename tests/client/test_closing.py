@@ -13,7 +13,7 @@ import pytest
 from kazoo.exceptions import ConnectionClosedError
 
 import zkfence
-from tests.tools.waiting import eventually, quickly, raised
+from tests.tools.waiting import eventually, eventually_raises, time_limit
 from zkfence import NotConnected
 from zkfence._client import _client
 from zkfence.testing import LocalEnsemble
@@ -39,11 +39,11 @@ def test_stop_closes_session_on_server(connect: Connect, zk: zkfence.Client, zkf
     client = connect(session_timeout=30.0)
     client.create(zkfence_namespace, ephemeral=True)
     thread = thread_of(client)
-    with quickly(1.0):
+    with time_limit(1.0):
         client.stop()
     assert zk.exists(zkfence_namespace) is None
     eventually(lambda: not thread.is_alive(), "its thread has ended")
-    with quickly(1.0):
+    with time_limit(1.0):
         client.stop()
     client.close()
     client.close()
@@ -52,7 +52,7 @@ def test_stop_closes_session_on_server(connect: Connect, zk: zkfence.Client, zkf
 
 
 def test_context_exit_is_fast_with_hung_server(killable: LocalEnsemble) -> None:
-    with quickly(MAX_STOP_TIME), zkfence.connect(killable.hosts, session_timeout=30.0) as client:
+    with time_limit(MAX_STOP_TIME), zkfence.connect(killable.hosts, session_timeout=30.0) as client:
         thread = thread_of(client)
         killable.nodes[0].pause()
         client.exists_async("/")
@@ -65,7 +65,7 @@ def test_stop_is_fast_while_server_is_down(killable: LocalEnsemble, connect: Con
     killable.nodes[0].kill()
     eventually(lambda: not client.connected, "the loss was noticed")
     thread = thread_of(client)
-    with quickly(MAX_STOP_TIME):
+    with time_limit(MAX_STOP_TIME):
         client.stop()
     eventually(lambda: not thread.is_alive(), "its thread has ended")
 
@@ -75,7 +75,7 @@ def test_stop_is_fast_while_connecting(hung_server: str, blackhole: str) -> None
         client = started_on(hosts)
         thread = thread_of(client)
         time.sleep(0.1)
-        with quickly(MAX_STOP_TIME):
+        with time_limit(MAX_STOP_TIME):
             client.stop()
             client.close()
         eventually(lambda thread=thread: not thread.is_alive(), "its thread has ended")
@@ -87,7 +87,7 @@ def test_stop_is_fast_during_tls_handshake(hung_server: str) -> None:
     client = started_on(hung_server, tls=tls_context())
     thread = thread_of(client)
     time.sleep(0.1)
-    with quickly(MAX_STOP_TIME):
+    with time_limit(MAX_STOP_TIME):
         client.stop()
         client.close()
     eventually(lambda: not thread.is_alive(), "its thread has ended")
@@ -105,7 +105,7 @@ def test_stop_is_fast_during_dns_lookup(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(connection.socket, "getaddrinfo", slow_getaddrinfo)
     client = started_on("zk.example:2181")
     thread = thread_of(client)
-    with quickly(MAX_STOP_TIME):
+    with time_limit(MAX_STOP_TIME):
         client.stop()
         client.close()
     assert thread.is_alive()
@@ -127,7 +127,7 @@ def test_blocking_callback_does_not_delay_stop(connect: Connect, zk: zkfence.Cli
     client.get_async(zkfence_namespace).rawlink(block)
     assert called.wait(60)
     try:
-        with quickly(MAX_STOP_TIME):
+        with time_limit(MAX_STOP_TIME):
             client.stop()
         assert zk.exists(zkfence_namespace) is None
     finally:
@@ -148,10 +148,10 @@ def test_connect_timeout_applies_to_unresponsive_server(kind: str, request: pyte
     threads = set(threading.enumerate())
 
     def connect() -> None:
-        with quickly(1.5):
+        with time_limit(1.5):
             zkfence.connect(hosts, session_timeout=30.0, connect_timeout=0.5)
 
-    raised(NotConnected, f"within 0.5 s. Last attempt: {hosts} timed out", connect)
+    eventually_raises(NotConnected, f"within 0.5 s. Last attempt: {hosts} timed out", connect)
     eventually(lambda: set(threading.enumerate()) <= threads, "no thread is left")
 
 
@@ -203,7 +203,7 @@ def test_process_exit_closes_session(
 ) -> None:
     with start_exiting_program(zkfence_ensemble.hosts, zkfence_namespace, "plain") as process:
         assert zk.exists(zkfence_namespace) is not None
-        with quickly(MAX_STOP_TIME):
+        with time_limit(MAX_STOP_TIME):
             process.communicate("\n", timeout=20)
     assert process.returncode == 0
     assert zk.exists(zkfence_namespace) is None
@@ -213,7 +213,7 @@ def test_process_exit_closes_session(
 def test_process_exit_is_fast_with_hung_server(killable: LocalEnsemble, zkfence_namespace: str, how: str) -> None:
     with start_exiting_program(killable.hosts, zkfence_namespace, how) as process:
         killable.nodes[0].pause()
-        with quickly(MAX_STOP_TIME):
+        with time_limit(MAX_STOP_TIME):
             process.communicate("\n", timeout=40)
     assert process.returncode == 0
 

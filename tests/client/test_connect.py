@@ -19,7 +19,7 @@ from kazoo.protocol.serialization import SASL, Auth, Connect
 from kazoo.security import CREATOR_ALL_ACL
 
 import zkfence
-from tests.tools.waiting import eventually, raised
+from tests.tools.waiting import eventually, eventually_raises
 from zkfence import NotConnected
 from zkfence._client._client import RedactingLogger
 from zkfence._client._hosts import read_hosts
@@ -115,8 +115,10 @@ def test_malformed_auth_is_rejected_without_leaking_it(auth: Any) -> None:
     assert "geheim" not in str(caught.value)
 
 
-def test_refused_connection_is_reported_with_cause(nobody: str) -> None:
-    raised(NotConnected, f"{nobody}: .*refused", lambda: zkfence.connect(nobody, connect_timeout=0.3))
+def test_refused_connection_is_reported_with_cause(closed_address: str) -> None:
+    eventually_raises(
+        NotConnected, f"{closed_address}: .*refused", lambda: zkfence.connect(closed_address, connect_timeout=0.3)
+    )
 
 
 @pytest.fixture
@@ -134,9 +136,9 @@ def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
     return known
 
 
-def test_unresolvable_host_is_reported(names: dict[str, str], nobody: str) -> None:
-    reasons = f"zk-typo:2181: .*not known; {nobody}: .*refused"
-    raised(NotConnected, reasons, lambda: zkfence.connect(f"zk-typo,{nobody}", connect_timeout=0.3))
+def test_unresolvable_host_is_reported(names: dict[str, str], closed_address: str) -> None:
+    reasons = f"zk-typo:2181: .*not known; {closed_address}: .*refused"
+    eventually_raises(NotConnected, reasons, lambda: zkfence.connect(f"zk-typo,{closed_address}", connect_timeout=0.3))
 
 
 def test_failed_dns_lookup_is_retried(

@@ -32,7 +32,7 @@ from kazoo.protocol.states import EventType, KazooState, KeeperState, WatchedEve
 from kazoo.security import CREATOR_ALL_ACL
 
 import zkfence
-from tests.tools.waiting import eventually, quickly
+from tests.tools.waiting import eventually, time_limit
 from zkfence._client._connection import Connection
 from zkfence.testing import LocalEnsemble
 
@@ -348,7 +348,7 @@ def test_hung_server_is_detected_despite_ongoing_requests(
             responses.append(client.exists_async("/"))
             time.sleep(0.05)
 
-    with quickly(3.0):
+    with time_limit(3.0):
         run(send_requests)
     with pytest.raises(ConnectionLoss):
         responses[0].get(timeout=60)
@@ -446,7 +446,7 @@ def test_blocking_callback_does_not_delay_requests(zk: zkfence.Client, zkfence_n
     try:
         getattr(zk, f"{request_}_async")(f"{zkfence_namespace}-other").rawlink(block)
         assert called.wait(60)
-        with quickly(5.0):
+        with time_limit(5.0):
             zk.create(zkfence_namespace)
             assert zk.sync(zkfence_namespace) == zkfence_namespace
     finally:
@@ -477,7 +477,7 @@ def test_signal_storm_leaves_no_pending_requests(zk: zkfence.Client, zkfence_nam
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, before)
-    with quickly(2.0):
+    with time_limit(2.0):
         for _ in range(20):
             assert zk.get(zkfence_namespace)[0] == b""
     assert not zk._queue

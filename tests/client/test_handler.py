@@ -14,7 +14,7 @@ from kazoo.exceptions import ConnectionLoss
 from kazoo.protocol.states import Callback
 
 import zkfence
-from tests.tools.waiting import eventually, quickly
+from tests.tools.waiting import eventually, time_limit
 from zkfence._client import _client, _compat
 from zkfence._client._connection import Connection
 from zkfence._client._handler import Handler, may_block, never_blocks
@@ -111,7 +111,7 @@ def test_many_requests_can_queue_and_stop_is_fast(killable: LocalEnsemble, conne
     client.exists_async("/")
     thread = client._connection._connection_routine
     assert thread is not None
-    with quickly(4.0):
+    with time_limit(4.0):
         client.stop()
     eventually(lambda: not thread.is_alive(), "its thread has ended")
 

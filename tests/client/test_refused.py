@@ -12,7 +12,7 @@ from kazoo.protocol.connection import _CONNECTION_DROP
 from kazoo.protocol.states import KeeperState
 
 import zkfence
-from tests.tools.waiting import eventually, raised
+from tests.tools.waiting import eventually, eventually_raises
 from zkfence import AccessDenied, FencedLock, NotConnected, ZkfenceError
 from zkfence.testing import LocalEnsemble
 
@@ -82,4 +82,4 @@ def test_connection_limit_error_names_max_client_cnxns(strict: LocalEnsemble) ->
         with socket.create_connection(("127.0.0.1", strict.nodes[0].port)):
             zkfence.connect(strict.hosts, connect_timeout=0.5)
 
-    assert isinstance(raised(ZkfenceError, "maxClientCnxns", connect_as_the_second), NotConnected)
+    assert isinstance(eventually_raises(ZkfenceError, "maxClientCnxns", connect_as_the_second), NotConnected)

@@ -119,7 +119,7 @@ def test_grant_survives_hung_server(
         with zkfence.FencedLock(client, "a", namespace=zkfence_namespace) as grant:
             states: list[str] = []
             client.add_listener(states.append)
-            mine.go_deaf()
+            mine.hold_traffic()
             eventually(lambda: "CONNECTED" in states, "connected again")
             eventually(lambda: grant.remaining() > 4 or grant.lost.is_set(), "the new server responds")
             grant.check()

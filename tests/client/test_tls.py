@@ -18,7 +18,7 @@ from typer.testing import CliRunner
 
 import zkfence
 from tests.tools.certificates import key_of
-from tests.tools.waiting import eventually, raised
+from tests.tools.waiting import eventually, eventually_raises
 from zkfence import NotConnected
 from zkfence._client import _server_search
 from zkfence._client._tls import tls_context
@@ -43,7 +43,7 @@ class TlsServer:
         return f"localhost:{self.port}"
 
     def assert_connect_fails(self, why: str, hosts: str = "", **options: object) -> NotConnected:
-        return raised(NotConnected, why, lambda: self.connect(hosts, connect_timeout=0.7, **options))
+        return eventually_raises(NotConnected, why, lambda: self.connect(hosts, connect_timeout=0.7, **options))
 
     def connect(self, hosts: str = "", **options: object) -> zkfence.Client:
         defaults = {"ca": self.folder / "ca.pem", "certfile": self.folder / "client.pem"}
@@ -129,7 +129,9 @@ def test_custom_ssl_context_controls_trust(tls_server: TlsServer) -> None:
     trusting, other = (tls_context(ca=tls_server.folder / ca, certfile=certfile) for ca in ("ca.pem", "stranger.pem"))
     with zkfence.connect(tls_server.localhost, tls=trusting) as client:
         assert client.connected
-    raised(NotConnected, "certificate", lambda: zkfence.connect(tls_server.localhost, tls=other, connect_timeout=0.7))
+    eventually_raises(
+        NotConnected, "certificate", lambda: zkfence.connect(tls_server.localhost, tls=other, connect_timeout=0.7)
+    )
 
 
 def test_requests_from_many_threads(tls_server: TlsServer, zkfence_namespace: str) -> None:

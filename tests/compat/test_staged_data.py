@@ -8,7 +8,7 @@ import pytest
 
 from zkfence_receivers import StaleToken, Stamp
 
-from ..receivers.large_data.tools.places import S3, Files, commit, contents
+from ..receivers.large_data.tools.backends import S3, Files, commit, contents
 from .tools.baselines import RELEASES, environment_for, since, sources_of
 
 MULTIPART = 17 * 2**20  # large enough for a multipart upload in every release

@@ -101,8 +101,8 @@ def test_zookeeper_settings(secured, set_secret, monkeypatch, zkfence_namespace)
         assert zk.get(only_sasl)[0] == b"read"
 
 
-def test_connect_timeout(monkeypatch, nobody):
-    monkeypatch.setenv("ZKFENCE_ZK", nobody)
+def test_connect_timeout(monkeypatch, closed_address):
+    monkeypatch.setenv("ZKFENCE_ZK", closed_address)
     monkeypatch.setenv("ZKFENCE_CONNECT_TIMEOUT", "125ms")
     with pytest.raises(zkfence.NotConnected, match=r"0\.125"):
         zkfence.connect()

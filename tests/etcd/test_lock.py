@@ -36,7 +36,7 @@ from zkfence_receivers import (
 )
 
 from ..tools.proxy import PlainLink, Proxy
-from ..tools.waiting import PATIENCE, eventually, raised
+from ..tools.waiting import TIMEOUT, eventually, eventually_raises
 
 
 @pytest.fixture
@@ -56,7 +56,7 @@ def unique_lock(client: EtcdClient, **options: Any) -> EtcdLock:
 
 
 def call_etcd(client: EtcdClient, method: str, **request: object) -> Any:
-    return client.ask(method, request, now() + PATIENCE)
+    return client.ask(method, request, now() + TIMEOUT)
 
 
 def in_thread(call: Any) -> threading.Thread:
@@ -75,7 +75,7 @@ def test_lock_is_exclusive_and_tokens_increase(lock: EtcdLock) -> None:
             lock.acquire(timeout=0)
         assert 0 < first.remaining() <= 600
         first.check()
-    with lock.acquire(timeout=PATIENCE) as second:
+    with lock.acquire(timeout=TIMEOUT) as second:
         assert second.token > first.token
     assert second.remaining() == 0
     assert not second.lost.is_set()
@@ -115,7 +115,7 @@ def test_timeout_names_holder_and_removes_waiter(zkfence_etcd: LocalEtcd, etcd: 
     with lock as grant, zkfence_etcd.client() as other:
         waiting = EtcdLock(other, lock.name, ttl=600)
         pattern = r"not free within 0\.5 s: held by process \d+ on .* \(nightly run\)"
-        error = raised(LockTimeout, pattern, lambda: waiting.acquire(timeout=0.5))
+        error = eventually_raises(LockTimeout, pattern, lambda: waiting.acquire(timeout=0.5))
         assert error.holder is not None
         assert error.holder.holder == grant.holder
         eventually(lambda: [each.token for each in lock.contenders()] == [grant.token], "only the holder is left")
@@ -129,7 +129,7 @@ def test_timeout_names_current_holder_after_handover(
     def work() -> None:
         with lock as grant:
             second.append(grant)
-            end.wait(PATIENCE)
+            end.wait(TIMEOUT)
 
     thread = in_thread(work)
     eventually(lambda: len(lock.contenders()) == 2, "it waits")
@@ -142,7 +142,7 @@ def test_timeout_names_current_holder_after_handover(
     with zkfence_etcd.client() as other:
         monkeypatch.setattr(other, "await_deletion", hand_over_then_time_out)
         with pytest.raises(LockTimeout) as caught:
-            EtcdLock(other, lock.name, ttl=600).acquire(timeout=PATIENCE)
+            EtcdLock(other, lock.name, ttl=600).acquire(timeout=TIMEOUT)
     end.set()
     thread.join()
     assert caught.value.holder is not None
@@ -215,8 +215,8 @@ def test_signal_handler_exception_propagates_to_caller(
         with lock, zkfence_etcd.client() as other:
             monkeypatch.setattr(HTTPConnection, "request", signal_first)
             with pytest.raises(kind, match="time limit"):
-                EtcdLock(other, lock.name, ttl=600).acquire(timeout=PATIENCE)
-            eventually(lambda: sent.get(timeout=PATIENCE).endswith(during), "no more signals are sent")
+                EtcdLock(other, lock.name, ttl=600).acquire(timeout=TIMEOUT)
+            eventually(lambda: sent.get(timeout=TIMEOUT).endswith(during), "no more signals are sent")
             eventually(lambda: len(lock.contenders()) == 1, "only the holder is left")
     finally:
         signal.signal(signal.SIGUSR1, before)
@@ -301,7 +301,7 @@ def test_holder_detects_revoked_lease_or_deleted_key(etcd: EtcdClient, take_away
     grant = EtcdLock(etcd, uuid.uuid4().hex, ttl=3).acquire()
     handle = MemoryReceiver().claim("r", grant)
     take_away(etcd, grant)
-    assert grant.lost.wait(PATIENCE)
+    assert grant.lost.wait(TIMEOUT)
     with pytest.raises(LockLost, match="its lease was revoked, or its key was deleted"):
         grant.check()
     with pytest.raises(LockLost):
@@ -317,10 +317,10 @@ def test_close_notifies_holders_and_frees_locks(zkfence_etcd: LocalEtcd, lock: E
     with pytest.raises(LockLost), strict as grant:  # noqa: PT012
         grant.on_lost(notified.put)
         client.close()
-        assert notified.get(timeout=PATIENCE) is grant
+        assert notified.get(timeout=TIMEOUT) is grant
         lock.acquire(timeout="1m").release()
     grant.on_lost(notified.put)
-    assert notified.get(timeout=PATIENCE) is grant
+    assert notified.get(timeout=TIMEOUT) is grant
     assert notified.empty()
 
 
@@ -341,13 +341,13 @@ def test_partitioned_holder_expires_before_lock_is_regranted(zkfence_etcd: Local
     with Proxy(zkfence_etcd.endpoint, PlainLink) as proxy, EtcdClient(proxy.address) as cut_off:
         grant = EtcdLock(cut_off, name, ttl=2).acquire()
         lost = grant.lost
-        proxy.go_deaf()
-        with EtcdLock(etcd, name).acquire(timeout=PATIENCE) as other:
+        proxy.hold_traffic()
+        with EtcdLock(etcd, name).acquire(timeout=TIMEOUT) as other:
             assert grant.remaining() == 0
             with pytest.raises(LockLost, match="etcd did not respond in time"):
                 grant.check()
             assert other.token > grant.token
-        assert lost.wait(PATIENCE)
+        assert lost.wait(TIMEOUT)
         proxy.heal()
         grant.release()
 
@@ -437,7 +437,7 @@ def test_renewal_spanning_election_is_retried(
     with lock as grant:
         deadline = grant._lease.ends_at
         monkeypatch.setattr(etcd, "ask", in_an_old_term)
-        assert grant._lease.renew(now() + PATIENCE)
+        assert grant._lease.renew(now() + TIMEOUT)
         assert grant._lease.ends_at > deadline
 
 
@@ -461,17 +461,17 @@ def test_waiter_detects_release_missed_by_watch(
 
     with lock as grant, zkfence_etcd.client() as other:
         monkeypatch.setattr(other, "await_deletion", release_first)
-        with EtcdLock(other, lock.name, ttl=600 if fault == "compaction" else 2).acquire(timeout=PATIENCE) as successor:
+        with EtcdLock(other, lock.name, ttl=600 if fault == "compaction" else 2).acquire(timeout=TIMEOUT) as successor:
             assert successor.token > grant.token
 
 
-def test_fails_over_to_next_endpoint(zkfence_etcd: LocalEtcd, nobody: str) -> None:
-    with EtcdClient(f"{nobody}, http://{zkfence_etcd.endpoint}") as client, unique_lock(client) as grant:
+def test_fails_over_to_next_endpoint(zkfence_etcd: LocalEtcd, closed_address: str) -> None:
+    with EtcdClient(f"{closed_address}, http://{zkfence_etcd.endpoint}") as client, unique_lock(client) as grant:
         grant.check()
 
 
-def test_unreachable_etcd_raises_instead_of_reporting_busy(nobody: str) -> None:
-    with EtcdClient(nobody) as client:
+def test_unreachable_etcd_raises_instead_of_reporting_busy(closed_address: str) -> None:
+    with EtcdClient(closed_address) as client:
         with pytest.raises(NoAnswer, match=r"etcd did not respond within 0\.1 s"):
             EtcdLock(client, "a").acquire(timeout=0.1)
         with pytest.raises(NotConnected, match="no etcd server responds"):
@@ -522,7 +522,7 @@ def test_cancelled_watch_returns_early(etcd: EtcdClient) -> None:
     call_etcd(etcd, "kv/put", key=key)
     revision = int(call_etcd(etcd, "kv/put", key=key)["header"]["revision"])
     call_etcd(etcd, "kv/compaction", revision=str(revision))
-    until = now() + PATIENCE
+    until = now() + TIMEOUT
     etcd.await_deletion(key, revision - 2, until)
     assert now() < until
 
@@ -533,7 +533,7 @@ def test_key_of_other_program_blocks_acquisition(lock: EtcdLock, etcd: EtcdClien
     key = f"/zkfence/locks/{lock.name.replace('/', '%2F')}/694d77aa9e38260f"
     call_etcd(etcd, "kv/put", key=b64encode(key.encode()).decode(), value=b64encode(value.encode()).decode())
     assert lock.try_acquire() is None
-    raised(LockTimeout, f"another program, with the key {key}", lambda: lock.acquire(timeout=0.1))
+    eventually_raises(LockTimeout, f"another program, with the key {key}", lambda: lock.acquire(timeout=0.1))
 
 
 def test_etcd_error_message_is_propagated(etcd: EtcdClient) -> None:

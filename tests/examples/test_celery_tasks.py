@@ -18,7 +18,7 @@ import zkfence
 from zkfence_receivers import RedisReceiver
 
 from ..tools.pages import ROOT
-from ..tools.waiting import PATIENCE, eventually
+from ..tools.waiting import TIMEOUT, eventually
 from .tools.takeover import break_current_lock
 
 CELERY = Path(sysconfig.get_path("scripts")) / "celery"
@@ -61,6 +61,6 @@ def test_stale_duplicate_task_is_rejected(
             eventually(lambda: client.hlen(parts) == 4, "the delegates' parts")
 
         worker.terminate()
-        assert worker.wait(PATIENCE) == 0, log.read_text()
+        assert worker.wait(TIMEOUT) == 0, log.read_text()
         with zkfence.FencedLock(zk, "catalog").acquire(timeout=0) as grant:
             assert store.claim("catalog", grant).read() == b"new"

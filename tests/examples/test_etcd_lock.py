@@ -13,7 +13,7 @@ from zkfence.etcd import EtcdLock
 from zkfence.testing import LocalEtcd
 from zkfence_receivers import FileReceiver, StaleToken
 
-from ..tools.waiting import PATIENCE
+from ..tools.waiting import TIMEOUT
 
 
 def test_replaced_holder_cannot_append(zkfence_etcd: LocalEtcd, tmp_path: Path) -> None:
@@ -21,7 +21,7 @@ def test_replaced_holder_cannot_append(zkfence_etcd: LocalEtcd, tmp_path: Path) 
 
         def lose_lock() -> str:
             [holder] = EtcdLock(other, "diary").contenders()
-            other.ask("lease/revoke", {"ID": int(holder.path.rpartition("/")[2], 16)}, now() + PATIENCE)
+            other.ask("lease/revoke", {"ID": int(holder.path.rpartition("/")[2], 16)}, now() + TIMEOUT)
             add_line(other, store, lambda: "new")
             return "late"
 

@@ -6,7 +6,7 @@ import psycopg
 import pytest
 
 import zkfence
-from examples.jobs import work_off
+from examples.jobs import run_pending_jobs
 from zkfence_receivers import PostgresReceiver, StaleToken
 
 from .tools.takeover import break_current_lock
@@ -21,13 +21,13 @@ def test_workers_share_jobs_and_replaced_worker_cannot_commit(
             return connection.execute("SELECT result FROM jobs ORDER BY id").fetchall()
 
         def lose_lock(_: str) -> str:
-            work_off(other_zk, store, connection, str.upper)
+            run_pending_jobs(other_zk, store, connection, str.upper)
             assert results() == [(None,), ("MILK",)]
             break_current_lock(other_zk, "job-1")
-            work_off(other_zk, store, connection, str.upper)
+            run_pending_jobs(other_zk, store, connection, str.upper)
             return "late"
 
         with pytest.raises((zkfence.LockLost, StaleToken)):
-            work_off(zk, store, connection, lose_lock)
-        work_off(zk, store, connection, str.lower)
+            run_pending_jobs(zk, store, connection, lose_lock)
+        run_pending_jobs(zk, store, connection, str.lower)
         assert results() == [("TEA",), ("MILK",)]

@@ -11,7 +11,7 @@ from pathlib import Path
 import yaml
 
 from ..tools.pages import ROOT
-from ..tools.waiting import PATIENCE
+from ..tools.waiting import TIMEOUT
 
 
 def test_container_command_and_readiness_probe_work(zookeeper: str, tmp_path: Path) -> None:
@@ -35,4 +35,4 @@ def test_container_command_and_readiness_probe_work(zookeeper: str, tmp_path: Pa
         assert scheduler.stdout.readline() == "at work\n"
         subprocess.run(container["readinessProbe"]["exec"]["command"], env=environment, check=True)
         scheduler.terminate()
-        assert scheduler.wait(PATIENCE) == 143
+        assert scheduler.wait(TIMEOUT) == 143

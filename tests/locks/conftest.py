@@ -16,7 +16,7 @@ from kazoo.protocol.states import Callback
 
 import zkfence
 from tests.tools.sessions import end_session
-from tests.tools.waiting import PATIENCE, eventually
+from tests.tools.waiting import TIMEOUT, eventually
 from zkfence import FencedLock, _lock
 from zkfence._core._operations import Batch, ConnectionLost, Create, Effect, PastHolder, Replies, WaitChanged
 from zkfence._lock import _Lock
@@ -159,7 +159,7 @@ def in_background() -> Iterator[Callable[[Callable[[], Any]], Background]]:
 
     yield start
     for background in started:
-        background.thread.join(PATIENCE)
+        background.thread.join(TIMEOUT)
         assert not background.thread.is_alive(), "a background thread did not finish"
 
 
@@ -184,7 +184,7 @@ class Background:
         return not self.thread.is_alive()
 
     def result(self) -> Any:
-        self.thread.join(PATIENCE)
+        self.thread.join(TIMEOUT)
         assert self.done, "not finished in time"
         if self._error is not None:
             raise self._error
@@ -254,7 +254,7 @@ class LockQueue:
 
         self.driver = WatchedDriver
 
-    def enqueue(self, lock: _Lock, *, timeout: float = PATIENCE) -> Acquirer:
+    def enqueue(self, lock: _Lock, *, timeout: float = TIMEOUT) -> Acquirer:
         """Start acquiring the lock in a thread, and return once it is granted or blocked."""
         acquirer = Acquirer(lock)
 
@@ -283,7 +283,7 @@ def deliver_events(client: KazooClient) -> None:
     delivered = threading.Event()
     client.exists("/")  # ZooKeeper delivers pending events before later responses
     client.handler.dispatch_callback(Callback("watch", delivered.set, ()))
-    assert delivered.wait(PATIENCE)
+    assert delivered.wait(TIMEOUT)
 
 
 @pytest.fixture
@@ -292,5 +292,5 @@ def queue(monkeypatch: pytest.MonkeyPatch) -> Iterator[LockQueue]:
     monkeypatch.setattr(_lock, "Driver", queue.driver)
     yield queue
     for acquirer in queue.acquirers:
-        acquirer.acquiring.thread.join(PATIENCE)
+        acquirer.acquiring.thread.join(TIMEOUT)
         assert acquirer.acquiring.done, "a queued acquisition did not finish"

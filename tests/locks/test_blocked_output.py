@@ -14,7 +14,7 @@ import pytest
 import zkfence
 import zkfence.aio
 from tests.tools.proxy import Proxy
-from tests.tools.waiting import PATIENCE, eventually
+from tests.tools.waiting import TIMEOUT, eventually
 from zkfence import FencedLock
 from zkfence.etcd import EtcdLock
 
@@ -25,7 +25,7 @@ def blocked_log(caplog, level=logging.DEBUG):
 
     class Blocked(logging.Handler):
         def emit(self, record):
-            if record.name.startswith(("zkfence", "kazoo")) and not unblocked.wait(PATIENCE / 2):
+            if record.name.startswith(("zkfence", "kazoo")) and not unblocked.wait(TIMEOUT / 2):
                 timed_out.set()
                 unblocked.set()
 
@@ -70,7 +70,7 @@ def test_event_loop_survives_lost_term_and_failed_callback(zk, other_zk, zkfence
             break
 
     with blocked_log(caplog):
-        asyncio.run(asyncio.wait_for(lead(), PATIENCE))
+        asyncio.run(asyncio.wait_for(lead(), TIMEOUT))
 
 
 def test_deleted_node_is_detected_while_kazoo_watcher_blocks(zkfence_ensemble, zk, zkfence_namespace):
@@ -81,7 +81,7 @@ def test_deleted_node_is_detected_while_kazoo_watcher_blocks(zkfence_ensemble, z
             zk.create(f"{zkfence_namespace}/config")
             eventually(lambda: grant.path in plain._data_watchers, "the node is watched")
             zk.delete(grant.path)
-            assert grant.lost.wait(PATIENCE)
+            assert grant.lost.wait(TIMEOUT)
         finally:
             unblocked.set()
 
@@ -101,7 +101,7 @@ def run_worker(ensemble, namespace, body):
         "logging.basicConfig(level=logging.INFO)\n"
     )
     command = [sys.executable, "-c", program + body, ensemble.hosts, namespace]
-    return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
 
 
 def test_grace_period_is_enforced_while_logging_locks_are_held(zkfence_ensemble, zkfence_namespace, lock):
@@ -113,7 +113,7 @@ with zkfence.exit_on_signals(grace=0, interrupt=False):
     time.sleep(1000)
 """
     assert run_worker(zkfence_ensemble, zkfence_namespace, body).returncode == 128 + signal.SIGTERM
-    lock.acquire(timeout=PATIENCE).release()
+    lock.acquire(timeout=TIMEOUT).release()
 
 
 def test_queued_records_are_written_at_exit(zkfence_ensemble, zkfence_namespace):

@@ -115,7 +115,7 @@ def test_paused_server_loses_grant_by_deadline_and_client_recovers(
             resume_at = _lease.now() + 1.5 * MAX_TIMEOUT
             assert grant.lost.wait(60)
             notified_after = _lease.now() - spy.last_request
-            assert notified_after < MAX_TIMEOUT + watch.held_up, "the session may already have expired"
+            assert notified_after < MAX_TIMEOUT + watch.stall_time, "the session may already have expired"
             assert notified.wait(60)
             for use in (grant.check, lambda: grant.stamp("r"), lambda: handle.write(b"1"), handle.read):
                 with pytest.raises(LockLost, match="in time"):
@@ -603,7 +603,7 @@ def test_deadline_uses_negotiated_timeout(
         eventually(lambda: len(spy.sent_at) >= 3, "heartbeats follow the negotiated timeout")
         with Stopwatch() as watch, paused(server):
             assert grant.lost.wait(60)
-            assert _lease.now() < spy.last_request + MAX_TIMEOUT + watch.held_up
+            assert _lease.now() < spy.last_request + MAX_TIMEOUT + watch.stall_time
 
 
 def test_deadline_is_unverified_without_negotiated_timeout(

@@ -11,14 +11,14 @@ import pytest
 
 import zkfence
 import zkfence.aio
-from tests.tools.hearing import hearing
-from tests.tools.waiting import PATIENCE, eventually
+from tests.tools.events import capture_events
+from tests.tools.waiting import TIMEOUT, eventually
 from zkfence import events
 
 
 @pytest.fixture
 def received() -> Iterator[list[events.Event]]:
-    with hearing() as received:
+    with capture_events() as received:
         yield received
 
 
@@ -45,7 +45,7 @@ def test_failed_acquisition_and_loss_emit_events(zk: zkfence.Client, received: l
     grant = zkfence.FencedLock(zk, "busy").acquire()
     other = threading.Thread(target=_give_up, args=[zkfence.FencedLock(zk, "busy")])
     other.start()
-    other.join(PATIENCE)
+    other.join(TIMEOUT)
     zk.delete(grant.path)
 
     eventually(lambda: len(events_of("busy", received)) == 7, "all events are delivered")
@@ -89,7 +89,7 @@ def test_blocking_or_failing_listener_is_isolated(
     unblocked = threading.Event()
 
     def block(_: events.Event) -> None:
-        unblocked.wait(PATIENCE)
+        unblocked.wait(TIMEOUT)
         raise RuntimeError("a bad listener")
 
     end = events.listen(block)

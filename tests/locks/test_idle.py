@@ -11,7 +11,7 @@ from kazoo.client import KazooClient
 
 import zkfence
 from tests.tools.proxy import CREATE2, Proxy, of
-from tests.tools.waiting import PATIENCE, Stopwatch, eventually
+from tests.tools.waiting import TIMEOUT, Stopwatch, eventually
 from zkfence import FencedLock
 from zkfence._client._compat import incompatibilities
 from zkfence._clock import now, started_at
@@ -19,7 +19,7 @@ from zkfence._core._operations import Backoff
 from zkfence._session import _session
 from zkfence._session._session import Session
 
-TIMEOUT = 4.0
+SESSION_TIMEOUT = 4.0
 own_loop_only = pytest.mark.skipif(bool(incompatibilities()), reason="the fallback loop reports no responses")
 
 
@@ -29,21 +29,26 @@ def waited_for_proof(faults):
 
 def test_idle_client_acquires_free_lock_immediately(connect, zkfence_ensemble, zkfence_namespace, faults):
     with (
-        zkfence_ensemble.client(session_timeout=TIMEOUT) as stock,
-        zkfence_ensemble.client(session_timeout=TIMEOUT) as restarted,
+        zkfence_ensemble.client(session_timeout=SESSION_TIMEOUT) as stock,
+        zkfence_ensemble.client(session_timeout=SESSION_TIMEOUT) as restarted,
         Stopwatch() as watch,
     ):
-        reading = connect(session_timeout=TIMEOUT)  # sends reads, so kazoo never pings
-        clients = {"idle": connect(session_timeout=TIMEOUT), "reading": reading, "stock": stock, "again": restarted}
+        reading = connect(session_timeout=SESSION_TIMEOUT)  # sends reads, so kazoo never pings
+        clients = {
+            "idle": connect(session_timeout=SESSION_TIMEOUT),
+            "reading": reading,
+            "stock": stock,
+            "again": restarted,
+        }
         locks = [FencedLock(client, name, namespace=zkfence_namespace) for name, client in clients.items()]
         restarted.stop()
         eventually(lambda: not Session.of(restarted)._heartbeat._is_running, "the heartbeat thread exits")
         restarted.start()
-        until = now() + TIMEOUT
+        until = now() + SESSION_TIMEOUT
         eventually(lambda: reading.exists("/") and now() > until, "the handshakes are too old", every=0.1)
         for lock in locks:
-            lock.acquire(timeout=PATIENCE).release()
-            assert not waited_for_proof(faults) or watch.held_up > TIMEOUT / 10, lock.name
+            lock.acquire(timeout=TIMEOUT).release()
+            assert not waited_for_proof(faults) or watch.stall_time > SESSION_TIMEOUT / 10, lock.name
 
 
 @own_loop_only
@@ -55,12 +60,12 @@ def test_response_reports_send_time_of_its_request(zkfence_ensemble, zkfence_nam
         client._observe(reported.append, lambda: False)
         held, began = proxy.hold_reply(of(CREATE2)), now()
         client.create_async(f"{zkfence_namespace}-1", ephemeral=True, include_data=True)
-        assert held.done.wait(PATIENCE)
+        assert held.done.wait(TIMEOUT)
         between = now()
         client.create_async(zkfence_namespace, ephemeral=True)  # fires the watch
         last = client.exists_async("/")
         proxy.heal()
-        last.get(timeout=PATIENCE)
+        last.get(timeout=TIMEOUT)
         assert began <= reported[0] <= between <= reported[1]
 
 
@@ -86,8 +91,8 @@ def test_lease_after_reconnect_starts_at_successful_attempt(zkfence_ensemble, zk
             healed_at = now()
             with Stopwatch() as watch:
                 proxy.heal()
-                with lock.acquire(timeout=PATIENCE) as grant:
-                    assert grant.remaining() + now() > healed_at + 30.0 * 0.99 - 0.3 - watch.held_up
+                with lock.acquire(timeout=TIMEOUT) as grant:
+                    assert grant.remaining() + now() > healed_at + 30.0 * 0.99 - 0.3 - watch.stall_time
         finally:
             client.stop()
             client.close()
@@ -106,11 +111,11 @@ def test_newly_started_kazoo_client_acquires_without_waiting(zkfence_ensemble, z
 
 def test_kazoo_client_of_unknown_age_waits_for_valid_lease(zkfence_ensemble, zkfence_namespace, monkeypatch):
     monkeypatch.setattr(_session, "thread_started_at", lambda client: -math.inf)
-    monkeypatch.setattr(_session, "_PROOF_TIME", PATIENCE)
-    with zkfence_ensemble.client(session_timeout=TIMEOUT) as client:
+    monkeypatch.setattr(_session, "_PROOF_TIME", TIMEOUT)
+    with zkfence_ensemble.client(session_timeout=SESSION_TIMEOUT) as client:
         began = now()
         FencedLock(client, "a", namespace=zkfence_namespace).acquire(timeout=0.1).release()
-        assert now() - began > TIMEOUT / 4, "the client waits for a valid lease"
+        assert now() - began > SESSION_TIMEOUT / 4, "the client waits for a valid lease"
 
 
 def test_stall_is_reported_if_heartbeat_detects_it_first(lock, monkeypatch):
@@ -118,7 +123,7 @@ def test_stall_is_reported_if_heartbeat_detects_it_first(lock, monkeypatch):
         assert not lock._session.stalled()
         monkeypatch.setattr(lock._session, "now", lambda: now() + 60)
         lock._session._heartbeat.connection_changed()
-        assert grant.lost.wait(PATIENCE)
+        assert grant.lost.wait(TIMEOUT)
         with pytest.raises(zkfence.LockLost, match="process stalled"):
             grant.check()
 
@@ -129,6 +134,6 @@ def test_stall_is_reported_if_node_deletion_is_detected_first(lock, other_zk, mo
         monkeypatch.setattr(lock._session._heartbeat, "_lose", lambda: None)
         monkeypatch.setattr(lock._session, "now", lambda: now() + 60)
         other_zk.delete(grant.path)  # simulate session expiry
-        assert lost.wait(PATIENCE)
+        assert lost.wait(TIMEOUT)
         with pytest.raises(zkfence.LockLost, match="process stalled"):
             grant.check()

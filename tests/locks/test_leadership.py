@@ -13,7 +13,7 @@ import pytest
 from kazoo.client import KazooClient
 
 import zkfence
-from tests.tools.waiting import PATIENCE, eventually
+from tests.tools.waiting import TIMEOUT, eventually
 from zkfence import FencedLock, Leadership, LockLost, NotConnected, Token
 from zkfence.testing import LocalEnsemble
 from zkfence_receivers import MemoryReceiver, StaleToken
@@ -44,7 +44,7 @@ def test_standby_takes_over_after_stop(
         for term in leadership:
             with term as grant:
                 tokens.append(grant.token)
-                assert not term.lasts(PATIENCE)
+                assert not term.lasts(TIMEOUT)
 
     leading = in_background(lambda: lead(first))
     eventually(lambda: len(tokens) == 1, "the first instance leads")
@@ -84,7 +84,7 @@ def test_new_term_starts_after_session_loss(
             if len(tokens) == 3:
                 break
             end_session(zk)
-            assert not term.lasts(PATIENCE)
+            assert not term.lasts(TIMEOUT)
             report.write(b"late")  # raises LockLost, which ends only the current term
     assert all(before < after for before, after in pairwise(tokens))
     assert lock.holder() is None
@@ -117,7 +117,7 @@ def test_errors_of_other_lock_with_same_name_and_token_propagate(zk, lock, zkfen
                 assert grant.token == leader.token
                 if expected is LockLost:
                     zk.delete(grant.path)
-                    assert grant.lost.wait(PATIENCE)
+                    assert grant.lost.wait(TIMEOUT)
                     grant.check()
                 late = store.claim("r", grant.delegate())
                 grant.release()
@@ -160,7 +160,7 @@ def test_standby_takes_over_from_terminated_process(
         assert worker.stdout is not None
         assert worker.stdout.readline() == "leads\n"
         worker.send_signal(signum)
-        assert worker.wait(PATIENCE) == status
+        assert worker.wait(TIMEOUT) == status
     if signum == signal.SIGTERM:
         assert other.holder() is None
     for term in Leadership(other):

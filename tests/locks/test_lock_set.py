@@ -14,7 +14,7 @@ from kazoo.client import KazooClient
 import zkfence
 from tests.tools.holders import Holders
 from tests.tools.proxy import Proxy
-from tests.tools.waiting import PATIENCE, eventually
+from tests.tools.waiting import TIMEOUT, eventually
 from zkfence import FencedLock, FencedLocks, LockLost, LockTimeout, WouldDeadlock, _grant
 from zkfence.testing import LocalEnsemble
 
@@ -56,7 +56,7 @@ def test_overlapping_lock_sets_do_not_deadlock(
         while time.monotonic() < end or turns < 5:
             names = rng.sample("abcd", rng.choice([2, 3]))
             locks = FencedLocks((zk, other_zk)[worker % 2], names, namespace=zkfence_namespace)
-            with locks.acquire(timeout=PATIENCE) as grants:
+            with locks.acquire(timeout=TIMEOUT) as grants:
                 holders.work(*grants.values())
             turns += 1
         return turns
@@ -131,7 +131,7 @@ def test_self_deadlock_is_detected_before_acquiring(
 ) -> None:
     with FencedLock(zk, "b", namespace=zkfence_namespace):
         with pytest.raises(WouldDeadlock, match="'b'"):
-            locks.acquire(timeout=PATIENCE)
+            locks.acquire(timeout=TIMEOUT)
         assert nodes.epochs("a") == [], "lock a was never created"
         assert locks.try_acquire() is None
 
@@ -150,7 +150,7 @@ def test_lost_lock_is_reported_without_affecting_others(
     def work() -> None:
         with FencedLocks(zk, ["a", "b"], namespace=zkfence_namespace, raise_if_lost=True) as grants:
             other_zk.delete(grants["a"].path)
-            assert grants["a"].lost.wait(PATIENCE)
+            assert grants["a"].lost.wait(TIMEOUT)
             grants["b"].check()
             with pytest.raises(LockLost, match="'a'"):
                 grants.check()
@@ -164,7 +164,7 @@ def test_lock_lost_during_acquisition_is_reacquired(
     locks: FencedLocks, other_b: FencedLock, other_zk: KazooClient, nodes: Nodes, in_background: RunInBackground
 ) -> None:
     with other_b:
-        waiting = in_background(lambda: locks.acquire(timeout=PATIENCE))
+        waiting = in_background(lambda: locks.acquire(timeout=TIMEOUT))
         eventually(lambda: len(nodes.contenders("b")) == 2, "the set waits for lock b")
         (lost,) = nodes.contenders("a")
         other_zk.delete(lost)
@@ -201,7 +201,7 @@ def test_release_during_outage_waits_only_once(
         Proxy(zkfence_ensemble.nodes[0].address) as network,
         zkfence.connect(network.address, session_timeout=2.0) as zk,
     ):
-        grants = FencedLocks(zk, ["a", "b", "c"], namespace=zkfence_namespace).acquire(timeout=PATIENCE)
+        grants = FencedLocks(zk, ["a", "b", "c"], namespace=zkfence_namespace).acquire(timeout=TIMEOUT)
         network.refuse()
         monkeypatch.setattr(_grant, "leave_now", leave_now)
         grants.release()

@@ -13,7 +13,7 @@ from kazoo.client import KazooClient
 from kazoo.protocol.states import EventType, KeeperState, WatchedEvent
 
 import zkfence
-from tests.tools.sessions import lose_a_create
+from tests.tools.sessions import drop_next_create
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, ForkedError, Grant, GrantReleased, LockLost
 from zkfence._core._operations import PastHolder, WaitChanged
@@ -88,7 +88,7 @@ def test_request_dropped_at_session_expiry_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
     """Without the retry, an `acquire()` with no timeout would hang."""
-    lost = lose_a_create(lock._session.kazoo, monkeypatch)
+    lost = drop_next_create(lock._session.kazoo, monkeypatch)
     acquiring = in_background(lambda: lock.acquire(timeout=20))
     assert lost.wait(60)
     end_session(zk)

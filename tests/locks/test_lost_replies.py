@@ -18,7 +18,7 @@ import pytest
 
 import zkfence
 from tests.tools.lagging import lagging_follower
-from tests.tools.proxy import CLOSE, CREATE2, DELETE, MULTI, PING, SYNC, Chosen, Proxy, Request, of
+from tests.tools.proxy import CLOSE, CREATE2, DELETE, MULTI, PING, SYNC, Proxy, Request, RequestFilter, of
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, LockLost, LockTimeout, NotConnected
 from zkfence.testing import LocalEnsemble, Zombie, waiting
@@ -54,7 +54,7 @@ def ensemble3() -> Iterator[LocalEnsemble]:
         yield ensemble
 
 
-def nth_request(number: int) -> Chosen:
+def nth_request(number: int) -> RequestFilter:
     """Return a predicate that matches the request with this zero-based index, not counting pings."""
     counted = count()
     return lambda request: request.opcode != PING and next(counted) == number

@@ -11,7 +11,7 @@ import pytest
 from kazoo.client import KazooClient
 
 import zkfence
-from tests.tools.hearing import hearing
+from tests.tools.events import capture_events
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, NoAnswer, NotConnected, ZooKeeperFailed
 from zkfence._session._inquiry import Inquiry
@@ -43,7 +43,7 @@ def test_acquire_times_out_during_outage_and_leaves_no_node(ensemble: LocalEnsem
         ensemble.nodes[0].kill()
         eventually(lambda: not client.connected, "the client is disconnected")
         assert isinstance(inquiry.timed_out(1.0), NoAnswer), "earlier responses do not hide the outage"
-        with hearing() as received, pytest.raises(NoAnswer):
+        with capture_events() as received, pytest.raises(NoAnswer):
             lock.acquire(timeout=0.02)
         assert [each.error for each in received if isinstance(each, GaveUp)] == [NoAnswer], (
             "listeners get the same error"

@@ -69,7 +69,7 @@ def test_held_reply_delays_subsequent_replies(
 def test_held_requests_are_delivered_after_heal(
     proxy: Proxy, proxied_zk: KazooClient, zk: KazooClient, zkfence_namespace: str
 ) -> None:
-    proxy.go_deaf()
+    proxy.hold_traffic()
     created = proxied_zk.create_async(zkfence_namespace)
     eventually(lambda: proxy.requests[CREATE] == 1, "the request reaches the proxy")
     assert zk.exists(zkfence_namespace) is None

@@ -10,7 +10,7 @@ import pytest
 
 import zkfence
 from tests.tools.proxy import CREATE2, DELETE, Proxy, of
-from tests.tools.waiting import eventually, quickly
+from tests.tools.waiting import eventually, time_limit
 from zkfence import FencedLock, FencedReadLock, LockTimeout, NotConnected, _grant
 from zkfence._session import _lease
 from zkfence._session._driver import leave_later
@@ -72,12 +72,12 @@ def test_timeout_during_outage_defers_node_cleanup(
     with other as grant:
 
         def expect_timeout() -> None:
-            with pytest.raises(LockTimeout), quickly(TIMEOUT - 0.5):
+            with pytest.raises(LockTimeout), time_limit(TIMEOUT - 0.5):
                 lock.acquire(timeout=1.5)
 
         waiting = in_background(expect_timeout)
         eventually(lambda: waiting.done or len(nodes.contenders("a")) == 2, "the waiter is queued")
-        proxy.go_deaf()
+        proxy.hold_traffic()
         waiting.result()
         proxy.heal()
         eventually(lambda: nodes.contenders("a") == [grant.path], "the waiter's node is deleted")

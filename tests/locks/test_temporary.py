@@ -10,7 +10,7 @@ from kazoo.security import OPEN_ACL_UNSAFE, make_acl
 
 import zkfence
 from tests.tools.shared_epoch import lose_race_for_epoch
-from tests.tools.waiting import PATIENCE, eventually
+from tests.tools.waiting import TIMEOUT, eventually
 from zkfence import FencedLock, FencedLocks, FencedReadLock, FencedSemaphore, aio
 from zkfence._core._operations import Batch, ConnectionLost, Multi, Replies
 from zkfence._session._driver import Driver
@@ -25,7 +25,7 @@ def options(zkfence_namespace):
 @pytest.fixture
 def token(options):
     def token(client, name, **overrides):
-        with FencedLock(client, name, **options | overrides).acquire(timeout=PATIENCE) as grant:
+        with FencedLock(client, name, **options | overrides).acquire(timeout=TIMEOUT) as grant:
             return grant.token
 
     return token
@@ -185,7 +185,7 @@ def test_creation_needs_no_retry_under_concurrent_lock_churn(zk, other_zk, zkfen
     faults.before = compete
     for name in "abc":
         round_trips.clear()
-        FencedLock(zk, name, **options).acquire(timeout=PATIENCE).release()
+        FencedLock(zk, name, **options).acquire(timeout=TIMEOUT).release()
 
 
 def test_partly_removed_lock_reopens_despite_epoch_contention(

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import zkfence
-from tests.tools.sessions import end_session, lose_a_create
+from tests.tools.sessions import drop_next_create, end_session
 from zkfence import ForkedError, LockLost
 from zkfence.aio import FencedLock, Grant
 from zkfence.testing import LocalEnsemble
@@ -133,7 +133,7 @@ async def test_request_dropped_with_expired_session_is_abandoned(
     lock: FencedLock, zk: zkfence.Client, zkfence_ensemble: LocalEnsemble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If kazoo never completes the request, an acquire without a timeout must not hang."""
-    lost = lose_a_create(lock._session.kazoo, monkeypatch)
+    lost = drop_next_create(lock._session.kazoo, monkeypatch)
     acquiring = asyncio.create_task(asyncio.wait_for(lock.acquire(), 20))
     await asyncio.to_thread(lost.wait, 60)
     await asyncio.to_thread(end_session, zk, zkfence_ensemble.hosts)

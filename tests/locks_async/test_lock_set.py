@@ -9,7 +9,7 @@ import pytest
 
 import zkfence
 from tests.tools.holders import Holders
-from tests.tools.waiting import PATIENCE
+from tests.tools.waiting import TIMEOUT
 from zkfence import LockTimeout
 from zkfence.aio import FencedLock, FencedLocks
 
@@ -31,7 +31,7 @@ async def test_any_name_order_is_deadlock_free(
         for _ in range(5):
             names = rng.sample("abcd", rng.choice([2, 3]))
             locks = FencedLocks((zk, other_zk)[worker % 2], names, namespace=zkfence_namespace)
-            async with locks.acquire(timeout=PATIENCE) as grants:
+            async with locks.acquire(timeout=TIMEOUT) as grants:
                 assert list(grants) == names
                 await holders.work_async(*grants.values())
 

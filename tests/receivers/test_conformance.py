@@ -47,23 +47,23 @@ CAUGHT: Final[Mapping[str, list[str]]] = {
     "ComparesAsText": [EXACT, RANDOM],
     "AcceptsTheTokenBelow": [EXACT, RANDOM],
     "AcceptsAnotherHolderOfTheToken": ["test_the_same_token_of_another_holder_is_a_collision", RANDOM],
-    "LetsOlderOnesRead": ["test_an_older_holder_may_not_even_read_after_a_newer_write", RANDOM],
+    "AllowsStaleReads": ["test_an_older_holder_may_not_even_read_after_a_newer_write", RANDOM],
     "LetsReadersWrite": ["test_a_reader_changes_nothing", RANDOM],
-    "LetsAReadersClaimLowerTheMark": ["test_a_readers_claim_never_lowers_the_mark", RANDOM],
-    "LetsReadersRaiseWhatWasWritten": ["test_a_readers_claim_leaves_what_was_written", RANDOM],
+    "ReadClaimLowersMark": ["test_a_readers_claim_never_lowers_the_mark", RANDOM],
+    "ReadClaimRaisesWritten": ["test_a_readers_claim_leaves_what_was_written", RANDOM],
     "RefusesWithoutReason": [EXACT, RANDOM],
     # Lock pinning and data without a mark
     "DoesNotPinTheLock": ["test_a_resource_stays_with_its_first_lock", TABLE],
     "PinsTheNamespaceOnly": ["test_a_resource_stays_with_its_first_lock", RANDOM],
     "TakesUnfencedData": ["test_data_that_was_there_before_is_refused_until_it_is_adopted", RANDOM],
     "AdoptsWithoutTheData": ["test_data_that_was_there_before_is_refused_until_it_is_adopted", RANDOM],
-    "DoesNotMindForgottenClaims": ["test_a_handle_notices_that_the_store_has_forgotten_its_claim", RANDOM],
+    "IgnoresLostClaims": ["test_a_handle_notices_that_the_store_has_forgotten_its_claim", RANDOM],
     # Atomicity and durability
     "DeletesInTwoSteps": [f"{STOPPED}[delete]", STOPPED_COPY],
     "ClaimsInTwoSteps": [f"{STOPPED}[claim]"],
     "PutsDataAndMarkInTwoSteps": [STOPPED_OLDER, STOPPED_EARLIER],
-    "LetsGoForOneLine": [STOPPED_OLDER, STOPPED_COPY, STOPPED_EARLIER],
-    "LocksOnlyWhatIsThere": ["test_of_two_first_requests_the_newer_one_stays_at_whatever_line_the_older_was_stopped"],
+    "ReleasesLockBriefly": [STOPPED_OLDER, STOPPED_COPY, STOPPED_EARLIER],
+    "LocksOnlyExistingMarks": ["test_of_two_first_requests_the_newer_one_stays_at_whatever_line_the_older_was_stopped"],
     "DoesNotFlushClaims": [RESTART],
     "DoesNotFlushWrites": [RESTART],
     "DoesNotClaim": [ZOMBIE, STOPPED_OLDER],
@@ -73,37 +73,37 @@ CAUGHT: Final[Mapping[str, list[str]]] = {
     "ChangesTheMarkOnARefusal": [EXACT, RANDOM],
     "ChangesTheDataOnARefusal": [EXACT, RANDOM],
     # Ordering and duplicates
-    "AppliesCopiesAgain": ["test_the_same_request_delivered_twice_is_applied_once", STOPPED_COPY],
-    "AcknowledgesLateCopies": [LATE, "test_a_claim_stops_the_own_late_writes"],
+    "ReappliesDuplicates": ["test_the_same_request_delivered_twice_is_applied_once", STOPPED_COPY],
+    "AcknowledgesOutOfOrder": [LATE, "test_a_claim_stops_the_own_late_writes"],
     "AcknowledgesAnotherPayload": [LATE, RANDOM],
     "ForgetsReplies": ["test_a_deletion_delivered_twice_has_the_same_reply", STOPPED_COPY],
-    "RefusesCopies": ["test_the_same_request_delivered_twice_is_applied_once", RANDOM],
-    "BelievesWhatItRemembers": ["test_a_client_that_was_overtaken_gets_nothing_late_in"],
+    "RejectsDuplicates": ["test_the_same_request_delivered_twice_is_applied_once", RANDOM],
+    "TrustsCachedMark": ["test_a_client_that_was_overtaken_gets_nothing_late_in"],
     "CountsOpsIn32Bits": ["test_numbers_may_have_gaps", RANDOM],
     "DoesNotCountClaims": ["test_a_claim_stops_the_own_late_writes", RANDOM],
     # Errors, names, formats and resets
-    "RaisesWhatIsRetried": [EXACT, ZOMBIE],
-    "TellsAnotherMark": ["test_a_refusal_tells_what_was_sent_and_what_the_store_knows", ZOMBIE],
+    "RaisesRetryableRejection": [EXACT, ZOMBIE],
+    "ReportsWrongMark": ["test_a_refusal_tells_what_was_sent_and_what_the_store_knows", ZOMBIE],
     "FoldsNames": ["test_any_name_is_a_resource_of_its_own"],
     "ReadsNewerFormats": [NEWER],
     "ReadsNoEarlierFormat": ["test_a_mark_of_an_earlier_format_is_read"],
-    "TakesAnUnreadableMarkForNone": [NEWER, "test_a_mark_that_cannot_be_read_refuses_everything"],
-    "ResetsWhateverIsThere": ["test_a_reset_loses_to_a_claim_that_comes_between"],
+    "IgnoresCorruptMark": [NEWER, "test_a_mark_that_cannot_be_read_refuses_everything"],
+    "ResetsUnconditionally": ["test_a_reset_loses_to_a_claim_that_comes_between"],
     "DoesNotFlushResets": ["test_a_reset_and_its_record_stay_through_a_restart"],
     "KeepsNoRecordOfResets": [RESET, "test_a_second_reset_is_a_second_record"],
     # Async receivers and multiple processes
-    "TwoStepsForTasks": [STOPPED_OLDER, STOPPED_COPY],
+    "TwoStepsAsync": [STOPPED_OLDER, STOPPED_COPY],
     "ExcludesThreadsOnly": [PROCESSES],
-    "LeavesItsLockBehind": [KILLED],
+    "LeaksLock": [KILLED],
 }
 # Correct receivers that run only these tests here. Similar receivers run the full kit.
 PASSED: Final[Mapping[str, list[str]]] = {
-    "GoodForTasks": CAUGHT["TwoStepsForTasks"],
-    "GoodInAFile": [PROCESSES, KILLED],
+    "GoodAsync": CAUGHT["TwoStepsAsync"],
+    "GoodFileBacked": [PROCESSES, KILLED],
 }
 
 # `make test` runs this sample; `make long` runs all of them.
-SAMPLE: Final = ("ForgetsOnRestart", "DoesNotClaim", "AppliesCopiesAgain", "ComparesAsFloats")
+SAMPLE: Final = ("ForgetsOnRestart", "DoesNotClaim", "ReappliesDuplicates", "ComparesAsFloats")
 
 Outcomes = Mapping[str, Mapping[str, bool]]
 
@@ -111,8 +111,8 @@ Outcomes = Mapping[str, Mapping[str, bool]]
 @pytest.fixture(scope="module")
 def outcomes(tmp_path_factory: pytest.TempPathFactory) -> Outcomes:
     tests = [f"{BAD}::Test{bad}::{test}" for bad, tests in CAUGHT.items() for test in tests]
-    tests += [f"{BAD}::Test{good}" for good in ("Good", "GoodForTasks")]
-    tests += [f"{BAD}::TestGoodInAFile::{test}" for test in (PROCESSES, KILLED)]
+    tests += [f"{BAD}::Test{good}" for good in ("Good", "GoodAsync")]
+    tests += [f"{BAD}::TestGoodFileBacked::{test}" for test in (PROCESSES, KILLED)]
     return run_kit(tests, tmp_path_factory.mktemp("kit"))
 
 

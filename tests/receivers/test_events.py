@@ -10,8 +10,8 @@ from contextvars import ContextVar
 
 import pytest
 
-from tests.tools.hearing import hearing
-from tests.tools.waiting import PATIENCE, eventually
+from tests.tools.events import capture_events
+from tests.tools.waiting import TIMEOUT, eventually
 from zkfence_receivers import MemoryReceiver, Refused, StaleToken, Stamp, Token, TokenRegressed, _listeners, events
 from zkfence_receivers.aio import in_threads
 from zkfence_receivers.words import StampedClaimant
@@ -21,7 +21,7 @@ OLD, NEW = Stamp(Token(1), "lock", "old"), Stamp(Token(2), "lock", "new")
 
 @pytest.fixture
 def received() -> Iterator[list[events.Event]]:
-    with hearing() as received:
+    with capture_events() as received:
         yield received
 
 
@@ -106,6 +106,6 @@ MemoryReceiver().claim("report", Stamp(Token(1), "lock", "holder"))
 
 def test_events_are_delivered_after_fork_and_before_exit() -> None:
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORK]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
 
     assert (done.stdout, done.stderr) == ("child\nparent\n", "")

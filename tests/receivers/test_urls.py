@@ -123,11 +123,11 @@ def test_password_is_literal_except_for_trailing_newline(monkeypatch: pytest.Mon
     ],
 )
 def test_invalid_url_is_rejected_without_side_effects(
-    url: str, message: str, nobody: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    url: str, message: str, closed_address: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     with pytest.raises(ValueError, match=message) as raised:
-        open_receiver(url.replace("HOST", nobody))
+        open_receiver(url.replace("HOST", closed_address))
     assert "s3cret" not in str(raised.value)
     assert list(tmp_path.iterdir()) == []
 
@@ -144,9 +144,9 @@ def test_redis_reads_password_file_and_disconnects_on_close(secret_file: Path, m
         eventually(lambda: all(each["user"] != "app" for each in admin.client_list()), "the clients are closed")
 
 
-def test_sentinel_url_follows_failover(nobody: str) -> None:
+def test_sentinel_url_follows_failover(closed_address: str) -> None:
     with LocalRedisSentinel() as servers:
-        url = f"redis://{nobody},127.0.0.1:{servers.port}/1?replicas=1&replicas_timeout=30s&socket_timeout=1m&sentinel="
+        url = f"redis://{closed_address},127.0.0.1:{servers.port}/1?replicas=1&replicas_timeout=30s&socket_timeout=1m&sentinel="
         with open_receiver(url + servers.name) as store:
             store.claim("r", Grant(8)).write(b"data")
             servers.fail_over()

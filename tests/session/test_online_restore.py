@@ -11,7 +11,7 @@ from kazoo.security import OPEN_ACL_UNSAFE, make_digest_acl
 
 import zkfence
 from tests.tools.shared_epoch import lose_race_for_epoch
-from tests.tools.waiting import PATIENCE, eventually
+from tests.tools.waiting import TIMEOUT, eventually
 from zkfence import FencedLock
 from zkfence.testing import LocalEnsemble
 from zkfence.testing._installation import find_installation
@@ -42,7 +42,7 @@ def discard_watches(client):
     for path in list(client._data_watchers):
         result = client.handler.async_result()
         client._call(RemoveWatches(path), result)
-        result.get(timeout=PATIENCE)
+        result.get(timeout=TIMEOUT)
 
 
 def test_reissued_sequence_number_does_not_imply_free_lock(zkfence_ensemble, zkfence_namespace, clients):
@@ -53,7 +53,7 @@ def test_reissued_sequence_number_does_not_imply_free_lock(zkfence_ensemble, zkf
             pass
     discard_watches(zk)
     other_zk.delete(zkfence_namespace, recursive=True)
-    while (holder := other.acquire(timeout=PATIENCE)).token < last.token:
+    while (holder := other.acquire(timeout=TIMEOUT)).token < last.token:
         holder.release()
     with holder:
         assert lock.try_acquire() is None
@@ -75,7 +75,7 @@ class Restorable:
     def _command(self, name, body=None):
         headers = {"Authorization": "digest admin:pw", "Content-Type": "application/octet-stream"}
         request = urllib.request.Request(f"http://127.0.0.1:{self._port}/commands/{name}", body, headers)
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=PATIENCE) as response:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=TIMEOUT) as response:
             return response.read()
 
 
@@ -99,10 +99,10 @@ def test_restore_notifies_holder_and_waiter_takes_over(server, clients):
     lock.acquire().release()
     backup = server.back_up()
     with lock as grant, ThreadPoolExecutor() as pool:
-        waiter = pool.submit(other.acquire, timeout=PATIENCE)
+        waiter = pool.submit(other.acquire, timeout=TIMEOUT)
         eventually(lambda: grant.path in other_zk._data_watchers, "the waiter is blocked")
         server.restore(backup)
-        assert grant.lost.wait(PATIENCE)
+        assert grant.lost.wait(TIMEOUT)
         waiter.result().release()
     zk.stop(), other_zk.stop()
 
@@ -127,5 +127,5 @@ def test_shared_epoch_newer_than_backup_is_discarded(server, clients):
     lose_race_for_epoch(zk, "/zkfence")
     server.restore(backup)
     for client in (zk, other_zk):
-        FencedLock(client, "b").acquire(timeout=PATIENCE).release()
+        FencedLock(client, "b").acquire(timeout=TIMEOUT).release()
     zk.stop(), other_zk.stop()

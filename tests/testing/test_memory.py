@@ -17,7 +17,7 @@ from kazoo.exceptions import KazooException, UnimplementedError
 from kazoo.protocol.states import Callback, ZnodeStat
 
 import zkfence
-from tests.tools.waiting import PATIENCE, eventually
+from tests.tools.waiting import TIMEOUT, eventually
 from zkfence import FencedLock, FencedLocks
 from zkfence.testing import LocalEnsemble, MemoryZooKeeper
 from zkfence_receivers import MemoryReceiver, StaleToken
@@ -77,7 +77,7 @@ class Replay:
         delivered = threading.Event()
         self._client.sync("/")  # pending events arrive before this response
         self._client.handler.dispatch_callback(Callback("watch", delivered.set, ()))
-        assert delivered.wait(PATIENCE)
+        assert delivered.wait(TIMEOUT)
         return self._events
 
 
@@ -147,11 +147,11 @@ def test_expired_session_loses_lock_and_next_token_is_higher(
         zkfence_memory.expire(zk)
         with FencedLock(other_zk, "a") as next_grant:
             assert next_grant.token > grant.token
-        assert grant.lost.wait(PATIENCE)
+        assert grant.lost.wait(TIMEOUT)
     with FencedLock(zk, "a") as again:
         assert again.token > next_grant.token
         zkfence_memory.expire()
-        assert again.lost.wait(PATIENCE)
+        assert again.lost.wait(TIMEOUT)
 
 
 def test_expire_returns_after_all_grants_are_lost(
@@ -178,7 +178,7 @@ def test_write_after_unnoticed_expiry_is_rejected(
             assert not grant.lost.is_set()
             with pytest.raises(StaleToken):
                 report.write(b"late")
-        assert grant.lost.wait(PATIENCE)
+        assert grant.lost.wait(TIMEOUT)
 
 
 def test_expire_rejects_client_without_session(zkfence_memory: MemoryZooKeeper) -> None:
@@ -189,11 +189,11 @@ def test_expire_rejects_client_without_session(zkfence_memory: MemoryZooKeeper) 
 
 
 def test_outage_expires_only_sessions_that_do_not_reconnect(
-    zkfence_memory: MemoryZooKeeper, zk: zkfence.Client, nobody: str
+    zkfence_memory: MemoryZooKeeper, zk: zkfence.Client, closed_address: str
 ) -> None:
     with FencedLock(zk, "a") as grant, zkfence_memory.client(session_timeout=0.5) as lost:
         lost.create("/lost", ephemeral=True)
-        lost.set_hosts(nobody)
+        lost.set_hosts(closed_address)
         zkfence_memory.stop()
         zkfence_memory.start()
         eventually(lambda: zk.connected and not zk.retry(zk.exists, "/lost"), "its session ends")
@@ -234,7 +234,7 @@ def test_unsupported_request_is_rejected_and_logged(
 
 def test_malformed_request_closes_connection(zkfence_memory: MemoryZooKeeper, caplog: pytest.LogCaptureFixture) -> None:
     host, port = zkfence_memory.hosts.split(":")
-    with socket.create_connection((host, int(port)), timeout=PATIENCE) as browser:
+    with socket.create_connection((host, int(port)), timeout=TIMEOUT) as browser:
         browser.sendall(b"GET / HTTP/1.1\r\n\r\n")
         assert browser.recv(1) == b""
     assert "malformed" in caplog.text

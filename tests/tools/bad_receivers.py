@@ -214,7 +214,7 @@ class AcceptsAnotherHolderOfTheToken(Good):
         return super().judge(request, mark, data)
 
 
-class LetsOlderOnesRead(Good):
+class AllowsStaleReads(Good):
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
         if request.action is Action.READ:
             return Decision(Verdict.ADMITTED, mark)
@@ -226,14 +226,14 @@ class LetsReadersWrite(Good):
         return super().judge(replace(request, stamp=replace(request.stamp, mode=Mode.WRITE)), mark, data)
 
 
-class LetsAReadersClaimLowerTheMark(Good):
+class ReadClaimLowersMark(Good):
     def change(self, request: Request, mark: Mark | None) -> None:
         if request.action in CLAIMS and request.stamp.mode is Mode.READ and mark is not None:
             mark = replace(mark, token=request.stamp.token, holder=request.stamp.holder)
         super().change(request, mark)
 
 
-class LetsReadersRaiseWhatWasWritten(Good):
+class ReadClaimRaisesWritten(Good):
     def change(self, request: Request, mark: Mark | None) -> None:
         if request.action in CLAIMS and request.stamp.mode is Mode.READ and mark is not None:
             mark = replace(mark, written=mark.token)
@@ -278,7 +278,7 @@ class AdoptsWithoutTheData(Good):
         super().change(request, mark)
 
 
-class DoesNotMindForgottenClaims(Good):
+class IgnoresLostClaims(Good):
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
         return super().judge(replace(request, claimed=False), mark, data)
 
@@ -333,7 +333,7 @@ class PutsDataAndMarkInTwoSteps(Good):
         self.disk.lock.acquire()
 
 
-class LetsGoForOneLine(Good):
+class ReleasesLockBriefly(Good):
     """Releases its lock around one system call among hundreds of executed lines. Waiters poll for the lock."""
 
     @contextlib.contextmanager
@@ -355,7 +355,7 @@ class LetsGoForOneLine(Good):
         super().change(request, mark)
 
 
-class LocksOnlyWhatIsThere(Good):
+class LocksOnlyExistingMarks(Good):
     """Locks only existing marks, like a row lock, so two first requests can race."""
 
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
@@ -434,14 +434,14 @@ class ChangesTheDataOnARefusal(Good):
 # --- order and duplicates ---------------------------------------------------------------------------------------------
 
 
-class AppliesCopiesAgain(Good):
+class ReappliesDuplicates(Good):
     """Ignores the op, so duplicate requests are applied again."""
 
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
         return super().judge(request, None if mark is None else replace(mark, op=0), data)
 
 
-class AcknowledgesLateCopies(Good):
+class AcknowledgesOutOfOrder(Good):
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
         try:
             return super().judge(request, mark, data)
@@ -463,13 +463,13 @@ class ForgetsReplies(Good):
         return Reply(duplicate=True)
 
 
-class RefusesCopies(Good):
+class RejectsDuplicates(Good):
     def duplicate_reply(self, decision: Decision) -> Reply:
         assert decision.mark is not None
         raise OutOfOrder("r", Stamp(decision.mark.token, op=decision.mark.op), decision.mark)
 
 
-class BelievesWhatItRemembers(Good):
+class TrustsCachedMark(Good):
     """Uses its cached mark whenever the stored mark has the same digest."""
 
     def __init__(self, disk: Disk) -> None:
@@ -506,7 +506,7 @@ class RetriedStaleToken(StaleToken, ConnectionError):
     pass
 
 
-class RaisesWhatIsRetried(Good):
+class RaisesRetryableRejection(Good):
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
         try:
             return super().judge(request, mark, data)
@@ -514,7 +514,7 @@ class RaisesWhatIsRetried(Good):
             raise RetriedStaleToken(error.resource, error.stamp, error.mark) from error
 
 
-class TellsAnotherMark(Good):
+class ReportsWrongMark(Good):
     def judge(self, request: Request, mark: Mark | None, data: bytes | None) -> Decision:
         try:
             return super().judge(request, mark, data)
@@ -544,7 +544,7 @@ class ReadsNoEarlierFormat(Good):
         return Mark.from_json(text, resource)
 
 
-class TakesAnUnreadableMarkForNone(Good):
+class IgnoresCorruptMark(Good):
     def get_mark(self, resource: str) -> Mark | None:
         try:
             return super().get_mark(resource)
@@ -555,7 +555,7 @@ class TakesAnUnreadableMarkForNone(Good):
         return super().judge(request, mark, None if mark is None else data)
 
 
-class ResetsWhateverIsThere(Good):
+class ResetsUnconditionally(Good):
     def put_reset(self, reset: Reset) -> None:
         with self.locked():
             self.record(reset)
@@ -654,7 +654,7 @@ globals().update({f"Test{receiver.__name__}": _kit_for(receiver) for receiver in
 # --- asyncio ----------------------------------------------------------------------------------------------------------
 
 
-class GoodForTasks(aio.Receiver):
+class GoodAsync(aio.Receiver):
     def __init__(self, disk: Disk) -> None:
         self.blocking = Good(disk)
 
@@ -668,7 +668,7 @@ class GoodForTasks(aio.Receiver):
         self.blocking.put_reset(reset)
 
 
-class TwoStepsForTasks(GoodForTasks):
+class TwoStepsAsync(GoodAsync):
     """Checks and writes non-atomically, like a driver that awaits the store twice."""
 
     def __init__(self, disk: Disk) -> None:
@@ -677,26 +677,26 @@ class TwoStepsForTasks(GoodForTasks):
 
 class AsyncHarness(DiskHarness):
     def change(self, receiver: Receiver | aio.Receiver, resource: str, stamp: Stamp, payload: bytes) -> Reply:
-        assert isinstance(receiver, GoodForTasks)
+        assert isinstance(receiver, GoodAsync)
         return receiver.blocking.perform(Request(resource, Action.CHANGE, stamp, payload))
 
 
-class TestGoodForTasks(QuickConformance):
+class TestGoodAsync(QuickConformance):
     @pytest.fixture
     def harness(self) -> Harness:
-        return AsyncHarness(GoodForTasks)
+        return AsyncHarness(GoodAsync)
 
 
-class TestTwoStepsForTasks(QuickConformance):
+class TestTwoStepsAsync(QuickConformance):
     @pytest.fixture
     def harness(self) -> Harness:
-        return AsyncHarness(TwoStepsForTasks)
+        return AsyncHarness(TwoStepsAsync)
 
 
 # --- multiple processes ---------------------------------------------------------------------------------------------
 
 
-class GoodInAFile(Good):
+class GoodFileBacked(Good):
     """A correct receiver that stores its state in a file, protected by a file lock."""
 
     def __init__(self, path: Path) -> None:
@@ -735,7 +735,7 @@ class GoodInAFile(Good):
         temporary.rename(path)
 
 
-class ExcludesThreadsOnly(GoodInAFile):
+class ExcludesThreadsOnly(GoodFileBacked):
     """Uses a process-local lock and reads the file only once.
 
     An instance that was opened before other processes wrote always ends up stale, even if they never ran concurrently.
@@ -749,7 +749,7 @@ class ExcludesThreadsOnly(GoodInAFile):
         return self.disk.lock
 
 
-class LeavesItsLockBehind(GoodInAFile):
+class LeaksLock(GoodFileBacked):
     """Uses a lock that is not released when its owner dies.
 
     The owner keeps the lock until another client requests it, so killing all clients always leaves it locked.
@@ -777,7 +777,7 @@ class LeavesItsLockBehind(GoodInAFile):
 
 
 class FileHarness(Harness):
-    def __init__(self, receiver: type[GoodInAFile], folder: Path) -> None:
+    def __init__(self, receiver: type[GoodFileBacked], folder: Path) -> None:
         self._receiver, self._path = receiver, folder / "store"
 
     def open(self) -> Receiver:
@@ -800,7 +800,7 @@ class FileHarness(Harness):
 
 class _FileConformance(ReceiverConformance):
     required = ("opener",)
-    receiver: ClassVar[type[GoodInAFile]]
+    receiver: ClassVar[type[GoodFileBacked]]
     seconds = 0.5
     kills = 2
 
@@ -809,13 +809,13 @@ class _FileConformance(ReceiverConformance):
         return FileHarness(self.receiver, tmp_path)
 
 
-class TestGoodInAFile(_FileConformance):
-    receiver = GoodInAFile
+class TestGoodFileBacked(_FileConformance):
+    receiver = GoodFileBacked
 
 
 class TestExcludesThreadsOnly(_FileConformance):
     receiver = ExcludesThreadsOnly
 
 
-class TestLeavesItsLockBehind(_FileConformance):
-    receiver = LeavesItsLockBehind
+class TestLeaksLock(_FileConformance):
+    receiver = LeaksLock

@@ -30,7 +30,7 @@ def set_counters(ensemble: LocalEnsemble, counters: Mapping[str, int]) -> None:
     Sessions survive the restart. Raises `KeyError` if a path does not exist.
     """
     (node,) = ensemble.nodes
-    path = whole_snapshot(node)
+    path = complete_snapshot(node)
     snapshot = Snapshot(path.read_bytes())
     for name, number in counters.items():
         snapshot.set_cversion(name, number)
@@ -38,7 +38,7 @@ def set_counters(ensemble: LocalEnsemble, counters: Mapping[str, int]) -> None:
     ensemble.restart()
 
 
-def whole_snapshot(node: LocalNode) -> Path:
+def complete_snapshot(node: LocalNode) -> Path:
     """Stop the server and return the path of a snapshot that includes all transactions.
 
     On startup, ZooKeeper replays its log, takes a snapshot and starts a new log file for later transactions.

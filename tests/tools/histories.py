@@ -11,7 +11,7 @@ LOCK = "0f3c9a1e/a"
 COUNTER = "/zkfence/locks/a/1"
 
 
-class Story:
+class HistoryBuilder:
     """Builds a history. Operations are sequential unless ``during`` gives their start and end times.
 
     Tokens are sequence numbers in epoch 1. The holder of token N is process ``pN``.
@@ -22,25 +22,25 @@ class Story:
         self.nodes = Nodes()
         self._now = 0
 
-    def happens(
+    def add(
         self, process: str, action: str, outcome: str = "ok", *, during: tuple[int, int] | None = None,
-        ending: dict[str, Any] | None = None, **fields: Any,
+        completion: dict[str, Any] | None = None, **fields: Any,
     ) -> Operation:  # fmt: skip
-        """Append an operation. ``ending`` has the fields of its completion event."""
+        """Append an operation. ``completion`` has the fields of its completion event."""
         begun, ended = during or (self._now + 1, self._now + 2)
         self._now = max(self._now, begun, ended)
         number = len(self.history.operations)
         operation = Operation(process, {"event": "invoke", "time": begun, "id": number, "action": action, **fields})
-        operation.complete({"event": outcome, "time": ended, "id": number, **(ending or {})})
+        operation.complete({"event": outcome, "time": ended, "id": number, **(completion or {})})
         self.history.operations.append(operation)
         return operation
 
     def grant(self, token: int, *, holder: str = "", **fields: Any) -> Operation:
         fields = {"lock": LOCK, "token": wire(token), "holder": holder or f"guid-{token}", **fields}
         during = fields.pop("during", None)
-        return self.happens(f"p{token}", "acquire", lock="a", during=during, ending=fields)
+        return self.add(f"p{token}", "acquire", lock="a", during=during, completion=fields)
 
-    def in_line(self, token: int, created: int, deleted: int | None, prefix: str = "x", **fields: Any) -> None:
+    def grant_with_node(self, token: int, created: int, deleted: int | None, prefix: str = "x", **fields: Any) -> None:
         """Add a grant whose node existed from transaction ``created`` to transaction ``deleted``."""
         path = f"{COUNTER}/{prefix}-{token:010d}"
         self.nodes._create(path, token, created)
@@ -50,10 +50,10 @@ class Story:
 
     def request(self, action: str, token: int, outcome: str = "ok", **fields: Any) -> Operation:
         fields = {"resource": "r", "lock": LOCK, "token": wire(token), "holder": f"guid-{token}", **fields}
-        return self.happens(f"p{token}", action, outcome, **fields)
+        return self.add(f"p{token}", action, outcome, **fields)
 
     def read(self, token: int, value: str, **fields: Any) -> Operation:
-        return self.request("read", token, ending={"value": value}, mode="read", **fields)
+        return self.request("read", token, completion={"value": value}, mode="read", **fields)
 
     def append(self, token: int, op: int, base: str, line: str, outcome: str = "ok", **fields: Any) -> str:
         """Add a write that appends a line, and return the new value, which spells out its lines."""
@@ -62,7 +62,7 @@ class Story:
         return value
 
     def mark(self, token: int | None) -> Operation:
-        return self.happens("p0", "mark", resource="r", ending={"mark": None if token is None else wire(token)})
+        return self.add("p0", "mark", resource="r", completion={"mark": None if token is None else wire(token)})
 
 
 def wire(token: int) -> str:

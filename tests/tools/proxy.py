@@ -32,10 +32,10 @@ class Request:
     body: bytes
 
 
-Chosen = Callable[[Request], bool]
+RequestFilter = Callable[[Request], bool]
 
 
-def of(*opcodes: int, naming: str = "") -> Chosen:
+def of(*opcodes: int, naming: str = "") -> RequestFilter:
     """Return a predicate that matches requests with one of the opcodes and ``naming`` in their path or data."""
     return lambda request: request.opcode in opcodes and naming.encode() in request.body
 
@@ -44,7 +44,7 @@ def of(*opcodes: int, naming: str = "") -> Chosen:
 class Fault:
     """A one-shot fault triggered by a matching request. ``done`` is set once it has fired."""
 
-    matches: Chosen
+    matches: RequestFilter
     at_reply: bool  # fire on the response instead of before forwarding the request
     cuts: bool
     act: Callable[[], object]
@@ -144,7 +144,7 @@ class Proxy:
             self._refusing = True
         self.cut()
 
-    def go_deaf(self) -> None:
+    def hold_traffic(self) -> None:
         """Hold all traffic until `heal` is called. Connections stay open and new ones are accepted.
 
         To hold only one direction, use ``to_server.hold()`` or ``to_client.hold()``.
@@ -159,18 +159,18 @@ class Proxy:
         self.to_server.open()
         self.to_client.open()
 
-    def lose_reply(self, matches: Chosen, then: Callable[[], object] = lambda: None) -> Fault:
+    def lose_reply(self, matches: RequestFilter, then: Callable[[], object] = lambda: None) -> Fault:
         """Close the connection instead of forwarding the response to the next matching request.
 
         ``then`` is called just before the connection is closed. It must not wait for the client.
         """
         return self._add(Fault(matches, at_reply=True, cuts=True, act=then))
 
-    def lose_request(self, matches: Chosen, then: Callable[[], object] = lambda: None) -> Fault:
+    def lose_request(self, matches: RequestFilter, then: Callable[[], object] = lambda: None) -> Fault:
         """Close the connection instead of forwarding the next matching request. See `lose_reply` for ``then``."""
         return self._add(Fault(matches, at_reply=False, cuts=True, act=then))
 
-    def hold_reply(self, matches: Chosen) -> Fault:
+    def hold_reply(self, matches: RequestFilter) -> Fault:
         """Hold the response to the next matching request, and all later responses, until `heal` is called."""
         return self._add(Fault(matches, at_reply=True, cuts=False, act=self.to_client.hold))
 

@@ -21,7 +21,7 @@ def end_session(client: KazooClient, hosts: str) -> None:
     twin.close()
 
 
-def lose_a_create(kazoo: Kazoo, monkeypatch: pytest.MonkeyPatch) -> threading.Event:
+def drop_next_create(kazoo: Kazoo, monkeypatch: pytest.MonkeyPatch) -> threading.Event:
     """Drop the next create, as kazoo can when a session expires. Return an event that is set once it is dropped."""
     send = kazoo.send
     lost = threading.Event()

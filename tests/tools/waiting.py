@@ -11,16 +11,16 @@ from typing import ClassVar, Final, Self, TypeVar
 
 from zkfence_receivers.testing._wait import wait_until
 
-PATIENCE: Final = 60.0  # seconds; only reached by failing tests
+TIMEOUT: Final = 60.0  # seconds; only reached by failing tests
 
 E = TypeVar("E", bound=Exception)
 
 
-def eventually(condition: Callable[[], object], what: str, within: float = PATIENCE, *, every: float = 0.01) -> None:
+def eventually(condition: Callable[[], object], what: str, within: float = TIMEOUT, *, every: float = 0.01) -> None:
     assert wait_until(condition, within, every=every), f"not within {within:g} s: {what}"
 
 
-def raised(error: type[E], match: str, call: Callable[[], object]) -> E:
+def eventually_raises(error: type[E], match: str, call: Callable[[], object]) -> E:
     """Retry ``call``, which must always raise ``error``, until the message matches. Return that exception.
 
     On a loaded machine, a call with a short timeout can expire before it detects the expected cause.
@@ -35,14 +35,14 @@ def raised(error: type[E], match: str, call: Callable[[], object]) -> E:
             return re.search(match, str(caught)) is not None
         raise AssertionError(f"it did not raise {error.__name__}")
 
-    assert wait_until(matches, PATIENCE), f"it never says {match!r}: {found[-1]}"
+    assert wait_until(matches, TIMEOUT), f"it never says {match!r}: {found[-1]}"
     return found[-1]
 
 
 class Stopwatch:
     """Measures elapsed time, excluding periods in which the process was stopped or starved of CPU.
 
-    A thread polls the clock. If it wakes late, the delay is added to ``held_up`` instead of ``seconds``.
+    A thread polls the clock. If it wakes late, the delay is added to ``stall_time`` instead of ``seconds``.
     """
 
     _POLL_INTERVAL: ClassVar = 0.01
@@ -50,7 +50,7 @@ class Stopwatch:
 
     def __init__(self) -> None:
         self.seconds = 0.0
-        self._held_up = 0.0
+        self._stall_time = 0.0
         self._last = time.monotonic()
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._count, name="stopwatch")
@@ -64,8 +64,8 @@ class Stopwatch:
         self._thread.join()
 
     @property
-    def held_up(self) -> float:
-        return self._held_up + max(time.monotonic() - self._last - self._MAX_STEP, 0.0)
+    def stall_time(self) -> float:
+        return self._stall_time + max(time.monotonic() - self._last - self._MAX_STEP, 0.0)
 
     def _count(self) -> None:
         self._last, is_stopped = time.monotonic(), False
@@ -73,12 +73,12 @@ class Stopwatch:
             is_stopped = self._stopped.wait(self._POLL_INTERVAL)
             now = time.monotonic()
             self.seconds += min(now - self._last, self._MAX_STEP)
-            self._held_up += max(now - self._last - self._MAX_STEP, 0.0)
+            self._stall_time += max(now - self._last - self._MAX_STEP, 0.0)
             self._last = now
 
 
 @contextmanager
-def quickly(at_most: float) -> Iterator[None]:
+def time_limit(at_most: float) -> Iterator[None]:
     """Assert that the block takes less than ``at_most`` seconds, as measured by a `Stopwatch`."""
     with Stopwatch() as watch:
         yield

@@ -28,14 +28,14 @@ def test_correct_simulation_has_no_violations(seed: int, workers: int) -> None:
         (bad.ForgetsOnRestart, Invariant.MARK_KEPT),
         (bad.ComparesAsText, Invariant.REFUSED_WITH_REASON),
         (bad.AcceptsTheTokenBelow, Invariant.FENCED),
-        (bad.LetsOlderOnesRead, Invariant.FENCED),
-        (bad.LetsAReadersClaimLowerTheMark, Invariant.MARK_KEPT),
-        (bad.LetsReadersRaiseWhatWasWritten, Invariant.REFUSED_WITH_REASON),
+        (bad.AllowsStaleReads, Invariant.FENCED),
+        (bad.ReadClaimLowersMark, Invariant.MARK_KEPT),
+        (bad.ReadClaimRaisesWritten, Invariant.REFUSED_WITH_REASON),
         (bad.DoesNotFlushClaims, Invariant.MARK_KEPT),
         (bad.DoesNotFlushWrites, Invariant.WRITE_KEPT),
         (bad.DoesNotClaim, Invariant.APPENDS_KEPT),
         (bad.ChangesTheDataOnARefusal, Invariant.REFUSED_INVISIBLE),
-        (bad.AppliesCopiesAgain, Invariant.WRITE_KEPT),
+        (bad.ReappliesDuplicates, Invariant.WRITE_KEPT),
     ],
 )
 def test_buggy_store_is_detected(store: type[bad.Good], invariant: Invariant) -> None:

@@ -119,7 +119,7 @@ class Observed:
     data: bytes | None
 
 
-def observe(store: Receiver, resource: str, patience: float) -> Observed:
+def observe(store: Receiver, resource: str, timeout: float) -> Observed:
     """Read the mark and then the data, without a claim, while writers are active."""
 
     def attempt() -> Observed:
@@ -129,14 +129,14 @@ def observe(store: Receiver, resource: str, patience: float) -> Observed:
         reading = Stamp(mark.token, mark.lock, mark.holder, Mode.READ)
         return Observed(mark, store.perform(Request(resource, Action.READ, reading)).data)
 
-    return _retry(attempt, patience, StaleToken)  # retry if a newer holder wrote in between
+    return _retry(attempt, timeout, StaleToken)  # retry if a newer holder wrote in between
 
 
-def _retry(attempt: Callable[[], T], patience: float, *transient: type[ReceiverError]) -> T:
+def _retry(attempt: Callable[[], T], timeout: float, *transient: type[ReceiverError]) -> T:
     """Call ``attempt``, retrying transient errors until the timeout. Parts of a restarted store may still be
     starting.
     """
-    deadline = time.monotonic() + patience
+    deadline = time.monotonic() + timeout
     while True:
         try:
             return attempt()
@@ -172,7 +172,7 @@ def violations(expected: Expected, observed: Observed, sent_later: Callable[[], 
 
 
 def check(
-    store: Receiver, history: History, journal: Callable[[], set[Number] | None], *, patience: float = 30.0
+    store: Receiver, history: History, journal: Callable[[], set[Number] | None], *, timeout: float = 30.0
 ) -> list[str]:
     """Check the store against the logs and return all violations.
 
@@ -184,9 +184,9 @@ def check(
     expected = {resource: Expected(k.token, k.changed) for resource, k in history.read().items()}
     for resource, before in expected.items():
         try:
-            observed = observe(store, resource, patience)
+            observed = observe(store, resource, timeout)
             wrong = list(violations(before, observed, lambda r=resource: history.read()[r]))  # type: ignore[misc]
-            if before.token > 1 and not _rejects_stale_write(store, resource, patience):
+            if before.token > 1 and not _rejects_stale_write(store, resource, timeout):
                 wrong.append("an old token was accepted")
         except ReceiverError as error:
             wrong = [f"it cannot be read: {error}"]
@@ -198,9 +198,9 @@ def check(
     return found
 
 
-def _rejects_stale_write(store: Receiver, resource: str, patience: float) -> bool:
+def _rejects_stale_write(store: Receiver, resource: str, timeout: float) -> bool:
     try:
-        _retry(lambda: store.apply_stamped(resource, b"of a zombie", stamp_of(1, 1)), patience)
+        _retry(lambda: store.apply_stamped(resource, b"of a zombie", stamp_of(1, 1)), timeout)
     except StaleToken:
         return True
     return False

@@ -244,8 +244,8 @@ def test_closed_receiver_raises(receiver: HttpReceiver) -> None:
         handle.write(b"data")
 
 
-def test_unreachable_gateway_raises_store_failed(nobody: str) -> None:
-    with HttpReceiver(f"http://{nobody}") as receiver:
+def test_unreachable_gateway_raises_store_failed(closed_address: str) -> None:
+    with HttpReceiver(f"http://{closed_address}") as receiver:
         for attempt in (lambda: receiver.claim("r", Grant(7)), lambda: receiver.mark("r")):
             with pytest.raises(StoreFailed, match="nothing was sent"):
                 attempt()

@@ -4,7 +4,7 @@ import pytest
 from obstore.store import MemoryStore
 
 from ..object_store.conftest import azurite as azurite
-from .tools.places import S3, Files, Obstore
+from .tools.backends import S3, Files, Obstore
 
 
 @pytest.fixture(

@@ -16,7 +16,7 @@ import pytest
 from zkfence_receivers import FileReceiver, ReceiverError, StaleToken, StoreFailed, UnsafeStore
 from zkfence_receivers.conformance import Grant
 
-from .tools.places import commit, contents
+from .tools.backends import commit, contents
 
 OLD = {"day=1/part-0": b"one", "city=São%20Paulo/a b": b"two", "_SUCCESS": b""}
 on_files = pytest.mark.parametrize("backend", ["xattr"], indirect=True)

@@ -13,8 +13,8 @@ from zkfence_receivers import OutcomeUnknown, StoreFailed
 from zkfence_receivers.conformance import Grant
 
 from ...tools.pages import ROOT
+from .tools.backends import S3, Files, commit, contents
 from .tools.killed_writer import NAMES
-from .tools.places import S3, Files, commit, contents
 
 
 @pytest.mark.timeout(900)

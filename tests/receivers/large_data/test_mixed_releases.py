@@ -8,7 +8,7 @@ import pytest
 from zkfence_receivers import Stamp
 
 from ...compat.tools.baselines import environment_for, sources_of
-from .tools.places import Files, commit, contents
+from .tools.backends import Files, commit, contents
 
 OLD = """
 import os, pathlib, sys, zkfence_receivers as old

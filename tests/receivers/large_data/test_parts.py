@@ -14,7 +14,7 @@ from zkfence_receivers import StoreFailed
 from zkfence_receivers._object_store import _multipart, _staged
 from zkfence_receivers.conformance import Grant
 
-from .tools.places import S3, Obstore
+from .tools.backends import S3, Obstore
 
 GIB = 2**10
 

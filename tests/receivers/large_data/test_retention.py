@@ -9,8 +9,8 @@ import pytest
 from zkfence_receivers import StoreFailed
 from zkfence_receivers.conformance import Grant, stamp
 
-from ..s3.tools.wire import Wire, answer
-from .tools.places import commit, contents
+from ..s3.tools.wire import Wire, error_response
+from .tools.backends import commit, contents
 
 
 @pytest.fixture(params=["write", "stream", "dataset"])
@@ -122,9 +122,9 @@ def test_failed_delete_is_reported_without_failing_commit(backend, caplog):
     store = backend.open(retention=0)
     dataset = store.claim_dataset("r", Grant(5))
     commit(backend, dataset, {"a": b"1"})
-    denied = [lambda _: answer(403, "AccessDenied")] * 20
+    denied = [lambda _: error_response(403, "AccessDenied")] * 20
     with closing(Wire(backend.client)) as one, closing(Wire(backend.client)) as many:  # noqa: SIM117
-        with one.meddling("DeleteObject", "", *denied), many.meddling("DeleteObjects", "", *denied):
+        with one.intercept("DeleteObject", "", *denied), many.intercept("DeleteObjects", "", *denied):
             commit(backend, dataset, {"a": b"2"})
             assert "AccessDenied" in caplog.text
             with pytest.raises(StoreFailed, match="AccessDenied"):

@@ -29,7 +29,7 @@ from zkfence_receivers import (
 from zkfence_receivers.conformance import Grant
 
 from ...compat.tools.wire import serving
-from ..s3.tools.wire import Wire, answer
+from ..s3.tools.wire import Wire, error_response
 
 LARGE = os.urandom(2**20 + 1) * 17  # Large enough for two upload parts.
 ROWS = {"day": [1, 2], "item": ["tea", "café"]}
@@ -155,8 +155,8 @@ def test_size_limit_fails_early_and_prevents_commit_if_suppressed():
 
 @on_s3
 def test_failed_part_upload_preserves_old_version(backend, handle):
-    full = [lambda _: answer(507, "InsufficientStorage")] * 20
-    with closing(Wire(backend.client)) as wire, wire.meddling("UploadPart", "/body/", *full):  # noqa: SIM117
+    full = [lambda _: error_response(507, "InsufficientStorage")] * 20
+    with closing(Wire(backend.client)) as wire, wire.intercept("UploadPart", "/body/", *full):  # noqa: SIM117
         with pytest.raises(StoreFailed), handle.open("wb") as file:
             file.write(LARGE)
     assert (handle.read(), backend.versions()) == (b"old", 1)

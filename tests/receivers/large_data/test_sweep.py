@@ -14,7 +14,7 @@ from zkfence_receivers import ObjectStoreReceiver, StoreFailed
 from zkfence_receivers.conformance import Grant, stamp
 
 from ..object_store.tools.google import google
-from .tools.places import Obstore, commit, contents
+from .tools.backends import Obstore, commit, contents
 
 in_memory = pytest.mark.parametrize("backend", ["obstore"], indirect=True)
 on_files_and_in_memory = pytest.mark.parametrize("backend", ["xattr", "obstore"], indirect=True)
@@ -213,7 +213,7 @@ def test_hierarchical_namespace_directories_are_removed(monkeypatch):
 def test_undeletable_directory_markers_do_not_slow_commits_or_hide_abandoned_stages():
     with google() as server:
         backend, requests, costs = Obstore(server.store()), [], []
-        server.meddler = requests.append
+        server.interceptor = requests.append
         store = ObjectStoreReceiver(backend.store, prefix="p", retention=0, durability="asserted")
         for token in range(1, 8):
             requests.clear()

@@ -85,7 +85,7 @@ def test_store_ignoring_preconditions_is_rejected(cloud: FakeGcs) -> None:
     def ignore(request: Request) -> None:
         del request.headers["x-goog-if-generation-match"]
 
-    cloud.meddler = ignore
+    cloud.interceptor = ignore
     with pytest.raises(UnsafeStore, match="created twice"):
         ObjectStoreReceiver(cloud.store()).claim("r", stamp(7))
     assert cloud.objects == {}
@@ -101,7 +101,7 @@ def test_rate_limited_store_is_verified_and_usable(cloud: FakeGcs) -> None:
         written.add(request.key)
         return 429
 
-    cloud.meddler = every_other
+    cloud.interceptor = every_other
     receiver = ObjectStoreReceiver(cloud.store())
     receiver.claim("r", stamp(7)).write(b"data")
     assert (receiver.durability, receiver.claim("r", stamp(8)).read()) == ("verified", b"data")
@@ -119,7 +119,7 @@ def test_lost_write_response_is_resolved(cloud: FakeGcs, retries: int) -> None:
             dropped.append(request.key)
             request.drop_response = True
 
-    cloud.meddler = drop_first_response
+    cloud.interceptor = drop_first_response
     handle.write(b"data")
     assert len(dropped) == (2 if retries else 1)
     assert handle.read() == b"data"
@@ -129,7 +129,9 @@ def test_rejected_retry_raises_outcome_unknown(cloud: FakeGcs) -> None:
     receiver = ObjectStoreReceiver(cloud.store(max_retries=1), durability="asserted")
     handle = receiver.claim("r", stamp(7))
     statuses = [500, 403]  # obstore retries after the 500 and reports only the 403
-    cloud.meddler = lambda request: statuses.pop(0) if request.command == "PUT" and "pointer" in request.key else None
+    cloud.interceptor = lambda request: (
+        statuses.pop(0) if request.command == "PUT" and "pointer" in request.key else None
+    )
     with pytest.raises(OutcomeUnknown):
         handle.write(b"data")
 
@@ -144,7 +146,7 @@ def test_store_outage_during_write_raises_outcome_unknown(cloud: FakeGcs) -> Non
         is_down |= request.command == "PUT" and request.key.endswith("pointer.json")
         request.drop_response = is_down
 
-    cloud.meddler = drop_from_pointer_write
+    cloud.interceptor = drop_from_pointer_write
     with pytest.raises(OutcomeUnknown):
         handle.write(b"data")
 
@@ -154,7 +156,7 @@ def test_store_outage_during_write_raises_outcome_unknown(cloud: FakeGcs) -> Non
     [(401, "credentials"), (403, "denied"), (500, "failed")],
 )
 def test_http_errors_have_actionable_messages(cloud: FakeGcs, status: int, message: str) -> None:
-    cloud.meddler = lambda request: status if request.command == "PUT" else None
+    cloud.interceptor = lambda request: status if request.command == "PUT" else None
     with pytest.raises(StoreFailed, match=f"{message}.*nothing was changed") as caught:
         ObjectStoreReceiver(cloud.store(), timeout=0).claim("r", stamp(7))
     assert "Debug source" not in str(caught.value)

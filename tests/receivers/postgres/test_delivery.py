@@ -208,8 +208,8 @@ def test_reconnects_after_server_restart(bench: Bench) -> None:
     bench.connection = bench.server.connect(autocommit=True)
 
 
-def test_unreachable_server_raises_store_failed(bench: Bench, nobody: str) -> None:
-    store = bench.open(f"postgresql://nobody@{nobody}/?connect_timeout=2")
+def test_unreachable_server_raises_store_failed(bench: Bench, closed_address: str) -> None:
+    store = bench.open(f"postgresql://nobody@{closed_address}/?connect_timeout=2")
     for attempt in (lambda: store.claim("r", Grant(7)), lambda: store.mark("r"), store.check, store.migrate):
         with pytest.raises(StoreFailed) as caught:
             attempt()

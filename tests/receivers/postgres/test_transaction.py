@@ -20,7 +20,7 @@ from psycopg import errors
 from psycopg.pq import TransactionStatus
 from psycopg.rows import dict_row
 
-from tests.tools.hearing import errors_in, hearing
+from tests.tools.events import capture_events, errors_in
 from tests.tools.waiting import Stopwatch, eventually
 from zkfence import LockLost
 from zkfence_receivers import (
@@ -578,7 +578,7 @@ def test_nested_request_raises_without_aborting_block(bench: Bench) -> None:
 def test_transactions_emit_events(bench: Bench) -> None:
     store = bench.open()
     old, new = store.claim("r", Grant(7)), store.claim("r", Grant(8))
-    with hearing() as heard:
+    with capture_events() as heard:
         with new.transaction():
             pass
         with pytest.raises(StaleToken), old.transaction():

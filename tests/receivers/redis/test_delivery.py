@@ -203,8 +203,8 @@ def test_failed_health_check_raises_store_failed(server: LocalRedis, direct: red
         assert direct.exists("zkfence:{r}:data") == 0
 
 
-def test_unreachable_server_raises_store_failed(nobody: str) -> None:
-    with redis.Redis.from_url(f"redis://{nobody}", retry=Retry(NoBackoff(), 0)) as client:
+def test_unreachable_server_raises_store_failed(closed_address: str) -> None:
+    with redis.Redis.from_url(f"redis://{closed_address}", retry=Retry(NoBackoff(), 0)) as client:
         store = RedisReceiver(client, durability="asserted")
         for attempt in (
             lambda: store.claim("r", stamp(7)),
@@ -490,10 +490,10 @@ def test_loading_server_raises_store_failed() -> None:
             assert store.claim("r", stamp(7, op=4)).read() == b"data"
 
 
-def test_demoted_master_raises_unsafe_store(server: LocalRedis, direct: redis.Redis, nobody: str) -> None:
+def test_demoted_master_raises_unsafe_store(server: LocalRedis, direct: redis.Redis, closed_address: str) -> None:
     store = RedisReceiver(direct)
     store.claim("r", stamp(7)).write(b"data")
-    direct.execute_command("REPLICAOF", *nobody.split(":"))
+    direct.execute_command("REPLICAOF", *closed_address.split(":"))
     try:
         assert_all_fail(store, [*CHANGES, CLAIM], UnsafeStore, "connect to the master")
     finally:

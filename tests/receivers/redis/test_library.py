@@ -264,12 +264,14 @@ def test_reset_fails_if_mark_changed_concurrently(client: redis.Redis) -> None:
 
 
 @pytest.mark.parametrize("rules", [["+@all"], ["+@all", "-fcall", "-function"]], ids=["function", "script"])
-def test_read_from_replica_is_rejected(server: LocalRedis, client: redis.Redis, rules: list[str], nobody: str) -> None:
+def test_read_from_replica_is_rejected(
+    server: LocalRedis, client: redis.Redis, rules: list[str], closed_address: str
+) -> None:
     """A replica can lag behind the master, so it could return stale data."""
     client.execute_command("ACL", "SETUSER", "worker", "reset", "on", "nopass", "~*", *rules)
     with server.client(username="worker", password="-") as worker:
         handle = RedisReceiver(worker, durability="asserted").claim("r", stamp(7))
-        client.execute_command("REPLICAOF", *nobody.split(":"))
+        client.execute_command("REPLICAOF", *closed_address.split(":"))
         try:
             with pytest.raises(UnsafeStore, match="connect to the master"):
                 handle.read()

@@ -12,7 +12,7 @@ import pytest
 import redis
 from redis.cluster import RedisCluster
 
-from tests.tools.hearing import errors_in, hearing
+from tests.tools.events import capture_events, errors_in
 from zkfence_receivers import (
     AlreadyApplied,
     MarkCorrupt,
@@ -608,7 +608,7 @@ def test_pipeline_is_atomic_at_maxmemory(client: redis.Redis, handle: RedisHandl
 )
 @pytest.mark.parametrize("trouble", ["maxmemory", "replica"])
 def test_server_rejecting_writes_fails_with_known_outcome(
-    client: redis.Redis, handle: RedisHandle, steps: list[Step], trouble: str, nobody: str
+    client: redis.Redis, handle: RedisHandle, steps: list[Step], trouble: str, closed_address: str
 ) -> None:
     """The server does not start a function at all. It starts a script, but rejects the script's first write."""
     run_pipeline(handle, *steps)  # caches the script: a cache miss would stop at the settings check instead
@@ -617,7 +617,7 @@ def test_server_rejecting_writes_fails_with_known_outcome(
     if trouble == "maxmemory":
         client.config_set("maxmemory", 1)
     else:
-        client.execute_command("REPLICAOF", *nobody.split(":"))
+        client.execute_command("REPLICAOF", *closed_address.split(":"))
     try:
         with pytest.raises(StoreFailed if trouble == "maxmemory" else UnsafeStore, match=trouble):
             run_pipeline(handle, *steps)
@@ -717,7 +717,7 @@ def test_unpack_matches_server_on_random_bytes(client: redis.Redis) -> None:
 
 
 def test_listener_receives_pipeline_events(store: RedisReceiver, handle: RedisHandle) -> None:
-    with hearing() as events:
+    with capture_events() as events:
         with handle.pipeline() as pipe:
             pipe.set(handle.key("a"), 1)
         store.claim("r", stamp(8))

@@ -245,7 +245,7 @@ def test_failed_health_check_raises_store_failed(server: LocalRedis, prefix: str
     with_client(server.port, test, **LONG_TIMEOUT, health_check_interval=1, retry=Retry(NoBackoff(), 0))
 
 
-def test_unreachable_server_raises_store_failed(nobody: str) -> None:
+def test_unreachable_server_raises_store_failed(closed_address: str) -> None:
     async def test(client: redis.asyncio.Redis) -> None:
         store = RedisReceiver(client)
         with pytest.raises(StoreFailed, match="nothing was sent"):
@@ -253,7 +253,7 @@ def test_unreachable_server_raises_store_failed(nobody: str) -> None:
         with pytest.raises(StoreFailed, match="could not be read"):
             await store.check()
 
-    with_client(int(nobody.partition(":")[2]), test, retry=Retry(NoBackoff(), 0))
+    with_client(int(closed_address.partition(":")[2]), test, retry=Retry(NoBackoff(), 0))
 
 
 @pytest.fixture(scope="module")

@@ -92,8 +92,8 @@ def test_default_redis_config_is_rejected() -> None:
         RedisReceiver(client).claim("r", STAMP)
 
 
-def test_replica_is_rejected(client: redis.Redis, nobody: str) -> None:
-    client.execute_command("REPLICAOF", *nobody.split(":"))
+def test_replica_is_rejected(client: redis.Redis, closed_address: str) -> None:
+    client.execute_command("REPLICAOF", *closed_address.split(":"))
     try:
         with pytest.raises(UnsafeStore, match="role is slave"):
             RedisReceiver(client).claim("r", STAMP)
@@ -213,9 +213,9 @@ def test_settings_are_rechecked_after_restart() -> None:
         assert handle.read() == b"two"
 
 
-def test_check_fails_for_unreachable_server(nobody: str) -> None:
+def test_check_fails_for_unreachable_server(closed_address: str) -> None:
     with (
-        redis.Redis.from_url(f"redis://{nobody}", retry=Retry(NoBackoff(), 0)) as nowhere,
+        redis.Redis.from_url(f"redis://{closed_address}", retry=Retry(NoBackoff(), 0)) as nowhere,
         pytest.raises(StoreFailed, match="could not be read"),
     ):
         RedisReceiver(nowhere).check()

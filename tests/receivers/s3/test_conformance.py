@@ -16,7 +16,7 @@ from zkfence_receivers import S3Receiver
 from zkfence_receivers.conformance import HOOKS, Harness, ReceiverConformance
 from zkfence_receivers.testing import LocalMoto, LocalS3
 
-from .tools.wire import Wire, answer
+from .tools.wire import Wire, error_response
 
 if TYPE_CHECKING:
     from types_boto3_s3 import S3Client
@@ -82,8 +82,8 @@ class S3Harness(BucketHarness):
         with contextlib.ExitStack() as stack:
             for receiver in self._opened:
                 wire = stack.enter_context(contextlib.closing(Wire(receiver.client)))
-                full = [lambda _: answer(507, "InsufficientStorage")] * 100
-                stack.enter_context(wire.meddling("PutObject", f"/{resource}/body/", *full))
+                full = [lambda _: error_response(507, "InsufficientStorage")] * 100
+                stack.enter_context(wire.intercept("PutObject", f"/{resource}/body/", *full))
             yield
 
 

@@ -13,7 +13,7 @@ from zkfence_receivers._object_store._pointer import HISTORY
 from zkfence_receivers.testing import LocalMoto
 
 from .tools.bucket import Bucket, stamp
-from .tools.wire import Handler, Raw, Wire, answer, time_out
+from .tools.wire import Handler, Raw, Wire, error_response, time_out
 
 POINTER, BODY = "/pointer.json", "/body/"
 
@@ -73,10 +73,10 @@ def respond_after(respond: Handler, *steps: Callable[[], object]) -> Handler:
 FAULTS = {
     # older botocore versions can report a 412 as 200
     "412 as 200": lambda _: AWSResponse("http://test", 200, {}, Raw(b"")),
-    "409": lambda _: answer(409, "ConditionalRequestConflict"),
-    "412": lambda _: answer(412, "PreconditionFailed"),
-    "500": lambda _: answer(500, "InternalError"),
-    "503": lambda _: answer(503, "SlowDown"),
+    "409": lambda _: error_response(409, "ConditionalRequestConflict"),
+    "412": lambda _: error_response(412, "PreconditionFailed"),
+    "500": lambda _: error_response(500, "InternalError"),
+    "503": lambda _: error_response(503, "SlowDown"),
     "nothing": time_out,
 }
 ACTIONS: dict[str, Callable[[Bucket], object]] = {
@@ -90,7 +90,7 @@ ACTIONS: dict[str, Callable[[Bucket], object]] = {
 @pytest.mark.parametrize("action", ACTIONS)
 def test_applied_change_with_lost_response_is_not_repeated(moto: Bucket, wire: Wire, fault: str, action: str) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
-    with wire.meddling("PutObject", POINTER, forward_then(wire, FAULTS[fault])):
+    with wire.intercept("PutObject", POINTER, forward_then(wire, FAULTS[fault])):
         ACTIONS[action](moto)
     assert moto.pointer()["mark"]["token"] == "8"
     assert len(moto.pointer()["history"]) == 4  # the initial entry, two for token 7 and one for token 8
@@ -100,7 +100,7 @@ def test_applied_change_with_lost_response_is_not_repeated(moto: Bucket, wire: W
 @pytest.mark.parametrize("fault", FAULTS)
 def test_lost_request_is_retried(moto: Bucket, wire: Wire, fault: str) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
-    with wire.meddling("PutObject", POINTER, FAULTS[fault], FAULTS[fault]) as intercepted:
+    with wire.intercept("PutObject", POINTER, FAULTS[fault], FAULTS[fault]) as intercepted:
         assert not moto.store.apply_stamped("r", b"new", stamp(8)).duplicate
     assert len(intercepted) == 2
     assert (moto.data(), len(moto.bodies())) == (b"new", 1)
@@ -109,7 +109,7 @@ def test_lost_request_is_retried(moto: Bucket, wire: Wire, fault: str) -> None:
 def test_delayed_duplicate_request_changes_nothing(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     late: list[AWSPreparedRequest] = []
-    with wire.meddling("PutObject", POINTER, lambda request: late.append(request) or time_out(request)):
+    with wire.intercept("PutObject", POINTER, lambda request: late.append(request) or time_out(request)):
         moto.store.apply_stamped("r", b"new", stamp(8))
     moto.store.apply_stamped("r", b"newer", stamp(8, 2))
     pointer = moto.pointer()
@@ -120,7 +120,7 @@ def test_delayed_duplicate_request_changes_nothing(moto: Bucket, wire: Wire) -> 
 def test_lost_response_is_resolved_despite_newer_claim(moto: Bucket, wire: Wire, other: Bucket) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     overtake = forward_then(wire, time_out, lambda: other.store.claim("r", stamp(9)))
-    with wire.meddling("PutObject", POINTER, overtake):
+    with wire.intercept("PutObject", POINTER, overtake):
         assert not moto.store.apply_stamped("r", b"new", stamp(8)).duplicate
     assert moto.data() == b"new"
 
@@ -128,7 +128,7 @@ def test_lost_response_is_resolved_despite_newer_claim(moto: Bucket, wire: Wire,
 def test_lost_request_then_newer_write_raises_stale_token(moto: Bucket, wire: Wire, other: Bucket) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     lost = respond_after(time_out, lambda: other.store.apply_stamped("r", b"theirs", stamp(9)))
-    with wire.meddling("PutObject", POINTER, lost), pytest.raises(StaleToken):
+    with wire.intercept("PutObject", POINTER, lost), pytest.raises(StaleToken):
         moto.store.apply_stamped("r", b"new", stamp(8))
     assert moto.data() == b"theirs"
     assert len(moto.bodies()) == 1
@@ -143,7 +143,7 @@ def test_history_overflow_raises_outcome_unknown(moto: Bucket, wire: Wire, other
             other.store.claim("r", stamp(9, op))
 
     handler = forward_then(wire, time_out, many) if applied else respond_after(time_out, many)
-    with wire.meddling("PutObject", POINTER, handler), pytest.raises(OutcomeUnknown):
+    with wire.intercept("PutObject", POINTER, handler), pytest.raises(OutcomeUnknown):
         moto.store.apply_stamped("r", b"new", stamp(8))
     assert moto.data() == (b"new" if applied else b"old")
 
@@ -151,11 +151,11 @@ def test_history_overflow_raises_outcome_unknown(moto: Bucket, wire: Wire, other
 def test_token_is_rechecked_after_write_conflict(moto: Bucket, wire: Wire, other: Bucket) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     race = respond_after(lambda _: None, lambda: other.store.claim("r", stamp(8)))
-    with wire.meddling("PutObject", POINTER, race):
+    with wire.intercept("PutObject", POINTER, race):
         moto.store.apply_stamped("r", b"new", stamp(9))
     assert moto.data() == b"new"
     race = respond_after(lambda _: None, lambda: other.store.claim("r", stamp(11)))
-    with wire.meddling("PutObject", POINTER, race), pytest.raises(StaleToken):
+    with wire.intercept("PutObject", POINTER, race), pytest.raises(StaleToken):
         moto.store.apply_stamped("r", b"late", stamp(10))
     assert (moto.data(), len(moto.bodies())) == (b"new", 1)
 
@@ -164,7 +164,7 @@ def test_interrupted_first_write_does_not_block_claims(moto: Bucket, wire: Wire)
     def interrupt(request: AWSPreparedRequest) -> AWSResponse | None:
         raise KeyboardInterrupt
 
-    with wire.meddling("PutObject", BODY, forward_then(wire, interrupt)), pytest.raises(KeyboardInterrupt):
+    with wire.intercept("PutObject", BODY, forward_then(wire, interrupt)), pytest.raises(KeyboardInterrupt):
         moto.store.apply_stamped("r", b"data", stamp(7))
     assert len(moto.bodies()) == 1
     assert moto.store.claim("r", stamp(8)).read() is None
@@ -173,7 +173,7 @@ def test_interrupted_first_write_does_not_block_claims(moto: Bucket, wire: Wire)
 
 def test_first_claim_is_rechecked_after_conflict(moto: Bucket, wire: Wire, other: Bucket) -> None:
     race = respond_after(lambda _: None, lambda: other.store.apply_stamped("r", b"theirs", stamp(8)))
-    with wire.meddling("PutObject", POINTER, race), pytest.raises(StaleToken):
+    with wire.intercept("PutObject", POINTER, race), pytest.raises(StaleToken):
         moto.store.claim("r", stamp(7))
 
 
@@ -182,7 +182,7 @@ def test_unanswered_write_raises_outcome_unknown_and_keeps_body(moto: Bucket, wi
     zero_timeout = moto.receiver(durability="asserted", timeout=0)
     late: list[AWSPreparedRequest] = []
     with (
-        wire.meddling("PutObject", POINTER, lambda request: late.append(request) or time_out(request)),
+        wire.intercept("PutObject", POINTER, lambda request: late.append(request) or time_out(request)),
         pytest.raises(OutcomeUnknown) as caught,
     ):
         zero_timeout.apply_stamped("r", b"new", stamp(8))
@@ -197,12 +197,12 @@ def test_retry_after_unknown_outcome_is_applied_once(moto: Bucket, wire: Wire) -
     zero_timeout = moto.receiver(durability="asserted", timeout=0)
     late: list[AWSPreparedRequest] = []
     with (
-        wire.meddling("PutObject", POINTER, lambda request: late.append(request) or time_out(request)),
+        wire.intercept("PutObject", POINTER, lambda request: late.append(request) or time_out(request)),
         pytest.raises(OutcomeUnknown),
     ):
         zero_timeout.apply_stamped("r", b"new", stamp(8))
     # The delayed first attempt arrives just before the retry.
-    with wire.meddling("PutObject", POINTER, lambda request: wire.send(late[0]) and None):
+    with wire.intercept("PutObject", POINTER, lambda request: wire.send(late[0]) and None):
         assert moto.store.apply_stamped("r", b"new", stamp(8)).duplicate
     assert moto.data() == b"new"
 
@@ -210,7 +210,7 @@ def test_retry_after_unknown_outcome_is_applied_once(moto: Bucket, wire: Wire) -
 def test_persistent_conflicts_raise_store_busy(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     zero_timeout = moto.receiver(durability="asserted", timeout=0)
-    with wire.meddling("PutObject", POINTER, *[FAULTS["409"]] * 99), pytest.raises(StoreBusy):
+    with wire.intercept("PutObject", POINTER, *[FAULTS["409"]] * 99), pytest.raises(StoreBusy):
         zero_timeout.apply_stamped("r", b"new", stamp(8))
     assert (moto.data(), len(moto.bodies())) == (b"old", 1)
     assert moto.pointer()["mark"]["token"] == "7"
@@ -231,7 +231,7 @@ def test_permanent_error_is_not_retried_and_changes_nothing(
 ) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     with (
-        wire.meddling("PutObject", part, *[lambda _: answer(status, code)] * 9) as intercepted,
+        wire.intercept("PutObject", part, *[lambda _: error_response(status, code)] * 9) as intercepted,
         pytest.raises(StoreFailed, match=message),
     ):
         moto.store.apply_stamped("r", b"new", stamp(8))
@@ -242,7 +242,7 @@ def test_permanent_error_is_not_retried_and_changes_nothing(
 
 def test_failed_body_upload_changes_nothing(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
-    with wire.meddling("PutObject", BODY, forward_then(wire, FAULTS["500"])), pytest.raises(StoreFailed):
+    with wire.intercept("PutObject", BODY, forward_then(wire, FAULTS["500"])), pytest.raises(StoreFailed):
         moto.store.apply_stamped("r", b"new", stamp(8))
     assert (moto.data(), len(moto.bodies())) == (b"old", 1)
     assert not moto.store.apply_stamped("r", b"new", stamp(8)).duplicate
@@ -251,8 +251,8 @@ def test_failed_body_upload_changes_nothing(moto: Bucket, wire: Wire) -> None:
 def test_throttled_requests_are_retried(moto: Bucket, wire: Wire) -> None:
     moto.store.apply_stamped("r", b"old", stamp(7))
     with (
-        wire.meddling("GetObject", POINTER, FAULTS["503"], FAULTS["503"]) as reading,
-        wire.meddling("PutObject", BODY, FAULTS["503"], forward_then(wire, FAULTS["503"])) as writing,
+        wire.intercept("GetObject", POINTER, FAULTS["503"], FAULTS["503"]) as reading,
+        wire.intercept("PutObject", BODY, FAULTS["503"], forward_then(wire, FAULTS["503"])) as writing,
     ):
         assert not moto.store.apply_stamped("r", b"new", stamp(8)).duplicate
     assert (len(reading), len(writing)) == (2, 2)
@@ -264,9 +264,9 @@ def test_timeouts_are_not_retried(moto: Bucket, wire: Wire, part: str, error: ty
     """boto3 already retries timeouts. The receiver only rereads the pointer once to resolve the outcome."""
     moto.store.apply_stamped("r", b"old", stamp(7))
     with (
-        wire.meddling("PutObject", part, *[time_out] * 9) as written,
-        wire.meddling("GetObject", POINTER, lambda _: None, *[time_out] * 9) as read,
-        wire.meddling("DeleteObject", BODY, *[time_out] * 9) as removed,
+        wire.intercept("PutObject", part, *[time_out] * 9) as written,
+        wire.intercept("GetObject", POINTER, lambda _: None, *[time_out] * 9) as read,
+        wire.intercept("DeleteObject", BODY, *[time_out] * 9) as removed,
         pytest.raises(error),
     ):
         moto.store.apply_stamped("r", b"new", stamp(8))
@@ -278,7 +278,7 @@ def test_interrupted_write_keeps_body(moto: Bucket, wire: Wire) -> None:
         raise KeyboardInterrupt
 
     moto.store.apply_stamped("r", b"old", stamp(7))
-    with wire.meddling("PutObject", POINTER, forward_then(wire, interrupt)), pytest.raises(KeyboardInterrupt):
+    with wire.intercept("PutObject", POINTER, forward_then(wire, interrupt)), pytest.raises(KeyboardInterrupt):
         moto.store.apply_stamped("r", b"new", stamp(8))
     assert moto.data() == b"new"
 
@@ -288,7 +288,7 @@ def test_boto3_retry_is_applied_once(retrying: Bucket, fault: str) -> None:
     retrying.store.apply_stamped("r", b"old", stamp(7))
     with (
         closing(Wire(retrying.client)) as wire,
-        wire.meddling("PutObject", POINTER, forward_then(wire, FAULTS[fault])) as intercepted,
+        wire.intercept("PutObject", POINTER, forward_then(wire, FAULTS[fault])) as intercepted,
     ):
         assert not retrying.store.apply_stamped("r", b"new", stamp(8)).duplicate
     assert intercepted
@@ -300,34 +300,34 @@ def test_read_is_retried_after_concurrent_write(moto: Bucket, wire: Wire, other:
     handle = moto.store.claim("r", stamp(7))
     handle.write(b"old")
     overtake = respond_after(lambda _: None, lambda: other.store.apply_stamped("r", b"new", stamp(7, 9)))
-    with wire.meddling("GetObject", BODY, overtake):
+    with wire.intercept("GetObject", BODY, overtake):
         assert handle.read() == b"new"
     overtake = respond_after(lambda _: None, lambda: other.store.apply_stamped("r", b"theirs", stamp(8)))
-    with wire.meddling("GetObject", BODY, overtake), pytest.raises(StaleToken):
+    with wire.intercept("GetObject", BODY, overtake), pytest.raises(StaleToken):
         handle.read()
 
 
 def test_pointer_read_timeout_raises_store_failed(moto: Bucket, wire: Wire) -> None:
     handle = moto.store.claim("r", stamp(7))
-    with wire.meddling("GetObject", POINTER, time_out), pytest.raises(StoreFailed, match="nothing was changed"):
+    with wire.intercept("GetObject", POINTER, time_out), pytest.raises(StoreFailed, match="nothing was changed"):
         handle.read()
-    with wire.meddling("GetObject", POINTER, time_out), pytest.raises(StoreFailed, match="nothing was changed"):
+    with wire.intercept("GetObject", POINTER, time_out), pytest.raises(StoreFailed, match="nothing was changed"):
         handle.write(b"data")
 
 
 def test_adopt_picks_up_concurrent_object_change(moto: Bucket, wire: Wire, other: Bucket) -> None:
     moto.put("r", b"old")
     change = respond_after(lambda _: None, lambda: other.put("r", b"changed"))
-    with wire.meddling("CopyObject", BODY, change):
+    with wire.intercept("CopyObject", BODY, change):
         assert moto.store.adopt("r", stamp(7)).read() == b"changed"
 
 
 def test_rejected_boto3_retry_raises_outcome_unknown(retrying: Bucket) -> None:
     retrying.store.apply_stamped("r", b"old", stamp(7))
-    denied: Handler = lambda _: answer(403, "AccessDenied")  # noqa: E731
+    denied: Handler = lambda _: error_response(403, "AccessDenied")  # noqa: E731
     with (
         closing(Wire(retrying.client)) as wire,
-        wire.meddling("PutObject", POINTER, FAULTS["500"], denied),
+        wire.intercept("PutObject", POINTER, FAULTS["500"], denied),
         pytest.raises(OutcomeUnknown),
     ):
         retrying.store.apply_stamped("r", b"new", stamp(8))

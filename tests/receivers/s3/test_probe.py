@@ -17,7 +17,7 @@ from zkfence_receivers import S3Receiver, StoreFailed, UnsafeStore, UnverifiedSt
 from zkfence_receivers.testing import LocalMoto, LocalS3
 
 from .tools.bucket import Bucket, stamp
-from .tools.wire import Handler, Raw, Wire, answer, time_out
+from .tools.wire import Handler, Raw, Wire, error_response, time_out
 
 if TYPE_CHECKING:
     from types_boto3_s3 import S3Client
@@ -105,8 +105,8 @@ def test_non_atomic_conditional_writes_are_rejected(moto: Bucket, wire: Wire, co
 
 
 def test_store_without_conditional_writes_is_rejected(moto: Bucket, wire: Wire) -> None:
-    unknown = [lambda _: answer(501, "NotImplemented")] * 99
-    with wire.meddling("PutObject", ".probe", *unknown):
+    unknown = [lambda _: error_response(501, "NotImplemented")] * 99
+    with wire.intercept("PutObject", ".probe", *unknown):
         assert_unsafe(moto.receiver(), "conditional writes.*when_required")
 
 
@@ -114,7 +114,7 @@ def test_unsupported_checksum_error_suggests_client_config(moto: Bucket) -> None
     def refuse(request: AWSPreparedRequest, **_: Any) -> AWSResponse | None:
         if "x-amz-sdk-checksum-algorithm" not in request.headers:
             return None
-        return answer(501, "NotImplemented", "A header is not implemented: x-amz-sdk-checksum-algorithm")
+        return error_response(501, "NotImplemented", "A header is not implemented: x-amz-sdk-checksum-algorithm")
 
     moto.client.meta.events.register_first("before-send.s3.PutObject", refuse)
     with pytest.raises(StoreFailed, match=r'Config\(request_checksum_calculation="when_required"'):
@@ -127,7 +127,7 @@ def test_rate_limited_store_is_verified_and_usable(moto: Bucket) -> None:
     def limit(request: AWSPreparedRequest, **_: Any) -> AWSResponse | None:
         with lock:
             if time.monotonic() - written.get(request.url, 0) < 0.3:
-                return answer(429, "TooManyRequests")
+                return error_response(429, "TooManyRequests")
             written[request.url] = time.monotonic()
             return None
 
@@ -143,7 +143,7 @@ def test_policy_requiring_conditional_writes_is_supported(moto: Bucket) -> None:
     moto.put("old", b"from before")
 
     def refuse(request: AWSPreparedRequest, **_: Any) -> AWSResponse | None:
-        return None if {"If-Match", "If-None-Match"} & set(request.headers) else answer(403, "AccessDenied")
+        return None if {"If-Match", "If-None-Match"} & set(request.headers) else error_response(403, "AccessDenied")
 
     for call in ("PutObject", "CopyObject"):
         moto.client.meta.events.register_first(f"before-send.s3.{call}", refuse)
@@ -154,7 +154,7 @@ def test_policy_requiring_conditional_writes_is_supported(moto: Bucket) -> None:
 
 def test_unreachable_store_is_not_reported_as_unsafe(moto: Bucket, wire: Wire) -> None:
     store = moto.receiver()
-    with wire.meddling("PutObject", ".probe", time_out), pytest.raises(StoreFailed):
+    with wire.intercept("PutObject", ".probe", time_out), pytest.raises(StoreFailed):
         store.claim("r", stamp(7))
     store.claim("r", stamp(7))
     assert store.durability == "verified"
@@ -216,7 +216,7 @@ def larger_than(size: int) -> str:
 )
 def test_lifecycle_rule_archiving_marks_is_rejected(moto: Bucket, wire: Wire, handler: Handler) -> None:
     with (
-        wire.meddling("GetBucketLifecycleConfiguration", "lifecycle", handler),
+        wire.intercept("GetBucketLifecycleConfiguration", "lifecycle", handler),
         pytest.raises(UnsafeStore, match="'tidy', that archives marks"),
     ):
         moto.receiver().check()
@@ -233,7 +233,7 @@ def test_lifecycle_rule_archiving_marks_is_rejected(moto: Bucket, wire: Wire, ha
 def test_lifecycle_rule_for_large_objects_only_warns(moto: Bucket, wire: Wire, handler: Handler, message: str) -> None:
     store = moto.receiver()
     with (
-        wire.meddling("GetBucketLifecycleConfiguration", "lifecycle", handler),
+        wire.intercept("GetBucketLifecycleConfiguration", "lifecycle", handler),
         pytest.warns(UnverifiedStore, match=message),
     ):
         store.claim("r", stamp(7))
@@ -243,7 +243,7 @@ def test_lifecycle_rule_for_large_objects_only_warns(moto: Bucket, wire: Wire, h
 def test_unreadable_lifecycle_rules_warn_once(moto: Bucket, wire: Wire) -> None:
     store = moto.receiver()
     with (
-        wire.meddling("GetBucketLifecycleConfiguration", "lifecycle", lambda _: answer(403, "AccessDenied")),
+        wire.intercept("GetBucketLifecycleConfiguration", "lifecycle", lambda _: error_response(403, "AccessDenied")),
         pytest.warns(UnverifiedStore, match="lifecycle rules"),
     ):
         assert store.check() == "unverified"

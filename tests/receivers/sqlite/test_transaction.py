@@ -13,7 +13,7 @@ import pytest
 from sqlalchemy import StaticPool, create_engine, select
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from tests.tools.hearing import errors_in, hearing
+from tests.tools.events import capture_events, errors_in
 from zkfence_receivers import (
     Mode,
     OutcomeUnknown,
@@ -411,7 +411,7 @@ def test_sqlalchemy_session_commit_raises_transaction_ended(store: SqliteReceive
 
 def test_transactions_emit_events(store: SqliteReceiver) -> None:
     old, new = store.claim("r", Grant(7)), store.claim("r", Grant(8))
-    with hearing() as heard:
+    with capture_events() as heard:
         with new.transaction():
             pass
         with pytest.raises(StaleToken), old.transaction():

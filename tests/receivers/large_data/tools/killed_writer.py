@@ -11,7 +11,7 @@ import boto3
 
 from zkfence_receivers.conformance import Grant
 
-from .places import S3, Files, commit
+from .backends import S3, Files, commit
 
 NAMES = ["day=1/a", "day=1/b", "day=2/a"]
 

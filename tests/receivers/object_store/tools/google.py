@@ -36,7 +36,7 @@ class FakeGcs(ThreadingHTTPServer):
         self.objects: dict[str, tuple[bytes, int]] = {}
         self.generation = 1000
         self.lock = threading.Lock()
-        self.meddler: Interceptor = lambda request: None
+        self.interceptor: Interceptor = lambda request: None
 
     def store(self, bucket: str = "bucket", **retries: Any) -> GCSStore:
         return google_store(self.server_port, bucket, **retries)
@@ -106,7 +106,7 @@ class Request(BaseHTTPRequestHandler):
         return unquote(urlsplit(self.path).path).removeprefix("/bucket").removeprefix("/")
 
     def should_handle(self) -> bool:
-        status = self.server.meddler(self)
+        status = self.server.interceptor(self)
         if not unquote(self.path).startswith("/bucket"):
             status = 404
         if status is not None:

@@ -22,7 +22,7 @@ class Raw(io.BytesIO):
         yield self.read()
 
 
-def answer(status: int, code: str = "Broken", message: str = "made up by the test") -> AWSResponse:
+def error_response(status: int, code: str = "Broken", message: str = "made up by the test") -> AWSResponse:
     """Return a fake S3 error response."""
     body = f"<Error><Code>{code}</Code><Message>{message}</Message></Error>".encode()
     return AWSResponse("http://test", status, {"content-type": "application/xml"}, Raw(body))
@@ -50,7 +50,7 @@ class Wire:
         return self._session.send(request)
 
     @contextmanager
-    def meddling(self, call: str, key_part: str, *handlers: Handler) -> Iterator[list[str]]:
+    def intercept(self, call: str, key_part: str, *handlers: Handler) -> Iterator[list[str]]:
         """Pass successive matching requests to ``handlers``, one each, and yield the list of intercepted URLs.
 
         A handler returns a response, raises a network error, or returns ``None`` to let the request through.

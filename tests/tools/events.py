@@ -9,7 +9,7 @@ from zkfence_receivers import events
 
 
 @contextmanager
-def hearing() -> Iterator[list[events.Event]]:
+def capture_events() -> Iterator[list[events.Event]]:
     """Yield a list that collects events. The list is complete when the block exits."""
     captured: list[events.Event] = []
     unsubscribe = events.listen(captured.append)
