@@ -21,7 +21,7 @@ from rich.console import Console
 
 from zkfence_receivers import FileReceiver, Stamp, Token
 from zkfence_receivers._files._directory import sync_path
-from zkfence_receivers._versioned import VersionedReceiver
+from zkfence_receivers._versions._receiver import VersionedReceiver
 from zkfence_receivers.testing import LocalS3
 
 from ._common._arguments import count, list_of

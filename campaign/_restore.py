@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.tools.counters import whole_snapshot
-from zkfence._repair import plan, repair
+from zkfence._admin._repair import plan, repair
 from zkfence.testing import LocalEnsemble, LocalNode
 from zkfence_receivers import Token
 

@@ -3,20 +3,15 @@
 A lock decides which worker should act, but cannot stop a paused worker that resumes after its session has expired. Only
 the storage can reject that worker's writes. ``zkfence_receivers`` implements the storage side.
 
-The implementation is in private modules:
+Source layout, for maintainers:
 
-- ``_lock``, ``_lock_async``, ``_lock_base``: locks for threads and asyncio, and their shared code.
-- ``_grant``, ``_grant_async``, ``_grant_base``: grants. ``_grant_common`` is the part shared with etcd.
-- ``_lock_set``, ``_lock_set_async``, ``_lock_set_base``: acquiring multiple locks.
-- ``_leadership``, ``_leadership_async``, ``_leadership_base``: leader election.
-- ``_connect``, ``_connect_async``: creating clients. ``_config`` reads their settings; ``_acl_text`` parses ACLs.
-- ``_errors``: exceptions. ``_contender`` describes a holder or waiter; ``_arguments`` reports unknown arguments.
-- ``_pending``: awaitables that also support ``async with``.
-- ``_clock``: the clock for deadlines. ``_signals``: graceful shutdown.
+- ``_locks``: locks, grants, lock sets and leader election. ``_etcd`` has the locks that ``etcd`` exports.
+- ``_core``: the protocol, without I/O. ``_session`` runs it over the ZooKeeper connection in ``_client``.
+- ``_connect``, ``_connect_async``: create clients from the settings in ``_config``.
+- ``_admin``: inspection, cleanup and repair.
+- ``_errors``: exceptions. ``_contender`` describes a holder or waiter.
 - ``_logging``: the non-blocking logger, required in all code that can run while a lock is held.
-- ``_admin``, ``_repair``: inspection, cleanup and repair for operators. ``_retire``: deleting old marks.
-- ``_core``: the protocol without I/O. ``_session`` runs it over the ZooKeeper connection in ``_client``.
-- ``_etcd``: the locks exported by ``etcd``.
+- ``_signals``: graceful shutdown. ``_clock``: deadlines. ``_awaitable``: awaitables that support ``async with``.
 
 ``aio`` exports the asyncio API, and ``events`` and ``telemetry`` provide monitoring. ``cli`` is the command line,
 ``testing`` has test servers, and ``verify`` checks recorded histories.
@@ -27,7 +22,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from zkfence_receivers import _exports
+from zkfence_receivers._shared import _exports
 from zkfence_receivers.words import InvalidName, InvalidStamp, InvalidToken, Mode, Stamp, Token, ZkfenceError
 
 from ._contender import Contender
@@ -54,13 +49,13 @@ from ._errors import (
 
 if TYPE_CHECKING:
     from . import aio as aio
-    from ._admin import is_current
+    from ._admin._locks import is_current
+    from ._admin._retire import retire_marks
     from ._connect import Client, connect
-    from ._grant import Grant
-    from ._leadership import Leadership, Term
-    from ._lock import FencedLock, FencedReadLock, FencedSemaphore, FencedWriteLock
-    from ._lock_set import FencedLocks, Grants
-    from ._retire import retire_marks
+    from ._locks._grant import Grant
+    from ._locks._leadership import Leadership, Term
+    from ._locks._lock import FencedLock, FencedReadLock, FencedSemaphore, FencedWriteLock
+    from ._locks._lock_set import FencedLocks, Grants
     from ._signals import exit_on_signals
 
 __all__ = [
@@ -110,19 +105,19 @@ __all__ = [
 # for kazoo nor have the ssl module imported before gevent could patch it.
 _ON_KAZOO = {
     "Client": "._connect",
-    "FencedLock": "._lock",
-    "FencedLocks": "._lock_set",
-    "FencedReadLock": "._lock",
-    "FencedSemaphore": "._lock",
-    "FencedWriteLock": "._lock",
-    "Grant": "._grant",
-    "Grants": "._lock_set",
-    "Leadership": "._leadership",
-    "Term": "._leadership",
+    "FencedLock": "._locks._lock",
+    "FencedLocks": "._locks._lock_set",
+    "FencedReadLock": "._locks._lock",
+    "FencedSemaphore": "._locks._lock",
+    "FencedWriteLock": "._locks._lock",
+    "Grant": "._locks._grant",
+    "Grants": "._locks._lock_set",
+    "Leadership": "._locks._leadership",
+    "Term": "._locks._leadership",
     "connect": "._connect",
     "exit_on_signals": "._signals",
-    "is_current": "._admin",
-    "retire_marks": "._retire",
+    "is_current": "._admin._locks",
+    "retire_marks": "._admin._retire",
 }
 
 _exports.publish(__name__, __all__)

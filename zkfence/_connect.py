@@ -17,15 +17,15 @@ from kazoo.exceptions import (
 from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import ACL
 
-from zkfence_receivers._durations import Duration
-from zkfence_receivers._settings_text import boolean
+from zkfence_receivers._shared._durations import Duration
+from zkfence_receivers._shared._settings_text import boolean
 
-from ._arguments import arguments_of, check_arguments
 from ._client._client import Client
 from ._client._credentials import CredentialReloader
 from ._client._socket import Stopped
 from ._client._tls import File
-from ._config import Config, load
+from ._config._arguments import arguments_of, check_arguments
+from ._config._settings import Config, load
 from ._errors import AccessDenied, NotConnected
 from ._session._session import Session
 

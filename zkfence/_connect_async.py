@@ -9,11 +9,11 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any, TypeVar
 
-from zkfence_receivers._durations import Duration
+from zkfence_receivers._shared._durations import Duration
 
 from . import _connect as blocking
+from ._awaitable import Pending
 from ._connect import Client
-from ._pending import Pending
 
 T = TypeVar("T")
 

@@ -17,8 +17,8 @@ from typing import Any, Final
 
 from kazoo.client import KazooClient
 
-from zkfence_receivers._durations import Duration, seconds
-from zkfence_receivers._settings_text import boolean
+from zkfence_receivers._shared._durations import Duration, seconds
+from zkfence_receivers._shared._settings_text import boolean
 
 from . import _etcd
 from ._client._client import Client

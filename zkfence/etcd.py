@@ -10,7 +10,7 @@ try:
 except ImportError as error:
     raise ImportError("zkfence.etcd needs urllib3: pip install 'zkfence[http]'") from error
 
-from zkfence_receivers import _exports
+from zkfence_receivers._shared import _exports
 
 from ._etcd._client import EtcdClient, EtcdFailed
 from ._etcd._grant import EtcdGrant

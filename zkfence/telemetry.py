@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from zkfence_receivers import _listeners
+from zkfence_receivers._shared import _listeners
 
 from . import _errors, events
 from ._session import _session

@@ -12,7 +12,7 @@ from typing import Any, Final, Generic, TypeVar, cast
 from kazoo.exceptions import KazooException
 
 import zkfence
-from zkfence import _admin
+from zkfence._admin import _locks
 from zkfence_receivers import Handle, MarkCorrupt, Receiver, Refused, Stamp, ZkfenceError
 
 from . import _tally
@@ -82,9 +82,9 @@ class Entities(Generic[H]):
         self._report("removed locks", len(self._seen - locks))
         self._seen = locks
         if random.random() < 0.1:  # noqa: S311
-            idle = _admin.find_idle(self._client, 0, pattern=f"{self._prefix}*")
+            idle = _locks.find_idle(self._client, 0, pattern=f"{self._prefix}*")
             self._seen -= set(idle.lock_names)
-            _admin.tidy(self._client, idle)
+            _locks.tidy(self._client, idle)
 
     def _replay(self, locks: set[str]) -> None:
         """Send what was saved, once its lock and its mark are gone. After an outage, send it again."""

@@ -6,22 +6,12 @@ handle.
 
 Source layout, for maintainers:
 
-- Contract: ``_receiver`` and ``_receiver_async`` define receivers and handles, ``_memory`` is the simplest
-  implementation, ``words`` has the types shared with locks, and ``aio`` exports the asyncio API.
-- Stores: ``_files``, ``_object_store``, ``_redis``, ``_postgres``, ``_mysql``, ``_sqlite`` and ``_http``. ``endpoints``
-  adds fencing to custom web services.
-- Large data: ``_streams`` provides file objects, ``_staged`` uncommitted data, ``_dataset`` directory trees,
-  ``_manifest`` their file lists, and ``_snapshot`` reads without a lock. ``_versioned`` implements retention, and
-  ``_sweep`` decides which versions can be removed.
-- SQL: ``_job`` holds the resources and grants of a transaction, ``_protection`` describes protected tables, ``_outbox``
-  is the transactional outbox, ``_orm`` integrates SQLAlchemy and Django, ``_delivery`` handles lost responses,
-  ``_open_blocks`` tracks open transactions, and ``_connection_limit`` queues requests for connections.
-- Configuration: ``_urls``, ``_paths`` and ``_durations`` parse arguments, ``_url_drivers`` translates SQLAlchemy's
-  URL schemes, ``_settings_text`` checks text and booleans, and ``_secrets`` reads secrets.
-- Monitoring: ``events`` defines events, ``_telling`` emits them for requests, ``_listeners`` delivers them, and
-  ``_health`` is the health check.
-- Support: ``_mark_cache`` caches recent marks, ``_http_connections`` pools HTTP connections, ``_fork`` handles forked
-  processes, ``_mounts`` detects unsafe file systems, and ``_exports`` imports public names lazily.
+- Contract: ``_receiver`` and ``_receiver_async`` define receivers and handles, and ``aio`` exports the asyncio API.
+- Shared with ``zkfence``: ``words`` (public types and the admission rule), ``events`` and ``_shared`` (utilities).
+- Stores: ``_memory``, ``_files``, ``_object_store``, ``_redis``, ``_postgres``, ``_mysql``, ``_sqlite`` and ``_http``.
+  ``_urls`` opens them by URL, and ``endpoints`` adds fencing to custom web services.
+- Used by several stores: ``_sql``, ``_streams``, ``_versions``, ``_mark_cache``, ``_mounts`` and ``_fork``.
+- Built on stores: ``_outbox`` (transactional outbox), ``_health`` (health check) and ``_request_events`` (monitoring).
 - Tests: ``conformance`` is the test suite for receivers, and ``testing`` starts local servers.
 """
 
@@ -29,10 +19,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from . import _exports, words
-from ._dataset import Dataset
+from . import words
 from ._receiver import ABSENT, EXISTED, Handle, Receiver, Reply, Request, Reset
-from ._snapshot import Snapshot
+from ._shared import _exports
+from ._streams._snapshot import Snapshot
+from ._versions._dataset import Dataset
 from .words import (
     Action,
     AlreadyApplied,

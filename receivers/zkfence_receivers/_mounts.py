@@ -9,7 +9,7 @@ import warnings
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
-from ._settings_text import boolean
+from ._shared._settings_text import boolean
 from .words import UnsafeStore, UnverifiedStore
 
 MOUNTS: Final = Path("/proc/self/mountinfo")

@@ -16,11 +16,11 @@ from datetime import UTC, datetime
 from types import TracebackType
 from typing import IO, Any, Final, Self, TypeVar, cast
 
-from . import _listeners
-from ._snapshot import Snapshot
-from ._staged import BufferedStream, Staged, StagedStream, check_size
-from ._streams import OpenOptions, WriteBlock, writing
-from ._telling import telling
+from ._request_events import telling
+from ._shared import _listeners
+from ._streams._file_objects import OpenOptions, WriteBlock, writing
+from ._streams._snapshot import Snapshot
+from ._streams._staged import BufferedStream, Staged, StagedStream, check_size
 from .words import (
     Action,
     AlreadyApplied,

@@ -12,10 +12,10 @@ from types import TracebackType
 from typing import Final, ParamSpec, Self, TypeVar
 from weakref import WeakKeyDictionary
 
-from . import _listeners
 from . import _receiver as _blocking
 from ._receiver import Reply, Request, Reset, check_payload, read_beside_holder, stamped_request
-from ._telling import telling
+from ._request_events import telling
+from ._shared import _listeners
 from .words import (
     Action,
     Claimant,

@@ -7,8 +7,8 @@ receiver errors become RFC 9457 problem responses, as in a gateway: use `answer_
 
 from __future__ import annotations
 
-from . import _exports
 from ._http._endpoints import RefusalMiddleware, answer_refusal, caller
+from ._shared import _exports
 
 __all__ = ["RefusalMiddleware", "answer_refusal", "caller"]
 

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from . import _exports, words
-from ._listeners import Event, listen
+from . import words
+from ._shared import _exports
+from ._shared._listeners import Event, listen
 
 __all__ = ["Event", "GaveUp", "Granted", "LockEvent", "Lost", "Released", "Requested", "Waiting", "listen"]
 

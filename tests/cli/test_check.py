@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 
 import zkfence
 from zkfence import FencedLock
-from zkfence._acl_text import format_acl, parse_acl
+from zkfence._config._acl_text import format_acl, parse_acl
 from zkfence.cli._app import app
 from zkfence.testing import LocalEnsemble
 

@@ -17,7 +17,7 @@ from typer.testing import CliRunner
 
 import zkfence
 import zkfence.aio
-from zkfence._config import VARIABLES, load
+from zkfence._config._settings import VARIABLES, load
 from zkfence.cli._app import app
 from zkfence.testing import MemoryZooKeeper
 
@@ -179,6 +179,6 @@ def test_the_repr_hides_secrets():
 
 
 def test_a_program_under_run_sees_the_same_configuration():
-    program = "from zkfence._config import load; print(load({}, environment=True))"
+    program = "from zkfence._config._settings import load; print(load({}, environment=True))"
     command = [Path(sys.executable).with_name("zkfence"), "run", "job", "--", sys.executable, "-c", program]
     assert subprocess.check_output(command, text=True).strip() == repr(load({}, environment=True))

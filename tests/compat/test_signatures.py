@@ -20,7 +20,7 @@ CONFIGURED = {"auth", "check_hostname", "connect_timeout", "namespace", "session
 def is_configured(each: griffe.Breakage) -> bool:
     return (
         each.kind is griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT
-        and each.obj.path.startswith(("zkfence._connect", "zkfence._lock_base.", "zkfence._admin."))
+        and each.obj.path.startswith(("zkfence._connect", "zkfence._locks._lock_base.", "zkfence._admin."))
         and each.new_value.name in CONFIGURED
         and each.new_value.default == "None"
     )

@@ -17,9 +17,10 @@ from kazoo.protocol.states import Callback
 import zkfence
 from tests.tools.sessions import end_session
 from tests.tools.waiting import PATIENCE, eventually
-from zkfence import FencedLock, _lock
+from zkfence import FencedLock
 from zkfence._core._operations import Batch, ConnectionLost, Create, Effect, PastHolder, Replies, WaitChanged
-from zkfence._lock import _Lock
+from zkfence._locks import _lock
+from zkfence._locks._lock import _Lock
 from zkfence._session._driver import Driver
 from zkfence.testing import LocalEnsemble
 

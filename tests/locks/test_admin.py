@@ -15,11 +15,12 @@ from pathlib import Path
 import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_acl, make_digest_acl
+from zkfence._locks._locks import IdleLocks, break_lock, find_idle, line_of, overview, tidy
 
 import zkfence
 from tests.tools.holders import Holders
-from zkfence import FencedLock, FencedReadLock, FencedSemaphore, RepairRefused, Token, _admin
-from zkfence._admin import IdleLocks, break_lock, find_idle, line_of, overview, tidy
+from zkfence import FencedLock, FencedReadLock, FencedSemaphore, RepairRefused, Token
+from zkfence._admin import _locks
 from zkfence.testing import LocalEnsemble, Zombie
 from zkfence_receivers import FileReceiver, StaleToken, Stamp
 
@@ -201,7 +202,7 @@ def test_how_long_a_lock_is_idle_is_known_by_what_came_after_it(
     for name in ("a", "b", "c"):
         use(zk, zkfence_namespace, name)
     assert find().lock_names == [], "they were used within the hour"
-    monkeypatch.setattr(_admin, "time", lambda: time.time() + 7200)
+    monkeypatch.setattr(_locks, "time", lambda: time.time() + 7200)
     found = find()
     assert (found.lock_names, len(found.undated)) == (["a", "b"], 1)
     use(zk, zkfence_namespace, "b")

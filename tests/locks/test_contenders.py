@@ -15,7 +15,7 @@ import zkfence
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, FencedReadLock, FencedSemaphore, FencedWriteLock, NotConnected
 from zkfence._core._operations import Batch, Effect, SessionLost
-from zkfence._lock_base import LockBase
+from zkfence._locks._lock_base import LockBase
 from zkfence._session import _held_since
 
 from .conftest import Faults, Line

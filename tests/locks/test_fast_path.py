@@ -18,7 +18,7 @@ from kazoo.protocol.connection import _CONNECTION_DROP
 
 import zkfence
 from tests.tools.waiting import eventually
-from zkfence import FencedLock, FencedReadLock, FencedSemaphore, LockCancelled, LockTimeout, MixedKinds, _lock_base
+from zkfence import FencedLock, FencedReadLock, FencedSemaphore, LockCancelled, LockTimeout, MixedKinds
 from zkfence._core._layout import load_watermark
 from zkfence._core._operations import (
     Batch,
@@ -28,6 +28,7 @@ from zkfence._core._operations import (
     SetData,
     WaitChanged,
 )
+from zkfence._locks import _lock_base
 from zkfence._session import _driver, _held_since
 
 from .conftest import Background, Faults, Line, Nodes, contender_in, facts_of, force_slow_path, watched_by

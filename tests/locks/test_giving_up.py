@@ -12,7 +12,7 @@ import pytest
 import zkfence
 from tests.tools.waiting import eventually
 from zkfence import AccessDenied, FencedLock, FencedReadLock, FencedSemaphore, LockTimeout, NoAnswer
-from zkfence._session import _inquiry
+from zkfence._session import _holder_lookup
 
 from .conftest import Background
 
@@ -51,8 +51,8 @@ def refuse(*_: object) -> None:
 @pytest.mark.parametrize(
     ("owner", "name", "value"),
     [
-        (_inquiry.Inquiry, "pause", lambda _, remaining: remaining),  # as if it never stood in line, in a crowd
-        (_inquiry, "find_holder", refuse),
+        (_holder_lookup.Inquiry, "pause", lambda _, remaining: remaining),  # as if it never stood in line, in a crowd
+        (_holder_lookup, "find_holder", refuse),
     ],
     ids=["late", "without rights"],
 )
@@ -60,7 +60,7 @@ def test_who_cannot_ask_is_not_told_of_an_outage(
     lock: FencedLock, other: FencedLock, monkeypatch: pytest.MonkeyPatch, owner: object, name: str, value: object
 ) -> None:
     monkeypatch.setattr(owner, name, value)
-    monkeypatch.setattr(_inquiry, "_SILENCE", 0.0)
+    monkeypatch.setattr(_holder_lookup, "_SILENCE", 0.0)
 
     def is_told_of_none() -> bool:  # on a busy machine a tenth of a second is too short for an answer
         with pytest.raises(LockTimeout) as caught:
@@ -76,9 +76,9 @@ def test_a_lock_that_becomes_free_after_the_question_is_still_got(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
     asked: list[str] = []
-    find_holder = _inquiry.find_holder
-    monkeypatch.setattr(_inquiry, "_BEFORE", 60.0)
-    monkeypatch.setattr(_inquiry, "find_holder", lambda *lock: asked.append(lock[1]) or find_holder(*lock))
+    find_holder = _holder_lookup.find_holder
+    monkeypatch.setattr(_holder_lookup, "_BEFORE", 60.0)
+    monkeypatch.setattr(_holder_lookup, "find_holder", lambda *lock: asked.append(lock[1]) or find_holder(*lock))
     with lock:
         waiting = in_background(lambda: other.acquire(timeout=60))
         eventually(lambda: asked, "the other one has asked")

@@ -10,7 +10,7 @@ from tests.locks.test_security import everything_below
 from tests.tools.proxy import Proxy, of
 from tests.tools.waiting import eventually
 from zkfence import AccessDenied, FencedLock, FencedSemaphore, Token
-from zkfence._repair import repair
+from zkfence._admin._repair import repair
 
 GET_ACL = 6
 ADMIN = make_digest_acl("admin", "pw", all=True)

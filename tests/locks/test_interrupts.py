@@ -14,7 +14,7 @@ import zkfence
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, LockTimeout
 from zkfence._core._operations import Create
-from zkfence._lock_base import current_owner
+from zkfence._locks._lock_base import current_owner
 from zkfence._session import _driver
 from zkfence._session._kazoo import Answers
 
@@ -44,13 +44,13 @@ def test_an_interrupted_release_releases_all_the_same(
     elif step == "drop":
         monkeypatch.setattr(lock._held, "drop", once(lock._held.drop, KeyboardInterrupt()))
     else:
-        monkeypatch.setattr("zkfence._grant.leave_now", once(_driver.leave_now, KeyboardInterrupt()))
+        monkeypatch.setattr("zkfence._locks._grant.leave_now", once(_driver.leave_now, KeyboardInterrupt()))
     with pytest.raises(KeyboardInterrupt):
         grant.release()
     eventually(lambda: nodes.contenders("a") == [], "the node is gone")
 
 
-@pytest.mark.parametrize("step", ["zkfence._lock.current_owner", "zkfence.Grant._loss", "zkfence.Grant.release"])
+@pytest.mark.parametrize("step", ["zkfence._locks._lock.current_owner", "zkfence.Grant._loss", "zkfence.Grant.release"])
 def test_a_block_that_is_interrupted_before_its_release_releases_all_the_same(
     lock: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -149,7 +149,7 @@ def test_a_grant_that_was_interrupted_on_its_way_to_the_caller_is_none(
 ) -> None:
     """The thread that goes on is neither told that it holds the lock, nor given a grant whose node is about to go."""
     lock = FencedLock(zk, "a", namespace=zkfence_namespace, reentrant=reentrant)
-    monkeypatch.setattr("zkfence._lock.Grant", once(zkfence.Grant, KeyboardInterrupt()))
+    monkeypatch.setattr("zkfence._locks._lock.Grant", once(zkfence.Grant, KeyboardInterrupt()))
     with pytest.raises(KeyboardInterrupt):
         lock.acquire()
     with lock.acquire(timeout=60) as grant:

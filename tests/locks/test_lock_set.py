@@ -15,7 +15,8 @@ import zkfence
 from tests.tools.holders import Holders
 from tests.tools.proxy import Proxy
 from tests.tools.waiting import PATIENCE, eventually
-from zkfence import FencedLock, FencedLocks, LockLost, LockTimeout, WouldDeadlock, _grant
+from zkfence import FencedLock, FencedLocks, LockLost, LockTimeout, WouldDeadlock
+from zkfence._locks import _grant
 from zkfence.testing import LocalEnsemble
 
 from .conftest import Background, Faults, Nodes

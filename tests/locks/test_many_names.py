@@ -9,9 +9,9 @@ from kazoo.security import make_digest_acl
 from typer.testing import CliRunner
 
 from zkfence import FencedLock, Token
-from zkfence._admin import find_idle, tidy
+from zkfence._admin._locks import find_idle, tidy
+from zkfence._admin._repair import repair
 from zkfence._core._operations import Batch, Children, Multi
-from zkfence._repair import repair
 from zkfence._session._driver import Driver
 from zkfence.cli._app import app
 from zkfence.cli._check import _access, _worker

@@ -14,7 +14,7 @@ import zkfence
 from tests.tools.hearing import hearing
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, NoAnswer, NotConnected, ZooKeeperFailed
-from zkfence._session._inquiry import Inquiry
+from zkfence._session._holder_lookup import Inquiry
 from zkfence.events import GaveUp
 from zkfence.testing import LocalEnsemble
 

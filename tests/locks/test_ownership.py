@@ -11,9 +11,10 @@ from kazoo.client import KazooClient
 
 import zkfence
 from tests.tools.waiting import eventually
-from zkfence import FencedLock, _lock_base
+from zkfence import FencedLock
 from zkfence._core._cache import Prediction
 from zkfence._core._operations import Batch, Children, Create, Effect, Get, Sync
+from zkfence._locks import _lock_base
 from zkfence._session._holding import Holding
 
 from .conftest import Background, Faults, Nodes, contender_in, force_slow_path

@@ -14,18 +14,10 @@ from kazoo.client import KazooClient
 import zkfence
 from tests.tools.holders import Holders
 from tests.tools.waiting import eventually
-from zkfence import (
-    FencedLock,
-    FencedReadLock,
-    FencedSemaphore,
-    FencedWriteLock,
-    GrantReleased,
-    LockLost,
-    LockTimeout,
-    _grant,
-)
-from zkfence._lock import _Lock
-from zkfence._lock_base import LockBase
+from zkfence import FencedLock, FencedReadLock, FencedSemaphore, FencedWriteLock, GrantReleased, LockLost, LockTimeout
+from zkfence._locks import _grant
+from zkfence._locks._lock import _Lock
+from zkfence._locks._lock_base import LockBase
 from zkfence._session import _held_locks
 from zkfence._session._driver import Driver
 from zkfence_receivers import FileReceiver, MemoryReceiver, ReadOnlyStamp, StaleToken

@@ -21,9 +21,9 @@ from zkfence import (
     LockLost,
     LockTimeout,
     WouldDeadlock,
-    _lock_base,
 )
-from zkfence._lock import _Lock
+from zkfence._locks import _lock_base
+from zkfence._locks._lock import _Lock
 from zkfence_receivers import MemoryReceiver
 
 from .conftest import Background, Nodes

@@ -11,8 +11,9 @@ import pytest
 
 import zkfence
 from tests.tools.lagging import lagging_follower
-from zkfence import FencedLock, FencedReadLock, FencedSemaphore, FencedWriteLock, Grant, _grant_base
+from zkfence import FencedLock, FencedReadLock, FencedSemaphore, FencedWriteLock, Grant
 from zkfence._core._operations import Effect, Replies
+from zkfence._locks import _grant_base
 from zkfence._session._driver import Driver
 from zkfence._session._session import Session
 from zkfence.testing import LocalEnsemble

@@ -11,7 +11,8 @@ import pytest
 import zkfence
 from tests.tools.proxy import CREATE2, DELETE, Proxy, of
 from tests.tools.waiting import eventually, quickly
-from zkfence import FencedLock, FencedReadLock, LockTimeout, NotConnected, _grant
+from zkfence import FencedLock, FencedReadLock, LockTimeout, NotConnected
+from zkfence._locks import _grant
 from zkfence._session import _lease
 from zkfence._session._driver import leave_later
 from zkfence.testing import LocalEnsemble

@@ -13,17 +13,10 @@ from kazoo.security import READ_ACL_UNSAFE, make_digest_acl
 import zkfence
 from tests.tools.holders import Holders
 from tests.tools.waiting import eventually
-from zkfence import (  # fmt: skip
-    FencedLock,
-    FencedReadLock,
-    FencedSemaphore,
-    NamespaceDamaged,
-    RepairRefused,
-    Token,
-    _repair,  # fmt: skip
-)
+from zkfence import FencedLock, FencedReadLock, FencedSemaphore, NamespaceDamaged, RepairRefused, Token  # fmt: skip
+from zkfence._admin import _repair  # fmt: skip
+from zkfence._admin._repair import Remaining, Repair, plan, repair
 from zkfence._core._operations import Effect, Replies
-from zkfence._repair import Remaining, Repair, plan, repair
 from zkfence._session._driver import Driver
 
 from .conftest import Background, Nodes

@@ -11,10 +11,11 @@ from kazoo.security import make_acl
 import zkfence
 from tests.cli.tools.receiver_command import run
 from tests.receivers.http.tools.http_server import serving
-from zkfence import FencedLock, FencedSemaphore, _admin, _repair
+from zkfence import FencedLock, FencedSemaphore
+from zkfence._admin import _locks, _repair
 from zkfence._core._layout import PLACEHOLDER, Layout, marker_path
 from zkfence._core._shared_epoch import share_epoch
-from zkfence._lock import ask
+from zkfence._locks._lock import ask
 from zkfence._session._session import Session
 from zkfence.verify import Recorder, check, read_history
 from zkfence_receivers import (
@@ -45,7 +46,7 @@ class Shop:
         with self.lock(name) as grant:
             (store or self.store).claim(name, grant)
             delegate = grant.delegate()
-        _admin.tidy(self.zk, _admin.find_idle(self.zk, 0, namespace=self.namespace))
+        _locks.tidy(self.zk, _locks.find_idle(self.zk, 0, namespace=self.namespace))
         return delegate
 
     def retire(self, prefix="order-", **options):

@@ -35,7 +35,7 @@ from zkfence._core._operations import (
     Operation,
     WaitChanged,
 )
-from zkfence._lock_base import LockBase
+from zkfence._locks._lock_base import LockBase
 from zkfence_receivers import MemoryReceiver, StaleToken, WrongLock
 
 from .conftest import Background, Faults, Line, Nodes, contender_in

@@ -17,7 +17,8 @@ from prometheus_client import CollectorRegistry, generate_latest
 import zkfence
 from tests.tools.waiting import eventually
 from zkfence import telemetry
-from zkfence_receivers import MemoryReceiver, StaleToken, _listeners
+from zkfence_receivers import MemoryReceiver, StaleToken
+from zkfence_receivers._shared import _listeners
 
 ALERTS = Path(__file__).parents[2] / "docs" / "alerts.yml"
 

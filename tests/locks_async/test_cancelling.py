@@ -167,7 +167,7 @@ async def test_a_cancelled_release_removes_the_node_all_the_same(
     await (await other.acquire(timeout=60)).release()
 
 
-@pytest.mark.parametrize("step", ["os.getpid", "zkfence._grant_async.leave_now"])
+@pytest.mark.parametrize("step", ["os.getpid", "zkfence._locks._grant_async.leave_now"])
 async def test_an_interrupted_release_releases_all_the_same(
     lock: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:

@@ -17,7 +17,7 @@ import zkfence
 from tests.tools.holders import Holders
 from zkfence import GrantReleased, LockTimeout, NoAnswer, NotConnected, WouldDeadlock
 from zkfence._core._operations import Effect
-from zkfence._session import _inquiry
+from zkfence._session import _holder_lookup
 from zkfence._session._driver_async import Driver
 from zkfence.aio import FencedLock, FencedReadLock, FencedSemaphore, FencedWriteLock
 from zkfence.testing import LocalEnsemble
@@ -137,14 +137,14 @@ async def test_who_gives_up_is_told_who_has_the_lock_or_that_nobody_answers(
             holder = caught.value.holder
         assert holder.token == grant.token
         (server,) = zkfence_ensemble.nodes
-        find_holder = _inquiry.find_holder
+        find_holder = _holder_lookup.find_holder
 
         def find_nobody(*lock: Any) -> Any:
             server.pause()
             return find_holder(*lock)
 
-        monkeypatch.setattr(_inquiry, "find_holder", find_nobody)
-        monkeypatch.setattr(_inquiry, "_SILENCE", 0.05)
+        monkeypatch.setattr(_holder_lookup, "find_holder", find_nobody)
+        monkeypatch.setattr(_holder_lookup, "_SILENCE", 0.05)
         try:
             with pytest.raises(NoAnswer):
                 await other.acquire(timeout=1.5)

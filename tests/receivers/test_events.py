@@ -12,7 +12,8 @@ import pytest
 
 from tests.tools.hearing import hearing
 from tests.tools.waiting import PATIENCE, eventually
-from zkfence_receivers import MemoryReceiver, Refused, StaleToken, Stamp, Token, TokenRegressed, _listeners, events
+from zkfence_receivers import MemoryReceiver, Refused, StaleToken, Stamp, Token, TokenRegressed, events
+from zkfence_receivers._shared import _listeners
 from zkfence_receivers.aio import in_threads
 from zkfence_receivers.words import StampedClaimant
 

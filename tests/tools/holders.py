@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from zkfence import Token
-from zkfence._grant_base import GrantBase
+from zkfence._locks._grant_base import GrantBase
 
 # A section that does not yield runs to its end under the GIL or on the event loop, so it excludes others without any
 # lock. The pause only makes a violation visible: no correct run depends on its length.

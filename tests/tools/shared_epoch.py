@@ -5,7 +5,7 @@ from uuid import uuid4
 from zkfence._core._epochs import find_namespace
 from zkfence._core._layout import Layout
 from zkfence._core._shared_epoch import share_epoch
-from zkfence._lock import ask
+from zkfence._locks._lock import ask
 from zkfence._session._session import Session
 
 

@@ -6,7 +6,7 @@ import ssl
 from os import PathLike, fspath
 from typing import NoReturn, TypeAlias
 
-from zkfence_receivers._paths import local_path
+from zkfence_receivers._shared._paths import local_path
 
 File: TypeAlias = str | PathLike[str]
 

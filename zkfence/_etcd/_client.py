@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 import urllib3
 from urllib3.exceptions import ClosedPoolError, HTTPError
 
-from zkfence_receivers._http_connections import open_connections
+from zkfence_receivers._shared._http_connections import open_connections
 
 from .._errors import AccessDenied, LockError, NotConnected
 from .._logging import get_logger

@@ -13,10 +13,10 @@ from typing import Final
 from zkfence_receivers.words import Mode, Refused, StaleToken, Stamp, Stamps, Token, TokenRegressed, check_name
 
 from .._errors import ForkedError, GrantReleased, LockError, LockLost
-from .._grant_common import BlockingGrant
+from .._locks._grant_common import BlockingGrant
 from .._logging import get_logger
 from .._session._lease import now
-from .._session._story import Story
+from .._session._lock_events import Story
 from ._client import CLOSED, FAILED_PRECONDITION, NOT_FOUND, EtcdClient, encode
 
 _log: Final = get_logger()

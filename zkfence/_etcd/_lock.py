@@ -13,14 +13,14 @@ from base64 import b64decode
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from zkfence_receivers._durations import Duration, seconds
-from zkfence_receivers._settings_text import boolean
+from zkfence_receivers._shared._durations import Duration, seconds
+from zkfence_receivers._shared._settings_text import boolean
 from zkfence_receivers.words import Mode, Stamp, Token, check_name, encode_component
 
 from .._contender import Contender
 from .._errors import LockError, LockTimeout, NoAnswer, NotConnected, WouldDeadlock
 from .._session._lease import now
-from .._session._story import Story
+from .._session._lock_events import Story
 from ._client import NOT_FOUND, EtcdClient, encode
 from ._grant import EtcdGrant, Lease
 

@@ -7,7 +7,7 @@ This file imports nothing, to avoid import cycles.
 - ``_held_since``: publishing the time of a grant.
 - ``_driver``, ``_driver_async``: running protocol steps in a thread or task.
 - ``_request_limit``: the limit on in-flight requests for asyncio. ``_node_quota``: the limit on nodes per session.
-- ``_story``: events and log records of an acquisition. ``_inquiry``: finding the holder before a timeout.
+- ``_lock_events``: events and log records of an acquisition. ``_holder_lookup``: finding the holder before a timeout.
 - ``_revived``: removing orphaned nodes after a ZooKeeper restore.
 - ``_kazoo``: translating requests and errors.
 - ``_acl``: permission errors and the open-namespace warning. ``_inherited_acl``: the ACL of new nodes.

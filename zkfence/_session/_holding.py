@@ -16,8 +16,8 @@ from .._core._queue import Granted
 from .._errors import ForkedError, GrantReleased, LockLost
 from .._logging import get_logger
 from ._inherited_acl import AclSource
+from ._lock_events import Story
 from ._session import Session
-from ._story import Story
 
 _log: Final = get_logger()
 _STOPPED: Final = "its client was stopped"

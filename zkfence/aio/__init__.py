@@ -11,18 +11,18 @@ Use a receiver from ``zkfence_receivers.aio``, or call a blocking one with `asyn
 stop a call in a thread: its write may still be applied, and is fenced as usual.
 """
 
-# The modules are beside their blocking twins: zkfence/_lock_async.py, _grant_async.py, _connect_async.py.
+# Implemented in zkfence/_locks/*_async.py and zkfence/_connect_async.py.
 
 from __future__ import annotations
 
-from zkfence_receivers import _exports
+from zkfence_receivers._shared import _exports
 
+from .._awaitable import Pending
 from .._connect_async import connect
-from .._grant_async import Grant
-from .._leadership_async import Leadership, Term
-from .._lock_async import FencedLock, FencedReadLock, FencedSemaphore, FencedWriteLock
-from .._lock_set_async import FencedLocks, Grants
-from .._pending import Pending
+from .._locks._grant_async import Grant
+from .._locks._leadership_async import Leadership, Term
+from .._locks._lock_async import FencedLock, FencedReadLock, FencedSemaphore, FencedWriteLock
+from .._locks._lock_set_async import FencedLocks, Grants
 
 __all__ = [
     "FencedLock",

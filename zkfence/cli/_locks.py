@@ -16,7 +16,7 @@ from rich.text import Text
 
 from zkfence_receivers.words import Token
 
-from .._admin import (
+from .._admin._locks import (
     LockInUse,
     Overview,
     Tidied,
@@ -28,7 +28,7 @@ from .._admin import (
     overview,
     tidy,
 )
-from .._config import Config
+from .._config._settings import Config
 from .._contender import Contender
 from ._options import DryRun, Json, Yes, check_expected, read_duration, read_token
 from ._output import Output, confirm

@@ -9,8 +9,8 @@ import typer
 
 from zkfence_receivers.words import Token
 
-from .._config import Config
-from .._repair import Remaining, Repair, plan, repair
+from .._admin._repair import Remaining, Repair, plan, repair
+from .._config._settings import Config
 from ._options import DryRun, Json, Yes, read_duration, read_token
 from ._output import Output, confirm, refuse
 from ._progress import progress

@@ -10,8 +10,8 @@ from rich.console import Console
 
 from zkfence_receivers.words import InvalidName
 
-from .. import _retire
-from .._config import Config
+from .._admin import _retire
+from .._config._settings import Config
 from ._options import DryRun, Json
 from ._output import Output
 from ._stores import Store

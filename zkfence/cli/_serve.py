@@ -17,12 +17,12 @@ import typer
 
 from zkfence_receivers import Receiver, Stamp
 from zkfence_receivers._http import _wire
-from zkfence_receivers._paths import local_path
-from zkfence_receivers._secrets import Renewable
+from zkfence_receivers._shared._paths import local_path
+from zkfence_receivers._shared._secrets import Renewable
 from zkfence_receivers._urls._open import GATEWAY_KEY, gateway_key
 
-from .._admin import is_current
-from .._config import Config
+from .._admin._locks import is_current
+from .._config._settings import Config
 from .._connect import open_client
 from ._metrics import serve_metrics
 from ._output import refuse

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 import typer
 
 from zkfence_receivers import ReceiverError
-from zkfence_receivers._versioned import VersionedReceiver
+from zkfence_receivers._versions._receiver import VersionedReceiver
 
 from . import _options as options
 from ._output import REFUSED, Output, refuse

@@ -14,7 +14,7 @@ from kazoo.exceptions import KazooException
 
 from zkfence_receivers.words import ZkfenceError
 
-from .._config import VARIABLES, Config, load, parse
+from .._config._settings import VARIABLES, Config, load, parse
 from .._connect import Client, open_client
 from ._output import refuse
 

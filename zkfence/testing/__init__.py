@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from zkfence_receivers import _exports
+from zkfence_receivers._shared import _exports
 
 if TYPE_CHECKING:
     from zkfence_receivers.testing import (

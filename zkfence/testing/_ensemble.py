@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from zkfence_receivers._settings_text import boolean
+from zkfence_receivers._shared._settings_text import boolean
 from zkfence_receivers.testing import ServerFailed
 from zkfence_receivers.testing._process import ServerProcess, Workspace
 from zkfence_receivers.testing._server import LOOPBACK, free_ports, with_free_ports

@@ -7,7 +7,7 @@ import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from zkfence_receivers._settings_text import variable
+from zkfence_receivers._shared._settings_text import variable
 from zkfence_receivers.testing._server import LocalServer, find_binary
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from zkfence_receivers._settings_text import variable
+from zkfence_receivers._shared._settings_text import variable
 from zkfence_receivers.testing import ServerNotFound
 
 CLASSPATH_VARIABLE: Final = "ZKFENCE_ZOOKEEPER_CLASSPATH"

@@ -163,7 +163,7 @@ Server = TypeVar(
 
 def _served(server: Server) -> Iterator[Server]:
     """Start ``server`` for a fixture; tell a missing one in its own words."""
-    from zkfence_receivers._settings_text import variable
+    from zkfence_receivers._shared._settings_text import variable
 
     from . import ServerNotFound
 

@@ -15,7 +15,7 @@ Modules:
 # read it. `_check` is the checker: `_grants` looks at tokens and turns, `_resource` at marks and data, `_zookeeper_log`
 # tells what ZooKeeper did.
 
-from zkfence_receivers import _exports
+from zkfence_receivers._shared import _exports
 
 from ._check import Report, check
 from ._history import History, HistoryError, Invocation, read_history

@@ -11,8 +11,8 @@ from typing import Any, NoReturn, Self, TypeVar
 
 from zkfence_receivers.words import Mode, Refused, StaleToken, Stamp, Stamps
 
-from .._grant_base import GrantBase
-from .._pending import Pending
+from .._awaitable import Pending
+from .._locks._grant_base import GrantBase
 from .._session._holding import State
 from ._history import Invocation, Invoke, moment
 

@@ -7,8 +7,8 @@ import os
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar, cast
 
-from zkfence_receivers._paths import local_path
-from zkfence_receivers._settings_text import boolean
+from zkfence_receivers._shared._paths import local_path
+from zkfence_receivers._shared._settings_text import boolean
 
 from ._history import Invocation, Journal
 

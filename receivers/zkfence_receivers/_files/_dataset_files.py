@@ -8,9 +8,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, ClassVar
 
-from .._manifest import Manifest, dataset_snapshot, decode_manifest, total_size
-from .._snapshot import Snapshot
-from .._sweep import VERSION
+from .._streams._snapshot import Snapshot
+from .._versions._manifest import Manifest, dataset_snapshot, decode_manifest, total_size
+from .._versions._sweep import VERSION
 from ..words import Mark, Token
 from ._directory import sync_path
 from ._errors import Misplaced, after_commit

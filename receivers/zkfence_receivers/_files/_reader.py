@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import IO, TypeVar
 
 from .._receiver import read_beside_holder
-from .._snapshot import Snapshot
+from .._streams._snapshot import Snapshot
 from ..words import ReceiverError, Token, Unfenced
 from ._directory import Descriptor, Source
 from ._errors import translated

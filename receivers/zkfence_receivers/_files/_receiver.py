@@ -9,13 +9,13 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import IO, Literal, TypeVar
 
-from .._durations import Duration, seconds
 from .._mounts import check_file_system, is_read_only
-from .._paths import local_path
 from .._receiver import ABSENT, EXISTED, Reply, Request, Reset, read_beside_holder
-from .._snapshot import Snapshot
-from .._staged import staged_in
-from .._versioned import RETENTION, VersionedReceiver
+from .._shared._durations import Duration, seconds
+from .._shared._paths import local_path
+from .._streams._snapshot import Snapshot
+from .._streams._staged import staged_in
+from .._versions._receiver import RETENTION, VersionedReceiver
 from ..words import (
     CLAIMS,
     Action,

@@ -17,9 +17,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from .._manifest import Entry, Manifest, encode_manifest, has_data
-from .._staged import StagedDataset, StagedStream
-from .._sweep import new_version
+from .._streams._staged import StagedDataset, StagedStream
+from .._versions._manifest import Entry, Manifest, encode_manifest, has_data
+from .._versions._sweep import new_version
 from ..words import Action, Stamp, StoreFailed
 from ..words._admit import begin_digest
 from ._directory import PRIVATE_FILE, PRIVATE_FOLDER, Source, directory_mode, sync_file, sync_path, write_all

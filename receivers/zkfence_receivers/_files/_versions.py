@@ -25,8 +25,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, Final
 
-from .._snapshot import Snapshot
-from .._sweep import Versions, version_removed
+from .._streams._snapshot import Snapshot
+from .._versions._sweep import Versions, version_removed
 from ..words import Mark, MarkCorrupt, StoreFailed, Token, decode_component
 from ._directory import directory_mode
 from ._errors import translated

@@ -14,8 +14,8 @@ from typing import Final
 
 from .._health import LOCK, RESOURCE, check_health
 from .._receiver import Receiver, Reply, Request
-from .._secrets import Secret
-from .._telling import telling
+from .._request_events import telling
+from .._shared._secrets import Secret
 from ..words import Action, InvalidStamp, Stamp, StoreFailed, Token, ZkfenceError
 from ..words._admit import floor_of
 from ._endpoints import answer_refusal, check_lease

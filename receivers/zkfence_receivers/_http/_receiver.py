@@ -15,10 +15,10 @@ from urllib.parse import urlsplit
 
 from urllib3.exceptions import HTTPError
 
-from .._durations import Duration, seconds
 from .._health import RESOURCE
-from .._http_connections import open_connections
 from .._receiver import Receiver, Reply, Request, read_beside_holder
+from .._shared._durations import Duration, seconds
+from .._shared._http_connections import open_connections
 from ..words import CLAIMS, Action, Mark, ReceiverError, Refused, StoreFailed, check_name
 from ._errors import Lost, no_gateway, read_failed, translate, unanswered
 from ._wire import (

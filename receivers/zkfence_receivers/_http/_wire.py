@@ -9,7 +9,7 @@ from typing import Any, Final
 from urllib.parse import quote, unquote_to_bytes
 
 from .._receiver import Reply, Request
-from .._secrets import Renewable, Secret
+from .._shared._secrets import Renewable, Secret
 from ..words import (
     CLAIMS,
     Action,

@@ -14,9 +14,9 @@ from weakref import WeakSet
 import pymysql
 from pymysql.cursors import Cursor
 
-from .._connection_limit import ConnectionLimit
-from .._delivery import Lost, Unreachable
 from .._fork import tell_of_forks
+from .._sql._connection_limit import ConnectionLimit
+from .._sql._lost_responses import Lost, Unreachable
 from ..words import ReceiverError, StoreFailed, UnsafeStore
 from ._commit_watch import CommitWatch
 from ._errors import driver_error, is_lost, is_of_driver, may_be_done_again

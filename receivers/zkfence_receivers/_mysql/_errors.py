@@ -6,7 +6,7 @@ from typing import Final
 
 import pymysql
 
-from .._delivery import Lost, Unreachable, connection_lost, unreachable
+from .._sql._lost_responses import Lost, Unreachable, connection_lost, unreachable
 from ..words import ReceiverError, StoreBusy, StoreFailed, UnsafeStore
 
 READ_ONLY_TRANSACTION: Final = 1792

@@ -12,9 +12,9 @@ from typing import Any, Final
 import pymysql
 from pymysql.constants import ER
 
-from .._delivery import Lost, Unreachable
-from .._protection import REJECTIONS
 from .._receiver import Request
+from .._sql._lost_responses import Lost, Unreachable
+from .._sql._protection import REJECTIONS
 from ..words import Mark, MarkCorrupt, StaleToken, StoreFailed, Token
 from . import _tables
 from ._connections import Session, Sessions

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import pymysql
 
-from .._delivery import Lost
-from .._orm import AUTOCOMMIT, WRONG_DRIVER, Joined
+from .._sql._lost_responses import Lost
+from .._sql._orm import AUTOCOMMIT, WRONG_DRIVER, Joined
 from ._connections import Session, T
 from ._errors import IN_A_TRANSACTION, code_of, is_of_driver
 from ._settings import Settings, set_session, text_of

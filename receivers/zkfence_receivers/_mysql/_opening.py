@@ -12,8 +12,8 @@ from typing import Final
 
 import pymysql
 
-from .._delivery import Block
 from .._mark_cache import MarkCache
+from .._sql._lost_responses import Block
 from ..words import Mark, Mode
 from . import _tables
 from ._connections import Session, beginning

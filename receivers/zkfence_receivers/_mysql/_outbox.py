@@ -10,8 +10,8 @@ import pymysql
 from pymysql.constants import ER
 from pymysql.cursors import Cursor
 
-from .._delivery import Lost, Unreachable
-from .._open_blocks import resources_fenced_by
+from .._sql._lost_responses import Lost, Unreachable
+from .._sql._open_blocks import resources_fenced_by
 from ._connections import Session
 from ._errors import READ_ONLY_TRANSACTION, code_of, is_of_driver, translate
 from ._receiver import MySQLReceiver

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import pymysql
 
-from .._delivery import Lost, Unreachable
-from .._protection import ProtectedTable, Template
+from .._sql._lost_responses import Lost, Unreachable
+from .._sql._protection import ProtectedTable, Template
 from ..words import StoreFailed
 from . import _floors
 from ._connections import Sessions

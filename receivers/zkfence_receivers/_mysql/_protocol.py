@@ -9,9 +9,9 @@ from typing import Any, NamedTuple, TypeVar
 
 import pymysql
 
-from .._delivery import Block, Delivery, Lost, Unreachable
 from .._mark_cache import MarkCache
 from .._receiver import ABSENT, EXISTED, Reply, Request, Reset
+from .._sql._lost_responses import Block, Delivery, Lost, Unreachable
 from ..words import Action, Mark, ReceiverError, StoreFailed, Token, Verdict, with_reply
 from ..words._admit import floor_of
 from . import _tables

@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
-from .._connection_limit import DEFAULT_LIMIT, ConnectionLimit
-from .._durations import Duration
-from .._job import Grants, Job
-from .._orm import OWN_LEVEL, DjangoConnection, Joined, Session, orm_block, watch_orms
-from .._protection import ProtectedTable
 from .._receiver import Handle, Receiver, Reply, Request, Reset
+from .._shared._durations import Duration
+from .._sql._connection_limit import DEFAULT_LIMIT, ConnectionLimit
+from .._sql._job import Grants, Job
+from .._sql._orm import OWN_LEVEL, DjangoConnection, Joined, Session, orm_block, watch_orms
+from .._sql._protection import ProtectedTable
 from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
 from . import _floors, _protected, _routines, _tables
 from ._connections import ISOLATION, Connect, Connection, Sessions

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from .._protection import REJECTIONS
+from .._sql._protection import REJECTIONS
 from ..words import Action, digest_of
 
 FIRST_ERROR: Final = 31000  # ZK002 is also error 31002, because some drivers report only the number

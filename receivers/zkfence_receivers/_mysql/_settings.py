@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final
 
-from .._durations import Duration, seconds
+from .._shared._durations import Duration, seconds
 from ..words import UnsafeStore
 
 # The names that are there, as not every server has them all.

@@ -8,9 +8,9 @@ from typing import Final, Literal
 
 import pymysql
 
-from .._delivery import Block, BlockRequest, Lost, noting
-from .._open_blocks import OpenBlock
-from .._orm import Joined, warning_of_orm_writes
+from .._sql._lost_responses import Block, BlockRequest, Lost, noting
+from .._sql._open_blocks import OpenBlock
+from .._sql._orm import Joined, warning_of_orm_writes
 from ..words import OutcomeUnknown, ReceiverError, StoreFailed
 from ._connections import Connection, Session, Sessions
 from ._errors import NO_SAVEPOINT, READ_ONLY_TRANSACTION, code_of, driver_error, is_lost, may_be_done_again

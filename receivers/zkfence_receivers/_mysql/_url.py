@@ -11,8 +11,8 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import pymysql
 
-from .._secrets import Renewable
-from .._settings_text import boolean, variable
+from .._shared._secrets import Renewable
+from .._shared._settings_text import boolean, variable
 from ._connections import Connect, Connection
 
 _SCHEMES: Final = re.compile(r"(mysql|mariadb)(\+\w+)?://")

@@ -19,7 +19,7 @@ from botocore.exceptions import (
     PartialCredentialsError,
 )
 
-from .._manifest import Entry
+from .._versions._manifest import Entry
 from ._backoff import Backoff
 from ._errors import Failed, Kind, kind_of
 from ._multipart import MultipartUpload

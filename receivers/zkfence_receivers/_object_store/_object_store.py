@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal
 
-from .._durations import Duration
-from .._versioned import RETENTION
+from .._shared._durations import Duration
+from .._versions._receiver import RETENTION
 from ._backoff import Backoff
 from ._objects import Objects
 from ._receiver import BucketReceiver

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, ClassVar, Final, Self, TypeVar
 
-from .._manifest import Entry
+from .._versions._manifest import Entry
 from ._backoff import Backoff
 from ._errors import Failed, Kind
 

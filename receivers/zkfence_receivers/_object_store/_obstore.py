@@ -20,7 +20,7 @@ from obstore.exceptions import (
 )
 from obstore.store import AzureStore, GCSStore, MemoryStore
 
-from .._manifest import Entry
+from .._versions._manifest import Entry
 from ._backoff import Backoff
 from ._errors import Failed, Kind, kind_of
 from ._objects import Found, Objects, Upload

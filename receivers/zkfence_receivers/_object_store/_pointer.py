@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final, Self
 from urllib.parse import unquote
 
-from .._sweep import VERSION, new_version
+from .._versions._sweep import VERSION, new_version
 from ..words import InvalidName, Mark, MarkCorrupt, Stamp, Token, encode_component
 from ..words._encoding import load_object
 

@@ -7,7 +7,7 @@ import io
 from collections.abc import Callable
 from typing import IO, Any, Final
 
-from .._sweep import version_removed
+from .._versions._sweep import version_removed
 from ._errors import translated
 from ._objects import Objects
 

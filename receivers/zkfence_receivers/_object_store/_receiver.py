@@ -8,11 +8,11 @@ from abc import abstractmethod
 from typing import IO, Literal
 from urllib.parse import unquote
 
-from .._durations import Duration, seconds
-from .._manifest import dataset_snapshot
 from .._receiver import Reply, Request, Reset, read_beside_holder
-from .._snapshot import Snapshot
-from .._versioned import VersionedReceiver
+from .._shared._durations import Duration, seconds
+from .._streams._snapshot import Snapshot
+from .._versions._manifest import dataset_snapshot
+from .._versions._receiver import VersionedReceiver
 from ..words import (
     CLAIMS,
     Action,

@@ -7,10 +7,10 @@ import secrets
 import time
 from dataclasses import dataclass
 
-from .._manifest import Manifest, decode_manifest, total_size
 from .._receiver import ABSENT, EXISTED, Reply, Request
-from .._staged import staged_in
-from .._sweep import version_removed
+from .._streams._staged import staged_in
+from .._versions._manifest import Manifest, decode_manifest, total_size
+from .._versions._sweep import version_removed
 from ..words import Action, Mark, MarkCorrupt, ReceiverError, Stamp, StoreFailed, Verdict, with_reply
 from ._errors import Failed, InDoubt, Kind, busy, translate
 from ._objects import Objects

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
-from .._durations import Duration
-from .._versioned import RETENTION
+from .._shared._durations import Duration
+from .._versions._receiver import RETENTION
 from ..words import UnsafeStore
 from ._backoff import Backoff
 from ._boto3 import BotoObjects, check_bucket, check_client, check_put_options

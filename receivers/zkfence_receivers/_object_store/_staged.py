@@ -6,9 +6,9 @@ import hashlib
 import io
 from collections.abc import Callable
 
-from .._manifest import encode_manifest, has_data
-from .._staged import StagedDataset, StagedStream
-from .._sweep import new_version
+from .._streams._staged import StagedDataset, StagedStream
+from .._versions._manifest import encode_manifest, has_data
+from .._versions._sweep import new_version
 from ..words import Stamp, StoreFailed
 from ._errors import Failed, Kind, translated
 from ._objects import MAX_PARTS, PART, Objects, Upload

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from .._manifest import Manifest
-from .._sweep import MANY, VERSION, Versions
+from .._versions._manifest import Manifest
+from .._versions._sweep import MANY, VERSION, Versions
 from ..words import Mark, StoreFailed
 from ._errors import Failed, Kind, translated
 from ._objects import Objects

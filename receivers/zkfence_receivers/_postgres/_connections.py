@@ -16,11 +16,11 @@ from psycopg.pq import PipelineStatus, TransactionStatus
 from psycopg.rows import tuple_row
 from psycopg_pool import ConnectionPool
 
-from .._connection_limit import DEFAULT_LIMIT, ConnectionLimit
-from .._delivery import Lost, Unreachable
 from .._fork import tell_of_forks
-from .._secrets import Renewable
-from .._url_drivers import without_driver
+from .._shared._secrets import Renewable
+from .._sql._connection_limit import DEFAULT_LIMIT, ConnectionLimit
+from .._sql._lost_responses import Lost, Unreachable
+from .._sql._url_drivers import without_driver
 from ..words import StoreBusy, StoreFailed
 from ._steps import (
     COMMIT,

@@ -14,9 +14,9 @@ from psycopg.pq import PipelineStatus, TransactionStatus
 from psycopg.rows import tuple_row
 from psycopg_pool import AsyncConnectionPool
 
-from .._delivery import Lost, Unreachable
 from .._fork import tell_of_forks
-from .._secrets import Renewable
+from .._shared._secrets import Renewable
+from .._sql._lost_responses import Lost, Unreachable
 from ..words import StoreBusy
 from ._connections import (
     IN_A_BLOCK,

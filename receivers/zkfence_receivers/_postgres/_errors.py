@@ -7,7 +7,7 @@ from typing import Final
 import psycopg
 from psycopg import errors
 
-from .._delivery import Lost, Unreachable, connection_lost, unreachable
+from .._sql._lost_responses import Lost, Unreachable, connection_lost, unreachable
 from ..words import ReceiverError, StoreBusy, StoreFailed, UnsafeStore
 
 _NOT_MIGRATED: Final = (

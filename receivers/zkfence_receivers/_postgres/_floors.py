@@ -7,7 +7,7 @@ from typing import Final
 
 import psycopg
 
-from .._protection import REJECTIONS
+from .._sql._protection import REJECTIONS
 from ..words import Token
 
 _STALE: Final = REJECTIONS["stale-token"]

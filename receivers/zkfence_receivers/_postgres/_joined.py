@@ -6,7 +6,7 @@ import contextlib
 
 import psycopg
 
-from .._orm import Joined
+from .._sql._orm import Joined
 from ._connections import BorrowedConnection, Connections, SingleConnection, raising_lost, send
 from ._steps import Commit, Connection, Reconnect, Restart, Result, Send, Step, check_driver, is_lost
 

@@ -6,7 +6,7 @@ import contextlib
 
 import psycopg
 
-from .._orm import Joined
+from .._sql._orm import Joined
 from ._connections import raising_lost
 from ._connections_async import BorrowedConnection, Connections, SingleConnection, send
 from ._steps import AsyncConnection, Commit, Reconnect, Restart, Result, Send, Step, check_driver, is_lost

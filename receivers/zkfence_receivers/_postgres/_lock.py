@@ -9,8 +9,8 @@ from typing import Final, Literal
 
 from psycopg import Error, errors
 
-from .._delivery import Lost
-from .._orm import OWN_LEVEL
+from .._sql._lost_responses import Lost
+from .._sql._orm import OWN_LEVEL
 from ..words import Mark, MarkCorrupt, StaleToken, Stamp, StoreFailed
 from ._errors import busy
 from ._floors import floor_in

@@ -6,9 +6,9 @@ from typing import Final
 
 import psycopg
 
-from .._delivery import Delivery, Lost, Unreachable
 from .._mark_cache import MarkCache
 from .._receiver import ABSENT, EXISTED, Reply, Request, Reset
+from .._sql._lost_responses import Delivery, Lost, Unreachable
 from ..words import (
     CLAIMS,
     Action,

@@ -9,14 +9,14 @@ from typing import Any, Literal, TypeVar, overload
 
 import psycopg
 
-from .._delivery import BlockRequest
-from .._durations import Duration
 from .._health import RESOURCE, trial_claim
-from .._job import Grants, Job
-from .._open_blocks import OpenBlock
-from .._orm import DjangoConnection, Joined, Session, orm_block, warning_of_orm_writes, watch_orms
-from .._protection import ProtectedTable
 from .._receiver import Handle, Receiver, Reply, Request, Reset
+from .._shared._durations import Duration
+from .._sql._job import Grants, Job
+from .._sql._lost_responses import BlockRequest
+from .._sql._open_blocks import OpenBlock
+from .._sql._orm import DjangoConnection, Joined, Session, orm_block, warning_of_orm_writes, watch_orms
+from .._sql._protection import ProtectedTable
 from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
 from . import _retirement, _triggers
 from ._connections import BorrowedConnection, Given, connections_of, drive, limit_of

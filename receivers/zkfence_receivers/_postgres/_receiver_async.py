@@ -9,13 +9,13 @@ from typing import Any, Literal, TypeVar, overload
 
 import psycopg
 
-from .._delivery import BlockRequest
-from .._durations import Duration
-from .._job import Grants, Job
-from .._open_blocks import OpenBlock
-from .._orm import AsyncSession, Joined, async_orm_block, warning_of_orm_writes, watch_orms
 from .._receiver import Reply, Request, Reset
 from .._receiver_async import Handle, Receiver
+from .._shared._durations import Duration
+from .._sql._job import Grants, Job
+from .._sql._lost_responses import BlockRequest
+from .._sql._open_blocks import OpenBlock
+from .._sql._orm import AsyncSession, Joined, async_orm_block, warning_of_orm_writes, watch_orms
 from ..words import Action, Claimant, Mark, Stamp, Stamps, check_name
 from . import _triggers
 from ._connections import limit_of

@@ -6,7 +6,7 @@ from typing import Final
 
 import psycopg
 
-from .._delivery import Lost, Unreachable
+from .._sql._lost_responses import Lost, Unreachable
 from ..words import StoreFailed, Token
 from ._protocol import Protocol
 from ._schema import MARK_FORMAT, to_ascii

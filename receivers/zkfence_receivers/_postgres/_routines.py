@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from .._protection import REJECTIONS
+from .._sql._protection import REJECTIONS
 from ..words import MAX_OP, Action, digest_of
 
 # The routine cannot see the caller's SQL, so the request number alone identifies a transaction.

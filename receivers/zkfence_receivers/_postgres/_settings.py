@@ -6,7 +6,7 @@ import warnings
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from .._durations import Duration, seconds
+from .._shared._durations import Duration, seconds
 from ..words import UnsafeStore, UnverifiedStore
 from ._steps import Row, Statement
 

@@ -15,8 +15,8 @@ from typing import Any, Final, TypeAlias, TypeVar
 import psycopg
 from psycopg.pq import TransactionStatus
 
-from .._delivery import Lost
-from .._orm import AUTOCOMMIT, WRONG_DRIVER
+from .._sql._lost_responses import Lost
+from .._sql._orm import AUTOCOMMIT, WRONG_DRIVER
 
 T = TypeVar("T")
 Row: TypeAlias = "list[bytes | None]"

@@ -12,8 +12,8 @@ import psycopg
 from psycopg.errors import DivisionByZero, ReadOnlySqlTransaction
 from psycopg.pq import TransactionStatus
 
-from .._delivery import Block, BlockRequest, Lost, Unreachable, noting
-from .._orm import Joined
+from .._sql._lost_responses import Block, BlockRequest, Lost, Unreachable, noting
+from .._sql._orm import Joined
 from ..words import Mark, Mode, OutcomeUnknown, ReceiverError, StoreFailed, TransactionEnded
 from ..words._admit import floor_of
 from ._errors import translate

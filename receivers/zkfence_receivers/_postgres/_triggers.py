@@ -13,8 +13,8 @@ from typing import Final
 import psycopg
 from psycopg import errors
 
-from .._delivery import Lost, Unreachable
-from .._protection import REJECTIONS, ProtectedTable, Template
+from .._sql._lost_responses import Lost, Unreachable
+from .._sql._protection import REJECTIONS, ProtectedTable, Template
 from ..words import StoreBusy, StoreFailed
 from ._protocol import Protocol
 from ._schema import from_ascii, to_ascii

@@ -9,9 +9,9 @@ import redis
 from redis.cluster import RedisCluster
 from redis.exceptions import RedisError
 
-from .._durations import Duration
 from .._health import trial_claim
 from .._receiver import Handle, Receiver, Reply, Request, Reset
+from .._shared._durations import Duration
 from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, Token, check_name
 from ._admin import health_resources
 from ._connections import ClusterConnections, Connections

@@ -9,9 +9,9 @@ import redis.asyncio
 from redis.asyncio.cluster import RedisCluster
 from redis.exceptions import RedisError
 
-from .._durations import Duration
 from .._receiver import Reply, Request, Reset
 from .._receiver_async import Handle, Receiver, turn_of
+from .._shared._durations import Duration
 from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, check_name
 from ._connections_async import ClusterConnections, Connections
 from ._event_loops import ClientPool

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from .._durations import Duration, seconds
+from .._shared._durations import Duration, seconds
 from ..words import UnsafeStore, UnverifiedStore
 from ._errors import may_not_ask
 from ._wire import Ask, Steps, pack

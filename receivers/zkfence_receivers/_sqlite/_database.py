@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 from urllib.parse import quote
 
 from .._mounts import mounted_in
-from .._paths import local_path
+from .._shared._paths import local_path
 from ..words import MarkCorrupt, StoreBusy, StoreFailed, UnsafeStore
 from . import _tables
 from ._errors import is_busy, translated

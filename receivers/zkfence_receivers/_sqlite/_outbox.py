@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from typing import Any, Final
 
-from .._open_blocks import resources_fenced_by
+from .._sql._open_blocks import resources_fenced_by
 from ..words import decode_component, encode_component
 from ._receiver import SqliteReceiver
 

@@ -13,13 +13,13 @@ from dataclasses import fields
 from functools import partial
 from typing import Final, Literal, TypeVar, overload
 
-from .._delivery import Block, BlockRequest
-from .._durations import Duration, seconds
-from .._job import Grants, Job
 from .._mounts import check_file_system, is_read_only
-from .._open_blocks import OpenBlock
-from .._orm import warning_of_orm_writes
 from .._receiver import ABSENT, EXISTED, Handle, Receiver, Reply, Request, Reset
+from .._shared._durations import Duration, seconds
+from .._sql._job import Grants, Job
+from .._sql._lost_responses import Block, BlockRequest
+from .._sql._open_blocks import OpenBlock
+from .._sql._orm import warning_of_orm_writes
 from ..words import (
     CLAIMS,
     Action,

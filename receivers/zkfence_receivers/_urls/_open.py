@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from .._receiver import Receiver
-from .._secrets import Renewable, Secret, input_file, secret, secret_file
+from .._shared._secrets import Renewable, Secret, input_file, secret, secret_file
 from ._parse import StoreUrl
 
 GATEWAY_KEY: Final = "ZKFENCE_GATEWAY_KEY"

@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, unquote
 
-from .._durations import seconds
-from .._paths import local_path
-from .._secrets import secret_file
-from .._settings_text import boolean, check_text
-from .._url_drivers import without_driver
+from .._shared._durations import seconds
+from .._shared._paths import local_path
+from .._shared._secrets import secret_file
+from .._shared._settings_text import boolean, check_text
+from .._sql._url_drivers import without_driver
 
 _SCHEMES: Final = {
     "redis": ("redis://", "rediss://", "unix://"),

@@ -20,7 +20,7 @@ from redis.retry import Retry
 from redis.sentinel import Sentinel
 
 from .._redis._errors import explain
-from .._secrets import Renewable, Secret, secret, secret_file
+from .._shared._secrets import Renewable, Secret, secret, secret_file
 from ..words import StoreFailed
 
 DRIVER_OPTIONS: Final = {"max_connections"}.union(

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from .. import _exports
 from .._receiver_async import Handle, Receiver, ThreadedReceiver, in_threads
+from .._shared import _exports
 
 if TYPE_CHECKING:
     from .._postgres._receiver_async import PostgresHandle, PostgresReceiver

@@ -51,7 +51,7 @@ except ImportError as error:
 
 pytest.register_assert_rewrite(f"{__name__}._checks")  # so that a failure shows the values
 
-from .. import _exports  # noqa: E402
+from .._shared import _exports  # noqa: E402
 from ._checks import ReceiverConformance  # noqa: E402
 from ._grant import Grant, stamp  # noqa: E402
 from ._harness import HOOKS, Harness  # noqa: E402

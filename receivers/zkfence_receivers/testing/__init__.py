@@ -14,7 +14,7 @@ Modules:
 # `_redis`, `_postgres`, `_mariadb` and `_s3` are the servers; `_server` has what they share, `_process` what any server
 # process needs, `_signals` pauses and ends it, `_wait` waits for a condition.
 
-from .. import _exports
+from .._shared import _exports
 from ._mariadb import LocalMariaDB
 from ._postgres import LocalPgBouncer, LocalPostgres
 from ._process import LocalServerError, ServerFailed, ServerNotFound

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from .._settings_text import variable
+from .._shared._settings_text import variable
 from ._server import LOOPBACK, UnprivilegedServer, find_binary
 
 if TYPE_CHECKING:

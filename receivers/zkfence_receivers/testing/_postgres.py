@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from .._settings_text import variable
+from .._shared._settings_text import variable
 from ._process import ServerProcess, Workspace
 from ._server import LOOPBACK, UnprivilegedServer, find_binary
 

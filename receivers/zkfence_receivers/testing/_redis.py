@@ -9,7 +9,7 @@ import socket
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
-from .._settings_text import variable
+from .._shared._settings_text import variable
 from ._process import ServerFailed, ServerNotFound, ServerProcess, Workspace
 from ._server import LOOPBACK, LocalServer, free_ports, with_free_ports
 from ._wait import wait_until

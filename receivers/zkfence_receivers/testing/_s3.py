@@ -10,7 +10,7 @@ import sys
 import sysconfig
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from .._settings_text import variable
+from .._shared._settings_text import variable
 from ._process import ServerNotFound
 from ._server import LOOPBACK, LocalServer
 

@@ -16,8 +16,8 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 import zkfence
 from tests.tools.certificates import key_of
 from tests.tools.waiting import eventually
-from zkfence._acl_text import parse_acl
 from zkfence._client._tls import tls_context
+from zkfence._config._acl_text import parse_acl
 from zkfence_receivers.testing._server import free_ports
 
 SECRET = "hunter2"  # a part of every password

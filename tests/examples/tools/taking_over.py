@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import zkfence
-from zkfence._admin import break_lock
+from zkfence._admin._locks import break_lock
 
 
 def end_turn_of_holder(zk: zkfence.Client, lock_name: str) -> None:

@@ -55,7 +55,7 @@ def test_retention_starts_at_the_replacement(store, publish):
     between = time.time()
     time.sleep(0.05)
     publish(b"2", 6)
-    with mock.patch("zkfence_receivers._versioned.time") as clock:
+    with mock.patch("zkfence_receivers._versions._receiver.time") as clock:
         clock.time.return_value = between + 3600
         assert (store.sweep("r"), read(first)) == (0, b"1")
         clock.time.return_value = time.time() + 3600

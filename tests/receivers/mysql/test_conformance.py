@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 import pytest
 
 from zkfence_receivers import AlreadyApplied, MySQLReceiver, Reply, Stamp
-from zkfence_receivers._delivery import BlockRequest
+from zkfence_receivers._sql._lost_responses import BlockRequest
 from zkfence_receivers.conformance import HOOKS, Harness, ReceiverConformance
 from zkfence_receivers.testing import LocalMariaDB
 from zkfence_receivers.words import Action

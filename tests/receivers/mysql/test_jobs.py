@@ -26,7 +26,7 @@ from zkfence_receivers import (
     TransactionEnded,
     UnsafeStore,
 )
-from zkfence_receivers._delivery import BlockRequest
+from zkfence_receivers._sql._lost_responses import BlockRequest
 from zkfence_receivers.conformance import Grant, stamp
 from zkfence_receivers.conformance._vectors import VECTORS
 from zkfence_receivers.words import Action, Verdict, admit, refusal

@@ -9,7 +9,7 @@ from django.db import migrations
 
 from tests.tools.waiting import eventually
 from zkfence_receivers import Mode, MySQLReceiver, StoreFailed, TransactionEnded
-from zkfence_receivers._protection import ProtectedTable
+from zkfence_receivers._sql._protection import ProtectedTable
 from zkfence_receivers.conformance import Grant
 from zkfence_receivers.conformance._grant import stamp
 from zkfence_receivers.testing import LocalMariaDB

@@ -13,7 +13,7 @@ import pytest
 
 from tests.receivers.tools.variant import Variant
 from zkfence_receivers import AlreadyApplied, PostgresReceiver, Reply, Stamp, aio
-from zkfence_receivers._delivery import BlockRequest
+from zkfence_receivers._sql._lost_responses import BlockRequest
 from zkfence_receivers.conformance import HOOKS, Harness, ReceiverConformance
 from zkfence_receivers.testing import LocalPostgres
 from zkfence_receivers.words import Action

@@ -38,8 +38,8 @@ from zkfence_receivers import (
     admit,
     aio,
 )
-from zkfence_receivers._delivery import BlockRequest
 from zkfence_receivers._postgres._schema import to_ascii
+from zkfence_receivers._sql._lost_responses import BlockRequest
 from zkfence_receivers.conformance._vectors import VECTORS
 from zkfence_receivers.testing._wait import wait_until
 

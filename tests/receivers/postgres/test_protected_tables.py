@@ -16,7 +16,7 @@ from django.db.migrations import RunSQL
 
 from zkfence_receivers import PostgresReceiver, StoreBusy, StoreFailed, aio
 from zkfence_receivers._postgres._schema import Tables
-from zkfence_receivers._protection import ProtectedTable
+from zkfence_receivers._sql._protection import ProtectedTable
 from zkfence_receivers.testing import LocalPostgres
 from zkfence_receivers.testing._postgres import find_postgres
 from zkfence_receivers.words import Mode

@@ -10,7 +10,7 @@ from typing import Final
 
 from kazoo.security import ACL
 
-from ..._acl_text import format_acl
+from ..._config._acl_text import format_acl
 from ..._core._layout import Layout
 from ..._core._operations import BATCH, Children, Exists, GetAcl, NoNode, SessionLost, Steps, read, read_many, unwrap
 from ..._errors import AccessDenied

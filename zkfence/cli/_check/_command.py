@@ -18,7 +18,7 @@ from rich.text import Text
 
 from zkfence_receivers.words import ZkfenceError
 
-from ..._config import Config
+from ..._config._settings import Config
 from ..._core._layout import Layout
 from .._options import Json, read_duration
 from .._output import REFUSED, Output

@@ -16,7 +16,7 @@ from kazoo.exceptions import KazooException, NoAuthError
 
 from ..._client._client import Client
 from ..._client._hosts import host_and_port
-from ..._config import Config
+from ..._config._settings import Config
 from ..._connect import open_client
 from ..._errors import LockError
 from ._finding import FORBIDDEN, Finding, Status, begin

@@ -15,7 +15,7 @@ from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import ACL, Id
 
 from ..._client._client import Client
-from ..._config import Config
+from ..._config._settings import Config
 from ..._connect import open_client
 from ..._core._layout import EPOCHS, Layout
 from ..._core._operations import BadVersion, Check, Create, Delete, Exists, Multi, NoNode, SetData, Steps, ask, read

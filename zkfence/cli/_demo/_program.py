@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import IO, Any, Final, TypeAlias
 
 from zkfence import FencedLock, Grant, Stamp, ZkfenceError
-from zkfence._config import load
+from zkfence._config._settings import load
 from zkfence._connect import open_client
 from zkfence_receivers import Handle, StaleToken
 

@@ -16,7 +16,7 @@ from kazoo.exceptions import NoNodeError, NotEmptyError
 from kazoo.interfaces import IAsyncResult
 
 import zkfence
-from zkfence._config import load
+from zkfence._config._settings import load
 from zkfence._connect import open_client
 from zkfence.testing import LocalEnsemble, LocalRedis
 from zkfence_receivers.testing._process import Workspace

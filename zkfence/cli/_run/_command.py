@@ -14,7 +14,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from ..._config import Config
+from ..._config._settings import Config
 from .._options import WrapperCommand, read_duration
 from .._output import without_secrets
 from .._zookeeper import with_config

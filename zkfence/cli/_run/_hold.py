@@ -16,7 +16,7 @@ from zkfence_receivers._urls._parse import StoreUrl, absolute
 from zkfence_receivers.words import StaleToken, Stamp, check_name
 
 from ... import FencedLock, FencedSemaphore
-from ..._config import Config
+from ..._config._settings import Config
 from ..._connect import open_client
 
 _SLOT: Final = "{slot}"

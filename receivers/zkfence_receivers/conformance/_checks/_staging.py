@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from ..._receiver import Handle, Receiver
-from ..._versioned import VersionedReceiver
+from ..._versions._receiver import VersionedReceiver
 from ...words import StaleToken
 from .._grant import Grant
 from ._base import Checks

@@ -9,7 +9,7 @@ import MySQLdb
 import pymysql
 import pytest
 
-from zkfence_receivers._protection import REJECTIONS
+from zkfence_receivers._sql._protection import REJECTIONS
 from zkfence_receivers.conformance._grant import stamp
 
 

@@ -1,0 +1,56 @@
+"""What listeners are told of requests."""
+
+from __future__ import annotations
+
+import time
+from contextlib import AbstractContextManager, nullcontext
+from types import TracebackType
+from typing import Final, Self
+
+from ._shared import _listeners
+from .events import Requested
+from .words import Action, Refused, Stamp, Stamps
+
+_NOBODY_LISTENS: Final = nullcontext()
+
+
+def telling(store: object, resource: str, action: Action, stamp: Stamp | Stamps) -> AbstractContextManager[object]:
+    """Tell, at the end of the block, what has become of the request in it."""
+    return _Telling(store, resource, action, stamp) if _listeners.listeners else _NOBODY_LISTENS
+
+
+def _kind_of(store: object) -> str:
+    """One that passes requests on, as to a thread, goes by the name of the other."""
+    while hasattr(store, "_receiver"):
+        store = store._receiver
+    return type(store).__name__
+
+
+class _Telling:
+    def __init__(self, store: object, resource: str, action: Action, stamp: Stamp | Stamps) -> None:
+        self._store = store
+        self._resource = resource
+        self._action = action
+        self._stamp = stamp
+
+    def __enter__(self) -> Self:
+        self._began = time.monotonic()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        seconds = time.monotonic() - self._began
+        mark = error.mark if isinstance(error, Refused) else None
+        _listeners.tell(
+            Requested(
+                time.time(),
+                _kind_of(self._store),
+                self._resource,
+                self._action,
+                self._stamp.token,
+                seconds,
+                kind,
+                None if mark is None else mark.token,
+            )
+        )

@@ -1,0 +1,7 @@
+"""Private utilities used by both ``zkfence`` and ``zkfence_receivers``.
+
+- ``_settings_text``, ``_durations``, ``_paths``, ``_secrets``: parse and validate settings.
+- ``_listeners``: delivers events to listeners.
+- ``_http_connections``: pools HTTP connections for the gateway and etcd.
+- ``_exports``: exports public names and imports them lazily.
+"""

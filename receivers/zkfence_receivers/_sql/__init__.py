@@ -1,0 +1,10 @@
+"""Code shared by the PostgreSQL, MySQL and SQLite receivers.
+
+- ``_job``: the resources and grants of one ``transaction()`` block.
+- ``_lost_responses``: retries requests and determines the outcome of a COMMIT that got no response.
+- ``_open_blocks``: tracks the connections that are inside a block.
+- ``_connection_limit``: queues requests for a connection.
+- ``_protection``: templates and error codes for protected tables.
+- ``_url_drivers``: translates SQLAlchemy's URL schemes.
+- ``_orm``: SQLAlchemy and Django integration.
+"""

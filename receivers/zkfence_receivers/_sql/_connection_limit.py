@@ -1,0 +1,133 @@
+"""Limits how many connections an SQL receiver uses at once. Threads and tasks queue for a slot."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import weakref
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from contextvars import ContextVar
+from typing import Final
+
+from .._fork import tell_of_forks
+from ..words import StoreBusy
+
+DEFAULT_LIMIT: Final = 10
+# Requests for one resource run one at a time in the database, so more connections would only wait for its mark.
+_PER_RESOURCE: Final = 3
+
+
+class _Slot:
+    def __init__(self, resources: Collection[str]) -> None:
+        self.resources = resources
+        self.in_use = False
+
+
+_current: Final[ContextVar[weakref.ref[_Slot] | None]] = ContextVar("zkfence_slot", default=None)
+
+
+class ConnectionLimit:
+    """First come, first served, except that one resource cannot take every slot.
+
+    A request that is nested in another, of any receiver, does not wait: the outer one may hold the last slot, or a mark
+    that the holders of all slots are waiting for. A request keeps its slot when it reconnects.
+    """
+
+    def __init__(self, limit: int, timeout: float, *, enforced: bool = True) -> None:
+        """Waiting ends in `StoreBusy` after ``timeout`` seconds. Unless the limit is ``enforced``, nothing waits."""
+        if type(limit) is not int or limit < 1:
+            raise ValueError(f"max_connections must be an integer of at least 1, got {limit!r}")
+        self.limit = limit
+        self._per_resource = max(1, min(_PER_RESOURCE, limit - 1))
+        self._timeout = timeout
+        self._enforced = enforced
+        self.leave_to_parent()
+        tell_of_forks(self)
+
+    def leave_to_parent(self) -> None:
+        self._lock = threading.RLock()  # a signal handler or a finalizer may make a request
+        self._taken: weakref.WeakSet[_Slot] = weakref.WeakSet()  # weak, in case a signal interrupts the release
+        self._waiting: dict[_Slot, Callable[[], object]] = {}
+
+    @contextmanager
+    def slot(self, resources: Collection[str] = (), *, counted: bool = True) -> Iterator[None]:
+        """Hold a slot for a request that locks the marks of ``resources``.
+
+        A request on the user's own connection is not ``counted``, but requests can be nested in it.
+        """
+        slot = _Slot(resources)
+        try:
+            if not self._enter(slot, counted):
+                ready = threading.Event()
+                self._queue(slot, ready.set)
+                if not ready.wait(self._timeout):
+                    raise self._busy(resources)
+            yield
+        finally:
+            self._leave(slot)
+
+    @asynccontextmanager
+    async def async_slot(self, resources: Collection[str] = (), *, counted: bool = True) -> AsyncIterator[None]:
+        slot = _Slot(resources)
+        try:
+            if not self._enter(slot, counted):
+                ready, loop = asyncio.Event(), asyncio.get_running_loop()
+                self._queue(slot, lambda: loop.call_soon_threadsafe(ready.set))
+                try:
+                    async with asyncio.timeout(self._timeout):
+                        await ready.wait()
+                except TimeoutError:
+                    raise self._busy(resources) from None
+            yield
+        finally:
+            self._leave(slot)
+
+    def _enter(self, slot: _Slot, counted: bool) -> bool:
+        """Return whether the request may start now. No waiter is overtaken, because none could use a free slot."""
+        if (reference := _current.get()) and (outer := reference()) and outer.in_use:
+            return True
+        # A flag, not a reset: tasks that are started in a block keep a copy of the context.
+        slot.in_use = True
+        _current.set(weakref.ref(slot))
+        with self._lock:
+            return not (counted and self._enforced) or self._take(slot)
+
+    def _take(self, slot: _Slot) -> bool:
+        if len(self._taken) >= self.limit:
+            return False
+        if len(self._taken) >= self._per_resource:
+            for name in slot.resources:
+                if sum(name in other.resources for other in self._taken) >= self._per_resource:
+                    return False
+        self._taken.add(slot)
+        return True
+
+    def _queue(self, slot: _Slot, wake: Callable[[], object]) -> None:
+        with self._lock:
+            self._waiting[slot] = wake
+            self._wake_waiters()
+
+    def _leave(self, slot: _Slot) -> None:
+        slot.in_use = False
+        with self._lock:
+            self._waiting.pop(slot, None)
+            self._taken.discard(slot)
+            self._wake_waiters()
+
+    def _wake_waiters(self) -> None:
+        for slot in list(self._waiting):
+            if len(self._taken) >= self.limit:
+                return
+            if self._take(slot):
+                with suppress(RuntimeError):  # its event loop is closed
+                    self._waiting.pop(slot)()
+
+    def _busy(self, resources: Collection[str]) -> StoreBusy:
+        resource = next(iter(resources), "")
+        return StoreBusy(
+            resource,
+            f"{f'{resource!r}: ' if resource else ''}no connection became available within lock_timeout; nothing was "
+            f"changed. The receiver uses at most {self.limit} connections, and {self._per_resource} for one resource. "
+            "Shorten the transactions, look for a stalled one, or raise max_connections",
+        )

@@ -1,0 +1,118 @@
+"""The resources and grants of one ``transaction()`` block, for every SQL store."""
+
+from __future__ import annotations
+
+import math
+import os
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+)
+from typing import Self, TypeAlias, TypeVar
+
+from .._receiver import diagnosing
+from .._receiver_async import diagnosing as async_diagnosing
+from .._receiver_async import turn_of
+from .._request_events import telling
+from ..words import Action, Claimant, Stamp, Stamps, check_name
+from ..words._stamp_counter import stamps_at
+from ._lost_responses import BlockRequest
+
+C = TypeVar("C")
+Grants: TypeAlias = Mapping[str, Claimant | Stamp]
+
+
+class Job:
+    """Numbers the requests of a block and keeps other requests of the same grants out until it ends.
+
+    Resources are sorted by name. Every worker locks marks in this order, so two jobs cannot deadlock on them.
+    ``resource`` is the first one, for errors that concern the whole block. No earlier holder can change what was read
+    after ``claimed_at`` (monotonic seconds).
+    """
+
+    def __init__(self, store: object, stamps: Mapping[str, Stamps], grants: Grants | None = None) -> None:
+        """Without ``grants``, the resources have just been claimed. With them, the block itself is the claim."""
+        self._store = store
+        self._stamps = dict(sorted(stamps.items()))
+        self._grants = grants or {}
+        self.resource = next(iter(self._stamps))
+        self.claimed_at = math.inf if grants else time.monotonic()
+
+    @classmethod
+    def of(cls, store: object, resource: str | Grants, grant: Claimant | Stamp | None) -> Self:
+        """Validate the first two arguments of a receiver's ``transaction()``."""
+        if isinstance(resource, str) and grant is not None:
+            grants = {resource: grant}
+        elif isinstance(resource, Mapping) and grant is None:
+            grants = dict(resource)
+        else:
+            raise TypeError(
+                "call transaction(resource, grant), or transaction(grants) with a mapping of resource names to grants. "
+                "Pass an ORM's session as session=…"
+            )
+        if not grants:
+            raise ValueError("transaction() needs at least one resource, but the mapping of grants is empty")
+        stamps = {name: stamps_at(store, each, check_name(name, "resource")) for name, each in grants.items()}
+        return cls(store, stamps, grants)
+
+    def check(self) -> None:
+        """Raise if one of the grants is known to be lost or released."""
+        for stamps in self._stamps.values():
+            stamps.check()
+
+    def check_turn(self) -> None:
+        """Raise `TurnHeld` inside another block of the same grant and resource."""
+        for stamps in self._stamps.values():
+            stamps.check_turn()
+
+    @contextmanager
+    def run(
+        self, block: Callable[[Sequence[BlockRequest]], AbstractContextManager[C]], *, deduplicate: bool = False
+    ) -> Iterator[C]:
+        """``block`` admits the requests on entry and commits on exit.
+
+        SQL cannot be compared, so a block normally differs from every other with its number. With ``deduplicate``, the
+        same number identifies a retry, unless other processes may be counting from the same stamp.
+        """
+        self.check()
+        first, *others = self._stamps.values()
+        with first.turn, ExitStack() as stack:  # unlike ExitStack, a plain "with" is signal-safe
+            for stamps in others:
+                stack.enter_context(stamps.turn)
+            requests = self._requests(stack, deduplicate)
+            with diagnosing(self._grants):
+                connection = stack.enter_context(block(requests))
+            self._note_claim()
+            yield connection
+
+    @asynccontextmanager
+    async def async_run(
+        self, block: Callable[[Sequence[BlockRequest]], AbstractAsyncContextManager[C]]
+    ) -> AsyncIterator[C]:
+        self.check()
+        async with AsyncExitStack() as stack:
+            for stamps in self._stamps.values():
+                await stack.enter_async_context(turn_of(stamps))
+            requests = self._requests(stack, False)
+            async with async_diagnosing(self._grants):
+                connection = await stack.enter_async_context(block(requests))
+            self._note_claim()
+            yield connection
+
+    def _requests(self, stack: ExitStack | AsyncExitStack, deduplicate: bool) -> list[BlockRequest]:
+        requests = []
+        for name, stamps in self._stamps.items():
+            nonce = b"" if deduplicate and not stamps._may_collide else os.urandom(16)
+            requests.append(BlockRequest(name, Action.CHANGE, stamps.take(), nonce, not self._grants, stamps.check))
+        for request in requests:
+            stack.enter_context(telling(self._store, request.resource, request.action, request.stamp))
+        return requests
+
+    def _note_claim(self) -> None:
+        self.claimed_at = min(self.claimed_at, time.monotonic())

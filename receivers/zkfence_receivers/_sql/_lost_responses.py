@@ -1,0 +1,184 @@
+"""What becomes of a request to a database whose reply was lost.
+
+Whoever has the lock of the mark's row knows that the transaction before has ended, one way or the other, and the mark
+says which.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Final
+
+from .._receiver import Request
+from ..words import (
+    CLAIMS,
+    AlreadyApplied,
+    Mark,
+    OutcomeUnknown,
+    ReceiverError,
+    Refused,
+    StoreFailed,
+    Token,
+    TransactionEnded,
+    Verdict,
+    ZkfenceError,
+)
+
+_COPIES: Final = 3  # of one request, at most: each after a lost reply
+
+
+class Lost(Exception):
+    """The connection broke under a step: the server may have carried it out."""
+
+    def __init__(self, error: Exception) -> None:
+        super().__init__(str(error).strip())
+        self.error = error
+
+
+class Unreachable(Exception):
+    """No connection could be had: nothing was sent."""
+
+    def __init__(self, error: Exception) -> None:
+        super().__init__(str(error).strip())
+        self.error = error
+
+
+class Delivery:
+    """The copies of one request: after a lost reply, the next one finds out what became of it.
+
+    ``lost`` is the last loss, ``None`` before there was one.
+    """
+
+    def __init__(self, request: Request, lost: Lost | None = None) -> None:
+        self._request = request
+        self._copies = 1 if lost else 0
+        self.lost = lost
+
+    def failed(self, error: Lost | Unreachable | ReceiverError) -> None:
+        """Return where one more copy is to be sent, and raise what the sender has to know otherwise."""
+        request = self._request
+        self._copies += 1
+        if isinstance(error, Lost):
+            again = request.stamp.op is not None or request.action in CLAIMS
+            if not again or self._copies >= _COPIES:
+                raise self._unknown(str(error)) from error.error
+            self.lost = error
+        elif self.lost is None or (isinstance(error, Refused) and request.action in CLAIMS):
+            raise error
+        else:
+            raise self._unknown(f"the connection was lost, and the retry failed: {error}") from error
+
+    def _unknown(self, reason: str) -> OutcomeUnknown:
+        request = self._request
+        return OutcomeUnknown(request.resource, request.stamp, reason, claiming=request.action in CLAIMS)
+
+
+@dataclass(frozen=True, slots=True)
+class BlockRequest(Request):
+    """A block of the user's own SQL. ``check`` raises where the grant is known to be over."""
+
+    check: Callable[[], None] = lambda: None
+
+    def admit(self, mark: Mark | None, *, data_present: bool, floor: Token | None = None) -> Mark:
+        """Return the mark to store, or raise the rejection. A duplicate raises `AlreadyApplied`."""
+        decision = self.judge(mark, data_present=data_present, floor=floor)
+        if decision.verdict is Verdict.DUPLICATE:
+            raise AlreadyApplied(self.resource, self.stamp)
+        assert decision.mark is not None
+        return decision.mark
+
+    def shows_in(self, found: Mark | None) -> bool:
+        """Whether this mark proves that the block was committed. A request without a number leaves no such trace."""
+        stamp = self.stamp
+        if found is None or stamp.op is None:
+            return False
+        return (found.token, found.holder, found.op, found.digest) == (stamp.token, stamp.holder, stamp.op, self.digest)
+
+    def is_absent_from(self, found: Mark | None, floor: Token | None) -> bool:
+        """Whether this mark proves that the block was not committed. ``written`` and ``op`` never go back, but the
+        block's mark may have been retired, and its resource claimed under another lock since."""
+        stamp = self.stamp
+        if found is None:
+            return floor is None or stamp.token >= floor
+        if found.lock != stamp.lock:
+            return False
+        if (found.written or 0) < stamp.token:
+            return True
+        return found.token == stamp.token and stamp.op is not None and found.op <= stamp.op and not self.shows_in(found)
+
+
+@dataclass(frozen=True, slots=True)
+class Block:
+    """A transaction that has locked the marks of ``requests`` and recorded the requests in them."""
+
+    requests: Sequence[BlockRequest]
+
+    @property
+    def resource(self) -> str:
+        """The first resource, for errors that concern the whole block."""
+        return self.requests[0].resource
+
+    def shows_in(self, found: Sequence[Mark | None]) -> bool:
+        """Whether the marks prove that the block was committed. One is enough, because they commit together."""
+        return any(map(BlockRequest.shows_in, self.requests, found))
+
+    def unknown(self, reason: str) -> OutcomeUnknown:
+        return OutcomeUnknown(self.resource, self.requests[0].stamp, reason, block=True)
+
+    def decide(
+        self,
+        found: Sequence[Mark | None],
+        floors: Sequence[Token | None],
+        lost: Lost | None,
+        *,
+        by_hand: bool,
+        aborted: bool = False,
+    ) -> None:
+        """Return where the transaction was committed, and raise what has become of it otherwise.
+
+        ``found``: the marks, now that the transaction has ended. ``floors``: those of the missing marks, read after
+        them. ``by_hand``: the block itself may have ended it. ``aborted``: it is known that nothing of it has stayed.
+        """
+        resource = self.resource
+        committed = self.shows_in(found)
+        if not (committed or aborted or any(map(BlockRequest.is_absent_from, self.requests, found, floors))):
+            raise self.unknown("the transaction has ended, and the mark does not show whether it was committed")
+        if by_hand and (committed or lost is None):
+            raise TransactionEnded(resource, committed=committed)
+        if not committed:
+            assert lost is not None
+            try:
+                for request, mark, floor in zip(self.requests, found, floors, strict=True):
+                    request.judge(mark, data_present=False, floor=floor)
+                    request.check()
+            except ZkfenceError as replaced:
+                raise replaced from lost.error
+            advice = (
+                ". The server terminates a block that is idle for longer than idle_timeout, so do slow work before "
+                "the block"
+            )
+            raise connection_lost(resource, lost, advice) from lost.error
+
+
+@contextmanager
+def noting(error: Exception) -> Generator[None, None, None]:
+    """Around `Block.decide`, for an ``error`` that has ended the user's block, and stays as it is. Whoever catches it
+    thinks that all was rolled back, so a note says where the block had committed a part by hand."""
+    try:
+        yield
+    except TransactionEnded as ended:
+        if ended.committed:
+            error.add_note(str(ended))
+    except OutcomeUnknown as unknown:
+        error.add_note(str(unknown))
+
+
+def connection_lost(resource: str, lost: Lost, advice: str = "") -> StoreFailed:
+    """The error to raise where it is certain that nothing was changed."""
+    return StoreFailed(resource, f"{resource!r}: the connection was lost; nothing was changed ({lost}){advice}")
+
+
+def unreachable(resource: str, error: Unreachable) -> StoreFailed:
+    return StoreFailed(resource, f"{resource!r}: the database could not be reached and nothing was sent ({error})")

@@ -1,0 +1,69 @@
+"""Which driver connections are inside a ``transaction()`` block, and how a forked child is kept away from them."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+from collections.abc import Sequence
+from typing import Any, Final, Self
+
+from ..words import ReceiverError
+
+_open: Final[dict[int, OpenBlock]] = {}  # by the id of the connection
+
+
+class OpenBlock:
+    """Registers ``connection`` as holding the marks of ``resources`` for the duration of a ``with`` block."""
+
+    def __init__(self, resources: Sequence[str], connection: Any) -> None:
+        self.resources = resources
+        self.connection = connection
+        self.inherited = False  # this process is a child that was forked inside the block
+        self.unfinished: list[str] = []  # asynchronous calls that have not been awaited yet
+
+    def __enter__(self) -> Self:
+        _open[id(self.connection)] = self
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        if not self.inherited:
+            del _open[id(self.connection)]
+
+    def check_owner(self) -> None:
+        """Raise in a forked child, which must neither commit the block nor report it as committed. Also raise if
+        the block would commit without one of its calls."""
+        if self.inherited:
+            resource = self.resources[0]
+            raise ReceiverError(
+                resource,
+                f"{resource!r}: this process was forked inside a transaction() block, which only the parent can "
+                "commit. Exit the child before the block ends, or fork outside the block",
+            )
+        if self.unfinished:
+            raise TypeError(f"{self.unfinished[0]} was not awaited before the block ended, so nothing was committed")
+
+
+def open_block_on(connection: object) -> OpenBlock | None:
+    return _open.get(id(connection))
+
+
+def resources_fenced_by(connection: object) -> Sequence[str]:
+    """The resources of the block that is open on this driver connection, if any."""
+    block = open_block_on(connection)
+    return () if block is None else block.resources
+
+
+def _disconnect_child() -> None:
+    """Replace the inherited sockets with dead ones. Drivers, pools and ORMs all send ROLLBACK or a goodbye when they
+    clean up, and a child that exits runs that clean-up."""
+    for block in _open.values():
+        block.inherited = True
+        source = getattr(block.connection, "_sock", block.connection)  # PyMySQL has no fileno()
+        # SQLite has no socket, and each driver has its own error for a closed one.
+        with contextlib.suppress(Exception), socket.socket(socket.AF_UNIX) as dead:
+            os.dup2(dead.fileno(), source.fileno(), inheritable=False)
+    _open.clear()
+
+
+os.register_at_fork(after_in_child=_disconnect_child)

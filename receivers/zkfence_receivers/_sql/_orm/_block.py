@@ -1,0 +1,151 @@
+"""The rule for a fenced block in an ORM's transaction, independent of ORM and database."""
+
+from __future__ import annotations
+
+import contextlib
+import pickle
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any, Final, TypeAlias
+
+from ...words import ReceiverError, TransactionEnded
+from .._job import Job
+from ._guard import Guard
+
+WRONG_DRIVER: Final = (
+    "expected a session or connection that uses {}, got one that uses {}. With other drivers, call the SQL routine: "
+    "see `zkfence docs sql-protocol`"
+)
+AUTOCOMMIT: Final = "the SQLAlchemy session is in AUTOCOMMIT mode, where every statement is a transaction of its own"
+OWN_LEVEL: Final = (
+    "a session has its own isolation level: omit isolation_level here, and set it on the engine or connection with "
+    "execution_options(isolation_level=…)"
+)
+
+
+@dataclass(slots=True)
+class Joined:
+    """The ORM's driver connection, as the fence sees it.
+
+    Without ``commits``, an outer transaction commits or rolls back later. The fence sets ``lost`` if it leaves the
+    connection unusable.
+    """
+
+    connection: Any
+    commits: bool = True
+    lost: bool = False
+
+
+Fence: TypeAlias = Callable[[Joined], contextlib.AbstractContextManager[object]]
+
+
+class OrmBlock(ABC):
+    """One use of ``transaction(session)``.
+
+    The fence is closed at the moment the ORM ends its transaction: after the last statement of any hook, and before
+    the connection can return to a pool or an after-commit hook runs.
+    """
+
+    def __init__(self, job: Job) -> None:
+        self.job = job
+        self._guard = Guard(job.resource, strict=True)
+        self._joined = Joined(None)
+        self._fence: contextlib.AbstractContextManager[object] | None = None
+        self._leaving = False
+        self._verdict: BaseException | None = None  # the fence's explanation of an error, such as StaleToken
+
+    @contextlib.contextmanager
+    def run(self, fence: Fence) -> Iterator[None]:
+        self._check_usable()
+        try:
+            with self._guard, contextlib.ExitStack() as listeners:
+                self.job.check()
+                self._joined = self._begin()
+                opened = fence(self._joined)
+                opened.__enter__()
+                self._fence = opened
+                self._watch(listeners)
+                yield
+                self._check_not_ended()
+                self._leaving = True
+                self._commit()
+        except BaseException as error:
+            ended = self._guard.ended
+            if isinstance(ended, TransactionEnded) and ended.committed and ended is not error:
+                error.add_note(str(ended))
+            self._abort_fence(error)
+            self._discard()
+            if self._verdict is not None and isinstance(error, Exception):
+                raise self._verdict from self._verdict.__cause__
+            raise
+
+    @abstractmethod
+    def _check_usable(self) -> None:
+        """Raise TypeError if the transaction belongs to an enclosing block, which must not be rolled back."""
+
+    @abstractmethod
+    def _begin(self) -> Joined:
+        """Begin the ORM's transaction unless it has begun."""
+
+    @abstractmethod
+    def _watch(self, listeners: contextlib.ExitStack) -> None:
+        """With the mark locked: check loaded objects, and observe the ORM until ``listeners`` is closed."""
+
+    @abstractmethod
+    def _commit(self) -> None:
+        """Commit the ORM's transaction through `_commit_fence`, then run its hooks."""
+
+    @abstractmethod
+    def _discard(self) -> None:
+        """Drop everything that is not committed, and leave the session ready for the next block."""
+
+    def _check_not_ended(self, *_: object) -> None:
+        if self._guard.ended is not None:
+            raise self._guard.ended
+
+    def _commit_fence(self) -> None:
+        fence, self._fence = self._fence, None
+        if fence is None:
+            self._check_not_ended()
+            return
+        try:
+            fence.__exit__(None, None, None)
+        except BaseException as error:
+            self._guard.ended = error
+            raise
+        if self._leaving:
+            self._guard.stop()
+        else:
+            self._guard.ended = TransactionEnded(self.job.resource, committed=True)
+
+    def _abort_fence(self, error: BaseException | None) -> None:
+        """Never raises, because the ORM may be in the middle of its own rollback."""
+        fence, self._fence = self._fence, None
+        if fence is None:
+            return
+        self._guard.ended = TransactionEnded(self.job.resource, committed=False)
+        error = error or self._guard.ended
+        try:
+            fence.__exit__(type(error), error, error.__traceback__)
+        except BaseException as verdict:
+            self._guard.ended = self._verdict = verdict
+
+
+def stale_object(resource: str, instance: object, key: object, fields: Iterable[str]) -> ReceiverError:
+    return ReceiverError(
+        resource,
+        f"{resource!r}: {type(instance).__name__} {key} has changed in the database since it was loaded "
+        f"({', '.join(sorted(fields))}), and writing it would lose that update. Load it again inside the block, then "
+        "repeat the change",
+    )
+
+
+def same_value(one: object, other: object) -> bool:
+    """Equality that also works for NaN, arrays and classes without ``__eq__``."""
+    with contextlib.suppress(Exception):
+        if one == other:
+            return True
+    with contextlib.suppress(Exception):
+        return pickle.dumps(one) == pickle.dumps(other)
+    return False

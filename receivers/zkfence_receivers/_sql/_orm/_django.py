@@ -1,0 +1,137 @@
+"""A fenced block as Django's outermost ``atomic`` block."""
+
+from __future__ import annotations
+
+import contextlib
+import warnings
+from collections.abc import Callable
+from typing import Any, Final
+
+import django
+from django.conf import settings
+from django.db import Error, connections, transaction
+from django.db.backends.signals import connection_created
+
+from ...words import TransactionEnded
+from .._job import Job
+from ._block import Joined, OrmBlock
+from ._django_objects import Remember, SavedObjects, blocks
+from ._guard import NESTED, current_guard
+
+_TEST_PREFIX: Final = "test_"  # Django's test runner does not record that it has switched databases
+
+
+def _check_statement(execute: Callable[..., Any], statement: Any, parameters: Any, many: bool, context: Any) -> Any:
+    guard, connection = current_guard(), context["connection"]
+    if guard is not None and not connection.settings_dict.get("ZKFENCE_UNFENCED"):
+        guard.check(
+            connection.connection,
+            statement,
+            f"a connection of Django's database {connection.alias!r}",
+            f'set DATABASES["{connection.alias}"]["ZKFENCE_UNFENCED"] = True',
+        )
+    return execute(statement, parameters, many, context)
+
+
+def _watch_connection(connection: Any, **_: object) -> None:
+    if _check_statement not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _check_statement)  # execute_wrapper() removes the last one on exit
+
+
+connection_created.connect(_watch_connection)
+
+
+def watch_connections() -> None:
+    """Cover the connections that this thread had opened before the signal was connected."""
+    if settings.configured and django.VERSION >= (4, 2):
+        for connection in connections.all(initialized_only=True):
+            _watch_connection(connection)
+
+
+class DjangoBlock(OrmBlock):
+    def __init__(self, job: Job, alias: str, database: Callable[[], str] | None) -> None:
+        super().__init__(job)
+        self._database = database
+        self._connection: Any = connections[alias]
+        self._atomic: Any = None
+
+    def _check_usable(self) -> None:
+        if self._connection.in_atomic_block:
+            self.job.check_turn()
+            if self._connection in blocks:
+                raise TypeError(NESTED)
+            raise TypeError(
+                "this Django connection is already inside an atomic block, so transaction() could not commit. Call "
+                f"it outside atomic(): use @transaction.non_atomic_requests(using={self._connection.alias!r}) for a "
+                "view under ATOMIC_REQUESTS, and TransactionTestCase for a test. You can nest atomic() inside "
+                "transaction()"
+            )
+
+    def _begin(self) -> Joined:
+        if not self._connection.get_autocommit():
+            raise TypeError("this Django connection has autocommit off, so its atomic blocks do not commit")
+        self._check_test_database()
+        atomic = transaction.atomic(using=self._connection.alias)
+        try:
+            atomic.__enter__()
+        except Error:  # MySQL closes a connection that was idle for hours, for example while waiting for a lock
+            self._connection.close()
+            atomic.__enter__()
+        self._atomic = atomic
+        return Joined(self._connection.connection)
+
+    def _check_test_database(self) -> None:
+        """Only a warning: on MySQL, the marks may be in another database on purpose."""
+        configured = self._connection.settings_dict
+        name, chosen = str(configured["NAME"]), str(configured["TEST"].get("NAME") or _TEST_PREFIX)
+        if self._database is None or not name.startswith((_TEST_PREFIX, chosen)):
+            return
+        if (database := self._database()) != name and not database.startswith(_TEST_PREFIX):
+            warnings.warn(
+                f"{self.job.resource!r}: Django uses the test database {name!r}, but the receiver uses {database!r}. "
+                "Marks that a test leaves there make real workers fail with WrongNamespace. Create the receiver "
+                'inside the test, for the database connection.settings_dict["NAME"]',
+                RuntimeWarning,
+                stacklevel=2,
+            )
+
+    def _watch(self, listeners: contextlib.ExitStack) -> None:
+        blocks[self._connection] = SavedObjects(self._connection, self.job)
+        listeners.callback(blocks[self._connection].close)
+
+    def _commit(self) -> None:
+        connection, resource = self._connection, self.job.resource
+        if connection.needs_rollback or connection.connection is not self._joined.connection:
+            raise TransactionEnded(
+                resource,
+                committed=False,
+                message=f"{resource!r}: the block was rolled back, because it called set_rollback(True), closed its "
+                "connection or continued after a database error. Wrap statements that may fail in atomic()",
+            )
+        # Django would drop the hooks after a lost response, and their errors would look like errors of the commit.
+        hooks, connection.run_on_commit = connection.run_on_commit, []
+        with connection.wrap_database_errors:
+            self._commit_fence()
+        self._leave_atomic(None)
+        connection.run_on_commit = sorted(hooks, key=lambda hook: not isinstance(hook[1], Remember))
+        connection.run_and_clear_commit_hooks()
+
+    def _discard(self) -> None:
+        self._leave_atomic(Error())
+
+    def _leave_atomic(self, error: Exception | None) -> None:
+        """Only Django's bookkeeping is left, so a connection that breaks now does not change the outcome."""
+        atomic, self._atomic = self._atomic, None
+        if atomic is None:
+            return
+        blocks.pop(self._connection, None)  # before the hooks, which may open the next block
+        if self._joined.lost:
+            self._close()
+        try:
+            atomic.__exit__(error and type(error), error, None)
+        except Error:
+            self._close()
+
+    def _close(self) -> None:
+        with contextlib.suppress(Error):
+            self._connection.close()

@@ -1,0 +1,187 @@
+"""A fenced block in the transaction of a SQLAlchemy ``Connection`` or ``Session``."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import warnings
+from collections.abc import Callable
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from sqlalchemy import event
+from sqlalchemy.engine import Engine, NestedTransaction
+from sqlalchemy.exc import DBAPIError
+
+from ...words import UnverifiedStore
+from .._job import Job
+from ._block import Joined, OrmBlock
+from ._guard import NESTED, Guard, current_guard
+from ._sqlalchemy_objects import LoadedObjects
+
+# By session and by connection, because a web framework may enter a block in one thread and run its body in another.
+_guards: Final[WeakKeyDictionary[Any, Guard]] = WeakKeyDictionary()
+
+
+def _guard_of(owner: object) -> Guard | None:
+    guard = _guards.get(owner)
+    return guard if guard is not None and guard.active else None
+
+
+def fenced_connection(owner: object) -> object:
+    """The driver connection of the block that a ``Session`` or ``Connection`` is in, if any."""
+    guard = None if owner is None else _guard_of(owner)
+    return guard and guard.connection
+
+
+@event.listens_for(Engine, "before_cursor_execute")
+def _check_statement(connection: Any, cursor: Any, statement: str, parameters: Any, context: Any, many: bool) -> None:
+    guard = _guard_of(connection) or current_guard()
+    if guard is None:
+        return
+    options = connection.get_execution_options() if context is None else context.execution_options
+    if not options.get("zkfence_unfenced"):
+        guard.check(
+            connection.connection.driver_connection,
+            statement,
+            "another SQLAlchemy connection",
+            'create its engine with execution_options={"zkfence_unfenced": True}',
+        )
+
+
+def _listen(listeners: contextlib.ExitStack, target: object, name: str, listener: Callable[..., None]) -> None:
+    event.listen(target, name, listener)
+    listeners.callback(event.remove, target, name, listener)
+
+
+class ConnectionBlock(OrmBlock):
+    def __init__(self, job: Job, given: Any) -> None:
+        super().__init__(job)
+        self._given = given
+        self._connection: Any = None
+
+    def _check_usable(self) -> None:
+        if _guard_of(self._given):
+            self.job.check_turn()
+            raise TypeError(NESTED)
+
+    def _begin(self) -> Joined:
+        self._connection = self._given
+        if not self._connection.in_transaction():
+            self._connection.begin()
+        return Joined(self._connection.connection.driver_connection)
+
+    def _watch(self, listeners: contextlib.ExitStack) -> None:
+        _guards[self._given] = _guards[self._connection] = self._guard
+        self._guard.connection = self._joined.connection
+        # A failed flush rolls back while it handles the error, from which the fence may learn that it is stale.
+        _listen(listeners, self._connection, "rollback", lambda _: self._abort_fence(sys.exception()))
+        if not self._joined.commits:
+            return
+        # The "commit" event cannot replace the COMMIT, so SQLAlchemy would take a lost response for a rollback. The
+        # pool's proxy belongs to this checkout alone.
+        proxy = self._connection.connection
+
+        def commit() -> None:
+            if self._guard.ended is not None:
+                proxy.rollback()  # SQLAlchemy sends no ROLLBACK after a failed commit
+            self._commit_fence()
+            if self._leaving:
+                del proxy.commit  # hooks may use the connection again
+            self._drop_lost_connection()
+
+        proxy.commit = commit
+        listeners.callback(vars(proxy).pop, "commit", None)
+
+    def _commit(self) -> None:
+        self._given.commit()
+        self._commit_fence()  # does nothing unless a dialect has bypassed the proxy, which the fence then reports
+
+    def _discard(self) -> None:
+        self._drop_lost_connection()
+        with contextlib.suppress(DBAPIError):  # the connection broke, which rolls back too
+            self._given.rollback()
+
+    def _drop_lost_connection(self) -> None:
+        if self._joined.lost and not self._connection.closed:
+            self._connection.invalidate()
+
+
+class SessionBlock(ConnectionBlock):
+    def __init__(self, job: Job, given: Any) -> None:
+        super().__init__(job, given)
+        self._transaction: Any = None
+
+    def _begin(self) -> Joined:
+        session = self._given
+        self._connection = session.connection()
+        self._transaction = session.get_transaction()
+        # No public attribute shows how a session has joined its connection's transaction.
+        _, joined, ends_it, _ = self._transaction._connections[self._connection]
+        commits = ends_it and not isinstance(joined, NestedTransaction) and not session.twophase
+        return Joined(self._connection.connection.driver_connection, commits)
+
+    def _watch(self, listeners: contextlib.ExitStack) -> None:
+        super()._watch(listeners)
+        session = self._given
+        if session.twophase:
+            _listen(listeners, self._connection, "prepare_twophase", lambda *_: self._commit_fence())
+        elif not self._joined.commits:
+            warnings.warn(
+                f"{self.job.resource!r}: this session is joined to an outer transaction. The block is durable only "
+                "once the outer transaction commits, and the mark stays locked until then",
+                UnverifiedStore,
+                stacklevel=2,
+            )
+            _listen(listeners, session, "after_commit", self._after_inner_commit)
+
+        def enlist(connection: Any) -> None:
+            if self._guard.active and _guard_of(connection) is None:
+                _guards[connection] = self._guard
+                _listen(listeners, connection, "commit", self._before_other_commit)
+
+        for connection, *_ in self._transaction._connections.values():
+            enlist(connection)
+        _listen(listeners, session, "after_begin", lambda session, transaction, connection: enlist(connection))
+        _listen(listeners, session, "before_commit", self._check_not_ended)
+        _listen(listeners, session, "after_transaction_end", self._after_end)
+        self._objects = LoadedObjects(session, self._connection, self.job)
+        self._objects.reconcile()
+        for name, method in self._objects.checked_methods().items():
+            setattr(session, name, method)
+            listeners.callback(vars(session).pop, name, None)
+        for name, listener in self._objects.listeners().items():
+            _listen(listeners, session, name, listener)
+
+    def _before_other_commit(self, connection: Any) -> None:
+        """A session commits its binds in any order. The fenced one goes first, so that its rejection stops them all."""
+        try:
+            self._commit_fence()
+        except BaseException:
+            connection.invalidate()  # SQLAlchemy sends no ROLLBACK after a failed commit
+            raise
+
+    def _after_inner_commit(self, session: Any) -> None:
+        if not session.in_nested_transaction():
+            self._commit_fence()
+
+    def _after_end(self, session: Any, transaction: Any) -> None:
+        if transaction is self._transaction:
+            self._abort_fence(None)
+
+    def _commit(self) -> None:
+        self._objects.check_pending()
+        super()._commit()
+
+    def _discard(self) -> None:
+        session, transaction = self._given, self._transaction
+        if transaction is not None and session.get_transaction() is transaction and _is_committed(transaction):
+            transaction.close()  # an after_commit hook has raised, and SQLAlchemy allows no rollback in that state
+            if session.expire_on_commit:
+                session.expire_all()
+        else:
+            super()._discard()
+
+
+def _is_committed(transaction: Any) -> bool:
+    return bool(transaction._state.name == "COMMITTED")

@@ -1,0 +1,121 @@
+"""Objects that a SQLAlchemy session has loaded or changed before a block.
+
+They are compared with the database instead of being expired: an expired attribute cannot be read under asyncio or
+after the session is closed, and expiry drops pending changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from sqlalchemy import inspect
+
+from ...words import ReceiverError
+from ...words._errors import last_rejection
+from .._job import Job
+from ._sqlalchemy_compare import Comparison, changed_attributes
+from ._sqlalchemy_history import began, history_of, note_begin
+
+
+class LoadedObjects:
+    """The objects of one session during one block."""
+
+    def __init__(self, session: Any, connection: Any, job: Job) -> None:
+        self._session = session
+        self._job = job
+        self._outdated = Comparison(session, connection, job).outdated
+        self._checked: set[Any] = set()
+        self._pending: list[tuple[Any, str]] = []  # attributes that were changed before the block, until the flush
+        self._attached: list[Any] = []  # detached objects that were added inside the block
+
+    def reconcile(self) -> None:
+        """With the mark locked: refresh outdated values, and raise `ReceiverError` if a change rests on one."""
+        session = self._session
+        if began(session) < last_rejection.get() and (session.new or session.dirty or session.deleted):
+            raise ReceiverError(
+                self._job.resource,
+                f"{self._job.resource!r}: this session was not rolled back after an earlier LockLost or StaleToken, "
+                "so its pending changes may belong to the rejected job. They were discarded. Call session.rollback() "
+                "when you handle those errors",
+            )
+        note_begin(session)
+        instances = list(session.identity_map.values())  # strong references: the identity map has weak ones
+        outdated = self._outdated(instances)
+        _note_compared(instances)
+        if any(keys & state.committed_state.keys() for state, keys in outdated.items() if keys):
+            session.flush()  # additions to an outdated collection are valid, but a refresh would drop them
+        with session.no_autoflush:
+            for state, keys in outdated.items():
+                if not state.persistent:
+                    continue
+                if keys is None:
+                    session.expire(state.object)
+                else:
+                    session.refresh(state.object, keys)
+        self._pending = [(state, key) for state in map(inspect, session.dirty) for key in changed_attributes(state)]
+
+    def listeners(self) -> dict[str, Callable[..., None]]:
+        return {
+            "detached_to_persistent": lambda session, instance: self._attached.append(instance),
+            "before_flush": self._before_flush,
+            "do_orm_execute": self._before_query,
+        }
+
+    def check_pending(self) -> None:
+        """Raise TypeError if the block has dropped a change that was made before it."""
+        for state, key in self._pending:
+            if key not in state.committed_state:
+                raise TypeError(
+                    f"{self._job.resource!r}: the change to {state.class_.__name__}.{key} from before the block was "
+                    "dropped by expire_all(), expire() or refresh(). Remove that call, since transaction() refreshes "
+                    "outdated objects itself, or call flush() first"
+                )
+
+    def _before_query(self, query: Any) -> None:
+        if query.is_column_load:
+            self.check_pending()
+
+    def _before_flush(self, *_: object) -> None:
+        self.check_pending()
+        self._pending = []
+        deleted = self._session.deleted
+        written = {id(each): each for each in self._attached if inspect(each).modified or each in deleted}
+        written |= {id(each): each for each in (*self._session.dirty, *deleted) if history_of(inspect(each)).late}
+        for state, keys in self._outdated(written.values()).items():
+            if unchanged := (keys or set()) - state.committed_state.keys():
+                self._session.refresh(state.object, unchanged)
+        _note_compared(written.values())
+        self._attached = [each for each in self._attached if id(each) not in written]
+
+    def checked_methods(self) -> dict[str, Callable[..., Any]]:
+        """Replacements for the session's methods that write objects from elsewhere without an event."""
+        plain_merge, plain_bulk_save = self._session.merge, self._session.bulk_save_objects
+
+        def merge(instance: Any, **options: Any) -> Any:
+            state = inspect(instance)
+            cascaded = [each for each, *_ in state.mapper.cascade_iterator("merge", state)]
+            self._check_copied([instance, *cascaded], overwritten=True)
+            return plain_merge(instance, **options)
+
+        def bulk_save_objects(objects: Iterable[Any], *arguments: Any, **options: Any) -> None:
+            objects = list(objects)
+            self._check_copied(objects, overwritten=not options.get("update_changed_only", True))
+            plain_bulk_save(objects, *arguments, **options)
+
+        return {"merge": merge, "bulk_save_objects": bulk_save_objects}
+
+    def _check_copied(self, instances: list[Any], *, overwritten: bool) -> None:
+        states = {inspect(each) for each in instances} - self._checked
+        self._outdated([state.object for state in states if self._may_be_old(state)], overwritten=overwritten)
+        self._checked |= states  # from here on, their rows may contain the block's own writes
+
+    def _may_be_old(self, state: Any) -> bool:
+        if state.detached:
+            return history_of(state).loaded < self._job.claimed_at
+        return state.session is not self._session or history_of(state).late  # another session may read an old snapshot
+
+
+def _note_compared(instances: Iterable[Any]) -> None:
+    for each in instances:
+        history_of(inspect(each)).late = False

@@ -1,0 +1,55 @@
+"""Snapshot: one committed version, for readers that hold no lock."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import IO, Any
+
+from ..words import Token
+from ._file_objects import OpenOptions
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """One committed version of a resource or dataset, as returned by `Receiver.snapshot`.
+
+    It stays readable while it is current, and for the receiver's ``retention`` after it is replaced.
+    """
+
+    path: str | None
+    """Local path or URL of the file, or of a dataset's directory. ``None`` in stores that have no paths."""
+
+    files: list[str] = field(repr=False)
+    """Full paths or URLs of exactly the committed files, sorted."""
+
+    token: Token | None
+    """The token that committed this version. ``None`` for adopted data."""
+
+    size: int
+    """Total size in bytes."""
+
+    _open: Callable[[str], IO[bytes]] = field(repr=False, compare=False)
+    _names: frozenset[str] = field(default=frozenset({""}), repr=False, compare=False)  # relative to `path`
+
+    def open(
+        self,
+        mode: str = "r",
+        *,
+        file: str = "",
+        encoding: str | None = None,
+        errors: str | None = None,
+        newline: str | None = None,
+    ) -> IO[Any]:
+        """Open the data as a seekable file, in mode ``"r"`` (UTF-8 by default) or ``"rb"``.
+
+        For a dataset, ``file`` is an entry of ``files`` or a name relative to ``path``. Raises `StoreFailed` if the
+        version has been removed.
+        """
+        if mode not in ("r", "rt", "rb"):
+            raise ValueError(f"mode must be 'r' or 'rb', got {mode!r}. To read one file of a dataset, pass file=")
+        options = OpenOptions(mode, encoding, errors, newline)
+        name = file.removeprefix(self.path or "").removeprefix("/")
+        if name not in self._names:
+            raise FileNotFoundError(f"file must be one of the {len(self.files)} in snapshot.files, got {file!r}")
+        return options.wrap(self._open(name))

@@ -1,0 +1,71 @@
+"""Manifest: the files that one version of a dataset had when it was committed."""
+
+from __future__ import annotations
+
+import json
+import re
+import warnings
+from collections.abc import Callable
+from typing import IO, Final, NamedTuple
+
+from .._streams._snapshot import Snapshot
+from ..words import StoreFailed, Token
+
+_FORMAT: Final = 1
+# What jobs write even without any rows. Not every hidden name: `_delta_log/` and `.zarray` make up a valid table.
+_MARKER: Final = re.compile(
+    r"(^|/)((_temporary|\.spark-staging-[^/]*)/.*|_SUCCESS(\.\w+)?|\.[^/]*\.crc|_(started|committed)_\w+"
+    r"|_(common_)?metadata|[^/]*_\$folder\$)$"
+)
+
+
+class Entry(NamedTuple):
+    size: int
+    tag: str  # ETag or modification time
+
+
+Manifest = dict[str, Entry]
+"""By name, relative to the dataset's directory."""
+
+
+def encode_manifest(manifest: Manifest) -> bytes:
+    return json.dumps({"v": _FORMAT, "files": manifest}, separators=(",", ":"), sort_keys=True).encode()
+
+
+def decode_manifest(raw: bytes, resource: str) -> Manifest:
+    try:
+        fields = json.loads(raw)
+        if fields["v"] != _FORMAT:
+            raise ValueError(f"its format is {fields['v']!r}, this library reads {_FORMAT}")
+        return {name: Entry(*entry) for name, entry in fields["files"].items()}
+    except (ValueError, TypeError, KeyError, AttributeError) as error:
+        raise StoreFailed(resource, f"{resource!r}: cannot read the dataset's manifest: {error}") from error
+
+
+def has_data(manifest: Manifest) -> bool:
+    return not all(_MARKER.search(name) for name in manifest)
+
+
+def total_size(manifest: Manifest) -> int:
+    return sum(entry.size for entry in manifest.values())
+
+
+def dataset_snapshot(
+    resource: str, path: str, token: Token | None, manifest: Manifest, found: Manifest, read: Callable[[str], IO[bytes]]
+) -> Snapshot:
+    """Compare the manifest with the files ``found`` now: workers write directly, so a straggler can change them."""
+    advice = "Wait for all tasks before leaving the stage() block, and commit a new version"
+    if damaged := [name for name, entry in manifest.items() if name not in found or found[name].size != entry.size]:
+        raise StoreFailed(
+            resource, f"{resource!r}: {_some(damaged)} in {path} changed or disappeared after the commit. {advice}"
+        )
+    # Not an error: restoring a backup changes tags too, and so does a retried task that writes the same bytes.
+    if late := [name for name, entry in found.items() if manifest.get(name) != entry]:
+        message = f"{resource!r}: {_some(late)} in {path} appeared or changed after the commit. {advice}"
+        warnings.warn(message, RuntimeWarning, stacklevel=4)
+    files = [f"{path}/{name}" for name in sorted(manifest)]
+    return Snapshot(path, files, token, total_size(manifest), read, frozenset(manifest))
+
+
+def _some(names: list[str]) -> str:
+    return repr(min(names)) + (f" and {len(names) - 1} more" if len(names) > 1 else "")

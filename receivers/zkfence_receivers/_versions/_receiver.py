@@ -1,0 +1,157 @@
+"""VersionedReceiver: what files and object stores share beyond `Receiver`: datasets, retention and clean-up."""
+
+from __future__ import annotations
+
+import logging
+import time
+import warnings
+from abc import abstractmethod
+from contextlib import suppress
+from typing import IO, Final
+
+from .._receiver import Receiver, Reply, Request
+from .._request_events import telling
+from .._shared._durations import Duration, seconds
+from .._streams._staged import StagedDataset, StagedStream
+from ..words import Action, Claimant, Mark, ReceiverError, Refused, Stamp, StoreFailed, Token, check_name
+from ._dataset import Dataset
+from ._sweep import Versions
+
+RETENTION: Final = 3600.0
+
+_REMEMBERED: Final = 10_000  # sweep times
+_log: Final = logging.getLogger("zkfence")
+
+
+class VersionedReceiver(Receiver):
+    """A store that stages data outside any lock and retains replaced versions."""
+
+    def __init__(self, retention: Duration) -> None:
+        self._retention = seconds(retention, "retention")
+        self._next_sweeps: dict[tuple[str, Token | None], float] = {}
+
+    def claim_dataset(self, resource: str, grant: Claimant | Stamp) -> Dataset:
+        """Like `Receiver.claim`, for a directory tree that is replaced as a whole.
+
+        The first claim decides permanently whether a resource is a dataset; using it in another way raises
+        `ReceiverError`.
+        """
+        return Dataset(_Datasets(self).claim(resource, grant), self._begin_dataset)
+
+    def sweep(self, resource: str) -> int:
+        """Remove expired versions and what earlier holders left uncommitted. Returns the number of versions removed.
+
+        Writers do this automatically; call it for resources that are no longer written. It needs no lock and is safe
+        at any time, except during `Receiver.reset_mark`. If a deletion fails, it removes the other versions and then
+        raises `StoreFailed`.
+        """
+        return self._versions(check_name(resource, "resource"), staged=True).sweep(time.time(), self._retention)
+
+    def _sweep_stored(self, stored_name: str) -> int:
+        """`sweep` for one of `_stored_names`."""
+        return self._versions_at(stored_name).sweep(time.time(), self._retention)
+
+    def perform(self, request: Request) -> Reply:
+        reply = self._perform_single(request)
+        if request.action is Action.WRITE:
+            if reply.existed:
+                self._sweep_if_due(request.resource, None)
+        elif request.action is Action.DELETE and not reply.duplicate:  # deleted data must not survive in old versions
+            try:
+                self._versions(request.resource, staged=False).sweep(time.time(), 0)
+            except ReceiverError as error:
+                warnings.warn(f"old versions of deleted data remain: {error}", RuntimeWarning, stacklevel=5)
+        return reply
+
+    @abstractmethod
+    def _perform_single(self, request: Request) -> Reply: ...
+
+    @abstractmethod
+    def _perform_dataset(self, request: Request) -> Reply: ...
+
+    @abstractmethod
+    def _stage_stream(self, resource: str, stamp: Stamp) -> StagedStream: ...
+
+    @abstractmethod
+    def _stage_dataset(self, resource: str, stamp: Stamp) -> StagedDataset: ...
+
+    @abstractmethod
+    def _open_current(self, request: Request) -> IO[bytes] | None: ...
+
+    @abstractmethod
+    def _versions(self, resource: str, *, staged: bool) -> Versions:
+        """``staged``: the caller may use streams or datasets, which need more permissions to clean up."""
+
+    @abstractmethod
+    def _stored_names(self) -> list[str]:
+        """The encoded names of all resources that may have versions. A long name cannot be decoded."""
+
+    @abstractmethod
+    def _versions_at(self, stored_name: str) -> Versions: ...
+
+    @property
+    def _can_stream(self) -> bool:
+        """A subclass that overrides `perform`, for example to encrypt, must see the real bytes."""
+        return type(self).perform is VersionedReceiver.perform
+
+    def _read_stream(self, request: Request) -> IO[bytes] | None:
+        return self._open_current(request) if self._can_stream else super()._read_stream(request)
+
+    def _begin_stream(self, resource: str, stamp: Stamp) -> StagedStream:
+        if not self._can_stream:
+            return super()._begin_stream(resource, stamp)
+        self._sweep_if_due(resource, stamp.token)  # first: a crashed predecessor may have filled the disk
+        return self._stage_stream(resource, stamp)
+
+    def _begin_dataset(self, resource: str, stamp: Stamp) -> StagedDataset:
+        self._sweep_if_due(resource, stamp.token)
+        return self._stage_dataset(resource, stamp)
+
+    def _raise_if_fenced_off(self, resource: str, stamp: Stamp) -> None:
+        with suppress(StoreFailed):  # only advisory: the commit decides
+            try:
+                Request(resource, Action.WRITE, stamp, claimed=True).judge(self.mark(resource), data_present=False)
+            except Refused:
+                with telling(self, resource, Action.WRITE, stamp):
+                    raise
+
+    def _sweep_if_due(self, resource: str, stager: Token | None) -> None:
+        key, now = (resource, stager), time.monotonic()
+        if now < self._next_sweeps.get(key, now):
+            return
+        if len(self._next_sweeps) >= _REMEMBERED:
+            self._next_sweeps.clear()
+        self._next_sweeps[key] = now + min(max(self._retention, 1), 60)
+        if self._try_sweep(resource, staged=stager is not None):
+            self._next_sweeps[key] = now + 1
+
+    def _try_sweep(self, resource: str, *, staged: bool) -> bool:
+        """Returns whether there may be a backlog. A failure must not make a committed write look failed."""
+        try:
+            versions, now = self._versions(resource, staged=staged), time.time()
+            if not versions.is_due(now, self._retention):
+                return False
+            versions.sweep(now, self._retention, bounded=True)
+            return versions.has_backlog
+        except ReceiverError as error:
+            _log.warning("could not remove old versions: %s", error)
+            return False
+
+
+class _Datasets(Receiver):
+    """Sends a handle's requests to the dataset form of a resource."""
+
+    def __init__(self, receiver: VersionedReceiver) -> None:
+        self._receiver = receiver
+
+    def mark(self, resource: str) -> Mark | None:
+        return self._receiver.mark(resource)
+
+    def perform(self, request: Request) -> Reply:
+        reply = self._receiver._perform_dataset(request)
+        if request.action is Action.WRITE:
+            self._receiver._try_sweep(request.resource, staged=True)
+        return reply
+
+    def _raise_if_fenced_off(self, resource: str, stamp: Stamp) -> None:
+        self._receiver._raise_if_fenced_off(resource, stamp)

@@ -1,0 +1,108 @@
+"""Which versions of a resource may be removed, and when that is worth a listing. Shared by files and object stores.
+
+A sweep lists all versions, because no order of a listing can be relied on. If many remain, it records its time in the
+store, and all writers wait for a tenth of the retention. About a tenth of the next listing has then expired.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+from abc import ABC, abstractmethod
+from contextlib import suppress
+from typing import Final
+
+from ..words import Mark, ReceiverError, Stamp, StoreFailed
+
+VERSION: Final = re.compile(r"([0-9]{19})-[0-9]{16}-[0-9a-f]{16}", re.ASCII)
+MANY: Final = 10  # fewer versions are cheap enough to list whenever a writer checks
+
+_MAX_PAUSE: Final = 3600.0  # abandoned stages must not wait for a long retention
+_BATCH: Final = 500
+
+
+def new_version(stamp: Stamp) -> str:
+    """A unique name that starts with the writer's token."""
+    return f"{stamp.token:019d}-{stamp.op or 0:016d}-{secrets.token_hex(8)}"
+
+
+def version_removed(resource: str, path: str) -> StoreFailed:
+    return StoreFailed(
+        resource,
+        f"{resource!r}: the version at {path} was removed or modified. Open the resource again; if readers need more "
+        "time, increase the writers' retention",
+    )
+
+
+class Versions(ABC):
+    """The stored versions of one resource, for a single sweep. Its methods raise only `ReceiverError`."""
+
+    has_backlog = False
+    """Whether a bounded sweep left expired versions for the next one."""
+
+    @abstractmethod
+    def current(self) -> tuple[Mark | None, str]:
+        """The mark and the name of the current version, read atomically."""
+
+    @abstractmethod
+    def find(self) -> dict[str, float | None]:
+        """All versions, with the time of their replacement.
+
+        Every replaced version has a time and the current one may have one, but never one that awaits its commit.
+        """
+
+    @abstractmethod
+    def remove(self, names: list[str], *, bounded: bool) -> int:
+        """Remove these versions, and return how many still existed. A failure is raised after trying the others."""
+
+    @abstractmethod
+    def last_sweep(self) -> bytes | None:
+        """What `record_sweep` stored."""
+
+    @abstractmethod
+    def record_sweep(self, record: bytes) -> None: ...
+
+    def is_due(self, now: float, retention: float) -> bool:
+        try:
+            return not 0 <= now - float(self.last_sweep() or b"") < min(retention / 10, _MAX_PAUSE)
+        except (ValueError, ReceiverError):  # the record only saves work
+            return True
+
+    def sweep(self, now: float, retention: float, *, bounded: bool = False) -> int:
+        """Remove abandoned and expired versions. ``bounded``: a writer is waiting, so a large backlog may remain.
+
+        A version can never become current again if its token is below the mark (marks only rise), or if it has been
+        committed once. The state is read *before* the listing, so that the listing has the final time of every version
+        replaced until then, and *after* it, because a listed version may have been committed in between.
+        """
+        mark, current = self.current()
+        if mark is None:
+            return 0
+        found = self.find()
+        abandoned = [name for name, replaced in found.items() if replaced is None and _is_stale(name, mark)]
+        expired = [name for name, replaced in found.items() if replaced is not None and replaced <= now - retention]
+        expired = [name for name in expired if name != current]
+        limit = max(_BATCH, len(found) // 5)  # enough to repay the listing
+        if bounded and len(expired) > limit:  # at random, so that undeletable versions cannot block the others
+            self.has_backlog, expired = True, secrets.SystemRandom().sample(expired, limit)
+        dead = {*abandoned, *expired} - {current}
+        if dead:
+            dead.discard(self.current()[1])
+        try:
+            removed = self.remove(list(dead), bounded=bounded)
+        except ReceiverError:
+            self._postpone(now, retention, len(found))
+            raise
+        if not self.has_backlog:
+            self._postpone(now, retention, len(found) - removed)
+        return removed
+
+    def _postpone(self, now: float, retention: float, remaining: int) -> None:
+        if retention and remaining >= MANY:
+            with suppress(ReceiverError):
+                self.record_sweep(repr(now).encode())
+
+
+def _is_stale(name: str, mark: Mark) -> bool:
+    found = VERSION.match(name)
+    return found is not None and int(found[1]) < mark.token

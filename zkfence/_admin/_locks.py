@@ -1,0 +1,252 @@
+"""Administration: who is in which lock, taking one away, removing names. What ``zkfence locks`` runs.
+
+No function here needs the lock object of anybody: a client and a name are enough.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from time import time
+from typing import Final
+
+from kazoo.client import KazooClient
+
+from zkfence_receivers.words import Stamp, Token, check_name
+
+from .._config._settings import namespace_of
+from .._contender import Contender
+from .._core._contenders import is_stamp_current, list_contenders, list_holders, slots_of
+from .._core._eviction import evict, holding_name
+from .._core._layout import Layout
+from .._core._lock_nodes import LockNodes, Place, read_lock_nodes
+from .._core._repair import list_lock_nodes, survey
+from .._core._tidy import Dates, leave_date, remove_idle
+from .._errors import LockError, RepairRefused
+from .._locks._lock import ask
+from .._session._session import Session
+from ._repair import Progress, audit, in_batches, name_of, no_progress
+
+_NOW: Final = 2**63 - 1  # later than any transaction
+
+
+@dataclass(frozen=True, slots=True)
+class LockInUse:
+    """A lock that somebody holds or waits for. A snapshot: ``holders`` is empty where it was changing hands."""
+
+    lock_name: str
+    holders: Sequence[Contender]
+    waiting: int
+
+
+@dataclass(frozen=True, slots=True)
+class Overview:
+    """``names`` is how many locks there are, in use or not, and ``denied`` how many of them may not be read."""
+
+    names: int
+    denied: int
+    in_use: Sequence[LockInUse]
+
+
+def overview(
+    client: KazooClient, *, namespace: str | None = None, pattern: str = "*", on_progress: Progress = no_progress
+) -> Overview:
+    """Who holds which lock, and how many wait for it; of the locks whose names fit the pattern (``report-*``).
+
+    First comes the lock that keeps most others waiting, and of several the one that is held for longest.
+
+    Raises `NotConnected` if ZooKeeper does not answer within the session timeout, `NamespaceDamaged`.
+    """
+    session, layout = _session_of(client), Layout(namespace_of(client, namespace))
+    names = denied = 0
+    lines: dict[str, Sequence[Place]] = {}
+    for name, lock in _read_locks(session, layout, pattern, on_progress):
+        names += 1
+        denied += isinstance(lock, LockError)
+        if isinstance(lock, LockNodes) and (line := lock.line):
+            lines[name] = line
+    slots = {path for name, line in lines.items() for path in slots_of(layout, name, line)}
+    lines = {name: line for name, line in lines.items() if layout.lock(name) not in slots}
+    holders = ask(session, list_holders, layout, lines)
+    in_use = [LockInUse(name, holders[name], len(line) - len(holders[name])) for name, line in lines.items()]
+    in_use.sort(key=lambda lock: (-lock.waiting, min((held_since(each) for each in lock.holders), default=time())))
+    return Overview(names, denied, in_use)
+
+
+def held_since(holder: Contender) -> float:
+    """In seconds since 1970. One that has not written it down yet has held for no longer than it has contended."""
+    return holder.since if holder.held_since is None else holder.held_since
+
+
+def line_of(client: KazooClient, lock_name: str, *, namespace: str | None = None) -> Sequence[Contender]:
+    """Who holds the lock and who waits for it, whatever its kind, in the order in which they are served.
+
+    The name of a semaphore's slot, as in messages, stands for the semaphore. Raises `NotConnected`, `InvalidName`.
+    """
+    session, layout = _session_of(client), Layout(namespace_of(client, namespace))
+    name = _name_in_use(session, layout, lock_name)
+    return ask(session, list_contenders, layout, name)
+
+
+def break_lock(client: KazooClient, lock_name: str, expect: Token, *, namespace: str | None = None) -> Contender:
+    """Take the lock away from the one who holds it with the token ``expect``, and from nobody else.
+
+    The next one in line is served at once. The former holder is told (`Grant.lost`), if it is awake; what it still
+    writes is refused from the moment on at which the next one has claimed the resource.
+
+    Returns the former holder. Raises `RepairRefused` where nobody holds with this token, `AccessDenied`,
+    `NotConnected`, `InvalidName`.
+    """
+    session, layout = _session_of(client), Layout(namespace_of(client, namespace))
+    name = _name_in_use(session, layout, lock_name)
+    holder = holder_with(ask(session, list_contenders, layout, name), name, expect)
+    ask(session, evict, layout, name, expect)
+    audit("lock %r of namespace %s was revoked from %s", name, layout.namespace, holder.described)
+    return holder
+
+
+def is_current(client: KazooClient, stamp: Stamp, *, namespace: str | None = None) -> bool:
+    """Return whether the sender of ``stamp`` held its lock at some point during this call.
+
+    The check goes through a quorum, so it takes as long as a write and is not affected by a lagging server. It detects
+    an expired lock even before the next holder has claimed the resource. It does not replace fencing, because ``True``
+    may be out of date by the time you act on it. ``namespace`` defaults to the client's.
+
+    Raises `NotConnected`, `AccessDenied`, or `InvalidStamp` if the stamp does not name a lock in this namespace.
+    """
+    if not isinstance(client, KazooClient):
+        raise TypeError(f"client must be a KazooClient, as returned by zkfence.connect(), got {type(client).__name__}")
+    if not isinstance(stamp, Stamp):
+        raise TypeError(
+            f"stamp must be a Stamp, such as Stamp.from_headers(request.headers), got {type(stamp).__name__}"
+        )
+    session = _session_of(client)
+    return ask(session, is_stamp_current, Layout(namespace_of(client, namespace)), stamp)
+
+
+def _name_in_use(session: Session, layout: Layout, lock_name: str) -> str:
+    check_name(lock_name, "lock")
+    return ask(session, holding_name, layout, lock_name)
+
+
+def holder_with(line: Sequence[Contender], lock_name: str, expect: Token) -> Contender:
+    """Raises `RepairRefused` where none of the line holds with this token."""
+    holders = [each for each in line if each.holds]
+    for each in holders:
+        if each.token == expect:
+            return each
+    who = "; ".join(each.described for each in holders) or "none"
+    raise RepairRefused(
+        f"lock {lock_name!r} is not held with token {expect.dotted}, so nothing was changed. Current holders: {who}"
+    )
+
+
+# --- names that nobody uses -------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class IdleLocks:
+    """The locks of a namespace that nobody has used for a while: ``lock_names``, of ``names`` in all.
+
+    ``last`` is the transaction since which nobody has. Of the ``undated`` nothing in ZooKeeper tells how long ago it
+    was; ``oldest_undated`` has been idle for longest. The ``unreadable`` ones may or may not be idle.
+    """
+
+    namespace: str
+    names: int
+    lock_names: Sequence[str]
+    last: int
+    undated: Sequence[str]
+    oldest_undated: str | None
+    unreadable: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class Tidied:
+    """How many locks were ``removed``, and why others could not be, by name. The rest are in use again."""
+
+    removed: int
+    refused: Mapping[str, LockError]
+
+
+def find_idle(
+    client: KazooClient,
+    idle: float,
+    *,
+    namespace: str | None = None,
+    pattern: str = "*",
+    on_progress: Progress = no_progress,
+) -> IdleLocks:
+    """Which locks nobody is in, nor was for ``idle`` seconds. Changes nothing.
+
+    None is among them that was used since. One that was not may be missing the first time: see `tidy`. Raises
+    `NotConnected`, `NamespaceDamaged`.
+    """
+    session, layout = _session_of(client), Layout(namespace_of(client, namespace))
+    dates = Dates(time() - idle)
+    names = 0
+    free: list[str] = []
+    last_used = array("q")  # of each free lock; a list of pairs would double the memory
+    unreadable = []
+    for name, lock in _read_locks(session, layout, "*", on_progress):
+        names += 1
+        if isinstance(lock, LockNodes):
+            dates.add(lock)
+            if lock.is_empty and fnmatchcase(name, pattern):
+                free.append(name)
+                last_used.append(lock.last_used)
+        elif isinstance(lock, LockError) and fnmatchcase(name, pattern):
+            unreadable.append(name)
+    last, newest = (dates.last_before, dates.newest) if idle > 0 else (_NOW, _NOW)
+    unused = [name for name, used in zip(free, last_used, strict=True) if used <= last]
+    undated = [name for name, used in zip(free, last_used, strict=True) if used > newest]
+    _, oldest = min((each for each in zip(last_used, free, strict=True) if each[0] > newest), default=(0, None))
+    return IdleLocks(layout.namespace, names, unused, last, undated, oldest, unreadable)
+
+
+def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = no_progress) -> Tidied:
+    """Remove what `find_idle` has found, but for locks that were used since. Workers may go on meanwhile.
+
+    A removed lock comes back when somebody uses it, with higher tokens, and then uses up one of the namespace's 2**32
+    epochs. Where the time of a last use is not known, this leaves a date in ZooKeeper, so that it is known next time.
+
+    Raises `NotConnected`, `NamespaceDamaged`. It may be interrupted, and run again.
+    """
+    session, layout = _session_of(client), Layout(found.namespace)
+    if found.oldest_undated is not None:
+        ask(session, leave_date, layout.lock(found.oldest_undated))
+    removed = 0
+    refused: dict[str, LockError] = {}
+    try:
+        for batch in in_batches(found.lock_names, on_progress):
+            names = {layout.lock(name): name for name in batch}
+            told = ask(session, remove_idle, layout, list(names), found.last)
+            refused |= {names[path]: error for path, error in told.items() if error is not None}
+            removed += sum(error is None for error in told.values())
+    finally:
+        if removed:
+            audit("namespace %s, unused locks removed: %d", layout.namespace, removed)
+    return Tidied(removed, refused)
+
+
+# --- asking -----------------------------------------------------------------------------------------------------
+
+
+def _read_locks(
+    session: Session, layout: Layout, pattern: str, on_progress: Progress
+) -> Iterator[tuple[str, LockNodes | Exception]]:
+    """Yield the locks whose names match the pattern. Only one batch of them is in memory at a time."""
+    if ask(session, survey, layout) is None:
+        return
+    nodes = [node for node in ask(session, list_lock_nodes, layout) if fnmatchcase(name_of(node), pattern)]
+    for batch in in_batches(nodes, on_progress):
+        locks = ask(session, read_lock_nodes, [f"{layout.locks}/{node}" for node in batch])
+        yield from zip(map(name_of, batch), locks.values(), strict=True)
+
+
+def _session_of(client: KazooClient) -> Session:
+    session = Session.of(client)
+    session.check_usable("")
+    return session

@@ -1,0 +1,318 @@
+"""Repair: a namespace goes on above a token that ZooKeeper has forgotten. What the command line's repairs run."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import socket
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, TypeVar
+
+from kazoo.client import KazooClient
+from kazoo.security import READ_ACL_UNSAFE
+
+from zkfence_receivers.words import InvalidName, Token, decode_component, encode_component
+
+from .._core._acquire import Acquisition
+from .._core._attempt import Attempt
+from .._core._layout import Layout, dump
+from .._core._operations import BATCH, Get, NoNode, SessionLost, Steps, read, unwrap
+from .._core._pipeline import pipeline
+from .._core._repair import (
+    Fate,
+    Finding,
+    Situation,
+    list_lock_nodes,
+    objections,
+    only_contend,
+    raise_floor,
+    raised,
+    retire,
+    survey,
+)
+from .._errors import LockError, NotConnected, RepairRefused
+from .._locks._lock_base import fresh_id
+from .._session._driver import DeadlinePassed, Driver, leave_later, leave_now
+from .._session._inherited_acl import AclSource, with_acl
+from .._session._session import Session
+
+_log: Final = logging.getLogger("zkfence")
+_LEAST_SHARE: Final = 0.2  # seconds that each busy lock is waited for
+
+T = TypeVar("T")
+
+Progress = Callable[[int, int], object]
+"""Told how many locks of how many are done."""
+
+
+def no_progress(done: int, total: int) -> None:
+    pass
+
+
+def in_batches(names: Sequence[str], on_progress: Progress) -> Iterator[Sequence[str]]:
+    """Report progress after the caller has processed each batch."""
+    for start in range(0, len(names), BATCH):
+        yield names[start : start + BATCH]
+        on_progress(min(start + BATCH, len(names)), len(names))
+
+
+@dataclass(frozen=True, slots=True)
+class Remaining:
+    """A lock that is still to be raised. ``path`` is the node that keeps it from that, ``why`` is for people."""
+
+    lock_name: str
+    path: str
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
+class Repair:
+    """What a repair has done; for a plan, what it would do.
+
+    ``above`` is the token that was asked for. ``former_id`` and ``former_epoch`` are what was found (``None``: there
+    was no namespace), ``namespace_id`` and ``epoch`` (the last one that counts as issued) what stands now. ``retired``
+    counts the locks whose next token is above because of this run. ``remaining`` keep their tokens until their
+    contenders have left and the repair was run once more. ``objections`` say why the plan is probably a mistake.
+    """
+
+    above: Token
+    namespace: str
+    former_id: str | None
+    namespace_id: str
+    former_epoch: int | None
+    epoch: int
+    locks: int
+    retired: int
+    remaining: tuple[Remaining, ...]
+    objections: tuple[str, ...] = ()
+
+
+def plan(
+    client: KazooClient,
+    above: Token,
+    *,
+    namespace: str,
+    namespace_id: str | None = None,
+    on_progress: Progress = no_progress,
+) -> Repair:
+    """What `repair` would do; changes nothing. Raises what it raises, but for objections, which are told."""
+    layout, session = Layout(namespace), _session_of(client, namespace_id)
+    before = _run(session, lambda: survey(layout))
+    after = raised(layout, before, above.epoch, namespace_id)
+    locks = _run(session, lambda: list_lock_nodes(layout)) if before is not None else ()
+    due, remaining = _retire_all(session, layout, locks, after.identity.floor, on_progress, look_only=True)
+    return _report(above, layout, before, after, len(locks), due, [*remaining.values()], objections(before, after))
+
+
+def repair(
+    client: KazooClient,
+    above: Token,
+    *,
+    namespace: str,
+    namespace_id: str | None = None,
+    wait: float = 30.0,
+    force: bool = False,
+    on_waiting: Callable[[Remaining], object] = lambda _: None,
+    on_progress: Progress = no_progress,
+) -> Repair:
+    """See to it that each lock's next token is larger than ``above``; with a ``namespace_id``, that stamps carry it.
+
+    Nothing is ever lowered, and nobody's lock is taken away: what is held is waited for, ``wait`` seconds in all, in
+    line; `Repair.remaining` tells what is left then. It may be interrupted, and run again, at any time, while workers
+    work. With a ``namespace_id``, the namespace is made where it is missing.
+
+    Raises `RepairRefused` where it would rather do harm (``force``: no matter), `EpochExhausted` where no epoch is
+    above, `NamespaceDamaged`, `AccessDenied`, `NotConnected`.
+    """
+    layout, session = Layout(namespace), _session_of(client, namespace_id)
+    before = _run(session, lambda: survey(layout))
+    after = _run(
+        session, lambda: raise_floor(layout, above.epoch, namespace_id, force=force), session.inherited_acl(layout)
+    )
+    floor = after.identity.floor
+    locks = _run(session, lambda: list_lock_nodes(layout))
+    retired, obstructed = _retire_all(session, layout, locks, floor, on_progress)
+    busy: list[Remaining] = []
+    remaining: list[Remaining] = []
+    for node, each in obstructed.items():
+        is_lock = encode_component(each.lock_name) == node  # of a stranger's node there is no line to stand in
+        (busy if is_lock else remaining).append(each)
+    deadline = session.now() + wait
+    held: dict[str, Remaining] = {}
+    for place, each in enumerate(busy):
+        on_waiting(each)
+        left = deadline - session.now()
+        found: Finding | Remaining = each
+        if left > 0:
+            share = max(_LEAST_SHARE, left / (len(busy) - place))
+            found = _retire_as_holder(session, layout, each, floor, session.now() + share)
+        if isinstance(found, Remaining):
+            held[encode_component(each.lock_name)] = found
+        elif found.fate is Fate.RETIRED:
+            retired += 1
+    # With many busy locks each gets only a short wait, and most are released while the others are waited for.
+    released, obstructed = _retire_all(session, layout, list(held), floor)
+    retired += released
+    remaining += [held[node] for node in obstructed]
+    done = _report(above, layout, before, after, len(locks), retired, remaining)
+    audit(
+        "namespace %s, id %s (was %s), raised above token %s: last epoch %d (was %s), %d locks retired, %d remaining",
+        namespace, done.namespace_id, done.former_id, above.dotted, done.epoch, done.former_epoch, retired,
+        len(remaining),
+    )  # fmt: skip
+    return done
+
+
+def audit(what: str, *values: object) -> None:
+    """Log what an operator has done, and who that was."""
+    _log.warning(f"audit: {what}; by uid %d, pid %d on %s", *values, os.getuid(), os.getpid(), socket.gethostname())
+
+
+def _session_of(client: KazooClient, namespace_id: str | None) -> Session:
+    if namespace_id is not None and (
+        not namespace_id or "/" in namespace_id or not namespace_id.isprintable() or " " in namespace_id
+    ):
+        raise RepairRefused(
+            f"{namespace_id!r} is not a namespace id: use the part before the slash in the lock that the store reports"
+        )
+    session = Session.of(client)
+    session.check_usable("")
+    return session
+
+
+def _report(
+    above: Token,
+    layout: Layout,
+    before: Situation | None,
+    after: Situation,
+    locks: int,
+    retired: int,
+    remaining: Sequence[Remaining],
+    doubts: Sequence[str] = (),
+) -> Repair:
+    return Repair(
+        above,
+        layout.namespace,
+        before.identity.id if before else None,
+        after.identity.id,
+        before.issued if before else None,
+        after.issued,
+        locks,
+        retired,
+        tuple(remaining),
+        tuple(doubts),
+    )
+
+
+def _run(session: Session, steps: Callable[[], Steps[T]], acl: AclSource = None) -> T:
+    """Run steps that may be begun anew, over the ends of sessions."""
+    while True:
+        try:
+            with Driver(session, None, acl) as driver:
+                return driver.run(with_acl(acl, steps()))
+        except SessionLost:
+            continue
+
+
+def _retire_all(
+    session: Session,
+    layout: Layout,
+    nodes: Sequence[str],
+    floor: int,
+    on_progress: Progress = no_progress,
+    *,
+    look_only: bool = False,
+) -> tuple[int, dict[str, Remaining]]:
+    """Return how many locks were retired, or could be, and the remaining ones by node name."""
+    count = 0
+    remaining = {}
+    for batch in in_batches(nodes, on_progress):
+        findings = _retire(session, [f"{layout.locks}/{node}" for node in batch], floor, look_only=look_only)
+        for node, found in zip(batch, findings, strict=True):
+            if isinstance(found, Remaining):
+                remaining[node] = found
+            elif found.fate is not Fate.ABOVE:
+                count += 1
+    return count, remaining
+
+
+def _retire(
+    session: Session, locks: Sequence[str], floor: int, *, look_only: bool = False
+) -> list[Finding | Remaining]:
+    """One lock's trouble is told, and does not keep the others from being raised."""
+
+    def steps(lock: str) -> Steps[Finding | Remaining]:
+        return (yield from _told(lock, (yield from retire(lock, floor, look_only=look_only))))
+
+    results = _run(session, lambda: pipeline([steps(lock) for lock in locks]))
+    return [
+        Remaining(name_of(lock), lock, str(result)) if isinstance(result, LockError) else result
+        for lock, result in zip(locks, results, strict=True)
+    ]
+
+
+def _retire_as_holder(
+    session: Session, layout: Layout, busy: Remaining, floor: int, deadline: float
+) -> Finding | Remaining:
+    """Stand in line for the lock, and retire it while it is held. ``busy`` again where that takes too long."""
+    guid = fresh_id()
+    # An operator's default_acl may not include the workers, which must be able to read this node.
+    acl = session.inherited_acl(layout) or READ_ACL_UNSAFE
+    # The node can be world-readable (see `InheritedAcl.entries`), so it does not identify the operator.
+    info = {"host": "", "pid": 0, "info": "zkfence repair", "since": round(time.time(), 3)}
+    attempt = Attempt(layout, busy.lock_name, guid, dump(guid=guid, **info), reserve=session.reserve)
+    lock = attempt.lock_path
+    found: Finding | Remaining | None = busy
+    try:
+        try:
+            with Driver(session, deadline, acl) as driver:
+                acquisition = Acquisition(attempt, session, fresh_id=fresh_id)
+                granted = driver.run(with_acl(acl, only_contend(acquisition.run())))
+                found = driver.run(retire(lock, floor, attempt)) if granted else None
+        except NotConnected:
+            raise
+        except (DeadlinePassed, SessionLost):
+            pass
+        except LockError as error:
+            found = Remaining(busy.lock_name, lock, str(error))
+        leave_now(session, [attempt])
+    except BaseException:
+        leave_later(session, [attempt])
+        raise
+    if found is None:  # there was no line to stand in any more
+        return _retire(session, [lock], floor)[0]
+    return found if isinstance(found, Remaining) else _run(session, partial(_told, lock, found))
+
+
+def _told(lock: str, finding: Finding) -> Steps[Finding | Remaining]:
+    if finding.fate is not Fate.BUSY:
+        return finding
+    (node,) = yield from read(Get(finding.obstacle))
+    why = "it was in use a moment ago" if isinstance(node, NoNode) else _who(unwrap(node).data)
+    return Remaining(name_of(lock), finding.obstacle, why)
+
+
+def _who(data: bytes) -> str:
+    try:
+        fields = json.loads(data)
+        who = f"{fields['host']}, pid {fields['pid']}," if fields["host"] else fields["info"]
+        return f"{who} has been holding or waiting since {_when(fields['since'])}"
+    except (ValueError, TypeError, KeyError, OverflowError, OSError):
+        return "this node was not created by zkfence: find out what created it, then delete it"
+
+
+def _when(since: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(since))
+
+
+def name_of(lock: str) -> str:
+    """The name of a lock, given its path or its node name."""
+    component = lock.rpartition("/")[2]
+    try:
+        return decode_component(component)
+    except InvalidName:
+        return component

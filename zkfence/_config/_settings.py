@@ -1,0 +1,196 @@
+"""The ZooKeeper settings of the library and of every command: defaults, environment variables and validation."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from ssl import SSLContext
+from typing import Any, Final
+
+from kazoo.security import ACL
+
+from zkfence_receivers._shared._durations import seconds
+from zkfence_receivers._shared._paths import local_path
+from zkfence_receivers._shared._secrets import Secret, input_file, secret
+from zkfence_receivers._shared._settings_text import boolean, check_text, trimmed, variable
+
+from .._client._hosts import read_hosts
+from .._client._tls import File, tls_context
+from .._core._layout import Layout
+from .._session._acl import check_acl
+from ._acl_text import parse_acl
+
+# None of these may be a variable that `zkfence run` exports: a nested command would take it for configuration.
+VARIABLES: Final = {
+    "hosts": "ZKFENCE_ZK",
+    "namespace": "ZKFENCE_NAMESPACE",
+    "session_timeout": "ZKFENCE_SESSION_TIMEOUT",
+    "connect_timeout": "ZKFENCE_CONNECT_TIMEOUT",
+    "acl": "ZKFENCE_ACL",
+    "auth": "ZKFENCE_ZK_AUTH",
+    "sasl": "ZKFENCE_ZK_SASL",
+    "tls": "ZKFENCE_ZK_TLS",
+    "ca": "ZKFENCE_ZK_CA",
+    "certfile": "ZKFENCE_ZK_CERTFILE",
+    "keyfile": "ZKFENCE_ZK_KEYFILE",
+    "keyfile_password": "ZKFENCE_ZK_KEYFILE_PASSWORD",
+    "check_hostname": "ZKFENCE_ZK_CHECK_HOSTNAME",
+}
+_SECRETS: Final = ("acl", "auth", "sasl", "keyfile_password")  # an ACL can contain unsalted password hashes
+_NEED_TLS: Final = ("ca", "certfile", "keyfile", "keyfile_password")
+# The session timeout is sent in milliseconds, as a signed 32-bit integer.
+_MAX_SECONDS: Final = {"session_timeout": 2**31 / 1000 - 1, "connect_timeout": threading.TIMEOUT_MAX}
+
+
+@dataclass(frozen=True)
+class Config:
+    """Validated settings, named like the arguments of `zkfence.connect`. Created by `load`."""
+
+    hosts: str
+    namespace: str = "/zkfence"
+    session_timeout: float = 10.0
+    connect_timeout: float = 15.0
+    acl: Sequence[ACL] | None = field(default=None, repr=False)
+    auth: Sequence[tuple[str, str]] = field(default=(), repr=False)
+    sasl: Mapping[str, str] | None = field(default=None, repr=False)
+    tls: bool | SSLContext = False
+    ca: File | None = None
+    certfile: File | None = None
+    keyfile: File | None = None
+    keyfile_password: str | None = field(default=None, repr=False)
+    check_hostname: bool = True
+    verify: bool = True
+    secrets: Mapping[str, Secret] = field(default_factory=dict, repr=False, compare=False)  # from the environment
+
+    def credentials(self) -> tuple[Sequence[tuple[str, str]], Mapping[str, str] | None]:
+        """Return ``auth`` and ``sasl``. Reads their files on every call, and raises `ValueError` if one is unusable."""
+        return self._current("auth"), self._current("sasl")
+
+    def tls_context(self) -> SSLContext | None:
+        """Reads the files on every call, and raises `ValueError` or `OSError` if one is unusable."""
+        files = {name: self._current(name) for name in _NEED_TLS if getattr(self, name) is not None}
+        if isinstance(self.tls, SSLContext):
+            if unused := [*files, *(name for name in ("check_hostname", "verify") if not getattr(self, name))]:
+                raise ValueError(f"tls=SSLContext cannot be combined with {', '.join(unused)}: configure the context")
+            return self.tls
+        if files and not self.tls:
+            raise ValueError(f"TLS is required for {', '.join(files)}: set tls=True, --zk-tls or ZKFENCE_ZK_TLS=1")
+        return tls_context(**files, check_hostname=self.check_hostname, verify=self.verify) if self.tls else None
+
+    def _current(self, name: str) -> Any:
+        return parse(name, self.secrets[name](), VARIABLES[name]) if name in self.secrets else getattr(self, name)
+
+
+def load(arguments: Mapping[str, Any], *, environment: bool) -> Config:
+    """Settings that are missing or ``None`` come from the environment, if it is enabled, and then from the defaults."""
+    values = {name: _validate(name, value) for name, value in arguments.items() if value is not None}
+    overridden = {*values, *(() if values.get("tls", True) is True else (*_NEED_TLS, "check_hostname"))}
+    secrets = {}
+    for name, source in VARIABLES.items():
+        if environment and name not in overridden:
+            if name in _SECRETS and (found := secret(source)):
+                secrets[name] = found
+            if text := secrets[name]() if name in secrets else variable(source):
+                values[name] = parse(name, text, source)
+    if "hosts" not in values:
+        raise ValueError("no ZooKeeper hosts are configured: set ZKFENCE_ZK, or pass hosts (--zk on the command line)")
+    return Config(**values, secrets=secrets)
+
+
+def namespace_of(client: object, namespace: str | None) -> str:
+    """Return ``namespace``, or else the one that the client was configured with."""
+    return getattr(client, "_zkfence_namespace", Config.namespace) if namespace is None else namespace
+
+
+def parse(name: str, text: str, source: str) -> Any:
+    """Convert the text of the flag or variable ``source``. Errors never quote a secret."""
+    if name in ("ca", "certfile", "keyfile"):
+        input_file(text, source)
+    elif name == "namespace":
+        check_text(text, source)
+    elif name not in _SECRETS:  # whitespace has never had a meaning in these
+        check_text(" ".join(trimmed(text).split()), source)
+    try:
+        return _validate(name, _from_text(name, text))
+    except ValueError as error:
+        raise ValueError(f"{source}: {error}") from None
+
+
+def _from_text(name: str, text: str) -> object:
+    match name, text.split(":", 1 if name == "auth" else 2):
+        case "auth", [scheme, credential]:
+            return [(check_text(scheme, "the scheme"), credential)]
+        case "auth", _:
+            raise ValueError("expected SCHEME:CREDENTIAL, such as digest:user:password")
+        case "sasl", ["DIGEST-MD5", username, password]:
+            return {"mechanism": "DIGEST-MD5", "username": username, "password": password}
+        case "sasl", ["GSSAPI", *_] as parts:
+            return dict(zip(("mechanism", "service", "principal"), parts, strict=False))
+        case "sasl", _:
+            raise ValueError("expected DIGEST-MD5:USER:PASSWORD or GSSAPI[:SERVICE[:PRINCIPAL]]")
+        case "session_timeout" | "connect_timeout", _:
+            return text.strip()
+    return text
+
+
+def _validate(name: str, value: Any) -> Any:
+    match name:
+        case "hosts":
+            return check_text(trimmed(read_hosts(value)), "the connection string")
+        case "tls" if isinstance(value, SSLContext):
+            return value
+        case "tls" | "check_hostname" | "verify":
+            return boolean(value, name)
+        case "ca" | "certfile" | "keyfile":
+            return local_path(value).absolute()  # it is read again later, perhaps from another directory
+        case "namespace":
+            return Layout(value).namespace
+        case "session_timeout" | "connect_timeout":
+            return _validate_timeout(name, value)
+        case "auth":
+            return _validate_auth(value)
+        case "sasl":
+            return _validate_sasl(value)
+        case "acl" if isinstance(value, str):
+            return parse_acl(value)
+        case "acl":
+            check_acl(value)
+    return value
+
+
+def _validate_timeout(name: str, value: object) -> float:
+    if isinstance(value, bool):
+        raise TypeError(f"{name} must be a number of seconds or a duration such as 30s, got {value!r}")
+    if not 0 < (result := seconds(value, name)) <= _MAX_SECONDS[name]:
+        raise ValueError(f"{name} must be positive and at most {int(_MAX_SECONDS[name])} seconds, got {value!r}")
+    return result
+
+
+def _validate_auth(auth: object) -> list[tuple[str, str]]:
+    checked = []
+    for pair in auth if isinstance(auth, Iterable) else [auth]:
+        match pair:
+            case (str() as scheme, str() as credential):
+                checked.append((scheme, credential))
+            case _:  # the value is not quoted, because it may be a secret
+                raise TypeError('auth must be a list of pairs of strings, such as [("digest", "user:secret")]')
+    return checked
+
+
+def _validate_sasl(sasl: object) -> dict[str, str]:
+    """With invalid options, kazoo drops the connection silently, and only after it has reached a server."""
+    if not isinstance(sasl, Mapping):
+        raise TypeError('sasl must be a dict such as {"mechanism": "GSSAPI"}')
+    try:
+        from puresasl.mechanisms import mechanisms
+    except ImportError as error:
+        raise ImportError("SASL requires pure-sasl: pip install 'zkfence[sasl]'") from error
+    mechanism = sasl.get("mechanism")
+    if mechanism == "GSSAPI" and mechanism not in mechanisms:
+        raise ImportError("SASL with GSSAPI requires kerberos: pip install 'pure-sasl[GSSAPI]'")
+    if mechanism not in mechanisms:
+        raise ValueError(f"SASL needs a mechanism, GSSAPI or DIGEST-MD5, got {mechanism!r}")
+    if mechanism == "DIGEST-MD5" and not (sasl.get("username") and sasl.get("password")) and "callback" not in sasl:
+        raise ValueError("SASL with DIGEST-MD5 needs a username and a password")
+    return dict(sasl)

@@ -1,0 +1,147 @@
+"""Grant: a lock that is held by a task, and its fencing token."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import inspect
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from types import TracebackType
+from typing import Final, Self
+
+from .._core._downgrade import downgrade
+from .._core._operations import SessionLost
+from .._errors import LockLost
+from .._logging import get_logger
+from .._session._driver import DeadlinePassed, leave_later
+from .._session._driver_async import Driver, leave_now
+from .._session._holding import SILENCE, Holding, State
+from ._grant_base import GrantBase
+
+_log: Final = get_logger()
+_callbacks: Final[set[asyncio.Task[None]]] = set()  # an event loop alone does not keep a task alive
+
+
+class Grant(GrantBase):
+    """A held lock and its fencing token. As an async context manager, it releases the lock on exit.
+
+    A process can never be certain that it still holds a lock: `check` and `lost` may report a loss too late. To protect
+    data, claim the resource at a receiver and write through the handle.
+
+    The grant is bound to the event loop that acquired it, but `release` works on any loop.
+    """
+
+    __slots__ = ("_loop",)
+
+    _lost: asyncio.Event | None
+
+    def __init__(self, holding: Holding, *, raises_if_lost: bool = False) -> None:
+        super().__init__(holding, raises_if_lost=raises_if_lost)
+        self._loop = asyncio.get_running_loop()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            loss = self._loss(error)
+            await self.release()
+        except BaseException:
+            if not self._is_released:  # Ctrl-C, say, before the release had begun
+                self._release_later()
+            raise
+        if loss is not None:
+            raise loss
+
+    @property
+    def lost(self) -> asyncio.Event:
+        """An event that is set when the node is deleted, the session expires or the local deadline is about to pass."""
+        if self._lost is None:
+            self._lost = event = asyncio.Event()
+            self._holding.when_lost(lambda: self._on_loop(event.set))
+            if self._holding.state is State.LOST:
+                event.set()
+        return self._lost
+
+    def on_lost(self, callback: Callable[[Grant], object]) -> None:
+        """Call ``callback(grant)`` once, in a new task, when the grant is lost, or immediately if it already is.
+
+        The callback may be a coroutine function, and may release and acquire. It is not called for a grant that was
+        released first.
+        """
+        context = contextvars.copy_context()
+        was_lost = self._holding.state is State.LOST  # before the release, if there was one
+
+        def lost() -> None:
+            if was_lost or not self._is_released:
+                self._on_loop(lambda: self._start(callback), context)
+
+        self._holding.when_lost(lost)
+
+    async def release(self) -> None:
+        """Release the lock, waiting up to one session timeout for confirmation.
+
+        An unconfirmed or interrupted release continues in the background. Only this grant's node is deleted, so it is
+        safe to release twice or after a loss. In a forked child the call does nothing. With ``reentrant=True``, the
+        last release frees the lock.
+        """
+        try:
+            holding, session = self._holding, self._holding.session
+            if os.getpid() != session.pid or self._is_released:
+                return
+            self._is_released = True
+            if holding.give_back(self):
+                holding.drop()
+                await leave_now(session, holding.attempts)
+        except BaseException:  # a cancellation while it waits, or Ctrl-C at any of these lines
+            self._release_later()
+            raise
+
+    async def downgrade(self) -> Grant:
+        """Atomically convert a write grant to a read grant with the same token, and return it.
+
+        No other writer can acquire in between, and readers next in the queue are granted immediately. This grant and
+        its handles become invalid, so claim again with the new grant. If the call is interrupted, the lock is released.
+
+        Raises `LockLost` if the lock was lost, and `RuntimeError` if this is not a write grant or a reentrant holder
+        has other grants.
+        """
+        self._check_downgrade()
+        holding, session = self._holding, self._holding.session
+        try:
+            self._is_released = True
+            holding.suspend()
+            with Driver(session, session.now() + session.session_timeout, holding.acl) as driver:
+                await driver.run(downgrade(holding.granted.attempt, session))
+                holding.resume(is_certain=not driver.woken)
+            reader = Grant(holding, raises_if_lost=self._raises_if_lost)
+            holding.give_back(self)
+            return reader
+        except BaseException as error:
+            holding.give_back(self)
+            holding.drop()
+            leave_later(session, holding.attempts)
+            if isinstance(error, SessionLost | DeadlinePassed):
+                raise LockLost(self.lock_name, SILENCE) from None
+            raise
+
+    def _on_loop(self, call: Callable[[], object], context: contextvars.Context | None = None) -> None:
+        with suppress(RuntimeError):  # the loop is closed: there is nobody to be told
+            self._loop.call_soon_threadsafe(call, context=context)
+
+    def _start(self, callback: Callable[[Grant], object]) -> None:
+        task = self._loop.create_task(self._call(callback))
+        _callbacks.add(task)
+        task.add_done_callback(_callbacks.discard)
+
+    async def _call(self, callback: Callable[[Grant], object]) -> None:
+        try:
+            result = callback(self)
+            if inspect.isawaitable(result):
+                await result
+        except Exception:
+            _log.exception("an on_lost callback of lock %r failed", self.lock_name)

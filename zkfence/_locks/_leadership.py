@@ -1,0 +1,109 @@
+"""Leadership: one of several workers does the work, and another one takes over."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator
+from time import monotonic, sleep
+from types import TracebackType
+
+from .._errors import LockCancelled
+from ._grant import Grant
+from ._leadership_base import PAUSE, TICK, Event, LeadershipBase, TermBase
+from ._lock import FencedLock, FencedSemaphore
+
+
+def _comes(condition: Callable[[], bool], within: float) -> bool:
+    """Wait for it, for so many seconds at most."""
+    end = monotonic() + within
+    while not condition():
+        left = end - monotonic()
+        if left <= 0:
+            return False
+        sleep(min(left, TICK))
+    return True
+
+
+class Term(TermBase[Grant]):
+    """One term as leader. Each term has a new ``grant`` and token.
+
+    As a context manager, it returns the grant and releases it on exit. It suppresses `LockLost` and `StaleToken` for
+    this grant, so that the loop can continue with the next term.
+    """
+
+    def lasts(self, seconds: float = 0.0) -> bool:
+        """Wait up to ``seconds`` and return whether the leader may continue.
+
+        Returns false as soon as the leadership is stopped, the lock is lost or its deadline is near. In the last case,
+        about a tenth of the session timeout is left to finish.
+        """
+        return not _comes(self._ends, seconds)
+
+    def __enter__(self) -> Grant:
+        return self.grant
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool:
+        is_loss = self._is_loss(error)
+        self.grant.release()
+        return is_loss
+
+
+class Leadership(LeadershipBase):
+    """Leader election: iterate over this worker's terms as leader until it is stopped. ::
+
+        for term in zkfence.Leadership(FencedLock(zk, "scheduler"), until=stopping):
+            with term as grant:
+                while term.lasts(1.0):
+                    ...
+
+    Each iteration waits for the lock, even through ZooKeeper outages. After the loop body, the lock is released, and
+    the worker rejoins the queue a second later. The loop exits on ``break``, on an exception from the body, and on
+    errors from ``acquire``, such as `AccessDenied` or `NotConnected` for a closed client.
+
+    Setting the event ``until`` has the same effect as `stop`. Use a dedicated lock object, because stopping cancels all
+    acquisitions on it. A `FencedSemaphore` elects several leaders.
+    """
+
+    def __init__(self, lock: FencedLock | FencedSemaphore, *, until: Event | None = None) -> None:
+        if not isinstance(lock, FencedLock | FencedSemaphore):
+            raise TypeError(
+                f"Leadership requires a FencedLock or FencedSemaphore of {type(self).__module__}, got {lock!r}"
+            )
+        super().__init__(until)
+        self._lock = lock
+
+    def __iter__(self) -> Iterator[Term]:
+        return self._terms()
+
+    def _terms(self) -> Iterator[Term]:
+        while not self._is_told():
+            grant = self._stand_by()
+            if grant is None:
+                return
+            try:
+                if not self._is_told():
+                    yield Term(grant, self._is_told)
+            finally:
+                grant.release()
+            _comes(self._is_told, PAUSE)
+
+    def _stand_by(self) -> Grant | None:
+        """The lock, or ``None`` where it was told to stop before."""
+        granted = threading.Event()
+        try:
+            threading.Thread(target=self._cancel_if_told, args=(granted,), name="zkfence-standby", daemon=True).start()
+            return self._lock.acquire()
+        except LockCancelled:
+            if self._is_told():
+                return None
+            raise
+        finally:
+            granted.set()
+
+    def _cancel_if_told(self, granted: threading.Event) -> None:
+        """Again and again, because the first time may be just before it begins to wait."""
+        while not granted.wait(TICK):
+            if self._is_told():
+                self._lock.cancel()

@@ -1,0 +1,238 @@
+"""The locks for threads."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+from types import TracebackType
+from typing import Any, Final, ParamSpec
+
+from zkfence_receivers._shared._durations import Duration, seconds
+
+from .._contender import Contender
+from .._core._contenders import find_holder, list_contenders
+from .._core._kinds import EXCLUSIVE, READ
+from .._core._layout import Layout
+from .._core._operations import SessionLost, Steps
+from .._errors import LockCancelled, LockTimeout, NotConnected
+from .._session._driver import DeadlinePassed, Driver, T, leave_later, leave_now
+from .._session._holder_lookup import Inquiry
+from .._session._holding import State
+from .._session._inherited_acl import with_acl
+from .._session._session import Session
+from ._grant import Grant
+from ._lock_base import NO_ANSWER, LockBase, PlainBase, SemaphoreBase, current_owner
+
+P = ParamSpec("P")
+
+# Who acquires which lock at this moment. It is changed without a lock of its own, so that a signal handler may cancel.
+_acquiring: Final[dict[Driver, _Lock]] = {}
+
+
+def ask(session: Session, steps: Callable[P, Steps[T]], *about: P.args, **options: P.kwargs) -> T:
+    """Run steps that may be begun anew, over the ends of sessions. Raises `NotConnected` where no answer comes."""
+    while True:
+        try:
+            with Driver(session, None) as driver:
+                return driver.run(steps(*about, **options), patience=session.session_timeout)
+        except SessionLost:
+            continue
+        except DeadlinePassed:
+            raise session.explain(NotConnected(NO_ANSWER)) from None
+
+
+class _Lock(LockBase):
+    """The face for threads, whatever the kind."""
+
+    __slots__ = ()
+
+    def acquire(self, *, timeout: Duration | None = None) -> Grant:
+        """Wait for the lock and return a grant.
+
+        ``timeout`` covers the whole call: seconds, a ``timedelta`` or a string such as ``"5m"``. ``None`` waits
+        indefinitely and 0 makes one attempt. If the session expires, the call rejoins the queue at the back.
+
+        Raises `LockTimeout`, `LockCancelled` after `cancel`, `WouldDeadlock` if this thread already holds the lock,
+        `NotConnected` if the client is not running, `TooManyLocks` or `AccessDenied`. A failed call leaves no node
+        behind. Do not call it from a kazoo watch callback, whose thread is needed to wake it.
+        """
+        if timeout is not None:
+            timeout = seconds(timeout, "timeout")
+        return self._acquire_within(timeout)
+
+    def try_acquire(self) -> Grant | None:
+        """Return a grant if the lock is available now, or ``None`` if a holder or waiter blocks it.
+
+        Raises `NotConnected` if ZooKeeper does not respond within the session timeout.
+        """
+        return self._acquire(self._session.session_timeout, wait=False)
+
+    def cancel(self) -> None:
+        """Make all pending acquisitions on this lock object raise `LockCancelled`, unless they are just being granted.
+
+        Existing grants, later acquisitions and other lock objects are unaffected. Does not block; safe in any thread or
+        signal handler.
+        """
+        for driver in list(_acquiring):
+            if _acquiring.get(driver) is self:
+                driver.cancel(LockCancelled(self.name))
+
+    def contenders(self) -> Sequence[Contender]:
+        """Return a snapshot of the holders and waiters, in queue order.
+
+        Raises `NotConnected` if ZooKeeper does not respond within the session timeout.
+        """
+        return self._ask(list_contenders)
+
+    def holder(self) -> Contender | None:
+        """Return the first holder, or ``None`` if the lock is free. See `contenders`."""
+        return self._ask(find_holder)
+
+    def _acquire_within(self, timeout: float | None, since: float | None = None) -> Grant:
+        """``since``: when the caller began to wait for several locks, of which this is one."""
+        if timeout == 0:
+            grant = self.try_acquire()
+            if grant is None:
+                raise LockTimeout(self.name, timeout)
+            return grant
+        grant = self._acquire(timeout, since=since)
+        assert grant is not None
+        return grant
+
+    def _ask(self, question: Callable[[Layout, str], Steps[T]]) -> T:
+        self._session.check_usable(self.name)
+        return ask(self._session, question, self._layout, self.name)
+
+    def _acquire(self, timeout: float | None, *, wait: bool = True, since: float | None = None) -> Grant | None:
+        """``None`` only where it would have to ``wait`` for others, and is not to."""
+        session = self._session
+        inquiry = Inquiry(session, self._layout, self.name, since) if wait and timeout is not None else None
+        deadline = self._deadline(timeout, inquiry)
+        session.check_usable(self.name)
+        owner = current_owner(session.client.handler)
+        again = self._again(owner, wait=wait)
+        if again is not None:
+            grant = Grant(again, raises_if_lost=self._raises_if_lost)
+            if again.state is State.HELD:
+                return grant
+            grant.release()  # another thread released the last one, or it was lost, since we looked
+        procedure = self._begin(wait=wait)
+        story = self._story(procedure)
+        try:
+            with Driver(session, deadline, self._acl, in_line=inquiry) as driver:
+                try:
+                    _acquiring[driver] = self
+                    granted = driver.run(with_acl(self._acl, procedure.run()))
+                except DeadlinePassed:
+                    if inquiry is None or timeout is None:
+                        raise session.explain(NotConnected(NO_ANSWER)) from None
+                    raise inquiry.timed_out(timeout) from None
+                finally:
+                    _acquiring.pop(driver, None)
+                    self._finish(procedure)
+                if granted is not None:
+                    holding = self._hold(procedure, granted, owner, story)
+                    if driver.woken:  # something changed before the grant was being told
+                        self._held.verify_soon(holding)
+                    return Grant(holding, raises_if_lost=self._raises_if_lost)
+            leave_now(session, procedure.attempts)
+        except BaseException as error:
+            self._held.disown(procedure.attempts)
+            leave_later(session, procedure.attempts)
+            if story is not None:
+                story.gave_up(error)
+            raise
+        if story is not None:
+            story.gave_up(None)
+        return None
+
+    def __enter__(self) -> Grant:
+        grant = self.acquire()
+        try:
+            self._enter(current_owner(self._session.client.handler), grant)
+        except BaseException:  # Ctrl-C: the block is not entered, and so never left
+            grant.release()
+            raise
+        return grant
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        left: list[Any] = []
+        try:
+            self._leave(current_owner(self._session.client.handler), left)
+            left[0].__exit__(kind, error, trace)
+        except BaseException as interrupt:
+            if not left and not isinstance(interrupt, RuntimeError):  # Ctrl-C, say, before the grant was found
+                self._leave(current_owner(self._session.client.handler), left)
+            for grant in left:
+                grant._release_later()
+            raise
+
+    def _leave(self, owner: object, left: list[Any]) -> None:
+        """A framework may leave in another thread than the one that has entered: the teardown of a fixture, a web
+        server that runs the two halves of a generator in its pool."""
+        with self._session.changing:
+            entered = self._entered or {}
+            if owner not in entered:
+                ended = [each for each in entered if isinstance(each, threading.Thread) and not each.is_alive()]
+                only = list(entered) if sum(map(len, entered.values())) == 1 else []
+                if not ended and not only:
+                    raise RuntimeError(
+                        f"this thread has not entered {self!r}, so the grant to release is ambiguous: use `with "
+                        "lock.acquire() as grant:`, which can exit in any thread"
+                    )
+                owner = (ended or only)[-1]
+            super()._leave(owner, left)
+
+
+class FencedLock(_Lock, PlainBase):
+    """An exclusive lock on ZooKeeper. Every grant carries a fencing token.
+
+    Tokens increase with every grant, across crashes, restarts, deletion of the lock's nodes and overflow of ZooKeeper's
+    counter. Contenders are served in FIFO order. A failed acquisition leaves no node behind.
+
+    A paused holder may resume after it has lost the lock. Claim the resource at a receiver to reject its writes.
+
+    Lock objects are thread-safe, and each acquisition queues separately. They do no I/O until used. The algorithm
+    extends the lock recipe in "ZooKeeper Recipes and Solutions".
+    """
+
+    __slots__ = ()
+
+    _of_kind = EXCLUSIVE
+
+
+class FencedWriteLock(FencedLock):
+    """The write side of a read-write lock. It waits for all earlier contenders and blocks all later ones.
+
+    It is interchangeable with a `FencedLock` of the same name.
+    """
+
+    __slots__ = ()
+
+
+class FencedReadLock(_Lock, PlainBase):
+    """The read side of a read-write lock. It waits for earlier writers and is shared with other readers.
+
+    The queue is FIFO, so neither readers nor writers starve. Receivers reject writes with a read grant, and its claim
+    fences out older writers. Options and other guarantees are those of `FencedLock`.
+    """
+
+    __slots__ = ()
+
+    _of_kind = READ
+
+
+class FencedSemaphore(SemaphoreBase, _Lock):
+    """A lock with up to ``permits`` concurrent holders, each in a separate slot.
+
+    ``grant.slot`` starts at 0, and ``grant.token`` belongs to the slot's lock, ``name#slot``, so holders do not fence
+    each other out. Use one resource per slot: a resource is bound to the first slot that claims it. Contenders are
+    admitted in FIFO order, to any free slot.
+
+    All users of a name must pass the same ``permits``, or `MixedKinds` is raised. A thread may hold several permits,
+    but gets `WouldDeadlock` if it already holds all of them. See `FencedLock` for the other options.
+    """
+
+    __slots__ = ()

@@ -1,0 +1,239 @@
+"""The locks for tasks."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from types import TracebackType
+from typing import Any, ParamSpec, TypeVar
+
+from kazoo.client import KazooClient
+
+from zkfence_receivers._shared._durations import Duration, seconds
+
+from .._awaitable import Pending
+from .._contender import Contender
+from .._core._contenders import find_holder, list_contenders
+from .._core._kinds import EXCLUSIVE, READ
+from .._core._layout import Layout
+from .._core._operations import SessionLost, Steps
+from .._errors import LockTimeout, NotConnected
+from .._session._driver import DeadlinePassed, leave_later
+from .._session._driver_async import Driver, leave_now
+from .._session._holder_lookup import Inquiry
+from .._session._holding import State
+from .._session._inherited_acl import with_acl
+from .._session._session import Session
+from ._grant_async import Grant
+from ._lock_base import NO_ANSWER, LockBase, PlainBase, SemaphoreBase, is_green
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+async def ask(session: Session, steps: Callable[P, Steps[T]], *about: P.args, **options: P.kwargs) -> T:
+    """Run steps that may be begun anew, over the ends of sessions. Raises `NotConnected` where no answer comes."""
+    while True:
+        answering = steps(*about, **options)
+        try:
+            with closing(answering), Driver(session, None) as driver:
+                return await driver.run(answering, patience=session.session_timeout)
+        except SessionLost:
+            continue
+        except DeadlinePassed:
+            raise session.explain(NotConnected(NO_ANSWER)) from None
+
+
+class _Lock(LockBase):
+    """The face for tasks, whatever the kind."""
+
+    __slots__ = ()
+
+    def _check_client(self, client: KazooClient) -> None:
+        super()._check_client(client)
+        if is_green(client.handler):
+            raise TypeError(
+                f"asyncio requires a client with kazoo's threading handler, got {type(client.handler).__name__}: "
+                "create it with zkfence.aio.connect(), or without handler="
+            )
+
+    def acquire(self, *, timeout: Duration | None = None) -> Pending[Grant]:
+        """Wait for the lock: ``grant = await lock.acquire()``, or ``async with lock.acquire() as grant:``.
+
+        ``timeout`` covers the whole call: seconds, a ``timedelta`` or a string such as ``"5m"``. ``None`` waits
+        indefinitely and 0 makes one attempt. If the session expires, the call rejoins the queue at the back.
+
+        Raises `LockTimeout`, `WouldDeadlock` if this task already holds the lock, `NotConnected` if the client is not
+        running, `TooManyLocks` or `AccessDenied`. After an error or cancellation, the node is removed, in the
+        background if necessary.
+        """
+        if timeout is not None:
+            timeout = seconds(timeout, "timeout")
+        return Pending(self._acquire_within(timeout), Grant.__aexit__)
+
+    async def try_acquire(self) -> Grant | None:
+        """Return a grant if the lock is available now, or ``None`` if a holder or waiter blocks it.
+
+        Raises `NotConnected` if ZooKeeper does not respond within the session timeout.
+        """
+        return await self._acquire(self._session.session_timeout, wait=False)
+
+    async def contenders(self) -> Sequence[Contender]:
+        """Return a snapshot of the holders and waiters, in queue order.
+
+        Raises `NotConnected` if ZooKeeper does not respond within the session timeout.
+        """
+        return await self._ask(list_contenders)
+
+    async def holder(self) -> Contender | None:
+        """Return the first holder, or ``None`` if the lock is free. See `contenders`."""
+        return await self._ask(find_holder)
+
+    async def _ask(self, question: Callable[[Layout, str], Steps[T]]) -> T:
+        self._session.check_usable(self.name)
+        return await ask(self._session, question, self._layout, self.name)
+
+    async def _acquire_within(self, timeout: float | None, since: float | None = None) -> Grant:
+        """``since``: when the caller began to wait for several locks, of which this is one."""
+        if timeout == 0:
+            grant = await self.try_acquire()
+            if grant is None:
+                raise LockTimeout(self.name, timeout)
+            return grant
+        grant = await self._acquire(timeout, since=since)
+        assert grant is not None
+        return grant
+
+    async def _acquire(self, timeout: float | None, *, wait: bool = True, since: float | None = None) -> Grant | None:
+        """``None`` only where it would have to ``wait`` for others, and is not to."""
+        session = self._session
+        inquiry = Inquiry(session, self._layout, self.name, since) if wait and timeout is not None else None
+        deadline = self._deadline(timeout, inquiry)
+        session.check_usable(self.name)
+        owner = current_task()
+        again = self._again(owner, wait=wait)
+        if again is not None:
+            grant = Grant(again, raises_if_lost=self._raises_if_lost)
+            if again.state is State.HELD:
+                return grant
+            await grant.release()  # another loop released the last one, or it was lost, since we looked
+        procedure = self._begin(wait=wait)
+        story = self._story(procedure)
+        driver = Driver(
+            session,
+            deadline,
+            self._acl,
+            in_line=inquiry,
+            leave=lambda: leave_later(session, procedure.attempts),
+            lock=self._lock_path,
+        )
+        try:
+            with driver:
+                try:
+                    granted = await driver.run(with_acl(self._acl, procedure.run()))
+                except DeadlinePassed:
+                    if inquiry is None or timeout is None:
+                        raise session.explain(NotConnected(NO_ANSWER)) from None
+                    raise inquiry.timed_out(timeout) from None
+                finally:
+                    self._finish(procedure)
+                if granted is not None:  # from here to the caller there is no await, and so no cancellation
+                    holding = self._hold(procedure, granted, owner, story)
+                    if driver.woken:  # something changed before the grant was being told
+                        self._held.verify_soon(holding)
+                    return Grant(holding, raises_if_lost=self._raises_if_lost)
+            await leave_now(session, procedure.attempts)
+        except BaseException as error:
+            self._held.disown(procedure.attempts)
+            driver.abandon()
+            if story is not None:
+                story.gave_up(error)
+            raise
+        if story is not None:
+            story.gave_up(None)
+        return None
+
+    async def __aenter__(self) -> Grant:
+        grant = await self.acquire()
+        self._enter(current_task(), grant)
+        return grant
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        left: list[Any] = []
+        self._leave(current_task(), left)
+        await left[0].__aexit__(kind, error, trace)
+
+    def _leave(self, owner: object, left: list[Any]) -> None:
+        """An exit stack, or the teardown of a fixture, may leave in another task than the one that has entered."""
+        entered = self._entered or {}
+        if owner not in entered:
+            ended = [task for task in entered if isinstance(task, asyncio.Task) and task.done()]
+            if not ended:
+                raise RuntimeError(
+                    f"this task has not entered {self!r}: exit it in the task that entered it, or release the grant "
+                    "instead"
+                )
+            owner = ended[-1]
+        super()._leave(owner, left)
+
+
+def current_task() -> object:
+    return asyncio.current_task() or object()  # a coroutine that something else runs is nobody's
+
+
+class FencedLock(_Lock, PlainBase):
+    """An exclusive lock on ZooKeeper for asyncio. Every grant carries a fencing token.
+
+    ::
+
+        async with zkfence.aio.FencedLock(zk, "reports/7") as grant:
+            report = await store.claim("report-7", grant)
+            await report.write(b"…")
+
+    It interoperates with `zkfence.FencedLock` and has the same guarantees. Waiting tasks need no threads, and tasks on
+    different event loops may share a lock object. ``client`` is a started KazooClient, for example from
+    `zkfence.aio.connect`. A gevent or eventlet client raises `TypeError`.
+
+    A task that is cancelled while acquiring or releasing leaves no node behind. Cleanup continues in the background for
+    as long as the session lives.
+
+    ``reentrant=True`` applies per *task*. In Python 3.11, `asyncio.wait_for` runs its argument in a separate task;
+    ``timeout=`` and `asyncio.timeout` do not.
+    """
+
+    __slots__ = ()
+
+    _of_kind = EXCLUSIVE
+
+
+class FencedWriteLock(FencedLock):
+    """The write side of a read-write lock. It waits for all earlier contenders and blocks all later ones.
+
+    It is interchangeable with a `FencedLock` of the same name.
+    """
+
+    __slots__ = ()
+
+
+class FencedReadLock(_Lock, PlainBase):
+    """The read side of a read-write lock. It waits for earlier writers and is shared with other readers.
+
+    See `zkfence.FencedReadLock`. The options are those of `FencedLock`.
+    """
+
+    __slots__ = ()
+
+    _of_kind = READ
+
+
+class FencedSemaphore(SemaphoreBase, _Lock):
+    """A lock with up to ``permits`` concurrent holders, each in a separate slot.
+
+    See `zkfence.FencedSemaphore`. A task may hold several permits, but gets `WouldDeadlock` if it already holds all of
+    them.
+    """
+
+    __slots__ = ()

@@ -1,0 +1,385 @@
+"""LockBase: what locks have in common, of whatever kind, for threads and for tasks."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import random
+import socket
+import threading
+import time
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial, wraps
+from inspect import unwrap
+from typing import Any, ClassVar, Final, TypeVar, cast
+from urllib.parse import parse_qs
+
+from kazoo.client import KazooClient
+from kazoo.interfaces import IHandler
+from kazoo.security import ACL
+
+from zkfence_receivers._shared import _listeners
+from zkfence_receivers._shared._durations import Duration, seconds
+from zkfence_receivers._shared._settings_text import boolean
+from zkfence_receivers.words import Mode, check_name
+
+from .._config._arguments import OF_OTHER_LOCKS, arguments_of, check_arguments
+from .._config._settings import namespace_of
+from .._core._acquire import Acquisition, Procedure
+from .._core._attempt import Attempt
+from .._core._kinds import EXCLUSIVE, Kind, semaphore
+from .._core._layout import CEILING, FORMAT, HANDOFF, MAX_CONTENDER_BYTES, MAX_PERMITS, Layout, slot_name
+from .._core._queue import Granted
+from .._core._semaphore import SlotAcquisition
+from .._errors import WouldDeadlock
+from .._session._acl import check_acl, tell_if_exposed
+from .._session._driver import leave_later
+from .._session._held_locks import HeldLocks
+from .._session._holder_lookup import Inquiry
+from .._session._holding import Holding, State
+from .._session._inherited_acl import AclSource, InheritedAcl, may_write_own
+from .._session._lock_events import Story
+from .._session._session import Session
+
+_log: Final = logging.getLogger("zkfence")
+_HOST: Final = socket.gethostname()
+# Lock name -> GUIDs of the enclosing `zkfence run` commands. Version 0.1 of that command exports only its own.
+_RUNNERS: Final = parse_qs(os.environ.get("ZKFENCE_RUN_HOLDERS", "")) or {
+    os.environ.get("ZKFENCE_LOCK", "").partition("/")[2]: [os.environ.get("ZKFENCE_HOLDER", "")]
+}
+_HANDOFF: Final = b'"%s":1,' % HANDOFF.encode()
+_RECENT_ACLS: Final = 16
+_layout_of: Final = lru_cache(maxsize=64)(Layout)
+
+F = TypeVar("F", bound=Callable[..., None])
+
+NO_ANSWER: Final = "ZooKeeper did not respond within the session timeout; check that the ensemble is running"
+
+
+@lru_cache(maxsize=256)
+def _about(pid: int, info: str) -> bytes:
+    """The part of a contender's data that all contenders of a lock share, and most locks of a process."""
+    fields = {"host": _HOST, "pid": pid, "info": info}
+    return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode()[1:-1]
+
+
+def fresh_id() -> str:
+    """A GUID, as hexadecimal text."""
+    return os.urandom(16).hex()
+
+
+def _explains_unknown_arguments(init: F) -> F:
+    """Python's own message would name a private base class, and give no advice."""
+
+    @wraps(init)
+    def checked(self: object, *arguments: object, **options: object) -> None:
+        if options:
+            check_arguments(f"{type(self).__name__}()", options, arguments_of(init), OF_OTHER_LOCKS)
+        init(self, *arguments, **options)
+
+    return cast(F, checked)
+
+
+class LockBase:
+    """One lock: its name, namespace and options. What is known about it is in the session's cache."""
+
+    __slots__ = (
+        "_about", "_acl", "_entered", "_held", "_kind", "_layout",
+        "_lock_path", "_raises_if_lost", "_reentrant", "_temporary", "name",
+    )  # fmt: skip
+
+    _ceiling: int = CEILING  # lower in tests of the roll
+
+    def __init__(
+        self,
+        client: KazooClient,
+        name: str,
+        kind: Kind,
+        *,
+        namespace: str | None,
+        info: str,
+        acl: Sequence[ACL] | None,
+        raise_if_lost: bool,
+        temporary: bool,
+        reentrant: bool = False,
+        session_timeout: Duration | None = None,
+    ) -> None:
+        self._check_client(client)
+        check_acl(acl)
+        self._held = HeldLocks.of(Session.of(client))
+        self._layout = _layout_of(namespace_of(client, namespace))
+        self._kind = kind
+        self._acl: AclSource = acl or self._session.inherited_acl(self._layout)
+        self._raises_if_lost = boolean(raise_if_lost, "raise_if_lost")
+        self._reentrant = boolean(reentrant, "reentrant")
+        self._temporary = boolean(temporary, "temporary")
+        self._entered: dict[object, list[object]] | None = None  # a `with` releases what its owner was granted
+        self.name: Final[str] = check_name(name, "lock")
+        self._lock_path = self._layout.lock(name)
+        self._about = _about(os.getpid(), str(info or ""))  # people put ids and paths there, too
+        if len(self._contender("0" * 32)) > MAX_CONTENDER_BYTES:
+            raise ValueError(f"info is too long: a contender's data is limited to {MAX_CONTENDER_BYTES} bytes")
+        if session_timeout is not None:
+            session_timeout = seconds(session_timeout, "session_timeout")
+            if not session_timeout:
+                raise ValueError(f"session_timeout must be positive, got {session_timeout}")
+            self._session.tell_timeout(session_timeout)
+
+    @property
+    def _session(self) -> Session:
+        return self._held.session
+
+    def _check_client(self, client: KazooClient) -> None:
+        """Raise `TypeError` for what is no client, or none for this face."""
+        if not isinstance(client, KazooClient):
+            raise TypeError(
+                f"the first argument must be a KazooClient, for example from zkfence.connect(), got {client!r}"
+            )
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name!r} in {self._layout.namespace}>"
+
+    def _deadline(self, timeout: float | None, inquiry: Inquiry | None) -> float | None:
+        """A moment of the session's clock."""
+        if timeout is None:
+            return None
+        begun_at = self._session.now() if inquiry is None else inquiry.begun_at
+        return max(begun_at + min(timeout, threading.TIMEOUT_MAX), self._session.earliest_timeout)
+
+    def _contender(self, guid: str, flags: bytes = b"") -> bytes:
+        """The data of a contender's node, JSON."""
+        return b'{"v":%d,"guid":"%s","since":%.3f,%s%s}' % (FORMAT, guid.encode(), time.time(), flags, self._about)
+
+    def _may_write(self) -> bool:
+        return may_write_own(self._session.client, self._acl)
+
+    def _attempt(self, name: str, kind: Kind, guid: str) -> Attempt:
+        path = self._lock_path if name is self.name else ""
+        # A downgrade keeps the promise by writing to the node.
+        data = self._contender(guid, _HANDOFF if self._may_write() else b"")
+        runners = _RUNNERS.get(name, ())
+        return Attempt(
+            self._layout,
+            name,
+            guid,
+            data,
+            kind,
+            self._session.reserve,
+            path,
+            runners=runners,
+            may_write=self._may_write,
+            temporary=self._temporary,
+        )
+
+    def _acquisition(self, attempt: Attempt, *, wait: bool) -> Acquisition:
+        if isinstance(self._acl, InheritedAcl) and not self._acl.is_loaded:
+            self._session.cache.forget_lock(attempt.lock_path)  # cached through acl=; the lookup reads the ACL
+        reads_own = self._acl not in self._session.readable_acls
+        return Acquisition(
+            attempt, self._session, fresh_id=fresh_id, wait=wait, reads_own=reads_own, ceiling=self._ceiling
+        )
+
+    def _begin(self, *, wait: bool) -> Procedure:
+        """A new acquisition."""
+        return self._acquisition(self._attempt(self.name, self._kind, fresh_id()), wait=wait)
+
+    def _story(self, procedure: Procedure) -> Story | None:
+        """``None`` where nobody listens, and so nothing is to cost anything."""
+        if _listeners.listeners or _log.isEnabledFor(logging.INFO):
+            return Story(self.name, procedure.attempts[0].guid)
+        return None
+
+    def _finish(self, procedure: Procedure) -> None:
+        """Called after every acquisition, whatever its result."""
+        if self._session.cache.namespace(self._layout.namespace) is not None:
+            explicit = None if isinstance(self._acl, InheritedAcl) else self._acl or self._session.client.default_acl
+            tell_if_exposed(self._session.client, self._layout, explicit)
+
+    def _again(self, owner: object, *, wait: bool) -> Holding | None:
+        """What the owner holds already, if the lock is reentrant. Raises `WouldDeadlock` where it would wait for
+        itself."""
+        held = []
+        for holding in self._held.by(owner, self._lock_path):
+            if holding.look() is State.LOST:  # at its deadline: the session may live, and its node would be waited for
+                holding.drop()
+                leave_later(self._session, holding.attempts)
+            else:
+                held.append(holding)
+        if not held:
+            return None
+        if self._reentrant and held[0].granted.attempt.kind == self._kind:
+            return held[0]
+        if wait and self._waits_for(held):
+            raise WouldDeadlock(self.name, f"token {held[0].token.dotted}", self._way_out(held[0]))
+        return None
+
+    def _way_out(self, held: Holding) -> str:
+        """What one can do who holds this and would wait for itself, where ``reentrant=True`` is no way out."""
+        if held.mode is self._kind.mode:
+            return ""
+        if held.mode is Mode.WRITE:
+            return "the write grant can also read, so reuse it, or release it first"
+        return "a read lock cannot be upgraded, so release it first, and read again under the write lock"
+
+    def _waits_for(self, held: Sequence[Holding]) -> bool:
+        """Whether one that holds these would wait for itself."""
+        return True
+
+    def _hold(self, procedure: Procedure, granted: Granted, owner: object, story: Story | None) -> Holding:
+        if story is not None:
+            story.granted(granted.token)
+        if self._acl not in self._session.readable_acls:
+            self._session.readable_acls = (self._acl, *self._session.readable_acls[:_RECENT_ACLS])
+        _, *others = procedure.attempts  # the first one has the token
+        holding = Holding(self._held, owner, self._lock_path, granted, tuple(others), story, self._acl)
+        self._held.add(holding)
+        return holding
+
+    def _enter(self, owner: object, grant: object) -> None:
+        with self._session.changing:
+            if self._entered is None:
+                self._entered = {}
+            self._entered.setdefault(owner, []).append(grant)
+
+    def _leave(self, owner: object, left: list[Any]) -> None:
+        """Move what the owner was granted last to ``left``, where it is found after an interrupt, too."""
+        assert self._entered is not None
+        grants = self._entered[owner]
+        left.append(grants[-1])
+        del grants[-1]
+        if not grants:
+            del self._entered[owner]
+
+
+class PlainBase(LockBase):
+    """A lock of one kind."""
+
+    __slots__ = ()
+
+    _of_kind: ClassVar[Kind]
+
+    @_explains_unknown_arguments
+    def __init__(
+        self,
+        client: KazooClient,
+        name: str,
+        *,
+        namespace: str | None = None,
+        info: str = "",
+        acl: Sequence[ACL] | None = None,
+        reentrant: bool = False,
+        raise_if_lost: bool = False,
+        session_timeout: Duration | None = None,
+        temporary: bool = False,
+    ) -> None:
+        """Create a lock object. Raises `InvalidName` for an invalid name.
+
+        :param name: any string of up to 255 bytes in UTF-8.
+        :param namespace: an absolute path, created on first use. Defaults to the client's configured namespace, or
+            ``/zkfence``.
+        :param info: a short description, shown in lists of contenders.
+        :param acl: the ACL for new nodes. Defaults to the client's ``default_acl``, or else the namespace's ACL.
+        :param reentrant: give a thread or task that already holds the lock another grant with the *same* token, instead
+            of raising `WouldDeadlock`. The last release frees the lock.
+        :param raise_if_lost: raise `LockLost` at the end of a ``with`` block if the lock is known to be lost and the
+            block raised no exception.
+        :param session_timeout: the negotiated session timeout, if the client cannot report it. It applies to all locks
+            of the client. See `Grant.deadline_is_verified`.
+        :param temporary: let ZooKeeper remove the lock's nodes once it is idle, for names such as one per order. Tokens
+            still increase, but each reopening can use one of the namespace's 2**32 epochs.
+        """
+        super().__init__(
+            client,
+            name,
+            self._of_kind,
+            namespace=namespace,
+            info=info,
+            acl=acl,
+            raise_if_lost=raise_if_lost,
+            temporary=temporary,
+            reentrant=reentrant,
+            session_timeout=session_timeout,
+        )
+
+    unwrap(__init__).__qualname__ = "FencedLock"  # in Python's message about a missing argument, or one too many
+
+
+class SemaphoreBase(LockBase):
+    """A lock with several slots."""
+
+    @_explains_unknown_arguments
+    def __init__(
+        self,
+        client: KazooClient,
+        name: str,
+        *,
+        permits: int,
+        namespace: str | None = None,
+        info: str = "",
+        acl: Sequence[ACL] | None = None,
+        raise_if_lost: bool = False,
+        session_timeout: Duration | None = None,
+        temporary: bool = False,
+    ) -> None:
+        if type(permits) is not int or not 1 <= permits <= MAX_PERMITS:
+            raise ValueError(f"permits must be an integer from 1 to {MAX_PERMITS}, got {permits!r}")
+        kind = semaphore(permits)
+        super().__init__(
+            client,
+            name,
+            kind,
+            namespace=namespace,
+            info=info,
+            acl=acl,
+            raise_if_lost=raise_if_lost,
+            temporary=temporary,
+            session_timeout=session_timeout,
+        )
+        check_name(slot_name(name, permits - 1), "lock")
+        self.permits = permits
+        self._last_slot: int | None = None
+
+    unwrap(__init__).__qualname__ = "FencedSemaphore"
+
+    def _begin(self, *, wait: bool) -> SlotAcquisition:
+        guid = fresh_id()
+        queue = self._acquisition(self._attempt(self.name, self._kind, guid), wait=wait)
+        slots = random.sample(range(self.permits), self.permits)  # so that rivals do not try the same one
+        if self._last_slot is not None:
+            slots.sort(key=lambda slot: slot != self._last_slot)
+        return SlotAcquisition(queue, self._session, slots, partial(self._enter_slot, guid), wait=wait)
+
+    def _enter_slot(self, guid: str, slot: int) -> Acquisition:
+        attempt = self._attempt(slot_name(self.name, slot), EXCLUSIVE, guid)
+        return self._acquisition(attempt, wait=False)
+
+    def _finish(self, procedure: Procedure) -> None:
+        assert isinstance(procedure, SlotAcquisition)
+        super()._finish(procedure)
+        self._last_slot = procedure.slot
+
+    def _waits_for(self, held: Sequence[Holding]) -> bool:
+        return len(held) >= self.permits
+
+    def _way_out(self, held: Holding) -> str:
+        return f"it holds all permits ({self.permits}), so reuse one of its grants, or release one first"
+
+
+def is_green(handler: IHandler) -> bool:
+    """Whether the client's threads are greenlets."""
+    name = getattr(handler, "name", "")
+    return "gevent" in name or "eventlet" in name
+
+
+def current_owner(handler: IHandler) -> object:
+    """Who acquires, so that one who would wait for itself is told: the present thread; with a handler of gevent or
+    eventlet, the present greenlet.
+
+    It is the object and not its number, which the next thread may have again.
+    """
+    if is_green(handler):
+        from greenlet import getcurrent
+
+        return getcurrent()
+    return threading.current_thread()

@@ -1,0 +1,67 @@
+"""What several locks at once have in common, for threads and for tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Generic, TypedDict, TypeVar, Unpack
+
+from kazoo.client import KazooClient
+from kazoo.security import ACL
+
+from zkfence_receivers._shared._durations import Duration
+
+from ._grant_base import GrantBase
+from ._lock_base import PlainBase
+
+G = TypeVar("G", bound=GrantBase)
+L = TypeVar("L", bound=PlainBase)
+
+
+class Options(TypedDict, total=False):
+    """Those of `FencedLock`."""
+
+    namespace: str | None
+    info: str
+    acl: Sequence[ACL] | None
+    reentrant: bool
+    temporary: bool
+    raise_if_lost: bool
+    session_timeout: Duration | None
+
+
+class GrantsBase(dict[str, G]):
+    """Grants by the names of their locks."""
+
+    def check(self) -> None:
+        """Call `Grant.check` on every grant."""
+        for grant in self.values():
+            grant.check()
+
+    def _release_later(self) -> None:
+        for grant in self.values():
+            grant._release_later()
+
+    def _loss(self, error: BaseException | None) -> BaseException | None:
+        """What the end of a block has to raise; see `GrantBase._loss`."""
+        return next(filter(None, [grant._loss(error) for grant in self.values()]), None)
+
+
+class LockSetBase(Generic[L]):
+    """The names of several locks, and the locks in the order in which everybody takes them."""
+
+    _of_kind: type[L]
+
+    def __init__(self, client: KazooClient, names: Iterable[str], **options: Unpack[Options]) -> None:
+        """Duplicate ``names`` are acquired once. ``options`` are passed to each `FencedLock`."""
+        if isinstance(names, str):
+            raise TypeError(
+                f"FencedLocks requires a list of names, such as [{names!r}]; use FencedLock for a single lock"
+            )
+        locks = {name: self._of_kind(client, name, **options) for name in names}
+        if not locks:
+            raise ValueError("FencedLocks needs at least one name (a generator can only be consumed once)")
+        self._names = tuple(locks)
+        self._locks = [locks[name] for name in sorted(locks)]  # by code points, as in every other process and version
+        self._session = self._locks[0]._session
+
+    __init__.__qualname__ = "FencedLocks"

@@ -1,0 +1,55 @@
+"""Story: what listeners and the log are told of one acquisition, from its beginning to the end of its grant."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from zkfence_receivers._shared import _listeners
+from zkfence_receivers.events import GaveUp, Granted, LockEvent, Lost, Released, Waiting
+from zkfence_receivers.words import Token
+
+from .._logging import get_logger
+from ._lease import now
+
+_log: Final = get_logger()
+_LONG: Final = 5.0  # seconds; a longer wait is worth a line in the log
+
+
+class Story:
+    """Of an acquisition that somebody listens to."""
+
+    __slots__ = ("_holder", "_lock", "_since", "_token")
+
+    def __init__(self, lock: str, holder: str) -> None:
+        self._lock = lock
+        self._holder = holder
+        self._since = now()
+        self._token: Token | None = None
+        self._tell(Waiting)
+
+    def granted(self, token: Token) -> None:
+        seconds = self._lap()
+        self._token = token
+        self._tell(Granted, token, seconds)
+        if seconds > _LONG:
+            _log.info("lock %r, token %s was granted after %.0f s", self._lock, token.dotted, seconds)
+
+    def gave_up(self, error: BaseException | None) -> None:
+        self._tell(GaveUp, self._lap(), error and type(error))
+
+    def released(self) -> None:
+        self._tell(Released, self._token, self._lap())
+
+    def lost(self, reason: str) -> None:
+        self._tell(Lost, self._token, self._lap(), reason)
+
+    def _lap(self) -> float:
+        """Seconds since the last event."""
+        before, self._since = self._since, now()
+        return self._since - before
+
+    def _tell(self, event: Callable[..., LockEvent], *more: object) -> None:
+        if _listeners.listeners:
+            _listeners.tell(event(time.time(), self._lock, self._holder, *more))
