@@ -9,6 +9,7 @@ from typing import Final
 from ._fork import tell_of_forks
 from ._receiver import Request
 from .words import Mark, Verdict, admit
+from .words._stamp import is_numbered
 
 _MOST_CACHED: Final = 1024
 
@@ -32,7 +33,7 @@ class MarkCache:
         that is known here is not its holder's."""
         with self._lock:
             known = self._marks.get(request.resource)
-        if known is None or known.token != request.stamp.token or request.stamp.op is None:
+        if known is None or known.token != request.stamp.token or not is_numbered(request.stamp):
             return None
         decision = admit(known, request.stamp, request.action, request.digest, data_present=True)
         if decision.verdict is not Verdict.ADMITTED or decision.mark is None:

@@ -15,12 +15,12 @@ from pathlib import Path
 import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_acl, make_digest_acl
-from zkfence._locks._locks import IdleLocks, break_lock, find_idle, line_of, overview, tidy
 
 import zkfence
 from tests.tools.holders import Holders
 from zkfence import FencedLock, FencedReadLock, FencedSemaphore, RepairRefused, Token
 from zkfence._admin import _locks
+from zkfence._admin._locks import IdleLocks, break_lock, find_idle, line_of, overview, tidy
 from zkfence.testing import LocalEnsemble, Zombie
 from zkfence_receivers import FileReceiver, StaleToken, Stamp
 

@@ -106,7 +106,7 @@ def test_a_listener_that_blocks_or_fails_keeps_neither_locks_nor_others_waiting(
 
 def test_where_nobody_listens_there_is_nothing_to_tell(zk: zkfence.Client) -> None:
     with zkfence.FencedLock(zk, "silent") as grant:
-        assert grant._holding._story is None
+        assert grant._holding._events is None
 
 
 def test_a_long_wait_is_logged(

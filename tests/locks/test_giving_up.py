@@ -51,7 +51,11 @@ def refuse(*_: object) -> None:
 @pytest.mark.parametrize(
     ("owner", "name", "value"),
     [
-        (_holder_lookup.Inquiry, "pause", lambda _, remaining: remaining),  # as if it never stood in line, in a crowd
+        (
+            _holder_lookup.HolderLookup,
+            "pause",
+            lambda _, remaining: remaining,
+        ),  # as if it never stood in line, in a crowd
         (_holder_lookup, "find_holder", refuse),
     ],
     ids=["late", "without rights"],

@@ -14,7 +14,7 @@ import zkfence
 from tests.tools.hearing import hearing
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, NoAnswer, NotConnected, ZooKeeperFailed
-from zkfence._session._holder_lookup import Inquiry
+from zkfence._session._holder_lookup import HolderLookup
 from zkfence.events import GaveUp
 from zkfence.testing import LocalEnsemble
 
@@ -40,7 +40,7 @@ def test_deadlines_are_kept_while_zookeeper_is_down_and_nothing_stays_behind(
     """More attempts than kazoo's queue takes before it stalls."""
     with zkfence.connect(ensemble.hosts, session_timeout=30.0) as client:
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
-        inquiry = Inquiry(lock._session, lock._layout, "a")
+        inquiry = HolderLookup(lock._session, lock._layout, "a")
         lock.acquire().release()
         ensemble.nodes[0].kill()
         eventually(lambda: not client.connected, "the client has noticed")

@@ -16,7 +16,7 @@ from .._errors import ForkedError, GrantReleased, LockError, LockLost
 from .._locks._grant_common import BlockingGrant
 from .._logging import get_logger
 from .._session._lease import now
-from .._session._lock_events import Story
+from .._session._lock_events import LockEvents
 from ._client import CLOSED, FAILED_PRECONDITION, NOT_FOUND, EtcdClient, encode
 
 _log: Final = get_logger()
@@ -98,7 +98,7 @@ class EtcdGrant(BlockingGrant):
         lock_name: str,
         stamp: Stamp,
         lease: Lease,
-        story: Story,
+        events: LockEvents,
         *,
         raises_if_lost: bool = False,
     ) -> None:
@@ -107,7 +107,7 @@ class EtcdGrant(BlockingGrant):
         self._client = client
         self._stamp = stamp
         self._lease = lease
-        self._story = story
+        self._events = events
         self._stamps: dict[str, Stamps] = {}
         self._changing = threading.RLock()  # a signal handler may release, or close the client
         self._lost = threading.Event()
@@ -215,7 +215,7 @@ class EtcdGrant(BlockingGrant):
                 self._over.set()
             self._client.held.pop(self._lease.key, None)
             if was_held:
-                self._story.released()
+                self._events.released()
             revoke()
         except BaseException:  # Ctrl-C, say, at any of these lines
             self._lease.revoke_later()
@@ -245,7 +245,7 @@ class EtcdGrant(BlockingGrant):
         for callback in self._callbacks:
             self._start(callback)
         _log.warning("lock %r, token %s is lost: %s", self.lock_name, self.token.dotted, reason)
-        self._story.lost(reason)
+        self._events.lost(reason)
 
     def _keep(self) -> None:
         """Renew the lease until the grant is over, and tell of its end in time: requests have threads of their own, so

@@ -20,7 +20,7 @@ from zkfence_receivers.words import Mode, Stamp, Token, check_name, encode_compo
 from .._contender import Contender
 from .._errors import LockError, LockTimeout, NoAnswer, NotConnected, WouldDeadlock
 from .._session._lease import now
-from .._session._lock_events import Story
+from .._session._lock_events import LockEvents
 from ._client import NOT_FOUND, EtcdClient, encode
 from ._grant import EtcdGrant, Lease
 
@@ -124,19 +124,19 @@ class EtcdLock:
 
     def _acquire(self, timeout: float | None, *, wait: bool = True) -> EtcdGrant | None:
         lease = Lease(self._client, self._ttl, self._folder)
-        story = Story(self.name, lease.holder)
+        events = LockEvents(self.name, lease.holder)
         try:
             line = self._line_up(lease, timeout, wait=wait)
             if line is not None:
-                story.granted(line.place)
+                events.granted(line.place)
                 stamp = Stamp(line.place, line.lock_id, lease.holder, Mode.WRITE, 1)
-                return EtcdGrant(self._client, self.name, stamp, lease, story, raises_if_lost=self._raises_if_lost)
+                return EtcdGrant(self._client, self.name, stamp, lease, events, raises_if_lost=self._raises_if_lost)
             lease.revoke()
         except BaseException as error:
             lease.revoke_later()
-            story.gave_up(error)
+            events.gave_up(error)
             raise
-        story.gave_up(None)
+        events.gave_up(None)
         return None
 
     def _line_up(self, lease: Lease, timeout: float | None, *, wait: bool) -> _Line | None:

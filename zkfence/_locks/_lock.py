@@ -16,7 +16,7 @@ from .._core._layout import Layout
 from .._core._operations import SessionLost, Steps
 from .._errors import LockCancelled, LockTimeout, NotConnected
 from .._session._driver import DeadlinePassed, Driver, T, leave_later, leave_now
-from .._session._holder_lookup import Inquiry
+from .._session._holder_lookup import HolderLookup
 from .._session._holding import State
 from .._session._inherited_acl import with_acl
 from .._session._session import Session
@@ -106,7 +106,7 @@ class _Lock(LockBase):
     def _acquire(self, timeout: float | None, *, wait: bool = True, since: float | None = None) -> Grant | None:
         """``None`` only where it would have to ``wait`` for others, and is not to."""
         session = self._session
-        inquiry = Inquiry(session, self._layout, self.name, since) if wait and timeout is not None else None
+        inquiry = HolderLookup(session, self._layout, self.name, since) if wait and timeout is not None else None
         deadline = self._deadline(timeout, inquiry)
         session.check_usable(self.name)
         owner = current_owner(session.client.handler)
@@ -117,7 +117,7 @@ class _Lock(LockBase):
                 return grant
             grant.release()  # another thread released the last one, or it was lost, since we looked
         procedure = self._begin(wait=wait)
-        story = self._story(procedure)
+        events = self._events(procedure)
         try:
             with Driver(session, deadline, self._acl, in_line=inquiry) as driver:
                 try:
@@ -131,7 +131,7 @@ class _Lock(LockBase):
                     _acquiring.pop(driver, None)
                     self._finish(procedure)
                 if granted is not None:
-                    holding = self._hold(procedure, granted, owner, story)
+                    holding = self._hold(procedure, granted, owner, events)
                     if driver.woken:  # something changed before the grant was being told
                         self._held.verify_soon(holding)
                     return Grant(holding, raises_if_lost=self._raises_if_lost)
@@ -139,11 +139,11 @@ class _Lock(LockBase):
         except BaseException as error:
             self._held.disown(procedure.attempts)
             leave_later(session, procedure.attempts)
-            if story is not None:
-                story.gave_up(error)
+            if events is not None:
+                events.gave_up(error)
             raise
-        if story is not None:
-            story.gave_up(None)
+        if events is not None:
+            events.gave_up(None)
         return None
 
     def __enter__(self) -> Grant:

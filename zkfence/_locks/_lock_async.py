@@ -21,7 +21,7 @@ from .._core._operations import SessionLost, Steps
 from .._errors import LockTimeout, NotConnected
 from .._session._driver import DeadlinePassed, leave_later
 from .._session._driver_async import Driver, leave_now
-from .._session._holder_lookup import Inquiry
+from .._session._holder_lookup import HolderLookup
 from .._session._holding import State
 from .._session._inherited_acl import with_acl
 from .._session._session import Session
@@ -108,7 +108,7 @@ class _Lock(LockBase):
     async def _acquire(self, timeout: float | None, *, wait: bool = True, since: float | None = None) -> Grant | None:
         """``None`` only where it would have to ``wait`` for others, and is not to."""
         session = self._session
-        inquiry = Inquiry(session, self._layout, self.name, since) if wait and timeout is not None else None
+        inquiry = HolderLookup(session, self._layout, self.name, since) if wait and timeout is not None else None
         deadline = self._deadline(timeout, inquiry)
         session.check_usable(self.name)
         owner = current_task()
@@ -119,7 +119,7 @@ class _Lock(LockBase):
                 return grant
             await grant.release()  # another loop released the last one, or it was lost, since we looked
         procedure = self._begin(wait=wait)
-        story = self._story(procedure)
+        events = self._events(procedure)
         driver = Driver(
             session,
             deadline,
@@ -139,7 +139,7 @@ class _Lock(LockBase):
                 finally:
                     self._finish(procedure)
                 if granted is not None:  # from here to the caller there is no await, and so no cancellation
-                    holding = self._hold(procedure, granted, owner, story)
+                    holding = self._hold(procedure, granted, owner, events)
                     if driver.woken:  # something changed before the grant was being told
                         self._held.verify_soon(holding)
                     return Grant(holding, raises_if_lost=self._raises_if_lost)
@@ -147,11 +147,11 @@ class _Lock(LockBase):
         except BaseException as error:
             self._held.disown(procedure.attempts)
             driver.abandon()
-            if story is not None:
-                story.gave_up(error)
+            if events is not None:
+                events.gave_up(error)
             raise
-        if story is not None:
-            story.gave_up(None)
+        if events is not None:
+            events.gave_up(None)
         return None
 
     async def __aenter__(self) -> Grant:

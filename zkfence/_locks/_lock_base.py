@@ -36,10 +36,10 @@ from .._errors import WouldDeadlock
 from .._session._acl import check_acl, tell_if_exposed
 from .._session._driver import leave_later
 from .._session._held_locks import HeldLocks
-from .._session._holder_lookup import Inquiry
+from .._session._holder_lookup import HolderLookup
 from .._session._holding import Holding, State
 from .._session._inherited_acl import AclSource, InheritedAcl, may_write_own
-from .._session._lock_events import Story
+from .._session._lock_events import LockEvents
 from .._session._session import Session
 
 _log: Final = logging.getLogger("zkfence")
@@ -140,7 +140,7 @@ class LockBase:
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r} in {self._layout.namespace}>"
 
-    def _deadline(self, timeout: float | None, inquiry: Inquiry | None) -> float | None:
+    def _deadline(self, timeout: float | None, inquiry: HolderLookup | None) -> float | None:
         """A moment of the session's clock."""
         if timeout is None:
             return None
@@ -184,10 +184,10 @@ class LockBase:
         """A new acquisition."""
         return self._acquisition(self._attempt(self.name, self._kind, fresh_id()), wait=wait)
 
-    def _story(self, procedure: Procedure) -> Story | None:
+    def _events(self, procedure: Procedure) -> LockEvents | None:
         """``None`` where nobody listens, and so nothing is to cost anything."""
         if _listeners.listeners or _log.isEnabledFor(logging.INFO):
-            return Story(self.name, procedure.attempts[0].guid)
+            return LockEvents(self.name, procedure.attempts[0].guid)
         return None
 
     def _finish(self, procedure: Procedure) -> None:
@@ -226,13 +226,13 @@ class LockBase:
         """Whether one that holds these would wait for itself."""
         return True
 
-    def _hold(self, procedure: Procedure, granted: Granted, owner: object, story: Story | None) -> Holding:
-        if story is not None:
-            story.granted(granted.token)
+    def _hold(self, procedure: Procedure, granted: Granted, owner: object, events: LockEvents | None) -> Holding:
+        if events is not None:
+            events.granted(granted.token)
         if self._acl not in self._session.readable_acls:
             self._session.readable_acls = (self._acl, *self._session.readable_acls[:_RECENT_ACLS])
         _, *others = procedure.attempts  # the first one has the token
-        holding = Holding(self._held, owner, self._lock_path, granted, tuple(others), story, self._acl)
+        holding = Holding(self._held, owner, self._lock_path, granted, tuple(others), events, self._acl)
         self._held.add(holding)
         return holding
 

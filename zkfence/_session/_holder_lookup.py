@@ -66,7 +66,7 @@ class _Question:
             self._open.pop(key, None)
 
 
-class Inquiry:
+class HolderLookup:
     """Of one acquisition with a timeout, by a thread or a task."""
 
     def __init__(self, session: Session, layout: Layout, lock_name: str, since: float | None = None) -> None:

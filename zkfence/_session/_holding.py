@@ -16,7 +16,7 @@ from .._core._queue import Granted
 from .._errors import ForkedError, GrantReleased, LockLost
 from .._logging import get_logger
 from ._inherited_acl import AclSource
-from ._lock_events import Story
+from ._lock_events import LockEvents
 from ._session import Session
 
 _log: Final = get_logger()
@@ -53,8 +53,20 @@ class Holding:
     """
 
     __slots__ = (
-        "_handle", "_handles", "_held", "_listeners", "_others", "_stamps", "_story",
-        "acl", "granted", "held_since", "lock_path", "owner", "reason", "state",
+        "_events",
+        "_handle",
+        "_handles",
+        "_held",
+        "_listeners",
+        "_others",
+        "_stamps",
+        "acl",
+        "granted",
+        "held_since",
+        "lock_path",
+        "owner",
+        "reason",
+        "state",
     )  # fmt: skip
 
     def __init__(
@@ -64,7 +76,7 @@ class Holding:
         lock_path: str,
         granted: Granted,
         others: tuple[Attempt, ...] = (),
-        story: Story | None = None,
+        events: LockEvents | None = None,
         acl: AclSource = None,
     ) -> None:
         """``others``: what is held, and is to be left, behind the node that has the token. ``acl``: of its nodes."""
@@ -74,7 +86,7 @@ class Holding:
         self._listeners: list[Callable[[], object]] | None = None
         self._stamps: dict[str, Stamps] | None = None
         self._others = others
-        self._story = story
+        self._events = events
         self.acl = acl
         self.granted = granted
         self.held_since: float | None = None if others else time.time()  # until others can read it in ZooKeeper
@@ -190,8 +202,8 @@ class Holding:
             _log.info(told, self.lock_name, self.token.dotted)
         else:
             _log.warning("lock %r, token %s is lost: %s", self.lock_name, self.token.dotted, reason)
-        if self._story is not None:
-            self._story.lost(reason)
+        if self._events is not None:
+            self._events.lost(reason)
 
     def _tell(self, listener: Callable[[], object]) -> None:
         """One that fails, for want of a thread for instance, keeps neither the others nor other grants from being
@@ -238,8 +250,8 @@ class Holding:
                 return False
             if self.state is State.HELD:  # what was lost stays lost
                 self.state = State.RELEASED
-                if self._story is not None:
-                    self._story.released()
+                if self._events is not None:
+                    self._events.released()
             self._listeners = None
             return True
 

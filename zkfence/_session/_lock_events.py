@@ -17,7 +17,7 @@ _log: Final = get_logger()
 _LONG: Final = 5.0  # seconds; a longer wait is worth a line in the log
 
 
-class Story:
+class LockEvents:
     """Of an acquisition that somebody listens to."""
 
     __slots__ = ("_holder", "_lock", "_since", "_token")

@@ -20,6 +20,7 @@ from .._receiver import Receiver, Reply, Request, read_beside_holder
 from .._shared._durations import Duration, seconds
 from .._shared._http_connections import open_connections
 from ..words import CLAIMS, Action, Mark, ReceiverError, Refused, StoreFailed, check_name
+from ..words._stamp import is_numbered
 from ._errors import Lost, no_gateway, read_failed, translate, unanswered
 from ._wire import (
     CLAIMED,
@@ -110,7 +111,7 @@ class HttpReceiver(Receiver):
     def perform(self, request: Request) -> Reply:
         if request.action not in METHODS:
             raise StoreFailed(request.resource, "gateways do not support transactions or pipelines. Nothing was sent")
-        numbered = request.stamp.op is not None or request.action not in _CHANGES
+        numbered = is_numbered(request.stamp) or request.action not in _CHANGES
         lost = None
         while True:
             try:

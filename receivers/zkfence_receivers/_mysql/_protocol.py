@@ -14,6 +14,7 @@ from .._receiver import ABSENT, EXISTED, Reply, Request, Reset
 from .._sql._lost_responses import Block, Delivery, Lost, Unreachable
 from ..words import Action, Mark, ReceiverError, StoreFailed, Token, Verdict, with_reply
 from ..words._admit import floor_of
+from ..words._stamp import is_numbered
 from . import _tables
 from ._connections import ISOLATION, Session, Sessions, beginning
 from ._errors import LOCK_WAIT_TIMEOUT, has_waited, may_be_done_again, translate
@@ -211,7 +212,7 @@ class Requests:
                 elif not (self._settings.is_galera and request.stamp.token < mark.token):  # an older reader's claim
                     _put_mark(session, resource, mark)
             session.commit()
-        if request.stamp.op is not None:
+        if is_numbered(request.stamp):
             self.cache.put(resource, mark)
         return reply
 

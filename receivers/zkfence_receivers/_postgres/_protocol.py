@@ -20,6 +20,7 @@ from ..words import (
     with_reply,
 )
 from ..words._admit import floor_of
+from ..words._stamp import is_numbered
 from ._errors import translate
 from ._lock import lock
 from ._schema import Tables, from_ascii, mark_of
@@ -188,7 +189,7 @@ class Protocol:
             yield Send(tuple(changes), commit=True)
         except psycopg.Error as error:
             raise translate(resource, error) from error
-        if request.stamp.op is not None:
+        if is_numbered(request.stamp):
             self.cache.put(resource, mark)
         return Reply(existed=existed, duplicate=duplicate)
 

@@ -23,6 +23,7 @@ from ..words import (
     UnsafeStore,
     Verdict,
 )
+from ..words._stamp import is_numbered
 from ._errors import ANSWERS, explain, refusing_master, translate
 from ._keys import Keys, floors_key, unencoded_mark
 from ._library import Script
@@ -193,7 +194,7 @@ class Perform(Call[Reply]):
             request.action.value,
             (keys.mark, keys.data, *(request.keys if isinstance(request, Change) else ())),
             (*words, request.payload) if request.action in _WITH_PAYLOAD else words,
-            resend=request.stamp.op is not None or request.action not in _CHANGES,
+            resend=is_numbered(request.stamp) or request.action not in _CHANGES,
             script=request.script if isinstance(request, Change) else None,
             floors=None if request.claimed else floors_key(prefix),  # without a mark, a claimed request always fails
         )

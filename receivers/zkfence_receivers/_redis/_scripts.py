@@ -11,6 +11,7 @@ from redis.exceptions import ResponseError
 
 from .._receiver import Reply
 from ..words import Action, OutcomeUnknown, ReceiverError, Stamps
+from ..words._stamp import is_numbered
 from ._keys import AllowedKeys
 from ._library import fenced_script
 from ._pipelines._msgpack import pack_list, pack_text
@@ -45,7 +46,7 @@ class Scripts:
         if retry is not None:
             if not isinstance(retry, OutcomeUnknown) or (retry.resource, retry.stamp.token) != (resource, stamps.token):
                 raise ValueError("retry must be the OutcomeUnknown error that this handle raised for the script")
-            if retry.stamp.op is None:
+            if not is_numbered(retry.stamp):
                 why = "a script without a request number, such as a delegate's, could run twice if it were retried"
                 raise ReceiverError(resource, f"{resource!r}: {why}. Read the keys to find out whether it ran")
         script = fenced_script(code)

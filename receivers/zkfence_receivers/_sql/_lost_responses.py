@@ -25,6 +25,7 @@ from ..words import (
     Verdict,
     ZkfenceError,
 )
+from ..words._stamp import is_numbered
 
 _COPIES: Final = 3  # of one request, at most: each after a lost reply
 
@@ -61,7 +62,7 @@ class Delivery:
         request = self._request
         self._copies += 1
         if isinstance(error, Lost):
-            again = request.stamp.op is not None or request.action in CLAIMS
+            again = is_numbered(request.stamp) or request.action in CLAIMS
             if not again or self._copies >= _COPIES:
                 raise self._unknown(str(error)) from error.error
             self.lost = error

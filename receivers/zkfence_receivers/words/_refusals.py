@@ -6,7 +6,7 @@ import shlex
 
 from ._errors import ReceiverError, ZkfenceError, note_rejection
 from ._mark import Mark
-from ._stamp import Mode, Stamp
+from ._stamp import Mode, Stamp, is_numbered
 from ._token import Token
 
 
@@ -268,7 +268,7 @@ class OutcomeUnknown(ReceiverError):
             what, advice = "the block", "check whether its changes were committed before you retry"
         elif claiming:
             what, advice = "the claim", "claim again"
-        elif stamp.op is None:
+        elif not is_numbered(stamp):
             what, advice = "the change", "do not send it again, because it has no request number; read the resource"
         else:
             what = f"request {stamp.op}"

@@ -172,3 +172,11 @@ class Stamp:
             Mode.WRITE if (mode := header("Mode")) is None else mode,  # type: ignore[arg-type]  # checked in __post_init__
             None if op is None else int(op),
         )
+
+
+def is_numbered(stamp: Stamp) -> bool:
+    """Return whether the stamp has a request number, which lets a receiver deduplicate retries.
+
+    Stamps of delegates, readers and some third-party clients have none.
+    """
+    return stamp.op is not None

@@ -8,6 +8,7 @@ from typing import Any, Final, Self
 
 from ..._receiver import Reply, Request
 from ...words import ReceiverError, Stamp, Stamps
+from ...words._stamp import is_numbered
 from .._keys import AllowedKeys
 from .._protocol import Change
 from ._recorder import Encoder, Recorder, State
@@ -59,7 +60,7 @@ class PipelineBase(Recorder):
     def _sent_before(self) -> Change:
         if self._sent is None:
             self._refuse("cannot resend a pipeline that was never sent")
-        if self._sent.stamp.op is None:
+        if not is_numbered(self._sent.stamp):
             self._refuse(
                 "a pipeline without a request number, such as a delegate's, cannot be resent because it could be "
                 "applied twice. Read the keys to find out whether it was applied"
