@@ -1,4 +1,4 @@
-"""Grant: a lock that is held, and its fencing token."""
+"""Blocking `Grant`: a held lock and its fencing token."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ._grant_common import BlockingGrant
 
 
 class Event(Protocol):
-    """An event of the client's handler; `threading.Event`, usually."""
+    """An event created by the client's handler, usually a `threading.Event`."""
 
     def is_set(self) -> bool: ...
     def set(self) -> None: ...
@@ -61,7 +61,7 @@ class Grant(GrantBase, BlockingGrant):
 
         The callback may release, acquire and call ZooKeeper. It is not called for a grant that was released first.
         """
-        was_lost = self._holding.state is State.LOST  # before the release, if there was one
+        was_lost = self._holding.state is State.LOST  # a loss that preceded the release still triggers the callback
         self._holding.when_lost(lambda: self._start(callback) if was_lost or not self._is_released else None)
 
     def release(self) -> None:
@@ -79,7 +79,7 @@ class Grant(GrantBase, BlockingGrant):
             if holding.give_back(self):
                 holding.drop()
                 leave_now(session, holding.attempts)
-        except BaseException:  # Ctrl-C, say, at any of these lines
+        except BaseException:  # e.g. KeyboardInterrupt at any line above
             self._release_later()
             raise
 

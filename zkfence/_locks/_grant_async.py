@@ -1,4 +1,4 @@
-"""Grant: a lock that is held by a task, and its fencing token."""
+"""Asyncio `Grant`: a held lock and its fencing token."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from .._session._holding import SILENCE, Holding, State
 from ._grant_base import GrantBase
 
 _log: Final = get_logger()
-_callbacks: Final[set[asyncio.Task[None]]] = set()  # an event loop alone does not keep a task alive
+_callbacks: Final[set[asyncio.Task[None]]] = set()  # the event loop keeps only weak references to tasks
 
 
 class Grant(GrantBase):
@@ -51,7 +51,7 @@ class Grant(GrantBase):
             loss = self._loss(error)
             await self.release()
         except BaseException:
-            if not self._is_released:  # Ctrl-C, say, before the release had begun
+            if not self._is_released:  # interrupted, e.g. by Ctrl-C, before the release started
                 self._release_later()
             raise
         if loss is not None:
@@ -74,7 +74,7 @@ class Grant(GrantBase):
         released first.
         """
         context = contextvars.copy_context()
-        was_lost = self._holding.state is State.LOST  # before the release, if there was one
+        was_lost = self._holding.state is State.LOST  # a loss that preceded the release still triggers the callback
 
         def lost() -> None:
             if was_lost or not self._is_released:
@@ -97,7 +97,7 @@ class Grant(GrantBase):
             if holding.give_back(self):
                 holding.drop()
                 await leave_now(session, holding.attempts)
-        except BaseException:  # a cancellation while it waits, or Ctrl-C at any of these lines
+        except BaseException:  # cancellation while waiting, or KeyboardInterrupt at any line above
             self._release_later()
             raise
 
@@ -130,7 +130,7 @@ class Grant(GrantBase):
             raise
 
     def _on_loop(self, call: Callable[[], object], context: contextvars.Context | None = None) -> None:
-        with suppress(RuntimeError):  # the loop is closed: there is nobody to be told
+        with suppress(RuntimeError):  # the event loop is closed
             self._loop.call_soon_threadsafe(call, context=context)
 
     def _start(self, callback: Callable[[Grant], object]) -> None:

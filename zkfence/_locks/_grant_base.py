@@ -1,4 +1,4 @@
-"""GrantBase: what the grants of threads and of tasks have in common."""
+"""Code shared by blocking and asyncio grants, including the diagnosis of rejected claims."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from .._session._session import Session
 from ._grant_common import CommonGrant
 
 _log: Final = get_logger()
-_PATIENCE: Final = 5.0  # seconds; a worker that was refused should hear of it soon
+_PATIENCE: Final = 5.0  # seconds; limits how long a rejected claim is delayed
 
 
 class GrantBase(CommonGrant):
-    """A handle on a lock that is held."""
+    """Base class of blocking and asyncio grants on ZooKeeper."""
 
     __slots__ = ("_holding", "_is_released", "_lost", "_raises_if_lost")
 
@@ -34,7 +34,7 @@ class GrantBase(CommonGrant):
         self._holding = holding
         self._is_released = False
         self._raises_if_lost = raises_if_lost
-        self._lost: Any = None  # an event, once somebody asks for it
+        self._lost: Any = None  # an event, created on first access
         holding.take(self)
 
     @property
@@ -64,7 +64,7 @@ class GrantBase(CommonGrant):
 
     @property
     def path(self) -> str:
-        """The contender's node in ZooKeeper."""
+        """The path of the contender's node in ZooKeeper."""
         attempt = self._holding.granted.attempt
         return f"{attempt.counter}/{contender_name(attempt.kind.prefix, self.token.sequence)}"
 
@@ -73,8 +73,8 @@ class GrantBase(CommonGrant):
         return f"<Grant of {self.lock_name!r}, token {self.token.dotted}, {state.name.lower()}>"
 
     def __del__(self) -> None:
-        """Any line of any thread may be running, and have locked something: nothing here may wait for a lock."""
-        if getattr(self, "_is_released", True) or sys.is_finalizing():  # one that was never made has no attributes
+        """Warn about an unreleased grant. Must not take a mutex, because finalizers can run while one is held."""
+        if getattr(self, "_is_released", True) or sys.is_finalizing():  # attributes are missing if __init__ failed
             return
         holding = self._holding
         session = holding.session
@@ -131,7 +131,7 @@ class GrantBase(CommonGrant):
         return self._holding.session.deadline_is_verified
 
     def _check_downgrade(self) -> None:
-        """Raise where the grant is over, or cannot become a reader's."""
+        """Raise an error if the grant is invalid or cannot be downgraded."""
         self.check()
         if self.mode is Mode.READ or self.slot is not None:
             kind = "a reader's" if self.mode is Mode.READ else "a semaphore's"
@@ -143,14 +143,14 @@ class GrantBase(CommonGrant):
             )
 
     def delegate(self) -> Stamp:
-        """A picklable stand-in for this grant, for tasks in other processes: ``store.claim(resource, delegate)``.
+        """Return a picklable stand-in for tasks in other processes: ``store.claim(resource, delegate)``.
 
         Any number of tasks may use it concurrently, on any resource, while the holder also writes. A store rejects it
-        once a newer holder has claimed the resource. It does not know when the lock is lost, released or downgraded,
-        so wait for the tasks first. A reader's delegate can only read.
+        once a newer holder has claimed the resource. It is not invalidated when the lock is lost, released or
+        downgraded, so wait for the tasks first. A reader's delegate can only read.
 
-        It is a `Stamp` without a request number: changes are applied in order of arrival and are never deduplicated
-        or resent. A task that is retried applies its changes again. Raises what `check` raises.
+        It is a `Stamp` without a request number: changes are applied in order of arrival and are never deduplicated or
+        resent. A task that is retried applies its changes again. Raises the same errors as `check`.
         """
         self.check()
         return Stamp(self.token, f"{self._holding.granted.namespace_id}/{self.lock_name}", self.holder, self.mode)
@@ -170,12 +170,10 @@ class GrantBase(CommonGrant):
 
 
 def diagnose(holding: Holding, error: StaleToken) -> Refused:
-    """`TokenRegressed` if ``holding`` surely holds its lock after its claim was refused; else ``error``.
+    """Return `TokenRegressed` if ``holding`` certainly still holds its lock after a rejected claim, else ``error``.
 
-    An exclusive or write grant is alone: while its node is there, no later contender is granted. A reader is not, and
-    a newer one may have raised the mark.
-
-    Nothing is raised, but for what interrupts (Ctrl-C): what cannot be found out in time leaves ``error``.
+    While a writer's node exists, no later contender is granted. This does not apply to readers, because a newer reader
+    may have raised the mark. Only interrupts propagate: if the check fails or times out, ``error`` is returned.
     """
     session, attempt = holding.session, holding.granted.attempt
     if os.getpid() != session.pid or holding.state is not State.HELD:
@@ -198,7 +196,7 @@ def diagnose(holding: Holding, error: StaleToken) -> Refused:
 
 
 def _where(session: Session, namespace: str) -> str:
-    """The options of the command line for this ensemble and this namespace."""
+    """Return the command-line options that select this ensemble and namespace."""
     client = session.client
     hosts = ",".join(host_and_port(host, port) for host, port in client.hosts)
     return f"--zk {shlex.quote(hosts + (client.chroot or ''))} --namespace {shlex.quote(namespace)}"

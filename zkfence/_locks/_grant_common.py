@@ -1,4 +1,4 @@
-"""What grants on ZooKeeper and on etcd share. Does not import kazoo."""
+"""Base classes shared by ZooKeeper and etcd grants. Does not import kazoo."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _log: Final = get_logger()
 
 
 class CommonGrant:
-    """The base of all grants."""
+    """Base class of all grants."""
 
     __slots__ = ()
 
@@ -37,7 +37,7 @@ class CommonGrant:
         raise NotImplementedError
 
     def _loss(self, error: BaseException | None) -> LockLost | None:
-        """The error for ``raise_if_lost``, given what the block raised. Call it before the release."""
+        """Return the error for ``raise_if_lost``, given the block's exception. Call it before the release."""
         raise NotImplementedError
 
     def _release_later(self) -> None:
@@ -46,7 +46,7 @@ class CommonGrant:
 
 
 class BlockingGrant(CommonGrant):
-    """The base of grants for threads."""
+    """Base class of blocking grants."""
 
     __slots__ = ()
 
@@ -68,7 +68,7 @@ class BlockingGrant(CommonGrant):
             loss = self._loss(error)
             self.release()
         except BaseException:
-            if not self._is_released:  # Ctrl-C, say, before the release had begun
+            if not self._is_released:  # interrupted, e.g. by Ctrl-C, before the release started
                 self._release_later()
             raise
         if loss is not None:

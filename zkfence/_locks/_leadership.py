@@ -1,4 +1,4 @@
-"""Leadership: one of several workers does the work, and another one takes over."""
+"""Blocking leader election."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ._lock import FencedLock, FencedSemaphore
 
 
 def _comes(condition: Callable[[], bool], within: float) -> bool:
-    """Wait for it, for so many seconds at most."""
+    """Poll ``condition`` for up to ``timeout`` seconds and return whether it became true."""
     end = monotonic() + within
     while not condition():
         left = end - monotonic()
@@ -90,7 +90,7 @@ class Leadership(LeadershipBase):
             _comes(self._is_told, PAUSE)
 
     def _stand_by(self) -> Grant | None:
-        """The lock, or ``None`` where it was told to stop before."""
+        """Wait for the lock and return its grant, or ``None`` if the leadership is stopped first."""
         granted = threading.Event()
         try:
             threading.Thread(target=self._cancel_if_told, args=(granted,), name="zkfence-standby", daemon=True).start()
@@ -103,7 +103,7 @@ class Leadership(LeadershipBase):
             granted.set()
 
     def _cancel_if_told(self, granted: threading.Event) -> None:
-        """Again and again, because the first time may be just before it begins to wait."""
+        """Cancel the acquisition after a stop request. Repeats, because the first call may precede ``acquire``."""
         while not granted.wait(TICK):
             if self._is_told():
                 self._lock.cancel()

@@ -1,4 +1,4 @@
-"""Leadership for tasks: one of several workers does the work, and another one takes over."""
+"""Leader election for asyncio."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ._lock_async import FencedLock, FencedSemaphore
 
 
 async def _comes(condition: Callable[[], bool], within: float) -> bool:
-    """Wait for it, for so many seconds at most."""
+    """Poll ``condition`` for up to ``timeout`` seconds and return whether it became true."""
     end = monotonic() + within
     while not condition():
         left = end - monotonic()
@@ -28,7 +28,7 @@ async def _comes(condition: Callable[[], bool], within: float) -> bool:
 
 @asynccontextmanager
 async def _cancelled_when(condition: Callable[[], bool]) -> AsyncIterator[None]:
-    """Cancel the block when the condition comes true, and go on behind it."""
+    """Cancel the block when ``condition`` becomes true, and suppress that cancellation."""
 
     scope = asyncio.timeout(None)
 
@@ -44,7 +44,7 @@ async def _cancelled_when(condition: Callable[[], bool]) -> AsyncIterator[None]:
             finally:
                 watching.cancel()
     except TimeoutError:
-        if not scope.expired():  # it is the block's own
+        if not scope.expired():  # the block itself raised the TimeoutError
             raise
 
 
@@ -114,7 +114,7 @@ class Leadership(LeadershipBase):
             await _comes(self._is_told, PAUSE)
 
     async def _stand_by(self) -> Grant | None:
-        """The lock, or ``None`` where it was told to stop before."""
+        """Wait for the lock and return its grant, or ``None`` if the leadership is stopped first."""
         async with _cancelled_when(self._is_told):
             return await self._lock.acquire()
         return None

@@ -1,4 +1,4 @@
-"""When a term of leadership is over, for threads and tasks."""
+"""Stop and loss conditions shared by blocking and asyncio leader election."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ from .._logging import get_logger
 from ._grant_base import GrantBase
 
 _log: Final = get_logger()
-_RESERVE: Final = 0.1  # of the session timeout
+_RESERVE: Final = 0.1  # fraction of the session timeout that a leader gets to finish its work
 
-TICK: Final = 0.1  # seconds between two looks: no one event tells of a stop, a loss and a deadline that comes near
-PAUSE: Final = 1.0  # seconds between two terms, whose work may fail at once
+TICK: Final = 0.1  # seconds; no single event covers a stop, a loss and an approaching deadline
+PAUSE: Final = 1.0  # seconds; avoids a busy loop if the work fails immediately
 
 G = TypeVar("G", bound=GrantBase)
 
 
 class Event(Protocol):
-    """What tells a leadership to stop: an event of threading or asyncio, usually."""
+    """A stop signal, usually a `threading.Event` or an `asyncio.Event`."""
 
     def is_set(self) -> bool: ...
 
 
 class LeadershipBase:
-    """Knows whether it was told to stop."""
+    """Base class that tracks stop requests for a leader election."""
 
     def __init__(self, until: Event | None) -> None:
         self._until = until
@@ -42,30 +42,30 @@ class LeadershipBase:
 
 
 class TermBase(Generic[G]):
-    """Knows whether the work has to end."""
+    """Base class that determines when a leader's term must end."""
 
     def __init__(self, grant: G, is_told: Callable[[], bool]) -> None:
         self.grant: Final = grant
         self._is_told = is_told
         promised = grant._holding.session.session_timeout * _RESERVE
-        self._reserve = promised + min(2 * TICK, promised)  # this is noticed a tick late, and the loss is a tick early
+        self._reserve = promised + min(2 * TICK, promised)  # allow for polling delay and early loss
         self._is_over = False
 
     def _ends(self) -> bool:
-        """Once it is over it stays so, even if ZooKeeper answers again: the work may have ended in part."""
+        """Return whether the term has ended. This is final even if ZooKeeper recovers, as work may have stopped."""
         self._is_over = self._is_over or self._is_told() or self.grant.remaining() <= self._reserve
         return self._is_over
 
     def _is_loss(self, error: BaseException | None) -> bool:
-        """Whether an error only reports the loss of this term's grant. Call it before the release."""
+        """Return whether ``error`` only reports the loss of this term's grant. Call it before the release."""
         match error:
-            case BaseExceptionGroup():  # of a TaskGroup
+            case BaseExceptionGroup():  # raised by a TaskGroup
                 return all(map(self._is_loss, error.exceptions))
             case LockLost():
                 # Names repeat across namespaces, so the grant must be lost too.
                 lost = error.lock_name == self.grant.lock_name and not self.grant.remaining()
-            case StaleToken(stamp=Stamp(holder=holder)):  # an error that Celery has rebuilt has no stamp
-                lost = holder == self.grant.holder  # not the token, which another lock may have issued too
+            case StaleToken(stamp=Stamp(holder=holder)):  # an error rebuilt by Celery has no stamp
+                lost = holder == self.grant.holder  # compare holders, because tokens are not unique across locks
             case _:
                 return False
         if lost:

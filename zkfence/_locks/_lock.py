@@ -1,4 +1,4 @@
-"""The locks for threads."""
+"""Blocking locks: exclusive, read-write and semaphore."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from ._lock_base import NO_ANSWER, LockBase, PlainBase, SemaphoreBase, current_o
 
 P = ParamSpec("P")
 
-# Who acquires which lock at this moment. It is changed without a lock of its own, so that a signal handler may cancel.
+# Pending acquisitions and their lock objects. Not guarded by a mutex, so that signal handlers can call `cancel`.
 _acquiring: Final[dict[Driver, _Lock]] = {}
 
 
 def ask(session: Session, steps: Callable[P, Steps[T]], *about: P.args, **options: P.kwargs) -> T:
-    """Run steps that may be begun anew, over the ends of sessions. Raises `NotConnected` where no answer comes."""
+    """Run restartable steps, retrying if the session expires. Raises `NotConnected` if ZooKeeper does not respond."""
     while True:
         try:
             with Driver(session, None) as driver:
@@ -42,7 +42,7 @@ def ask(session: Session, steps: Callable[P, Steps[T]], *about: P.args, **option
 
 
 class _Lock(LockBase):
-    """The face for threads, whatever the kind."""
+    """Blocking API shared by all lock types."""
 
     __slots__ = ()
 
@@ -89,7 +89,7 @@ class _Lock(LockBase):
         return self._ask(find_holder)
 
     def _acquire_within(self, timeout: float | None, since: float | None = None) -> Grant:
-        """``since``: when the caller began to wait for several locks, of which this is one."""
+        """Acquire the lock within ``timeout``, counted from ``since`` if the lock is part of a set."""
         if timeout == 0:
             grant = self.try_acquire()
             if grant is None:
@@ -104,7 +104,7 @@ class _Lock(LockBase):
         return ask(self._session, question, self._layout, self.name)
 
     def _acquire(self, timeout: float | None, *, wait: bool = True, since: float | None = None) -> Grant | None:
-        """``None`` only where it would have to ``wait`` for others, and is not to."""
+        """Acquire the lock. Return ``None`` only if it is busy and ``wait`` is false."""
         session = self._session
         inquiry = HolderLookup(session, self._layout, self.name, since) if wait and timeout is not None else None
         deadline = self._deadline(timeout, inquiry)
@@ -115,7 +115,7 @@ class _Lock(LockBase):
             grant = Grant(again, raises_if_lost=self._raises_if_lost)
             if again.state is State.HELD:
                 return grant
-            grant.release()  # another thread released the last one, or it was lost, since we looked
+            grant.release()  # the lock was just lost, or released by another thread
         procedure = self._begin(wait=wait)
         events = self._events(procedure)
         try:
@@ -132,7 +132,7 @@ class _Lock(LockBase):
                     self._finish(procedure)
                 if granted is not None:
                     holding = self._hold(procedure, granted, owner, events)
-                    if driver.woken:  # something changed before the grant was being told
+                    if driver.woken:  # a change arrived before the holding was registered
                         self._held.verify_soon(holding)
                     return Grant(holding, raises_if_lost=self._raises_if_lost)
             leave_now(session, procedure.attempts)
@@ -150,7 +150,7 @@ class _Lock(LockBase):
         grant = self.acquire()
         try:
             self._enter(current_owner(self._session.client.handler), grant)
-        except BaseException:  # Ctrl-C: the block is not entered, and so never left
+        except BaseException:  # after Ctrl-C here, __exit__ is not called
             grant.release()
             raise
         return grant
@@ -163,15 +163,16 @@ class _Lock(LockBase):
             self._leave(current_owner(self._session.client.handler), left)
             left[0].__exit__(kind, error, trace)
         except BaseException as interrupt:
-            if not left and not isinstance(interrupt, RuntimeError):  # Ctrl-C, say, before the grant was found
+            if not left and not isinstance(interrupt, RuntimeError):  # interrupted before the grant was found
                 self._leave(current_owner(self._session.client.handler), left)
             for grant in left:
                 grant._release_later()
             raise
 
     def _leave(self, owner: object, left: list[Any]) -> None:
-        """A framework may leave in another thread than the one that has entered: the teardown of a fixture, a web
-        server that runs the two halves of a generator in its pool."""
+        """Move the grant of the exiting ``with`` block to ``popped``. The block may exit in a different thread, as
+        in a fixture's teardown or a web server that resumes a generator in its thread pool.
+        """
         with self._session.changing:
             entered = self._entered or {}
             if owner not in entered:

@@ -1,4 +1,4 @@
-"""The locks for tasks."""
+"""Asyncio locks: exclusive, read-write and semaphore."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 
 async def ask(session: Session, steps: Callable[P, Steps[T]], *about: P.args, **options: P.kwargs) -> T:
-    """Run steps that may be begun anew, over the ends of sessions. Raises `NotConnected` where no answer comes."""
+    """Run restartable steps, retrying if the session expires. Raises `NotConnected` if ZooKeeper does not respond."""
     while True:
         answering = steps(*about, **options)
         try:
@@ -46,7 +46,7 @@ async def ask(session: Session, steps: Callable[P, Steps[T]], *about: P.args, **
 
 
 class _Lock(LockBase):
-    """The face for tasks, whatever the kind."""
+    """Asyncio API shared by all lock types."""
 
     __slots__ = ()
 
@@ -95,7 +95,7 @@ class _Lock(LockBase):
         return await ask(self._session, question, self._layout, self.name)
 
     async def _acquire_within(self, timeout: float | None, since: float | None = None) -> Grant:
-        """``since``: when the caller began to wait for several locks, of which this is one."""
+        """Acquire the lock within ``timeout``, counted from ``since`` if the lock is part of a set."""
         if timeout == 0:
             grant = await self.try_acquire()
             if grant is None:
@@ -106,7 +106,7 @@ class _Lock(LockBase):
         return grant
 
     async def _acquire(self, timeout: float | None, *, wait: bool = True, since: float | None = None) -> Grant | None:
-        """``None`` only where it would have to ``wait`` for others, and is not to."""
+        """Acquire the lock. Return ``None`` only if it is busy and ``wait`` is false."""
         session = self._session
         inquiry = HolderLookup(session, self._layout, self.name, since) if wait and timeout is not None else None
         deadline = self._deadline(timeout, inquiry)
@@ -117,7 +117,7 @@ class _Lock(LockBase):
             grant = Grant(again, raises_if_lost=self._raises_if_lost)
             if again.state is State.HELD:
                 return grant
-            await grant.release()  # another loop released the last one, or it was lost, since we looked
+            await grant.release()  # the lock was just lost, or released on another event loop
         procedure = self._begin(wait=wait)
         events = self._events(procedure)
         driver = Driver(
@@ -138,9 +138,9 @@ class _Lock(LockBase):
                     raise inquiry.timed_out(timeout) from None
                 finally:
                     self._finish(procedure)
-                if granted is not None:  # from here to the caller there is no await, and so no cancellation
+                if granted is not None:  # no await until the return, so cancellation cannot leak the grant
                     holding = self._hold(procedure, granted, owner, events)
-                    if driver.woken:  # something changed before the grant was being told
+                    if driver.woken:  # a change arrived before the holding was registered
                         self._held.verify_soon(holding)
                     return Grant(holding, raises_if_lost=self._raises_if_lost)
             await leave_now(session, procedure.attempts)
@@ -167,7 +167,7 @@ class _Lock(LockBase):
         await left[0].__aexit__(kind, error, trace)
 
     def _leave(self, owner: object, left: list[Any]) -> None:
-        """An exit stack, or the teardown of a fixture, may leave in another task than the one that has entered."""
+        """Move the exiting block's grant to ``popped``. An exit stack or fixture may exit in a different task."""
         entered = self._entered or {}
         if owner not in entered:
             ended = [task for task in entered if isinstance(task, asyncio.Task) and task.done()]
@@ -181,7 +181,7 @@ class _Lock(LockBase):
 
 
 def current_task() -> object:
-    return asyncio.current_task() or object()  # a coroutine that something else runs is nobody's
+    return asyncio.current_task() or object()  # a coroutine outside any task gets a unique owner
 
 
 class FencedLock(_Lock, PlainBase):

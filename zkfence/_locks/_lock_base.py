@@ -1,4 +1,4 @@
-"""LockBase: what locks have in common, of whatever kind, for threads and for tasks."""
+"""Lock options, reentrancy checks and acquisition setup, shared by all blocking and asyncio locks."""
 
 from __future__ import annotations
 
@@ -59,18 +59,18 @@ NO_ANSWER: Final = "ZooKeeper did not respond within the session timeout; check 
 
 @lru_cache(maxsize=256)
 def _about(pid: int, info: str) -> bytes:
-    """The part of a contender's data that all contenders of a lock share, and most locks of a process."""
+    """Return the JSON fields for host, pid and info. Cached, because most locks in a process share them."""
     fields = {"host": _HOST, "pid": pid, "info": info}
     return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode()[1:-1]
 
 
 def fresh_id() -> str:
-    """A GUID, as hexadecimal text."""
+    """Return a random GUID as a hexadecimal string."""
     return os.urandom(16).hex()
 
 
 def _explains_unknown_arguments(init: F) -> F:
-    """Python's own message would name a private base class, and give no advice."""
+    """Wrap ``__init__`` to explain unknown arguments. Python's default message would name a private base class."""
 
     @wraps(init)
     def checked(self: object, *arguments: object, **options: object) -> None:
@@ -82,14 +82,14 @@ def _explains_unknown_arguments(init: F) -> F:
 
 
 class LockBase:
-    """One lock: its name, namespace and options. What is known about it is in the session's cache."""
+    """A lock's name, namespace and options. Its ZooKeeper state is cached in the session."""
 
     __slots__ = (
         "_about", "_acl", "_entered", "_held", "_kind", "_layout",
         "_lock_path", "_raises_if_lost", "_reentrant", "_temporary", "name",
     )  # fmt: skip
 
-    _ceiling: int = CEILING  # lower in tests of the roll
+    _ceiling: int = CEILING  # tests lower this to force an epoch rollover
 
     def __init__(
         self,
@@ -114,10 +114,10 @@ class LockBase:
         self._raises_if_lost = boolean(raise_if_lost, "raise_if_lost")
         self._reentrant = boolean(reentrant, "reentrant")
         self._temporary = boolean(temporary, "temporary")
-        self._entered: dict[object, list[object]] | None = None  # a `with` releases what its owner was granted
+        self._entered: dict[object, list[object]] | None = None  # grants of open `with` blocks, by owner
         self.name: Final[str] = check_name(name, "lock")
         self._lock_path = self._layout.lock(name)
-        self._about = _about(os.getpid(), str(info or ""))  # people put ids and paths there, too
+        self._about = _about(os.getpid(), str(info or ""))  # callers also pass ids and paths
         if len(self._contender("0" * 32)) > MAX_CONTENDER_BYTES:
             raise ValueError(f"info is too long: a contender's data is limited to {MAX_CONTENDER_BYTES} bytes")
         if session_timeout is not None:
@@ -131,7 +131,7 @@ class LockBase:
         return self._held.session
 
     def _check_client(self, client: KazooClient) -> None:
-        """Raise `TypeError` for what is no client, or none for this face."""
+        """Raise `TypeError` if ``client`` is not a kazoo client that this lock class supports."""
         if not isinstance(client, KazooClient):
             raise TypeError(
                 f"the first argument must be a KazooClient, for example from zkfence.connect(), got {client!r}"
@@ -141,14 +141,14 @@ class LockBase:
         return f"<{type(self).__name__} {self.name!r} in {self._layout.namespace}>"
 
     def _deadline(self, timeout: float | None, inquiry: HolderLookup | None) -> float | None:
-        """A moment of the session's clock."""
+        """Return the acquisition's deadline on the session's clock, or ``None`` if there is no timeout."""
         if timeout is None:
             return None
         begun_at = self._session.now() if inquiry is None else inquiry.begun_at
         return max(begun_at + min(timeout, threading.TIMEOUT_MAX), self._session.earliest_timeout)
 
     def _contender(self, guid: str, flags: bytes = b"") -> bytes:
-        """The data of a contender's node, JSON."""
+        """Return the JSON data for a contender's node."""
         return b'{"v":%d,"guid":"%s","since":%.3f,%s%s}' % (FORMAT, guid.encode(), time.time(), flags, self._about)
 
     def _may_write(self) -> bool:
@@ -156,7 +156,7 @@ class LockBase:
 
     def _attempt(self, name: str, kind: Kind, guid: str) -> Attempt:
         path = self._lock_path if name is self.name else ""
-        # A downgrade keeps the promise by writing to the node.
+        # The handoff flag requires WRITE permission, because a downgrade must then write to the node.
         data = self._contender(guid, _HANDOFF if self._may_write() else b"")
         runners = _RUNNERS.get(name, ())
         return Attempt(
@@ -174,34 +174,35 @@ class LockBase:
 
     def _acquisition(self, attempt: Attempt, *, wait: bool) -> Acquisition:
         if isinstance(self._acl, InheritedAcl) and not self._acl.is_loaded:
-            self._session.cache.forget_lock(attempt.lock_path)  # cached through acl=; the lookup reads the ACL
+            self._session.cache.forget_lock(attempt.lock_path)  # force a lookup, which also loads the ACL
         reads_own = self._acl not in self._session.readable_acls
         return Acquisition(
             attempt, self._session, fresh_id=fresh_id, wait=wait, reads_own=reads_own, ceiling=self._ceiling
         )
 
     def _begin(self, *, wait: bool) -> Procedure:
-        """A new acquisition."""
+        """Create the protocol procedure for a new acquisition."""
         return self._acquisition(self._attempt(self.name, self._kind, fresh_id()), wait=wait)
 
     def _events(self, procedure: Procedure) -> LockEvents | None:
-        """``None`` where nobody listens, and so nothing is to cost anything."""
+        """Return an event emitter, or ``None`` to avoid its cost if there are no listeners and INFO logging is off."""
         if _listeners.listeners or _log.isEnabledFor(logging.INFO):
             return LockEvents(self.name, procedure.attempts[0].guid)
         return None
 
     def _finish(self, procedure: Procedure) -> None:
-        """Called after every acquisition, whatever its result."""
+        """Run the follow-up work of an acquisition, whether it succeeded or failed."""
         if self._session.cache.namespace(self._layout.namespace) is not None:
             explicit = None if isinstance(self._acl, InheritedAcl) else self._acl or self._session.client.default_acl
             tell_if_exposed(self._session.client, self._layout, explicit)
 
     def _again(self, owner: object, *, wait: bool) -> Holding | None:
-        """What the owner holds already, if the lock is reentrant. Raises `WouldDeadlock` where it would wait for
-        itself."""
+        """Return the owner's existing holding if the lock is reentrant, else ``None``. Raises `WouldDeadlock` if the
+        owner would wait for itself.
+        """
         held = []
         for holding in self._held.by(owner, self._lock_path):
-            if holding.look() is State.LOST:  # at its deadline: the session may live, and its node would be waited for
+            if holding.look() is State.LOST:  # the session may still be alive, so its node could block us
                 holding.drop()
                 leave_later(self._session, holding.attempts)
             else:
@@ -215,7 +216,7 @@ class LockBase:
         return None
 
     def _way_out(self, held: Holding) -> str:
-        """What one can do who holds this and would wait for itself, where ``reentrant=True`` is no way out."""
+        """Return advice for a `WouldDeadlock` error that ``reentrant=True`` would not prevent, or an empty string."""
         if held.mode is self._kind.mode:
             return ""
         if held.mode is Mode.WRITE:
@@ -223,7 +224,7 @@ class LockBase:
         return "a read lock cannot be upgraded, so release it first, and read again under the write lock"
 
     def _waits_for(self, held: Sequence[Holding]) -> bool:
-        """Whether one that holds these would wait for itself."""
+        """Return whether the owner of ``held`` would deadlock by waiting for this lock."""
         return True
 
     def _hold(self, procedure: Procedure, granted: Granted, owner: object, events: LockEvents | None) -> Holding:
@@ -231,7 +232,7 @@ class LockBase:
             events.granted(granted.token)
         if self._acl not in self._session.readable_acls:
             self._session.readable_acls = (self._acl, *self._session.readable_acls[:_RECENT_ACLS])
-        _, *others = procedure.attempts  # the first one has the token
+        _, *others = procedure.attempts  # the first attempt has the token
         holding = Holding(self._held, owner, self._lock_path, granted, tuple(others), events, self._acl)
         self._held.add(holding)
         return holding
@@ -243,7 +244,7 @@ class LockBase:
             self._entered.setdefault(owner, []).append(grant)
 
     def _leave(self, owner: object, left: list[Any]) -> None:
-        """Move what the owner was granted last to ``left``, where it is found after an interrupt, too."""
+        """Move the owner's most recent grant to ``popped``, where the caller can find it even after an interrupt."""
         assert self._entered is not None
         grants = self._entered[owner]
         left.append(grants[-1])
@@ -253,7 +254,7 @@ class LockBase:
 
 
 class PlainBase(LockBase):
-    """A lock of one kind."""
+    """Base class of exclusive, read and write locks."""
 
     __slots__ = ()
 
@@ -302,11 +303,11 @@ class PlainBase(LockBase):
             session_timeout=session_timeout,
         )
 
-    unwrap(__init__).__qualname__ = "FencedLock"  # in Python's message about a missing argument, or one too many
+    unwrap(__init__).__qualname__ = "FencedLock"  # shown in Python's errors about missing or extra arguments
 
 
 class SemaphoreBase(LockBase):
-    """A lock with several slots."""
+    """Base class of semaphores."""
 
     @_explains_unknown_arguments
     def __init__(
@@ -345,7 +346,7 @@ class SemaphoreBase(LockBase):
     def _begin(self, *, wait: bool) -> SlotAcquisition:
         guid = fresh_id()
         queue = self._acquisition(self._attempt(self.name, self._kind, guid), wait=wait)
-        slots = random.sample(range(self.permits), self.permits)  # so that rivals do not try the same one
+        slots = random.sample(range(self.permits), self.permits)  # random order reduces collisions
         if self._last_slot is not None:
             slots.sort(key=lambda slot: slot != self._last_slot)
         return SlotAcquisition(queue, self._session, slots, partial(self._enter_slot, guid), wait=wait)
@@ -367,16 +368,15 @@ class SemaphoreBase(LockBase):
 
 
 def is_green(handler: IHandler) -> bool:
-    """Whether the client's threads are greenlets."""
+    """Return whether the handler uses greenlets instead of threads."""
     name = getattr(handler, "name", "")
     return "gevent" in name or "eventlet" in name
 
 
 def current_owner(handler: IHandler) -> object:
-    """Who acquires, so that one who would wait for itself is told: the present thread; with a handler of gevent or
-    eventlet, the present greenlet.
+    """Return the current thread, or greenlet under gevent or eventlet, to detect reentrancy and self-deadlock.
 
-    It is the object and not its number, which the next thread may have again.
+    The object is used instead of its id, because a later thread can reuse the id.
     """
     if is_green(handler):
         from greenlet import getcurrent

@@ -1,4 +1,4 @@
-"""Several locks at once, for threads."""
+"""Blocking acquisition of multiple locks."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Grants(GrantsBase[Grant]):
                 if self[name].remaining():
                     self[name].release()
         finally:
-            self._release_later()  # the others; in an outage, the first one has waited for long enough
+            self._release_later()  # release the rest without waiting, so that an outage costs only one timeout
 
 
 class FencedLocks(LockSetBase[FencedLock]):
@@ -83,10 +83,10 @@ class FencedLocks(LockSetBase[FencedLock]):
                     grants[lock.name] = lock._acquire_within(timeout, since)
                 if all(grant.remaining() for grant in grants.values()):
                     return Grants((name, grants[name]) for name in self._names)
-                grants.release()  # one was lost while another one was waited for: all again, in order
+                grants.release()  # a lock was lost while waiting for another; reacquire all in order
             except BaseException as error:
                 if isinstance(error, LockTimeout) and not isinstance(error, NoAnswer):
-                    grants.release()  # before the caller tries again, and finds his own nodes
+                    grants.release()  # wait, so that a retry is not blocked by the caller's own nodes
                 grants._release_later()
                 raise
 
@@ -94,7 +94,7 @@ class FencedLocks(LockSetBase[FencedLock]):
         grants = self.acquire()
         try:
             self._locks[0]._enter(current_owner(self._session.client.handler), grants)
-        except BaseException:  # Ctrl-C: the block is not entered, and so never left
+        except BaseException:  # after Ctrl-C here, __exit__ is not called
             grants.release()
             raise
         return grants

@@ -1,4 +1,4 @@
-"""What several locks at once have in common, for threads and for tasks."""
+"""Base classes shared by blocking and asyncio lock sets."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ L = TypeVar("L", bound=PlainBase)
 
 
 class Options(TypedDict, total=False):
-    """Those of `FencedLock`."""
+    """The keyword options of `FencedLock`."""
 
     namespace: str | None
     info: str
@@ -30,7 +30,7 @@ class Options(TypedDict, total=False):
 
 
 class GrantsBase(dict[str, G]):
-    """Grants by the names of their locks."""
+    """A dict of grants, keyed by lock name."""
 
     def check(self) -> None:
         """Call `Grant.check` on every grant."""
@@ -42,17 +42,17 @@ class GrantsBase(dict[str, G]):
             grant._release_later()
 
     def _loss(self, error: BaseException | None) -> BaseException | None:
-        """What the end of a block has to raise; see `GrantBase._loss`."""
+        """Return the first error that ``raise_if_lost`` requires at the end of a ``with`` block, if any."""
         return next(filter(None, [grant._loss(error) for grant in self.values()]), None)
 
 
 class LockSetBase(Generic[L]):
-    """The names of several locks, and the locks in the order in which everybody takes them."""
+    """A set of locks, sorted into the global acquisition order."""
 
     _of_kind: type[L]
 
     def __init__(self, client: KazooClient, names: Iterable[str], **options: Unpack[Options]) -> None:
-        """Duplicate ``names`` are acquired once. ``options`` are passed to each `FencedLock`."""
+        """Create a lock set. Duplicate ``names`` are acquired once. ``options`` are passed to each `FencedLock`."""
         if isinstance(names, str):
             raise TypeError(
                 f"FencedLocks requires a list of names, such as [{names!r}]; use FencedLock for a single lock"
@@ -61,7 +61,7 @@ class LockSetBase(Generic[L]):
         if not locks:
             raise ValueError("FencedLocks needs at least one name (a generator can only be consumed once)")
         self._names = tuple(locks)
-        self._locks = [locks[name] for name in sorted(locks)]  # by code points, as in every other process and version
+        self._locks = [locks[name] for name in sorted(locks)]  # code point order is the same in all processes
         self._session = self._locks[0]._session
 
     __init__.__qualname__ = "FencedLocks"

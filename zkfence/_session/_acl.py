@@ -1,5 +1,4 @@
-"""ZooKeeper's permissions: which an operation needs, what to say where it is missing, and a warning where everybody has
-them."""
+"""ACL validation, permission errors, and the warning about a world-writable namespace."""
 
 from __future__ import annotations
 
@@ -24,8 +23,9 @@ from .._logging import get_logger
 
 
 def check_acl(acl: Sequence[ACL] | None) -> None:
-    """Raise `TypeError` or `ValueError` for what is no list of ACLs: in a request, it would end the connection of
-    kazoo's own client for good, and an empty one would pass for the default, which is open to everybody."""
+    """Raise `TypeError` or `ValueError` unless ``acl`` is ``None`` or a non-empty list of ACLs. A malformed ACL
+    permanently breaks a plain kazoo client, and an empty one would select the world-writable default.
+    """
     if acl is None:
         return
     given: object = acl
@@ -39,7 +39,7 @@ def check_acl(acl: Sequence[ACL] | None) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Requirement:
-    """``deed`` to ``path`` needs ``permission`` in the ACL of ``node``."""
+    """The ``permission`` on ``node`` that is required to perform ``action`` on ``path``."""
 
     deed: str
     path: str
@@ -48,7 +48,7 @@ class Requirement:
 
 
 def requirement_of(operation: object) -> Requirement | None:
-    """What one operation of the protocol needs; ``None`` for what needs nothing."""
+    """Return the permission that a protocol operation requires, or ``None`` if it requires none."""
     match operation:
         case core.Get(path) | core.GetAcl(path) | core.Check(path):
             return Requirement("read", path, "READ", path)
@@ -64,9 +64,9 @@ def requirement_of(operation: object) -> Requirement | None:
 
 
 def refusal(operation: object, error: Exception, chroot: str) -> AccessDenied:
-    """What to raise for kazoo's errors about permissions and credentials: says what was refused and what to grant.
+    """Convert a kazoo permission or authentication error to an `AccessDenied` that names the missing permission.
 
-    ``operation`` is the single one that was refused, not the transaction around it.
+    ``operation`` is the individual operation that was denied, not its enclosing transaction.
     """
     requirement = requirement_of(operation)
     if requirement is None or isinstance(error, exceptions.AuthFailedError | exceptions.SessionClosedRequireSaslError):
@@ -94,9 +94,8 @@ def _parent(path: str) -> str:
     return path.rpartition("/")[0] or "/"
 
 
-# A logger of its own, so that whoever knows can silence this one warning. Not Python's warnings: this is for the people
-# who run the workers, it comes in the background, where a warning that is an error has nobody to reach, and it has to
-# be told for each namespace.
+# A separate logger lets users silence this one warning. The `warnings` module is unsuitable: this warning is for
+# operators, is emitted once per namespace, and comes from a background thread, where an "error" filter is useless.
 _log: Final = get_logger("zkfence.exposure")
 
 _CHANGES: Final = {
@@ -111,11 +110,10 @@ _looking: Final = threading.Lock()
 
 
 def tell_if_exposed(client: KazooClient, layout: Layout, acl: Sequence[ACL] | None) -> None:
-    """Log a warning if anybody may change the namespace; once per client and namespace.
+    """Log a warning if the namespace is world-writable, once per client and namespace.
 
-    Asks ZooKeeper in the background: never waits, and never raises for what ZooKeeper answers or does not. On servers
-    that are all on the loopback interface it is told as INFO: there, an open namespace is what tests and first steps
-    have. An ``acl`` that is open to the world itself means that it is open on purpose: nothing is told.
+    The check runs in the background and never blocks or raises ZooKeeper errors. If all servers are on loopback, as in
+    tests and tutorials, it logs at INFO. It is skipped if ``acl`` itself is world-writable, which shows intent.
     """
     if open_permissions(acl or ()):
         return
@@ -128,7 +126,7 @@ def tell_if_exposed(client: KazooClient, layout: Layout, acl: Sequence[ACL] | No
 
 
 class _Look:
-    """One look at the nodes that decide what the next tokens are."""
+    """An asynchronous ACL check of the nodes that determine future tokens."""
 
     def __init__(self, client: KazooClient, layout: Layout) -> None:
         self._client = client
@@ -141,10 +139,10 @@ class _Look:
             self._client.get_acls_async(path).rawlink(partial(self._answered, path))
 
     def _answered(self, path: str, answer: IAsyncResult) -> None:
-        """kazoo calls this in one thread, in the order of the requests."""
+        """Record one node's ACL. kazoo calls this from a single thread, in request order."""
         try:
             acls, _ = answer.get(block=False)
-        except Exception as error:  # it may not be read, or was deleted, or the connection is lost
+        except Exception as error:  # permission denied, node deleted or connection lost
             _log.debug("could not read the ACL of %s: %r", path, error)
         else:
             if permissions := open_permissions(acls):
@@ -166,7 +164,7 @@ class _Look:
 
 
 def open_permissions(acls: Sequence[ACL]) -> list[str]:
-    """What anybody may do to a node with these ACLs, besides reading it."""
+    """Return the permissions other than READ that ``acls`` grant to ``world:anyone``."""
     given = 0
     for acl in acls:
         if (acl.id.scheme, acl.id.id) == ("world", "anyone"):

@@ -1,4 +1,4 @@
-"""The driver for threads: runs protocol steps on a kazoo client, with its handler's locks (gevent's too)."""
+"""Blocking driver that runs protocol steps on a kazoo client, in a thread or greenlet."""
 
 from __future__ import annotations
 
@@ -43,23 +43,23 @@ _JITTER_MOST: Final = 0.5
 
 
 class DeadlinePassed(Exception):
-    """The deadline of a run has passed; what is under way stays so."""
+    """Raised when a driver's deadline passes. Requests in flight are not cancelled."""
 
 
 class Pausing(Protocol):
-    """Has something to do beside a wait for others: `_inquiry.Inquiry`."""
+    """A hook that splits the wait for a lock into intervals. Implemented by `HolderLookup`."""
 
     def pause(self, remaining: float) -> float:
-        """For how many of the remaining seconds the caller may wait at a time."""
+        """Return the length of the next wait, given the seconds until the deadline."""
 
 
 def pause(attempt: int) -> float:
-    """For how many seconds a `Backoff` lasts."""
-    return random.uniform(0, min(_JITTER * 2 ** min(attempt, 10), _JITTER_MOST))  # noqa: S311  # rivals, not adversaries
+    """Return a random delay in seconds for a `Backoff` step."""
+    return random.uniform(0, min(_JITTER * 2 ** min(attempt, 10), _JITTER_MOST))  # noqa: S311  # not for security
 
 
 def seconds_until(deadline: float | None, now: float) -> float | None:
-    """``None`` where there is no deadline. Raises `DeadlinePassed`."""
+    """Return the seconds until ``deadline``, or ``None`` if there is none. Raises `DeadlinePassed`."""
     if deadline is None:
         return None
     if deadline <= now:
@@ -68,23 +68,24 @@ def seconds_until(deadline: float | None, now: float) -> float | None:
 
 
 def lost(session: Session, batch: Batch) -> Replies:
-    """The answer to a batch that was not sent, because there was no connection: kazoo would keep it until there is
-    one, and its queue stalls at some 270 requests."""
+    """Return `ConnectionLost` results for a batch that was not sent because the client was disconnected. kazoo would
+    queue it until the next connection, and its queue blocks at about 270 requests.
+    """
     return Replies(session.now(), (ConnectionLost(),) * len(batch.operations))
 
 
-_WRITES: Final = (Create, Delete, Multi)  # a tuple: asked for with each answer, and a union is slower
+_WRITES: Final = (Create, Delete, Multi)  # isinstance() runs per response and is faster with a tuple
 
 
 def send(session: Session, batch: Batch, acl: AclSource, arrived: Callable[[Answers], object]) -> Answers:
-    """Send a batch; does not wait. See `Kazoo.send`."""
+    """Send a batch without waiting for the response. See `KazooAdapter.send`."""
     holder = batch.leaving
     if holder is None:
         return session.kazoo.send(batch.operations, acl, arrived)
 
     def left(answers: Answers) -> None:
         (result,) = session.kazoo.results(batch.operations, answers)
-        # By the way of the events, so that whoever waits has heard of all that came before.
+        # Dispatch through the watch queue, so that waiters receive all earlier events first.
         told = Callback("watch", session.left, (holder, not isinstance(result, Exception)))
         session.client.handler.dispatch_callback(told)
         arrived(answers)
@@ -98,12 +99,12 @@ def send(session: Session, batch: Batch, acl: AclSource, arrived: Callable[[Answ
 
 
 def is_throttled(replies: Replies) -> bool:
-    """Whether the server was too busy for a part of a batch, and is to be left alone for a moment."""
+    """Return whether the server throttled any request of the batch."""
     return Throttled in map(type, replies.results)
 
 
 def prove(session: Session, session_id: int | None, batch: Batch, replies: Replies) -> None:
-    """Tell the session of a quorum write that was acknowledged."""
+    """Extend the session's lease if the batch contains an acknowledged quorum write."""
     for operation, result in zip(batch.operations, replies.results, strict=True):
         if isinstance(operation, _WRITES) and is_from_leader(result):
             if session.session_id == session_id:
@@ -112,18 +113,18 @@ def prove(session: Session, session_id: int | None, batch: Batch, replies: Repli
 
 
 _log: Final = get_logger()
-# kazoo can lose a request for good, if it is queued in the very moment in which the session ends: once the connection
-# has changed, an answer is not waited for much longer.
+# kazoo can drop a request that is queued just as the session expires. After a connection change, wait only this long
+# for outstanding responses.
 PATIENCE: Final = 1.0  # seconds
 _STEP: Final = 0.5  # seconds
 _LEAVE_BATCH: Final = 100
-_REFUSAL_PAUSE: Final = 5.0  # seconds until ZooKeeper is asked again for what it has refused
+_REFUSAL_PAUSE: Final = 5.0  # seconds between attempts to delete a node after ZooKeeper rejected it
 
 T = TypeVar("T")
 
 
 class Driver:
-    """Runs steps for one caller. Until it is left, it is told of the nodes that it has watched."""
+    """Blocking runner of protocol steps for one caller. It receives watch events until its ``with`` block exits."""
 
     def __init__(
         self,
@@ -133,18 +134,19 @@ class Driver:
         *,
         in_line: Pausing | None = None,
     ) -> None:
-        """``deadline`` is a moment of the session's clock; ``None`` waits for ever. ``in_line`` tells how long to wait
-        for others at a time."""
+        """Create a driver. ``deadline`` is a time on the session's clock, or ``None`` to wait indefinitely.
+        ``wait_limiter`` limits each wait for other contenders.
+        """
         self._session = session
         self._deadline = deadline
         self._cancelled_with: Exception | None = None
         self._acl = acl
         self._in_line = in_line
-        self._woken = AutoResetEvent(session.client.handler)  # by whatever happens: look what it was
+        self._woken = AutoResetEvent(session.client.handler)  # set on any response, event or cancellation
         self._fired: deque[str | Departure] = deque()
-        self._watched: set[str] = set()  # what it is told of; "" is the connection, since no node has an empty path
-        self._connection = session.connection  # compared with the present one, as long as it is not told of changes
-        self._throttled = 0  # so many times in a row
+        self._watched: set[str] = set()  # subscribed paths; "" stands for connection changes
+        self._connection = session.connection  # detects connection changes before they are subscribed to
+        self._throttled = 0  # consecutive throttled batches
 
     def __enter__(self) -> Self:
         return self
@@ -164,19 +166,19 @@ class Driver:
         self._woken.set()
 
     def cancel(self, error: Exception) -> None:
-        """Let the run end soon with ``error``, unless it has what it wants by then. On any thread, and in a signal
-        handler: takes no lock."""
+        """Make `run` raise ``error``, unless it completes first. Lock-free, so safe in any thread or signal handler."""
         self._cancelled_with = error
         self._woken.set()
 
     @property
     def woken(self) -> bool:
-        """Something that was watched has changed since the last `WaitChanged` ended."""
+        """Whether a watched node or the connection has changed since the last `WaitChanged` step."""
         return bool(self._fired) or ("" not in self._watched and self._session.connection != self._connection)
 
     def run(self, steps: Steps[T], *, patience: float | None = None) -> T:
-        """Run the steps to their end. Raises `DeadlinePassed`, what it was cancelled with, and whatever the steps
-        raise. With ``patience``, in seconds, each step has a deadline of its own, however many there are."""
+        """Run the steps and return their result. Raises `DeadlinePassed`, the error passed to `cancel`, or the
+        steps' error. ``step_timeout`` (seconds) resets the deadline before each step.
+        """
         answer: Replies | set[str | Departure] | None = None
         try:
             while True:
@@ -209,7 +211,7 @@ class Driver:
     def _send(self, batch: Batch) -> Replies:
         session = self._session
         for operation in batch.operations:
-            # Told from before the watch is placed, so that no event can fall between the two.
+            # Subscribe before setting the watch, so that no event is missed.
             if type(operation) is Get and operation.watch and operation.path not in self._watched:
                 self._follow(operation.path)
         if self._throttled:
@@ -227,7 +229,7 @@ class Driver:
         return replies
 
     def _await(self, answers: Answers, connection: int) -> None:
-        """Wait until all have come that were asked for on this connection."""
+        """Wait for the responses to a batch that was sent on ``connection``."""
         is_cut_off = False
         while not answers.complete:
             if not self._woken.wait(shorter(self._remaining(), PATIENCE)):
@@ -241,14 +243,14 @@ class Driver:
         self._woken.set()
 
     def _follow(self, path: str) -> None:
-        """Be told when this node changes; for an empty path, when the connection does."""
-        self._watched.add(path)  # first, so that `__exit__` knows of it whatever comes between
+        """Subscribe to changes of a node, or of the connection if ``path`` is empty."""
+        self._watched.add(path)  # first, so that `__exit__` unsubscribes even after an interrupt
         self._session.subscribe(path, self)
 
     def _follow_connection(self) -> None:
         if "" not in self._watched:
             self._follow("")
-            if self._session.connection != self._connection:  # by now
+            if self._session.connection != self._connection:  # the connection changed before the subscription
                 self._fired.append("")
 
     def _await_connection(self) -> None:
@@ -263,19 +265,20 @@ class Driver:
             self._wait(self._remaining)
 
     def _wait(self, patience: Callable[[], float | None]) -> None:
-        """Wait until something happens. Raises `DeadlinePassed`. The main thread waits in steps: Python runs no handler
-        for a signal that comes just before it falls asleep, until it wakes up."""
+        """Wait for the next wakeup. Raises `DeadlinePassed`. The main thread waits in short intervals, because
+        Python defers the handler of a signal that arrives just before a blocking wait until that wait returns.
+        """
         in_steps = threading.current_thread() is threading.main_thread()
         while not self._woken.wait(shorter(patience(), _STEP) if in_steps else patience()):
-            pass  # the deadline is looked at again
+            pass  # the loop condition rechecks the deadline
 
     def _pause_in_line(self) -> float | None:
-        """How long to wait for others at a time, in seconds. Raises `DeadlinePassed`."""
+        """Return the timeout in seconds for the next wait for other contenders. Raises `DeadlinePassed`."""
         remaining = self._remaining()
         return remaining if remaining is None or self._in_line is None else self._in_line.pause(remaining)
 
     def _remaining(self) -> float | None:
-        """Seconds until the deadline. Raises `DeadlinePassed`, or what it was cancelled with."""
+        """Return the seconds until the deadline. Raises `DeadlinePassed`, or the error passed to `cancel`."""
         if self._cancelled_with is not None:
             raise self._cancelled_with
         return seconds_until(self._deadline, self._session.now())
@@ -286,10 +289,10 @@ def shorter(remaining: float | None, longest: float) -> float:
 
 
 def leave_now(session: Session, attempts: Sequence[Attempt]) -> None:
-    """Remove every node of the attempts and wait for the confirmation, for one session timeout at most.
+    """Delete the attempts' nodes, waiting up to one session timeout for confirmation.
 
-    What cannot be confirmed by then goes on in the background until it is, or until the session is over. Whoever
-    is interrupted here calls `leave_later`.
+    Unconfirmed deletions continue in the background until they succeed or the session expires. If this call is
+    interrupted, the caller must call `leave_later`.
     """
     try:
         _leave(session, attempts, session.now() + session.session_timeout)
@@ -298,7 +301,7 @@ def leave_now(session: Session, attempts: Sequence[Attempt]) -> None:
 
 
 def leave_later(session: Session, attempts: Sequence[Attempt]) -> None:
-    """Remove every node of the attempts in the background, until it is confirmed or the session is over."""
+    """Delete the attempts' nodes in the background, retrying until that succeeds or the session expires."""
     left = [attempt for attempt in attempts if not attempt.nothing_left]
     if left:
         session.leaving.extend(left)
@@ -306,7 +309,7 @@ def leave_later(session: Session, attempts: Sequence[Attempt]) -> None:
 
 
 def _leave_crowd(session: Session) -> None:
-    """Leave those who are waiting for it, many at a time. (Then there is nothing to do for the errands behind.)"""
+    """Delete the nodes of the next batch of queued attempts. An earlier job may already have drained the queue."""
     crowd: list[Attempt] = []
     while session.leaving and len(crowd) < _LEAVE_BATCH:
         crowd.append(session.leaving.popleft())
@@ -318,7 +321,7 @@ def _leave_crowd(session: Session) -> None:
     except (SessionLost, NotConnected):
         for attempt in crowd:
             attempt.session_lost()
-    except LockError:  # one of them must not keep the others here
+    except LockError:  # retry individually, so that one failure does not block the other deletions
         refused = []
         for attempt in crowd:
             try:
@@ -331,7 +334,7 @@ def _leave_crowd(session: Session) -> None:
 
 
 def _leave_refused(session: Session, attempts: Sequence[Attempt]) -> None:
-    """Ask again until ZooKeeper consents, or the session is over. In a thread of its own: errands need not wait."""
+    """Retry rejected deletions until they succeed or the session expires. Runs in a dedicated thread."""
     left = list(attempts)
     while left:
         session.client.handler.sleep_func(_REFUSAL_PAUSE)

@@ -1,4 +1,4 @@
-"""The driver for tasks: runs protocol steps on an event loop, which it never blocks."""
+"""Asyncio driver that runs protocol steps without blocking the event loop."""
 
 from __future__ import annotations
 
@@ -45,11 +45,10 @@ from ._session import Session
 
 
 class AutoResetEvent:
-    """An event of one event loop that is cleared by being waited for. May be set once too often: look at what it stands
-    for.
+    """An asyncio event that any thread can set, and that resets when a wait returns.
 
-    (asyncio's own events must be set on their loop; this one is set on kazoo's threads.) Tasks wake up in the order in
-    which their events were set.
+    Spurious wakeups are possible, so callers must recheck their condition. Tasks wake up in the order in which their
+    events were set.
     """
 
     __slots__ = ("_is_set", "_loop", "_waiter")
@@ -60,7 +59,7 @@ class AutoResetEvent:
         self._waiter: asyncio.Future[None] | None = None
 
     def set(self) -> bool:
-        """End the present wait, or else the next one. Never blocks. Tells whether the loop is there to hear it."""
+        """Wake the current or next waiter without blocking. Return false if the event loop is closed."""
         try:
             self._loop.call_soon_threadsafe(self._wake)
         except RuntimeError:  # the loop is closed
@@ -68,7 +67,7 @@ class AutoResetEvent:
         return True
 
     async def wait(self, timeout: float | None = None) -> bool:
-        """Wait until it is set, at most for ``timeout`` seconds; tells whether it did."""
+        """Wait up to ``timeout`` seconds and return whether the event was set."""
         until = None if timeout is None else self._loop.time() + timeout
         while not self._is_set:
             self._waiter = waiter = self._loop.create_future()
@@ -97,15 +96,15 @@ def _end(waiter: asyncio.Future[None]) -> None:
         waiter.set_result(None)
 
 
-_SMALL_BATCH: Final = 3  # no batch that follows a `WaitConnected` has more requests
-_BACKLOG: Final = 240  # unread requests of everybody who uses the client, at which a loop would be about to block
+_SMALL_BATCH: Final = 3  # maximum number of requests in a batch that follows `WaitConnected`
+_BACKLOG: Final = 240  # unread requests from all users of the client; more could block the event loop
 _BREATH: Final = 0.005  # seconds
 
 T = TypeVar("T")
 
 
 class _Sent(NamedTuple):
-    """A batch that is under way."""
+    """A batch in flight."""
 
     batch: Batch
     answers: Answers
@@ -114,7 +113,7 @@ class _Sent(NamedTuple):
 
 
 class Driver:
-    """Runs steps for one task. Until it is left, it is told of the nodes that it has watched."""
+    """Asyncio runner of protocol steps for one task. It receives watch events until its ``with`` block exits."""
 
     def __init__(
         self,
@@ -126,8 +125,9 @@ class Driver:
         leave: Callable[[], object] = lambda: None,
         lock: str = "",
     ) -> None:
-        """``deadline`` is a moment of the session's clock; ``None`` waits for ever. ``leave`` removes in the background
-        what the steps may have made, after `abandon`. ``lock``: whose crowd the task may be one of."""
+        """Create a driver. ``deadline`` is a time on the session's clock, or ``None`` to wait indefinitely. After
+        `abandon`, ``leave`` deletes any created nodes in the background. ``lock`` selects the `RequestLimit` queue.
+        """
         loop = asyncio.get_running_loop()
         self._session = session
         self._deadline = deadline
@@ -135,14 +135,14 @@ class Driver:
         self._in_line = in_line
         self._leave = leave
         self._lock = lock
-        self._answered = AutoResetEvent(loop)  # or: the connection has changed
-        self._cleared = AutoResetEvent(loop)  # there is room for the next batch
+        self._answered = AutoResetEvent(loop)  # also set when the connection changes
+        self._cleared = AutoResetEvent(loop)  # set when the request limit admits the next batch
         self._changed = AutoResetEvent(loop)
         self._fired: deque[str | Departure] = deque()
-        self._watched = {""}  # no node has an empty path: changes of the connection
+        self._watched = {""}  # the empty path stands for connection changes
         self._limit = RequestLimit.of(session)
-        self._reservation: Reservation | None = None  # for the next batch
-        self._throttled = 0  # so many times in a row
+        self._reservation: Reservation | None = None  # capacity for the next batch
+        self._throttled = 0  # consecutive throttled batches
         self._steps: Steps[Any] | None = None
         self._sent: _Sent | None = None
         self._is_abandoned = False
@@ -165,12 +165,13 @@ class Driver:
 
     @property
     def woken(self) -> bool:
-        """Something that was watched has changed since the last `WaitChanged` ended."""
+        """Whether a watched node or the connection has changed since the last `WaitChanged` step."""
         return bool(self._fired)
 
     async def run(self, steps: Steps[T], *, patience: float | None = None) -> T:
-        """Run the steps to their end. Raises `DeadlinePassed`, `CancelledError`, and whatever the steps raise; then
-        `abandon` them. With ``patience``, in seconds, each step has a deadline of its own, however many there are."""
+        """Run the steps and return their result. Raises `DeadlinePassed`, `CancelledError` or the steps' error; the
+        caller must then call `abandon`. ``step_timeout`` (seconds) resets the deadline before each step.
+        """
         self._steps = steps
         answer: Replies | set[str | Departure] | None = None
         try:
@@ -184,10 +185,10 @@ class Driver:
             return result
 
     def abandon(self) -> None:
-        """The steps will not go on: leave, as soon as what is under way is answered. On any thread; does not block.
+        """Stop the steps and clean up once the batch in flight completes. Thread-safe, non-blocking and idempotent.
 
-        To wait for the answer of a create saves to look for its node, which takes a read per contender: a crowd that is
-        cancelled would keep the session busy with nothing else. Idempotent.
+        Waiting for the response to a create avoids searching for the node, which costs one read per contender and would
+        saturate the session when many tasks are cancelled.
         """
         self._is_abandoned = True
         if self._sent is None or self._sent.answers.complete:
@@ -214,7 +215,7 @@ class Driver:
     async def _send(self, batch: Batch) -> Replies:
         session = self._session
         for operation in batch.operations:
-            # Told from before the watch is placed, so that no event can fall between the two.
+            # Subscribe before setting the watch, so that no event is missed.
             if isinstance(operation, Get) and operation.watch and operation.path not in self._watched:
                 self._watched.add(operation.path)
                 session.subscribe(operation.path, self)
@@ -234,7 +235,7 @@ class Driver:
             sent_at, session_id, connection = session.now(), session.session_id, session.connection
             answers = send(session, batch, self._acl, partial(self._arrived, self._reservation))
             self._sent = sent = _Sent(batch, answers, sent_at, session_id)
-            self._reservation = None  # is left when the answers arrive, whether anybody waits for them or not
+            self._reservation = None  # released when the responses arrive, even if the task is cancelled
         finally:
             self._give_way()
         await self._await(answers, connection)
@@ -244,7 +245,7 @@ class Driver:
         return replies
 
     async def _await(self, answers: Answers, connection: int) -> None:
-        """Wait until all have come that were asked for on this connection."""
+        """Wait for the responses to a batch that was sent on ``connection``."""
         while not answers.complete:
             if self._session.connection == connection:
                 await self._wait_for(self._answered)
@@ -266,19 +267,18 @@ class Driver:
             self._notify(self._answered)
 
     def _finish(self) -> None:
-        """Let the steps know what has become of their last batch, and nothing more; then leave. Runs in the
-        background, where one thing is done after another."""
+        """Pass the last batch's result to the steps, close them and clean up. Runs as a serialized background job."""
         steps, self._steps = self._steps, None
         sent, self._sent = self._sent, None
         if steps is not None:
             if sent is not None:
-                with suppress(Exception):  # their end, or an error that nobody waits for any more
+                with suppress(Exception):  # StopIteration, or an error that no caller is waiting for
                     steps.send(self._result(sent))
             steps.close()
         self._leave()
 
     async def _reserve(self, requests: int) -> None:
-        """Have room for the next batch, before anything of it has to be cleaned up."""
+        """Reserve capacity for the next batch, before the steps create any state that would need cleanup."""
         if self._reservation is not None and self._reservation.requests < requests:
             self._give_way()
         if self._reservation is None:
@@ -293,7 +293,7 @@ class Driver:
             self._limit.leave(reservation)
 
     async def _await_connection(self) -> bool:
-        """Wait until the client is connected; tells whether that was needed. Raises `NotConnected` if it is closed."""
+        """Wait for a connection and return whether waiting was necessary. Raises `NotConnected` on a closed client."""
         session = self._session
         if session.ready:
             return False
@@ -306,31 +306,30 @@ class Driver:
     # --- waiting ------------------------------------------------------------------------------------------------
 
     async def _wait_for(self, event: AutoResetEvent, patience: Callable[[], float | None] | None = None) -> None:
-        """Raises `DeadlinePassed`."""
+        """Wait until ``event`` is set. Raises `DeadlinePassed`."""
         patience = patience or self._remaining
         while not await event.wait(patience()):
-            pass  # the deadline is looked at again
+            pass  # the loop condition rechecks the deadline
 
     def _pause_in_line(self) -> float | None:
-        """How long to wait for others at a time, in seconds. Raises `DeadlinePassed`."""
+        """Return the timeout in seconds for the next wait for other contenders. Raises `DeadlinePassed`."""
         remaining = self._remaining()
         return remaining if remaining is None or self._in_line is None else self._in_line.pause(remaining)
 
     def _remaining(self) -> float | None:
-        """Seconds until the deadline. Raises `DeadlinePassed`."""
+        """Return the seconds until the deadline. Raises `DeadlinePassed`."""
         return seconds_until(self._deadline, self._session.now())
 
     def _notify(self, event: AutoResetEvent) -> None:
-        if not event.set():  # the loop is closed, and the task will never go on
+        if not event.set():  # the loop is closed, so the task will never resume
             self.__exit__(None, None, None)
             self.abandon()
 
 
 async def leave_now(session: Session, attempts: Sequence[Attempt]) -> None:
-    """Remove every node of the attempts and wait for the confirmation, for one session timeout at most.
+    """Delete the attempts' nodes, waiting up to one session timeout for confirmation.
 
-    What is not confirmed by then goes on in the background until it is, or until the session is over; and so it does
-    where the task is cancelled.
+    After a timeout or cancellation, deletion continues in the background until it succeeds or the session expires.
     """
     deadline = session.now() + session.session_timeout
     driver = Driver(session, deadline, leave=partial(leave_later, session, attempts))

@@ -1,4 +1,4 @@
-"""HeldLocks: all that is held on one session."""
+"""Registry of the locks held on a session, and detection of their loss."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ from ._revived import remove_revived
 from ._session import Holders, Session
 
 _log: Final = get_logger()
-_POLLS: Final = 6  # per session timeout, at most
+_POLLS: Final = 6  # maximum number of polls per session timeout
 
 
 class HeldLocks(Holders):
-    """What is held on one session: each of it is told when it is lost, and found again by its owner."""
+    """The locks held on one session, indexed by node path and owner. Notifies each holding when it is lost."""
 
     def __init__(self, session: Session) -> None:
         self.session = session
         self._by_path: dict[str, Holding] = {}
-        self._by_owner: dict[object, dict[str, tuple[Holding, ...]]] = {}  # tuples are small
-        self._unwatched: list[Holding] = []  # granted since the last glance
-        self._unwatched_before: list[Holding] = []  # and before that
+        self._by_owner: dict[object, dict[str, tuple[Holding, ...]]] = {}  # tuples use less memory than lists
+        self._unwatched: list[Holding] = []  # granted since the last call of `watch`
+        self._unwatched_before: list[Holding] = []  # granted in the interval before that
         self._poll_at = 0.0
-        self._probed: int | None = None  # the connection during which a probe was queued that has not run yet
+        self._probed: int | None = None  # connection number of the pending probe, if any
 
     @classmethod
     def of(cls, session: Session) -> HeldLocks:
-        """The one of a session."""
+        """Return the session's registry, creating it on first use."""
         with session.changing:
             if isinstance(session.holders, cls):
                 return session.holders
@@ -55,7 +55,7 @@ class HeldLocks(Holders):
             return list(dict.fromkeys(self._by_path.values()))
 
     def by(self, owner: object, lock_path: str) -> Sequence[Holding]:
-        """What a thread or task holds of one lock, or has lost at a deadline and not released."""
+        """Return the owner's holdings of one lock, including unreleased ones whose lease has expired."""
         with self.session.lock:
             return self._by_owner.get(owner, {}).get(lock_path, ())
 
@@ -68,8 +68,7 @@ class HeldLocks(Holders):
         return {(attempt.lock_path, attempt.guid) for holding in held for attempt in holding.attempts}
 
     def add(self, holding: Holding) -> None:
-        """Tell the holding when it is lost, which it is at once if its session is over by now, or its deadline has
-        passed."""
+        """Register a holding. It is marked as lost immediately if its session or lease has already expired."""
         session, attempts = self.session, holding.attempts
         with session.lock:
             alive = all(attempt.session_id == session.session_id for attempt in attempts)
@@ -84,7 +83,7 @@ class HeldLocks(Holders):
             session.unsettled.pop(id(attempt), None)
         if not alive:
             lose([holding], Holding.session_over)
-        elif session.remaining() <= 0:  # the process stood still since the session was proved
+        elif session.remaining() <= 0:  # the process stalled after the lease was last extended
             lose([holding], Holding.lease_over)
         else:
             session.keep_alive()
@@ -93,7 +92,7 @@ class HeldLocks(Holders):
                 session.watch_soon()
 
     def drop(self, holding: Holding) -> None:
-        """The holding is over, and so are its nodes, or soon: nothing more to tell it."""
+        """Unregister a holding whose nodes are deleted or about to be deleted."""
         self.watch_no_more(holding)
         with self.session.lock:
             of_owner = self._by_owner.get(holding.owner, {})
@@ -108,19 +107,19 @@ class HeldLocks(Holders):
                         del self._by_owner[holding.owner]
 
     def watch_no_more(self, holding: Holding) -> None:
-        """The holding is over, but its nodes may be there as long as the session."""
+        """Stop loss detection for a holding, but keep it in the owner index because its nodes may still exist."""
         with self.session.lock:
             for path in [path for path in holding.paths if self._by_path.get(path) is holding]:
                 del self._by_path[path]
 
     def disown(self, attempts: Sequence[Attempt]) -> None:
-        """An interrupt came between the grant and the caller, who will never hear of it: it is none."""
+        """Discard the holding of an acquisition that was interrupted before it could return its grant."""
         for attempt in attempts:
             holding = self._by_path.get(attempt.path)
             if holding is not None:
                 holding.disown()
 
-    # --- what the session tells ---------------------------------------------------------------------------------
+    # --- session callbacks ------------------------------------------------------------------------------------------
 
     def node_changed(self, path: str, *, deleted: bool) -> None:
         holding = self._by_path.get(path)
@@ -158,11 +157,12 @@ class HeldLocks(Holders):
     def write_down(self) -> None:
         write_down_long(self.session, self.all())
 
-    # --- are the nodes still there? -----------------------------------------------------------------------------
+    # --- node verification ------------------------------------------------------------------------------------------
 
     def poll_if_watches_stall(self) -> None:
-        """A plain KazooClient runs all watchers on one thread, so a user's watcher that blocks would hide the deletion
-        of a held node indefinitely. A probe in the same queue detects that."""
+        """Poll the held nodes if a probe shows that watch delivery is blocked. A plain KazooClient runs all watchers
+        on one thread, so a user's blocking watcher would hide the deletion of a held node indefinitely.
+        """
         session = self.session
         if isinstance(session.client, Client) or not self.any or not session.ready or session.now() < self._poll_at:
             return
@@ -177,15 +177,15 @@ class HeldLocks(Holders):
         self._probed = None
 
     def verify_soon(self, holding: Holding) -> None:
-        """Look in the background whether the nodes are still there."""
+        """Check in the background that the holding's nodes still exist."""
         self.session.run_errand(partial(self._verify, [holding]))
 
     def _verify_first(self, holdings: Sequence[Holding]) -> None:
-        """Before other errands: a holder waits for it, unlike for a node to go."""
+        """Schedule verification ahead of other background jobs, because loss detection is more urgent than cleanup."""
         self.session.run_errand(partial(self._verify, holdings), first=True)
 
     def _verify(self, holdings: Sequence[Holding]) -> None:
-        """Look whether the nodes of the holdings are still there, and watch them again."""
+        """Check that the holdings' nodes still exist, and renew their watches."""
         nodes = [(holding, attempt.path, attempt.czxid) for holding in holdings for attempt in holding.attempts]
         for start in range(0, len(nodes), BATCH):
             batch = [node for node in nodes[start : start + BATCH] if node[1]]
@@ -193,17 +193,17 @@ class HeldLocks(Holders):
                 with Driver(self.session, None) as driver:
                     found = driver.run(read(*(Get(path, watch=True) for _, path, _ in batch)))
             except (SessionLost, NotConnected):
-                return  # which the session itself tells them
+                return  # the session's state listener reports this loss
             for (holding, path, czxid), node in zip(batch, found, strict=True):
                 if self._by_path.get(path) is not holding:
-                    continue  # released since, or a reader now, whose node is another one
+                    continue  # the lock was released, or downgraded to a different node
                 if isinstance(node, LockError):
                     _log.warning("lock %r is held, but its node cannot be watched: %s", holding.lock_name, node)
                 elif isinstance(node, NoNode) or unwrap(node).stat.czxid != czxid:
                     self._lose(holding, path)
 
     def _lose(self, holding: Holding, path: str) -> None:
-        """One of the holding's nodes is gone; what is left of it keeps nobody out any longer."""
+        """Mark a holding as lost after one of its nodes was deleted, and delete its remaining nodes."""
         self.drop(holding)
         lose([holding], lambda each: each.node_deleted(path))
         leave_later(self.session, holding.attempts)

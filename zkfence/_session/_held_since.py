@@ -1,6 +1,6 @@
-"""Held since: whoever has held a lock for a while writes down since when, for `Contender.held_since`.
+"""Publication of grant times for `Contender.held_since`.
 
-Most holds are over before: those cost nothing.
+The time is written to ZooKeeper only after a delay, so short holds cost no extra request.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ _LONG: Final = 1.0  # seconds
 
 
 class Held(Protocol):
-    """A lock that is held; ``held_since`` until it is written down."""
+    """A held lock. ``held_since`` is reset to ``None`` when it is published."""
 
     granted: Granted
     held_since: float | None
 
 
 def write_down_long(session: Session, holdings: Iterable[Held]) -> None:
-    """In the background."""
+    """Publish, in the background, the grant times of locks that have been held for at least `_PUBLISH_DELAY`."""
     latest = time.time() - _LONG
     notes = []
     for holding in holdings:

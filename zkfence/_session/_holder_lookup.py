@@ -1,4 +1,4 @@
-"""Inquiry: who has the lock that a caller is about to give up on. It is asked beside the wait, and takes no time."""
+"""Background lookup of a lock's holder shortly before an acquisition times out, for the `LockTimeout` error."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from ._driver import DeadlinePassed, Driver
 from ._session import Session
 
 _log: Final = get_logger()
-_BEFORE: Final = 1.0  # seconds before the deadline: an older answer may be about an earlier holder
-_SILENCE: Final = 0.9  # seconds without an answer; the connection to a server that hangs breaks much later
+_BEFORE: Final = 1.0  # seconds before the deadline; an earlier lookup could return an outdated holder
+_SILENCE: Final = 0.9  # seconds; the connection to a hung server takes much longer to fail
 
 
 class _Question:
-    """Asked once for all who are about to give up on a lock: they may be a crowd, and each answer lists all of it."""
+    """One holder query, shared by all waiters that are about to time out, because each query lists the whole queue."""
 
     _open: Final[dict[tuple[Session, str], _Question]] = {}
 
@@ -32,14 +32,14 @@ class _Question:
 
     @classmethod
     def ask(cls, session: Session, layout: Layout, lock_name: str) -> _Question:
-        """Does not wait for the answer."""
+        """Return a recent pending query for the lock, or start a new one. Does not block."""
         key = session, layout.lock(lock_name)
         question = cls._open.get(key)
         if question is None or question.is_old:
             question = cls._open[key] = cls(session, layout, lock_name)
             try:
                 session.client.handler.spawn(question._find_out, key)
-            except RuntimeError:  # no thread to be had: the caller goes on waiting all the same
+            except RuntimeError:  # no thread is available; the caller keeps waiting for the lock
                 _log.debug("could not start looking up the holder of lock %r", lock_name, exc_info=True)
         return question
 
@@ -49,7 +49,7 @@ class _Question:
 
     @property
     def is_ignored(self) -> bool:
-        """ZooKeeper has had the time to answer."""
+        """Whether ZooKeeper failed to respond in time."""
         return self.is_old and not self._is_answered
 
     def _find_out(self, key: tuple[Session, str]) -> None:
@@ -59,7 +59,7 @@ class _Question:
             self._is_answered = True
         except DeadlinePassed:
             pass
-        except Exception:  # a refusal is an answer, too
+        except Exception:  # an error response also shows that the server is responsive
             self._is_answered = True
             _log.debug("could not look up the holder of lock %r", self._lock_name, exc_info=True)
         finally:
@@ -67,10 +67,10 @@ class _Question:
 
 
 class HolderLookup:
-    """Of one acquisition with a timeout, by a thread or a task."""
+    """The holder lookup of one acquisition with a timeout, blocking or asyncio."""
 
     def __init__(self, session: Session, layout: Layout, lock_name: str, since: float | None = None) -> None:
-        """``since``: when the caller's call began, by the session's clock; now where it is not given."""
+        """Create a lookup. ``since`` is the acquisition's start time on the session's clock, and defaults to now."""
         self._session = session
         self._layout = layout
         self._lock_name = lock_name
@@ -78,7 +78,7 @@ class HolderLookup:
         self._question: _Question | None = None
 
     def pause(self, remaining: float) -> float:
-        """The caller stands in line, and has so many seconds left: how many of them it may wait at a time."""
+        """Return the length of the next wait in seconds, and start the query when the deadline is near."""
         if self._question is None:
             if remaining > _BEFORE:
                 return remaining - _BEFORE
@@ -86,9 +86,9 @@ class HolderLookup:
         return remaining
 
     def timed_out(self, timeout: float) -> LockTimeout:
-        """What the caller is told at the deadline."""
+        """Return the error to raise at the deadline: `LockTimeout`, or `NoAnswer` if ZooKeeper is unresponsive."""
         session, question = self._session, self._question
-        if question is None:  # it never stood in line: for want of an answer, or in a crowd that is still arriving
+        if question is None:  # never queued: ZooKeeper did not respond, or many other requests were ahead
             is_answered, holder = session.answered_at >= self.begun_at, None
         else:
             is_answered, holder = not question.is_ignored, question.holder

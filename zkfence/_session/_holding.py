@@ -1,4 +1,4 @@
-"""Holding: a lock that is held, whoever has a handle on it, thread or task."""
+"""Internal state of a held lock, shared by its blocking or asyncio grants."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class State(Enum):
 
 
 class Registry(Protocol):
-    """Knows of all that is held on a session: `_held_locks.HeldLocks`."""
+    """The registry of a session's holdings. Implemented by `HeldLocks`."""
 
     session: Session
 
@@ -47,9 +47,9 @@ class Registry(Protocol):
 
 
 class Holding:
-    """What one acquisition was granted: nodes, token, and whether it still holds as far as this process knows.
+    """The nodes, token and locally known state of one successful acquisition.
 
-    There may be many thousands of them, so what is not always needed is made when it is asked for.
+    A process may have many thousands of holdings, so optional attributes are created lazily.
     """
 
     __slots__ = (
@@ -79,17 +79,17 @@ class Holding:
         events: LockEvents | None = None,
         acl: AclSource = None,
     ) -> None:
-        """``others``: what is held, and is to be left, behind the node that has the token. ``acl``: of its nodes."""
+        """Create a holding. ``others`` are additional nodes, which are deleted after the node that has the token."""
         self._held = held
         self._handle: int | None = None
-        self._handles: set[int] | None = None  # more of them, where the lock is reentrant
+        self._handles: set[int] | None = None  # additional handles of a reentrant lock
         self._listeners: list[Callable[[], object]] | None = None
         self._stamps: dict[str, Stamps] | None = None
         self._others = others
         self._events = events
         self.acl = acl
         self.granted = granted
-        self.held_since: float | None = None if others else time.time()  # until others can read it in ZooKeeper
+        self.held_since: float | None = None if others else time.time()  # None once published to ZooKeeper
         self.lock_path = lock_path
         self.owner = owner
         self.reason = ""
@@ -115,23 +115,23 @@ class Holding:
 
     @property
     def attempts(self) -> Sequence[Attempt]:
-        """All nodes that are held, in the order in which they are to be left."""
+        """The attempts for all held nodes, in release order."""
         return (self.granted.attempt, *self._others)
 
     @property
     def paths(self) -> Iterable[str]:
         return [attempt.path for attempt in self.attempts]
 
-    # --- is it over? --------------------------------------------------------------------------------------------
+    # --- loss detection ---------------------------------------------------------------------------------------------
 
     def look(self) -> State:
-        """The state, as far as this process can know at this moment."""
+        """Return the current state, first marking the lock as lost if the lease has expired."""
         if self.state is State.HELD and self.session.remaining() <= 0:
-            lose([self], Holding.lease_over)  # a process that was paused comes here before its heartbeat does
+            lose([self], Holding.lease_over)  # after a pause, this can run before the heartbeat does
         return self.state
 
     def check(self) -> None:
-        """Raise `LockLost`, `GrantReleased` or `ForkedError` if it is known to be over."""
+        """Raise `LockLost`, `GrantReleased` or `ForkedError` if the holding is known to be invalid."""
         if os.getpid() != self.session.pid:
             raise ForkedError(self.lock_name)
         self.look()
@@ -141,13 +141,15 @@ class Holding:
             raise LockLost(self.lock_name, self.reason)
 
     def remaining(self) -> float:
-        """Seconds until the deadline; 0 where it is over."""
+        """Return the seconds until the deadline, or 0 if the lock is no longer held."""
         if self.state is not State.HELD or os.getpid() != self.session.pid:
             return 0.0
         return max(0.0, self.session.remaining())
 
     def when_lost(self, listener: Callable[[], object]) -> None:
-        """Call ``listener`` once when it is lost, at once if it is; on any thread: must not block."""
+        """Call ``listener`` once on loss, or immediately if already lost. It may run in any thread and must not
+        block.
+        """
         with self.session.changing:
             if self.state is State.HELD:
                 if self._listeners is None:
@@ -159,12 +161,12 @@ class Holding:
             listener()
 
     def node_deleted(self, path: str) -> bool:
-        """One of the nodes is gone, and what may be at its path by now is somebody else's."""
+        """Mark the lock as lost because its node was deleted. Any new node at ``path`` belongs to another client."""
         for attempt in self.attempts:
             if attempt.path == path:
                 attempt.gone()
         reason = "its node was deleted"
-        # An expiry deletes the node, too, and that event can be the first thing that a stalled process sees.
+        # Session expiry also deletes the node, and a stalled process may receive that event first.
         return self._lose(self._stall_or(reason) if self.session.remaining() <= 0 else reason)
 
     def session_over(self) -> bool:
@@ -173,11 +175,12 @@ class Holding:
         return self._lose(_STOPPED if was_stopped(self.session.client) else self._stall_or(_EXPIRED))
 
     def lease_over(self) -> bool:
-        """ZooKeeper may have ended the session by now. If it has not, the nodes are still there until the release, or
-        until the owner acquires again."""
+        """Mark the lock as lost because the session may have expired. If the session survives, the nodes remain
+        until the owner releases the lock or acquires it again.
+        """
         self._held.watch_no_more(self)
         for attempt in self.attempts:
-            attempt.connection = None  # no more told of its node's deletion, so that the release has to look first
+            attempt.connection = None  # the node is no longer watched, so the release must verify it first
         return self._lose(self._stall_or(SILENCE))
 
     def _stall_or(self, reason: str) -> str:
@@ -185,7 +188,7 @@ class Holding:
         return _STALLED.format(seconds) if seconds else reason
 
     def _lose(self, reason: str) -> bool:
-        """Notify the holder. Returns whether the lock was held until now."""
+        """Mark the lock as lost and notify the listeners. Return whether it was still held."""
         with self.session.changing:
             if self.state is not State.HELD:
                 return False
@@ -197,7 +200,7 @@ class Holding:
 
     def report_loss(self) -> None:
         reason = self.reason
-        if reason is _STOPPED:  # to hold a lock for as long as the program runs is a right use
+        if reason is _STOPPED:  # holding a lock until the program exits is legitimate
             told = "lock %r, token %s was still held when its client was stopped; call release() to free it earlier"
             _log.info(told, self.lock_name, self.token.dotted)
         else:
@@ -206,19 +209,18 @@ class Holding:
             self._events.lost(reason)
 
     def _tell(self, listener: Callable[[], object]) -> None:
-        """One that fails, for want of a thread for instance, keeps neither the others nor other grants from being
-        told."""
+        """Call a loss listener and log any error, so that the remaining listeners and grants are still notified."""
         try:
             listener()
         except Exception:
             _log.exception("could not notify a listener that lock %r is lost", self.lock_name)
 
     def drop(self) -> None:
-        """It is over, and so are its nodes, or soon: nothing more to tell."""
+        """Unregister this holding, whose nodes are deleted or about to be deleted."""
         self._held.drop(self)
 
     def disown(self) -> None:
-        """Nobody has a grant of it, and nobody will."""
+        """Mark as released a holding whose grant was never returned to the caller."""
         with self.session.changing:
             self.state = State.RELEASED
         self.drop()
@@ -226,7 +228,7 @@ class Holding:
     # --- handles ------------------------------------------------------------------------------------------------
 
     def take(self, handle: object) -> bool:
-        """One more handle; tells whether it still holds."""
+        """Add a handle if the lock is still held, and return whether it is."""
         with self.session.changing:
             if self.state is not State.HELD:
                 return False
@@ -237,9 +239,9 @@ class Holding:
             return True
 
     def give_back(self, handle: object) -> bool:
-        """One handle less. Tells whether none is left: then it holds no more, and the nodes are to be left.
+        """Remove a handle and return whether none remain, in which case the caller must delete the nodes.
 
-        Idempotent, also after an interrupt at any line of it.
+        Idempotent, even if an earlier call was interrupted at any line.
         """
         with self.session.changing:
             if self._handle == id(handle):
@@ -248,22 +250,22 @@ class Holding:
                 self._handles.discard(id(handle))
             if self._handle is not None or self._handles:
                 return False
-            if self.state is State.HELD:  # what was lost stays lost
+            if self.state is State.HELD:  # a lost lock keeps the LOST state
                 self.state = State.RELEASED
                 if self._events is not None:
                     self._events.released()
             self._listeners = None
             return True
 
-    # --- a writer becomes a reader ------------------------------------------------------------------------------
+    # --- downgrade --------------------------------------------------------------------------------------------------
 
     @property
     def is_shared(self) -> bool:
-        """Several grants have a handle on it."""
+        """Whether more than one grant refers to this holding."""
         return (self._handle is not None) + len(self._handles or ()) > 1
 
     def suspend(self) -> None:
-        """Its node is about to be replaced, which is no loss; and what writes with its token has to end."""
+        """Pause loss detection while a downgrade replaces the node, and invalidate the existing request counters."""
         self._held.watch_no_more(self)
         with self.session.changing:
             stamps, self._stamps = self._stamps or {}, None
@@ -272,7 +274,7 @@ class Holding:
         self.check()
 
     def resume(self, *, is_certain: bool) -> None:
-        """Its node is the new one, which is to be looked at again unless it is certain that it is still there."""
+        """Resume loss detection after a downgrade. Verify the new node unless ``is_certain`` that it still exists."""
         self._held.add(self)
         if not is_certain:
             self._held.verify_soon(self)
@@ -283,7 +285,7 @@ class Holding:
     # --- stamps -------------------------------------------------------------------------------------------------
 
     def stamps(self, resource: str) -> Stamps:
-        """The one counter of this token's requests on ``resource``."""
+        """Return this token's request counter for ``resource``, creating it on first use."""
         check_name(resource, "resource")
         with self.session.changing:
             if self._stamps is None:
@@ -292,7 +294,7 @@ class Holding:
             if stamps is None:
                 granted = self.granted
                 lock_id = f"{granted.namespace_id}/{granted.attempt.lock_name}"
-                op = 1 if self.mode is Mode.WRITE else None  # reads carry no number
+                op = 1 if self.mode is Mode.WRITE else None  # read requests are not numbered
                 first = Stamp(granted.token, lock_id, granted.attempt.guid, self.mode, op)
                 stamps = self._stamps[resource] = Stamps(first, self.check)
             return stamps

@@ -38,12 +38,12 @@ _ADVICE: Final = "Pass the complete ACL with acl= (`zkfence run`: --acl), or use
 
 
 def masked(identity: Id) -> Id:
-    """The identity as ZooKeeper shows it to a client without ADMIN permission: a digest loses its hash."""
+    """Return the identity as a client without ADMIN permission sees it, with any digest hash masked."""
     return Id("digest", f"{_user(identity.id)}:x") if identity.scheme == "digest" else identity
 
 
 def permissions_of(identity: Id, acl: Sequence[ACL]) -> int:
-    """What ``acl`` grants to ``identity``. Digests are compared by user name if either hash is hidden."""
+    """Return the permissions of ``identity`` in ``acl``. Digests are compared by user name if a hash is masked."""
     granted = 0
     for entry in acl:
         if entry.id in (_WORLD, identity, masked(identity)) or masked(entry.id) == identity:
@@ -52,11 +52,11 @@ def permissions_of(identity: Id, acl: Sequence[ACL]) -> int:
 
 
 def inheritable(namespace: Sequence[ACL], epoch: Sequence[ACL]) -> list[ACL]:
-    """The ACL for new nodes, given those of the namespace node and of ``/epoch``.
+    """Return the ACL for new nodes, given the ACLs of the namespace node and of ``/epoch``.
 
     In a hardened namespace workers can only read the namespace node, and a plain copy would make new locks unusable.
-    Identities that may issue epochs create locks, so they get a worker's permissions. The fully open default does not
-    count: earlier versions left it behind by accident.
+    Identities that may issue epochs create locks, so they get a worker's permissions. The fully open default is
+    ignored, because earlier versions set it unintentionally.
     """
     acl = list(namespace)
     for entry in epoch:
@@ -70,7 +70,7 @@ def inheritable(namespace: Sequence[ACL], epoch: Sequence[ACL]) -> list[ACL]:
 
 
 class _Copy(NamedTuple):
-    """``hidden``: the entries that this client cannot reproduce."""
+    """A copied ACL. ``hidden`` lists the entries that this client cannot reproduce."""
 
     entries: Sequence[ACL]
     hidden: Sequence[ACL] = ()
@@ -88,19 +88,19 @@ class InheritedAcl:
         self._namespace = layout.namespace
         self._trigger = Get(layout.epoch)
         self._reads = (GetAcl(layout.namespace), GetAcl(layout.epoch))
-        self._copy = _Copy(OPEN_ACL_UNSAFE)  # until the namespace exists
+        self._copy = _Copy(OPEN_ACL_UNSAFE)  # default until the namespace exists
         self._has_warned = False
         self.is_loaded = False
 
     def entries(self, *, ephemeral: bool) -> Sequence[ACL]:
-        """The ACL of a new node."""
+        """Return the ACL for a new node."""
         entries, hidden = self._copy
-        if ephemeral and hidden:  # those users could not queue behind a contender that they cannot read
+        if ephemeral and hidden:  # users with hidden entries must be able to read a contender to queue behind it
             return [*entries, *READ_ACL_UNSAFE]
         return entries
 
     def track(self, steps: Steps[T]) -> Steps[T]:
-        """Run ``steps``, and refresh the copy whenever they read ``/epoch``, except behind a transaction."""
+        """Run ``steps`` and refresh the copy whenever they read ``/epoch``, unless a transaction starts the batch."""
         response: Any = None
         try:
             while True:
@@ -119,7 +119,7 @@ class InheritedAcl:
             steps.close()
 
     def _refresh(self, batch: Batch) -> Steps[Replies]:
-        # The ACL reads come last: if the steps see a namespace that was just created, so do they.
+        # Read the ACLs last, so that they include a newly created namespace if the steps' own reads do.
         replies: Replies = yield Batch((*batch.operations, *self._reads))
         results, acls = replies.results[:-2], replies.results[-2:]
         try:
@@ -137,7 +137,7 @@ class InheritedAcl:
         return Replies(replies.sent_at, results)
 
     def _reproduce(self, acl: Sequence[ACL]) -> _Copy:
-        """A masked digest matches no password, so it must not be copied. The client can restore only its own."""
+        """Copy an ACL without its masked digests, which match no password. Only the client's own can be restored."""
         own = Counter(_user(secret) for scheme, secret in list(self._client.auth_data) if scheme == "digest")
         entries, hidden = [], []
         for entry in acl:
@@ -165,7 +165,7 @@ class InheritedAcl:
 
 
 AclSource = Sequence[ACL] | InheritedAcl | None
-"""Where new nodes get their ACL. ``None``: the client's default."""
+"""The source of the ACL for new nodes. ``None`` selects the client's default."""
 
 
 def with_acl(source: AclSource, steps: Steps[T]) -> Steps[T]:
@@ -174,7 +174,7 @@ def with_acl(source: AclSource, steps: Steps[T]) -> Steps[T]:
 
 
 def may_write_own(client: KazooClient, source: AclSource) -> bool:
-    """Whether the client is known to have WRITE permission on the nodes that it creates and can read."""
+    """Return whether the client is known to have WRITE permission on the nodes that it creates and can read."""
     if isinstance(source, InheritedAcl):
         if not source.is_loaded:
             return False

@@ -1,4 +1,4 @@
-"""The adapter: the protocol's operations as kazoo's requests, and kazoo's answers as the protocol's.
+"""Translation of protocol operations to kazoo requests, and of kazoo responses to protocol results.
 
 Requests go directly into kazoo's queue, with a custom result object. A batch therefore wakes its waiter once, and no
 response passes through kazoo's completion thread.
@@ -46,7 +46,7 @@ _FAILURES: Final[dict[type[Exception], type[core.Failure]]] = {
     exceptions.ConnectionLoss: core.ConnectionLost,
     exceptions.OperationTimeoutError: core.ConnectionLost,
     exceptions.SessionMovedError: core.ConnectionLost,
-    exceptions.NotReadOnlyCallError: core.ConnectionLost,  # the server has lost its leader: another one will do
+    exceptions.NotReadOnlyCallError: core.ConnectionLost,  # the server lost its leader; retry on another server
     exceptions.ThrottledOpError: core.Throttled,
     exceptions.SessionExpiredError: core.SessionLost,
 }
@@ -61,7 +61,7 @@ _REFUSALS: Final = (
 
 
 class Reply:
-    """Where kazoo puts the answer to one request."""
+    """The result object in which kazoo stores the response to one request."""
 
     __slots__ = ("_answers", "answer")
 
@@ -73,23 +73,23 @@ class Reply:
         return self.answer is not _UNANSWERED
 
     def set(self, value: object = None) -> None:
-        if self.answer is _UNANSWERED:  # kazoo may call twice where a signal or a close comes between
+        if self.answer is _UNANSWERED:  # kazoo may call this twice after a signal or a close
             self.answer = value
             answers = self._answers
-            # They come in order, so the last one is looked at first: a batch of a hundred is not counted a hundred
-            # times.
+            # Responses arrive in order, so checking the last slot first avoids scanning the batch for each one.
             if answers.replies[-1].answer is not _UNANSWERED:
                 answers.check()
 
     def set_exception(self, error: Exception) -> None:
         self.set(error)
         if isinstance(error, exceptions.SessionClosedRequireSaslError):
-            for reply in self._answers.replies:  # as lost with the connection, they would be sent again for ever
+            # otherwise they would fail as connection losses and be retried indefinitely
+            for reply in self._answers.replies:
                 reply.set(error)
 
 
 class SharedReply(Reply):
-    """A reply that is handed on to others, who have asked for the same while it was under way."""
+    """A slot that forwards its response to identical requests made while it is in flight."""
 
     __slots__ = ("__weakref__", "_changing", "_others")
 
@@ -99,7 +99,7 @@ class SharedReply(Reply):
         self._others: list[Reply] = []
 
     def join(self, other: Reply) -> bool:
-        """Hand it on to ``other``, too; tells whether it was still to come."""
+        """Forward the response to ``other`` too. Return false if it has already arrived."""
         with self._changing:
             if not self.ready():
                 self._others.append(other)
@@ -109,7 +109,7 @@ class SharedReply(Reply):
     def set(self, value: Any = None) -> None:
         with self._changing:
             others, self._others = self._others, []
-            if not self.ready():  # one listing for all: they share what is worked out from it, too
+            if not self.ready():  # share one Listing, so that the results cached on it are shared too
                 self.answer = core.Listing(*value) if isinstance(value, tuple) else value
         for other in others:
             other.set(self.answer)
@@ -117,8 +117,9 @@ class SharedReply(Reply):
 
 
 class Answers:
-    """The replies of one batch; ``done`` is called once all are there (on kazoo's connection thread, and perhaps more
-    than once): it must not block."""
+    """The responses to one batch. When all have arrived, ``done`` is called on kazoo's connection thread, possibly
+    more than once. It must not block.
+    """
 
     def __init__(self, number: int, done: Callable[[Answers], object]) -> None:
         self.complete = not number
@@ -126,26 +127,26 @@ class Answers:
         self._done = done
 
     def give_up(self) -> None:
-        """What has not been answered by now is lost."""
+        """Fail all outstanding requests with ``ConnectionLoss``."""
         for reply in self.replies:
             reply.set_exception(exceptions.ConnectionLoss())
 
     def check(self) -> None:
-        """Look whether all have come."""
+        """Complete the batch if all responses have arrived."""
         for reply in self.replies:
             if reply.answer is _UNANSWERED:
                 return
         self.complete = True
         try:
             self._done(self)
-        except Exception:  # it would end the connection's thread, and with it the client
+        except Exception:  # an exception would kill the connection thread, and with it the client
             _log.exception("could not deliver a ZooKeeper response")
 
 
 class AutoResetEvent:
-    """An event that is cleared by being waited for, made of one lock of the client's handler.
+    """An event that resets when a wait returns, built on a single lock from the client's handler.
 
-    (An event of the standard library is made of two objects more, and each wait of a third.)
+    It is cheaper than `threading.Event`, which allocates two more objects, and another one per wait.
     """
 
     __slots__ = ("_silent",)
@@ -155,15 +156,15 @@ class AutoResetEvent:
         self._silent.acquire()
 
     def set(self) -> None:
-        """End the present wait, or else the next one. Never blocks."""
+        """Wake the current or next waiter without blocking."""
         if self._silent.locked():
-            try:  # noqa: SIM105  # with each answer; suppress() costs more than the rest
+            try:  # noqa: SIM105  # hot path, where suppress() is too slow
                 self._silent.release()
-            except (RuntimeError, ValueError):  # another thread was faster
+            except (RuntimeError, ValueError):  # another thread released the lock first
                 pass
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until it is set, at most for ``timeout`` seconds; tells whether it did."""
+        """Wait up to ``timeout`` seconds and return whether the event was set."""
         if timeout is None:
             return self._silent.acquire()
         return self._silent.acquire(True, min(timeout, threading.TIMEOUT_MAX))
@@ -172,7 +173,7 @@ class AutoResetEvent:
 @never_blocks
 @dataclass(frozen=True, slots=True)
 class _SealedWatcher:
-    """Passes a seal along with the event. kazoo keeps equal ones only once."""
+    """A watcher that passes a seal along with the event. kazoo deduplicates equal instances."""
 
     watch: Callable[..., object]
     seal: core.Seal
@@ -182,25 +183,26 @@ class _SealedWatcher:
 
 
 class Kazoo:
-    """One client, as the driver sees it."""
+    """The drivers' interface to one kazoo client."""
 
     def __init__(self, client: KazooClient, watch: Callable[..., object]) -> None:
-        """``watch`` is the one watcher for every path: however often a node is watched, kazoo keeps it once."""
+        """Create an adapter. ``watch`` is the watcher for all paths, so kazoo stores it only once per node."""
         self._client = client
         self._watch = watch
-        self._under_way: WeakValueDictionary[str, SharedReply] = WeakValueDictionary()  # by the path that is listed
+        self._under_way: WeakValueDictionary[str, SharedReply] = WeakValueDictionary()  # keyed by the listed path
 
     def connection_changed(self) -> None:
-        """What was under way may never be answered."""
+        """Stop sharing the requests in flight, which may never get a response."""
         self._under_way = WeakValueDictionary()
 
     def is_watching(self, seal: core.Seal) -> bool:
-        """kazoo removes a watch when it reads the event, before it reads any later response."""
+        """Return whether the seal's watch is still set. kazoo removes a fired watch before it reads later responses."""
         return seal in watchers_of(self._client, self._rooted(seal.path))
 
     def send(self, operations: Sequence[core.Operation], acl: AclSource, done: Callable[[Answers], object]) -> Answers:
-        """Put the operations into the client's queue; does not wait. Only while connected: the queue of a client that
-        is not stalls at some 270 requests, and would still be sent long after they were given up."""
+        """Queue the operations without waiting. Call only while connected: a disconnected client's queue blocks at
+        about 270 requests, and would send them long after the caller has timed out.
+        """
         client, under_way = self._client, self._under_way
         answers = Answers(len(operations), done)
         calls = []
@@ -221,7 +223,7 @@ class Kazoo:
         except BaseException:
             nudge(client)
             raise
-        if shared:  # not before they are in the queue: one that is interrupted here is never answered
+        if shared:  # share only after queuing, because an interrupted request never gets a response
             under_way.update(shared)
         return answers
 
@@ -276,7 +278,7 @@ class Kazoo:
         return tuple([self._result(operation, reply.answer) for operation, reply in replies])
 
     def _result(self, operation: core.Operation, answer: Any) -> object:
-        """kazoo's answer as the protocol's result or failure, or as a `LockError` for what no step can handle."""
+        """Convert a kazoo response to a protocol result or failure, or to a `LockError` if no step can handle it."""
         if isinstance(answer, Exception):
             return self._failure(operation, answer)
         try:
@@ -287,7 +289,7 @@ class Kazoo:
                 return None
             if isinstance(operation, core.Get):
                 data, stat = answer
-                return core.Node(data or b"", stat)  # ZooKeeper knows nodes without data
+                return core.Node(data or b"", stat)  # a node's data can be null
             if isinstance(operation, core.Children):
                 return answer if isinstance(answer, core.Listing) else core.Listing(*answer)
             if isinstance(operation, core.Exists):
@@ -297,13 +299,14 @@ class Kazoo:
             if isinstance(operation, core.GetAcl):
                 acl, _ = answer
                 return acl
-        except (TypeError, ValueError) as error:  # a KazooClient gives the answer to add_auth() to another request
+        except (TypeError, ValueError) as error:  # KazooClient can deliver add_auth()'s response to another request
             return self._failure(operation, error)
         return None
 
     def _first_failure(self, parts: Sequence[object], answers: Sequence[object]) -> object:
-        """Why a transaction was not done: those before the culprit say RolledBack, those behind it
-        RuntimeInconsistency."""
+        """Return the error that aborted a transaction, or ``None``. Operations before the failed one report
+        RolledBack, and those after it RuntimeInconsistency.
+        """
         for index, answer in enumerate(answers):
             if isinstance(answer, Exception) and not isinstance(
                 answer, exceptions.RolledBackError | exceptions.RuntimeInconsistency
@@ -313,10 +316,10 @@ class Kazoo:
         return None
 
     def _failure(self, operation: object, error: Exception) -> Exception:
-        if isinstance(error, exceptions.ConnectionClosedError):  # before its base, SessionExpiredError
+        if isinstance(error, exceptions.ConnectionClosedError):  # check before its base class, SessionExpiredError
             if is_closed(self._client):
                 return NotConnected("the ZooKeeper client was closed while it was in use")
-            nudge(self._client)  # kazoo also says so when a signal hits it while it sends, and the client lives
+            nudge(self._client)  # kazoo also raises this on a live client if a signal interrupts a send
             return core.ConnectionLost()
         for kind, failure in _FAILURES.items():
             if isinstance(error, kind):
@@ -329,7 +332,7 @@ class Kazoo:
             )
         elif isinstance(error, exceptions.KazooException):
             wrapped = ZooKeeperFailed(f"ZooKeeper returned {type(error).__name__} {error} for {operation}")
-        else:  # it answers another request, or has an unknown code
+        else:  # a response to a different request, or an unknown error code
             wrapped = ZooKeeperFailed(
                 f"kazoo cannot parse ZooKeeper's response to {operation}: {error}. This stops a KazooClient "
                 "permanently: create a new one, or use zkfence.connect(), whose clients recover"
@@ -339,24 +342,24 @@ class Kazoo:
 
 
 def is_closed(client: KazooClient) -> bool:
-    """Nothing can be answered any more, until somebody starts the client."""
+    """Return whether the client is closed, so that all requests fail until it is restarted."""
     return client.client_state in ("CLOSED", "AUTH_FAILED")
 
 
 def is_ready(client: KazooClient) -> bool:
-    """Connected to a server that can write: one without a leader answers reads, and knows nothing of others' locks."""
+    """Return whether the client is connected to a writable server. A read-only server's view of locks is stale."""
     return client.client_state == "CONNECTED"
 
 
 def backlog(client: KazooClient) -> int:
-    """How many queued requests count towards the limit at which a plain client blocks."""
+    """Return the number of queued requests that count towards the limit at which a plain client blocks."""
     return 0 if isinstance(client, Client) else unread_wakeups(client)
 
 
 def is_from_leader(result: object) -> bool:
-    """Whether the answer to a quorum write proves that the session lived, be it with a refusal.
+    """Return whether the result of a quorum write came from the leader, which proves that the session was alive.
 
-    Refusals are ordered by the leader as all writes are; but kazoo makes some answers of its own.
+    The leader also orders rejected writes, but kazoo generates some errors locally.
     """
     if not isinstance(result, Exception):
         return True

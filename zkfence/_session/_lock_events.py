@@ -1,4 +1,4 @@
-"""Story: what listeners and the log are told of one acquisition, from its beginning to the end of its grant."""
+"""Events and log records for the lifecycle of an acquisition and its grant."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from .._logging import get_logger
 from ._lease import now
 
 _log: Final = get_logger()
-_LONG: Final = 5.0  # seconds; a longer wait is worth a line in the log
+_LONG: Final = 5.0  # seconds; longer waits are logged
 
 
 class LockEvents:
-    """Of an acquisition that somebody listens to."""
+    """The event emitter of one acquisition. Created only if a listener or INFO logging is enabled."""
 
     __slots__ = ("_holder", "_lock", "_since", "_token")
 
@@ -46,7 +46,7 @@ class LockEvents:
         self._tell(Lost, self._token, self._lap(), reason)
 
     def _lap(self) -> float:
-        """Seconds since the last event."""
+        """Return the seconds since the last event, and restart the timer."""
         before, self._since = self._since, now()
         return self._since - before
 

@@ -1,4 +1,4 @@
-"""How many nodes one session may have, and which of them nobody holds yet."""
+"""Limit on the total path size of a session's ephemeral nodes, and tracking of nodes that are not yet held."""
 
 from __future__ import annotations
 
@@ -7,34 +7,34 @@ from typing import Any, Final, Protocol
 
 from .._errors import TooManyLocks
 
-ContenderKey = tuple[str, str]  # the path of a lock, and a GUID; a semaphore has one GUID on several paths
+ContenderKey = tuple[str, str]  # lock path and GUID; a semaphore uses one GUID on several paths
 
-# A session that ends is one record with the paths of all its nodes. Records above jute.maxbuffer (1 MB by default) are
-# not readable by followers, which takes the whole ensemble down (ZOOKEEPER-4306).
+# Closing a session writes one record with the paths of all its nodes. Followers cannot read a record larger than
+# jute.maxbuffer (1 MB by default), which takes down the whole ensemble (ZOOKEEPER-4306).
 LIMIT: Final = 900_000  # bytes
-_LENGTH: Final = 4  # bytes in front of each path
+_LENGTH: Final = 4  # bytes in each path's length prefix
 
 
 class Reserving(Protocol):
     guid: str
     lock_path: str
     quota: Any
-    """Where its room is to be cancelled."""
+    """The quota that holds this node's reservation."""
     reserved: int
-    """The bytes that the node takes."""
+    """The number of bytes reserved for the node."""
 
 
 class NodeQuota:
-    """Counts the paths of one session's nodes; a new session has a new one."""
+    """The total path size of one session's nodes. Each new session gets a new quota."""
 
     def __init__(self, unsettled: dict[int, ContenderKey]) -> None:
-        """``unsettled``: where the nodes that may be there are entered, by their id()."""
+        """Create a quota. Reserved nodes are recorded in ``unsettled``, keyed by ``id()``."""
         self._taken = 0
         self._unsettled = unsettled
         self._counting = threading.Lock()
 
     def reserve(self, node: Reserving, lock_name: str, path_length: int) -> None:
-        """Room for one node. Raises `TooManyLocks`."""
+        """Reserve space for one node. Raises `TooManyLocks`."""
         size = path_length + _LENGTH
         with self._counting:
             if self._taken + size > LIMIT:
@@ -45,7 +45,7 @@ class NodeQuota:
             self._unsettled[id(node)] = node.lock_path, node.guid
 
     def cancel(self, node: Reserving) -> None:
-        """The node is gone; may be said again."""
+        """Release a node's reservation. Idempotent."""
         with self._counting:
             self._taken -= node.reserved
             node.reserved = 0

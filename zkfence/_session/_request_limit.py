@@ -1,4 +1,4 @@
-"""How many requests the tasks of one session may have under way at the same time."""
+"""Limit on the number of in-flight requests from the asyncio tasks of one session."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from weakref import WeakKeyDictionary
 
 from ._session import Session
 
-# kazoo writes one byte per request into a pipe that holds some 270, and blocks: a thread may, an event loop must not.
-LIMIT: Final = 128  # requests; no batch of the protocol is larger
+# kazoo writes one byte per request to a pipe that blocks after about 270, and an event loop must never block.
+LIMIT: Final = 128  # requests; no protocol batch is larger
 
 
 class State(Enum):
     WAITING = auto()
-    CLEARED = auto()  # its task is being told
+    CLEARED = auto()  # capacity is assigned, but the task has not resumed yet
     TAKEN = auto()
     OVER = auto()
 
 
 class Reservation:
-    """Room for one batch."""
+    """A reservation of capacity for one batch."""
 
     __slots__ = ("requests", "state", "wake")
 
@@ -34,32 +34,30 @@ class Reservation:
 
     @property
     def taken(self) -> bool:
-        """There is room for it from now on, until it is left."""
+        """Whether the capacity is acquired and not yet released."""
         return self.state is State.TAKEN
 
 
 class RequestLimit:
-    """Batches of one lock are sent in the order in which they were announced, on whichever event loops. The locks take
-    turns, so that a crowd at one of them does not keep the others waiting.
+    """A thread-safe limit on in-flight requests, shared by all event loops. Its methods block only briefly.
 
-    For any thread; never blocks for long.
-
-    The room is given back when the answers are there, and not when the task that has sent the requests is cancelled.
+    Batches for one lock are admitted in FIFO order. Locks are served round-robin, so a contended lock cannot starve the
+    others. Capacity is released when the responses arrive, not when the sending task is cancelled.
     """
 
     _of_session: Final[WeakKeyDictionary[Session, RequestLimit]] = WeakKeyDictionary()
     _registry: Final = threading.Lock()
 
     def __init__(self) -> None:
-        self._changing = threading.RLock()  # ``wake`` may give room back: that of a task whose loop is closed
-        self._waiting: dict[str, deque[Reservation]] = {}  # by lock, whose turn it is first
+        self._changing = threading.RLock()  # reentrant: ``wake`` releases capacity if its loop is closed
+        self._waiting: dict[str, deque[Reservation]] = {}  # queues by lock, in round-robin order
         self._in_use = 0
-        self._cleared = 0  # tasks that are being told: who comes later must not overtake them
+        self._cleared = 0  # admitted tasks that have not resumed yet; new requests must not overtake them
         self._is_clearing = False
 
     @classmethod
     def of(cls, session: Session) -> RequestLimit:
-        """The one limit of a session."""
+        """Return the session's limit, creating it on first use."""
         with cls._registry:
             limit = cls._of_session.get(session)
             if limit is None:
@@ -67,8 +65,9 @@ class RequestLimit:
             return limit
 
     def enter(self, requests: int, wake: Callable[[], object], lock: str = "") -> Reservation:
-        """Get into the line of ``lock``. Where there is no room yet, `take` it when ``wake`` was called; that comes on
-        any thread, and must not block."""
+        """Request capacity in the queue of ``lock``. If none is free, call `take` after ``wake`` fires. ``wake`` may
+        run in any thread and must not block.
+        """
         reservation = Reservation(requests, wake)
         with self._changing:
             if not self._waiting and not self._cleared and self._fits(reservation):
@@ -80,14 +79,14 @@ class RequestLimit:
         return reservation
 
     def take(self, reservation: Reservation) -> None:
-        """Take the room, if it is there."""
+        """Acquire the reserved capacity if the reservation has been admitted."""
         with self._changing:
             if reservation.state is State.CLEARED:
                 reservation.state = State.TAKEN
                 self._cleared -= 1
 
     def leave(self, reservation: Reservation) -> None:
-        """Give the room back, or the place in the line. Idempotent."""
+        """Release the capacity, or cancel a queued reservation. Idempotent."""
         with self._changing:
             if reservation.state is State.CLEARED:
                 self._cleared -= 1
@@ -111,7 +110,7 @@ class RequestLimit:
                 reservation = line.popleft()
                 del self._waiting[lock]
                 if line:
-                    self._waiting[lock] = line  # behind the others
+                    self._waiting[lock] = line  # move this lock to the back of the rotation
                 if reservation.state is State.WAITING:
                     reservation.state = State.CLEARED
                     self._cleared += 1

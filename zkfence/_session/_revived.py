@@ -1,7 +1,7 @@
-"""Nodes that a restored ZooKeeper has brought back.
+"""Removal of orphaned nodes after ZooKeeper is restored from a backup.
 
-A copy of its data has the sessions of that time, too. A worker's session that goes on there owns again what the worker
-had left long ago: nobody would ever remove that, and it would keep everybody out.
+A backup includes the sessions of its time. A session that survives the restore again owns nodes that its client deleted
+long ago. Unless they are removed, they block their locks for as long as the session lives.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ _without_answer: Final[WeakSet[Session]] = WeakSet()
 
 
 def remove_revived(session: Session) -> None:
-    """Remove the contenders of the session that nobody in this process knows of. May block for a while."""
+    """Delete the session's contender nodes that are unknown to this process. May block."""
     if session in _without_answer:
         return
     try:
         with Driver(session, None) as driver:
-            driver.run(read(Sync("/")))  # a server that lags still has what was left just now
+            driver.run(read(Sync("/")))  # a lagging server may still list nodes that were just deleted
             paths = [path for path in _ephemerals_of(session) if parse_node_name(path.rpartition("/")[2])]
             unknown = [path for path in paths if not session.holders.has(path)]
             nodes = driver.run(read_many([Get(path) for path in unknown]))
-            # Behind the look at the nodes, for a contender is known before its node is created; and in this order, for
-            # it is known as held before it is settled.
+            # Collect known contenders after reading the nodes, because each is registered before its node is created.
+            # Read `unsettled` first, because a contender is added to the held locks before it is removed from there.
             known = set(session.unsettled.values())
             known |= session.holders.contenders()
             for path, node in zip(unknown, nodes, strict=True):
@@ -43,7 +43,7 @@ def remove_revived(session: Session) -> None:
                     if guid and (path.rsplit("/", 2)[0], guid) not in known:
                         driver.run(delete_surely(path, node.stat.czxid))
     except (SessionLost, NotConnected):
-        return  # they go with the session
+        return  # ephemeral nodes are deleted with the session
 
 
 def _ephemerals_of(session: Session) -> list[str]:
@@ -51,16 +51,16 @@ def _ephemerals_of(session: Session) -> list[str]:
     submit(client, _GetEphemerals(f"{client.chroot}/"), answer)
     try:
         paths: list[str] = answer.get(timeout=session.session_timeout)
-    except UnimplementedError:  # ZooKeeper 3.5, which also hangs up: it would do so for ever
+    except UnimplementedError:  # ZooKeeper 3.5 also disconnects, so retrying would loop indefinitely
         _without_answer.add(session)
         return []
-    except (KazooException, client.handler.timeout_exception):  # the next connection looks again
+    except (KazooException, client.handler.timeout_exception):  # retried after the next reconnect
         return []
     return [client.unchroot(path) for path in paths]
 
 
 class _GetEphemerals:
-    """ZooKeeper's request for the paths of all nodes that the session owns; kazoo does not have it."""
+    """ZooKeeper's getEphemerals request, which lists the session's nodes. kazoo does not implement it."""
 
     type: Final = 103
 

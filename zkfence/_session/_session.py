@@ -1,4 +1,4 @@
-"""Session: one kazoo client, as zkfence needs it. The one object that knows about liveness."""
+"""Connection state and local deadline of a kazoo client's ZooKeeper session."""
 
 from __future__ import annotations
 
@@ -31,63 +31,65 @@ from ._lease import BEAT_SHARE, Lease, warm_up
 from ._node_quota import ContenderKey, NodeQuota
 
 _log: Final = get_logger()
-_OLDEST_SHARE: Final = 0.65  # of the session timeout: an older touch leaves too little for a grant
+_OLDEST_SHARE: Final = 0.65  # of the session timeout; an older touch leaves too short a lease for a grant
 _PROOF_TIME: Final = 1.0  # seconds for a backoff and one write
 
 E = TypeVar("E", bound=NotConnected)
 
 
 class Waker(Protocol):
-    """Something that waits for changes."""
+    """A receiver of watch events and connection changes."""
 
     def changed(self, path: str, departure: Departure | None = None) -> None:
-        """The watch on ``path`` has fired; with an empty path, the connection has changed. ``departure``: the
-        cause, if it is known. Called on kazoo's threads: must not block."""
+        """Handle a watch event on ``path``, or a connection change if ``path`` is empty. ``departure`` is the cause,
+        if known. Called on kazoo's threads, so it must not block.
+        """
 
 
 class Holders:
-    """Who holds on a session, and has to be told when that is over. These are none; `HeldLocks` has some."""
+    """A session's interface to its held locks. This default holds none; `HeldLocks` is the implementation."""
 
     @property
     def any(self) -> bool:
         return False
 
     def has(self, path: str) -> bool:
-        """The node is held."""
+        """Return whether the node at ``path`` is held."""
         return False
 
     def contenders(self) -> set[ContenderKey]:
-        """Of all nodes that are held, or were lost and are not released yet."""
+        """Return the keys of all contenders that are held, or lost but not yet released."""
         return set()
 
     def node_changed(self, path: str, *, deleted: bool) -> None:
-        """The watch on ``path`` has fired. This and the next two are called on kazoo's thread: must not block."""
+        """Handle a watch event. Like `session_lost` and `reconnected`, it runs on kazoo's thread and must not block."""
 
     def session_over(self) -> None: ...
 
     def reconnected(self) -> None:
-        """Their nodes are not watched any more."""
+        """Restore the watches on held nodes after a reconnect."""
 
     def lease_over(self, is_over: Callable[[], bool]) -> None:
-        """Tell all, if the lease ``is_over`` still once they are counted: nobody then was granted on a newer proof."""
+        """Mark all locks as lost if ``is_expired()`` still holds after listing them, which spares newer grants."""
 
     def watch(self) -> bool:
-        """Watch the nodes of those who have held since the last call and are not told of them yet. Whether there are
-        younger ones. Must not block."""
+        """Watch the unwatched nodes that have been held since the previous call, without blocking. Return whether
+        newer unwatched nodes remain.
+        """
         return False
 
     def poll_if_watches_stall(self) -> None:
         """Check the held nodes in the background while watch events are not delivered. Must not block."""
 
     def write_down(self) -> None:
-        """Let those who have held for a while tell others since when. Must not block."""
+        """Publish the grant times of long-held locks. Must not block."""
 
 
 class Session:
-    """Follows the state of a client, hands out its watch events, and runs what has to be done in the background.
+    """The state of one kazoo client, shared by all of its locks.
 
-    kazoo calls state listeners on its connection thread, which must never wait for a reply: there, this class only
-    wakes others and starts threads.
+    kazoo calls state listeners on its connection thread, which must never wait for a response. The listener therefore
+    only wakes waiters and starts threads.
     """
 
     _of_client: Final[WeakValueDictionary[int, Session]] = WeakValueDictionary()
@@ -96,35 +98,35 @@ class Session:
     def __init__(self, client: KazooClient) -> None:
         self.client = client
         self.kazoo = Kazoo(client, self._watch)
-        self.unsettled: dict[int, ContenderKey] = {}  # whose nodes may be there, and are not held yet
+        self.unsettled: dict[int, ContenderKey] = {}  # contenders whose nodes may exist but are not yet held
         self.quota = NodeQuota(self.unsettled)
-        self.leaving: deque[Attempt] = deque()  # to be left in the background
-        self.changing = threading.Lock()  # for every holding: it is held for moments only
+        self.leaving: deque[Attempt] = deque()  # attempts whose nodes await background deletion
+        self.changing = threading.Lock()  # guards the state of all holdings; held only briefly
         self.holders = Holders()
         self.pid = os.getpid()
-        self.lock = threading.Lock()  # for who waits and who holds: for moments, too
+        self.lock = threading.Lock()  # guards subscribers, held locks and jobs; held only briefly
         self.epoch_versions: dict[str, int] = {}
         self.cache = Cache(self)
-        self.readable_acls: tuple[object, ...] = ()  # with which this client has read its own contender
+        self.readable_acls: tuple[object, ...] = ()  # ACLs under which this client could read its own node
         self._acls: dict[str, InheritedAcl] = {}
         self._wakers: dict[str, set[Waker]] = defaultdict(set)
-        self._leaving: set[str] = set()  # nodes that holders delete at this moment, and others wait for
+        self._leaving: set[str] = set()  # awaited nodes that a local holder is currently deleting
         self._errands: deque[Callable[[], None]] = deque()
         self._errands_running = False
         self.session_id: int | None = None
         self.connection = 0
         self._advised = 0
         self._lease = Lease()
-        self.answered_at = float("-inf")  # the last time that ZooKeeper has acknowledged a write
+        self.answered_at = float("-inf")  # time of the last acknowledged write
         self._told_timeout: float | None = None
         self._learn_timeout()
         self._heartbeat = Heartbeat(self)
         now = self.now()
-        self._apart_at = now if self.closed else float("-inf")  # no connection was being made yet at this moment
+        self._apart_at = now if self.closed else float("-inf")  # lower bound on the next handshake
         self._sees_responses = isinstance(client, Client) and client._observe(self.touched, lambda: self.holders.any)
         self.needs_reads = False
-        self.earliest_timeout = float("-inf")  # no acquisition times out before this moment
-        # An earlier handshake was not observed, but it cannot be older than the thread that made it.
+        self.earliest_timeout = float("-inf")  # no acquisition times out before this time
+        # An earlier handshake was not observed, but it cannot predate the client's connection thread.
         self._started_at = now if self.closed else thread_started_at(client)
         self._lease.connected(self._started_at, now)
         self._continue_xids = xid_listener(client)
@@ -134,7 +136,7 @@ class Session:
 
     @classmethod
     def of(cls, client: KazooClient) -> Session:
-        """The one session object of a client."""
+        """Return the client's session object, creating it on first use."""
         with cls._registry:
             session = cls._of_client.get(id(client))
             if session is None:
@@ -143,25 +145,25 @@ class Session:
 
     @classmethod
     def all(cls) -> list[Session]:
-        """The sessions of this process that locks were made with, and that somebody still refers to."""
+        """Return all session objects in this process that have not been garbage collected."""
         with cls._registry:
             return list(cls._of_client.values())
 
     @classmethod
     def _forked(cls) -> None:
-        """In a forked child: whoever held these locks is not there."""
+        """Replace the mutexes in a forked child, where the threads that held them no longer exist."""
         cls._registry = threading.Lock()
         for session in list(cls._of_client.values()):
             session.changing, session.lock = threading.Lock(), threading.Lock()
 
     def inherited_acl(self, layout: Layout) -> InheritedAcl | None:
-        """For nodes that are created without an explicit ACL; ``None`` if the client has a ``default_acl``."""
+        """Return the ACL source for nodes without an explicit ACL, or ``None`` if the client has a ``default_acl``."""
         if self.client.default_acl:
             return None
         known = self._acls.get(layout.namespace)
         return known or self._acls.setdefault(layout.namespace, InheritedAcl(self.client, layout))
 
-    # --- what the protocol may know (SessionView), beside the attributes ------------------------------------------
+    # --- SessionView methods for the protocol -----------------------------------------------------------------------
 
     now = staticmethod(_lease.now)
 
@@ -169,27 +171,27 @@ class Session:
         return self.deadline - self.now()
 
     def is_unbroken(self, seal: Seal) -> bool:
-        """A reconnect breaks a seal even if kazoo keeps or restores its watches."""
+        """Return whether a seal is intact. A reconnect breaks it, even if kazoo keeps or restores its watches."""
         return self.kazoo.is_watching(seal) and seal.connection == self.connection
 
     def reserve(self, attempt: Attempt, path_length: int) -> None:
-        """Room for one more ephemeral node; raises `TooManyLocks`."""
+        """Reserve quota for one ephemeral node. Raises `TooManyLocks`."""
         self.quota.reserve(attempt, attempt.lock_name, len((self.client.chroot or "").encode()) + path_length)
 
     # --- liveness -----------------------------------------------------------------------------------------------
 
     @property
     def deadline(self) -> float:
-        """The moment until which the session surely lives if nothing more is heard; ``-inf``: nothing is proved yet."""
+        """The time until which the session is guaranteed to be alive, or ``-inf`` before the first write."""
         return self._lease.ends_at(self.session_timeout)
 
     @property
     def deadline_is_verified(self) -> bool:
-        """Whether the session timeout is the one that the servers have granted."""
+        """Whether the session timeout is known to be the negotiated one."""
         return self._timeout_is_verified
 
     def tell_timeout(self, seconds: float) -> None:
-        """The user says what the servers grant; of several words, the shortest counts."""
+        """Record the negotiated session timeout as declared by the user. The shortest declared value applies."""
         with self.lock:
             self._told_timeout = min(seconds, self._told_timeout or seconds)
             self._learn_timeout()
@@ -198,18 +200,18 @@ class Session:
         self.session_timeout, self._timeout_is_verified = session_timeout_of(self.client, self._told_timeout)
 
     def proved(self, sent_at: float) -> None:
-        """A quorum write of the present session that was sent at this moment was acknowledged, just now."""
+        """Record that a quorum write of the current session, sent at ``sent_at``, was just acknowledged."""
         self.answered_at = self.now()
         self._lease.proved(sent_at, self.answered_at, self.session_timeout)
 
     def touched(self, sent_at: float) -> None:
-        """The response to a request of the present session that was sent at this moment has just arrived."""
+        """Record that a request of the current session, sent at ``sent_at``, just got a response."""
         self._lease.touched(sent_at, self.now(), self.session_timeout)
 
     def expect_locks(self) -> None:
-        """The client has its first lock object. If its pings cannot be observed, light reads replace them from now on.
+        """Prepare for the client's first lock. If its pings cannot be observed, send cheap periodic reads instead.
 
-        Until the first of them can be proved, a client that connected long ago has no lease. That wait must not make a
+        A client that connected long ago has no lease until a write proves the first read. That delay must not make a
         free lock time out.
         """
         if self._sees_responses:
@@ -226,42 +228,42 @@ class Session:
             self._heartbeat.start()
 
     def stalled(self) -> float:
-        """For how many seconds this process recently kept the heartbeat from running; 0 if too few to matter."""
+        """Return the seconds for which this process recently stalled, or 0 if the stalls were too short to matter."""
         return self._heartbeat.stalled()
 
     def keep_alive(self) -> None:
-        """Somebody is about to hold or to wait: prove from now on that the session lives."""
+        """Start the heartbeat before a caller holds or waits for a lock."""
         self._heartbeat.start()
 
     def watch_soon(self) -> None:
-        """Somebody holds whose node is not watched yet."""
+        """Schedule watches for newly held nodes."""
         self._heartbeat.watch_soon()
 
     def until_warning(self) -> float:
-        """Seconds until those who hold have to be told that the lease runs out."""
+        """Return the seconds until holders must be notified that the lease is expiring."""
         return self._lease.warns_at(self.session_timeout) - self.now()
 
     def beat_due_at(self) -> float:
-        """When something has to be proved again, while somebody holds or waits."""
+        """Return the time at which the next heartbeat is due while the session is in use."""
         return self._lease.beat_due_at(self.session_timeout)
 
     @property
     def closed(self) -> bool:
-        """Nothing can be answered any more, until somebody starts the client."""
+        """Whether the client is closed, so that all requests fail until it is restarted."""
         return is_closed(self.client)
 
     @property
     def ready(self) -> bool:
-        """Connected to a server that can write."""
+        """Whether the client is connected to a writable server."""
         return is_ready(self.client)
 
     @property
     def in_use(self) -> bool:
-        """Somebody holds or waits."""
+        """Whether any lock is held or awaited on this session."""
         return self.holders.any or bool(self._wakers.get(""))
 
     def explain(self, error: E) -> E:
-        """Replace the message of an error about a missing response if the server does respond, but only to reads."""
+        """Return a timeout error, with a more specific message if the client is connected to a read-only server."""
         if self.client.client_state == "CONNECTED_RO":
             message = (
                 "the client is connected to a read-only ZooKeeper server, which has lost its quorum and cannot grant "
@@ -271,7 +273,7 @@ class Session:
         return error
 
     def check_usable(self, lock_name: str) -> None:
-        """Raise `ForkedError` in a forked child, `NotConnected` where the client is closed."""
+        """Raise `ForkedError` in a forked child, or `NotConnected` if the client is closed."""
         if os.getpid() != self.pid:
             raise ForkedError(lock_name)
         if self.closed:
@@ -283,13 +285,13 @@ class Session:
 
     @never_blocks
     def _watch(self, event: WatchedEvent, under: Seal | None = None) -> None:
-        """kazoo tells of a node that was watched; without a path, that the watches went with the connection."""
+        """Dispatch a kazoo watch event. An event without a path means that the connection and its watches were lost."""
         path = event.path
         if not path:
             self._wake("")
             return
         deleted = event.type == EventType.DELETED
-        if not deleted or path not in self._leaving:  # otherwise `left` follows
+        if not deleted or path not in self._leaving:  # otherwise `end_release` notifies the subscribers
             self._wake(path, Deleted(path, under) if deleted and under else None)
         self.holders.node_changed(path, deleted=deleted)
 
@@ -299,11 +301,11 @@ class Session:
         for waker in wakers:
             try:
                 waker.changed(path, departure)
-            except Exception:  # no thread to be had: the others, and those who hold, have to be told all the same
+            except Exception:  # e.g. no thread is available; other waiters and holders must still be notified
                 _log.exception("could not notify a lock waiter of a change")
 
     def subscribe(self, path: str, waker: Waker) -> None:
-        """Tell ``waker`` when the watch on ``path`` fires; for an empty path, when the connection changes."""
+        """Subscribe to watch events on ``path``, or to connection changes if ``path`` is empty."""
         with self.lock:
             self._wakers[path].add(waker)
         if not path:
@@ -321,12 +323,12 @@ class Session:
         return path in self._wakers
 
     def leaves(self, holder: PastHolder) -> None:
-        """A holder is about to delete its node; `left` must follow."""
+        """Record that a local holder is about to delete its node. The caller must then call `end_release`."""
         self._leaving.add(holder.path)
 
     @never_blocks
     def left(self, holder: PastHolder, deleted: bool) -> None:
-        """It has ``deleted`` its node, or may not have: tell those who wait for that."""
+        """Notify the waiters for a holder's node. ``deleted`` is false if the deletion is unconfirmed."""
         self._leaving.discard(holder.path)
         self._wake(holder.path, holder if deleted else None)
 
@@ -350,12 +352,12 @@ class Session:
             else:
                 self._apart_at = self.now()
                 self.connection += 1
-                self._leaving.clear()  # kazoo may have lost the request, and everybody looks again anyway
+                self._leaving.clear()  # kazoo may have dropped the requests, and all waiters recheck anyway
             if state == KazooState.LOST:
                 self.session_id = None
         self.kazoo.connection_changed()
         if state == KazooState.LOST:
-            self.holders.session_over()  # first: whoever is woken below does not hold any more, and may acquire again
+            self.holders.session_over()  # first, so that woken callers see the loss and can acquire again
         self._wake("")
         self._heartbeat.connection_changed()
         if state == KazooState.CONNECTED:
@@ -364,7 +366,7 @@ class Session:
             self.holders.reconnected()
 
     def advise(self) -> None:
-        """Say once in an outage what a KazooClient needs where ZooKeeper was restored; ours gives the session up."""
+        """Warn once per long outage that a plain KazooClient must be restarted if ZooKeeper was restored."""
         if isinstance(self.client, Client) or self._advised == self.connection:
             return
         lasting = self.now() - self._apart_at
@@ -376,12 +378,12 @@ class Session:
                 lasting,
             )
 
-    # --- errands ------------------------------------------------------------------------------------------------
+    # --- background jobs --------------------------------------------------------------------------------------------
 
     def run_errand(self, errand: Callable[[], None], *, first: bool = False) -> None:
-        """Run ``errand`` soon, in the background, one after another; with ``first``, before those that wait already.
+        """Queue ``job`` to run in the background, at the front of the queue if ``first`` is true.
 
-        The thread ends when there is nothing to do.
+        Jobs run sequentially in one thread, which exits when the queue is empty.
         """
         if first:
             self._errands.appendleft(errand)
@@ -390,15 +392,15 @@ class Session:
         self.go_on_errands()
 
     def go_on_errands(self) -> None:
-        """Have those run that wait, if nobody does."""
+        """Start the worker thread if jobs are queued and it is not running."""
         is_first = False
         try:
             with self.lock:
                 if self._errands_running or not self._errands:
                     return
                 is_first = self._errands_running = True
-            self.client.handler.spawn(self._run_errands)  # without the lock: eventlet's new greenlet runs at once
-        except BaseException:  # no thread to be had, or Ctrl-C: the next errand tries again, or the heartbeat
+            self.client.handler.spawn(self._run_errands)  # outside the lock: eventlet runs a new greenlet immediately
+        except BaseException:  # no thread available, or Ctrl-C; the next job or heartbeat retries
             if is_first:
                 self._errands_running = False
             raise
@@ -416,22 +418,22 @@ class Session:
                 _log.exception("a background step of a lock failed")
 
 
-# The lightest quorum write: a transaction that only looks. Any answer will do, a refusal too: it came from the leader.
+# The cheapest quorum write is a check-only transaction. Even a rejection comes from the leader and renews the lease.
 _BEAT: Final = (Multi((Check("/"),)),)
 _READ: Final = (Exists("/"),)
-_STALL_SHARE: Final = 1 / 5  # of the session timeout: shorter stalls do not explain a loss
-_CHECKS: Final = 6  # per session timeout, at least
-_TRIES: Final = 30  # per session timeout, at most, where the server is too busy for a beat
-_LAST_CHANCE: Final = 1 / 4  # of the session timeout: what is left for proving it at another server
-_SERVERS: Final = 3  # that can be asked in that time
-_SHORTEST: Final = 0.001  # seconds between two looks at a deadline that is about to pass
+_STALL_SHARE: Final = 1 / 5  # of the session timeout; shorter stalls do not explain a loss
+_CHECKS: Final = 6  # minimum number of wakeups per session timeout
+_TRIES: Final = 30  # maximum number of heartbeats per session timeout when the server throttles them
+_LAST_CHANCE: Final = 1 / 4  # of the session timeout; reserved for renewing the lease on another server
+_SERVERS: Final = 3  # servers that can be tried within that time
+_SHORTEST: Final = 0.001  # minimum seconds between checks of an imminent deadline
 
 
 class Heartbeat:
-    """A thread (of the client's handler) that beats while somebody holds or waits.
+    """A thread or greenlet that renews the lease while any lock is held or awaited.
 
-    It rests when nobody does, and ends when nobody has for a session timeout. If the session `needs_reads`, it sends
-    those while it rests, and ends only with the client.
+    Otherwise it idles, and exits after one session timeout. If the session `needs_reads`, it sends reads while idle and
+    exits only when the client is closed.
     """
 
     def __init__(self, session: Session) -> None:
@@ -439,15 +441,15 @@ class Heartbeat:
         self._wakeup = AutoResetEvent(session.client.handler)
         self._is_running = False
         self._is_resting = False
-        self._is_watching = False  # it looks often for those who have just been granted a lock
+        self._is_watching = False  # true while new grants are waiting for their watches
         self._glances_at = 0.0
-        self._beats_from = 0.0  # whoever wakes it is about to write something
-        self._under_way: tuple[int, float, Answers] | None = None  # over which connection, and since when
-        self._runs_by = float("inf")  # unless the process stalls
-        self._stalls: tuple[tuple[float, float], ...] = ()  # the recent ones: when each ended, and its length
+        self._beats_from = 0.0  # delays the first heartbeat, because the caller is about to write anyway
+        self._under_way: tuple[int, float, Answers] | None = None  # connection number, send time, response
+        self._runs_by = float("inf")  # latest expected wakeup, unless the process stalls
+        self._stalls: tuple[tuple[float, float], ...] = ()  # end time and duration of each recent stall
 
     def start(self) -> None:
-        """Somebody is about to hold or to wait. Cheap where it runs."""
+        """Start or resume the heartbeat. Cheap if it is already active."""
         if self._is_running and not self._is_resting:
             return
         session = self._session
@@ -466,23 +468,23 @@ class Heartbeat:
             raise
 
     def watch_soon(self) -> None:
-        """Cheap where it looks often already."""
+        """Schedule watches for newly held nodes. Cheap if they are already scheduled."""
         if not self._is_watching:
             self._is_watching = True
             self._wakeup.set()
 
     def connection_changed(self) -> None:
-        """Look again, now. Must not block."""
+        """Wake the heartbeat to recheck the session. Does not block."""
         self._wakeup.set()
 
     def stalled(self) -> float:
-        """See `Session.stalled`. After a stall, the caller may run before the heartbeat does."""
+        """Return the seconds of recent process stalls, including one not yet recorded, or 0 if they are negligible."""
         seconds = sum(length for _, length in self._recent_stalls(self._session.now()))
         return seconds if seconds >= self._session.session_timeout * _STALL_SHARE else 0.0
 
     def _recent_stalls(self, now: float) -> tuple[tuple[float, float], ...]:
         timeout = self._session.session_timeout
-        runs_by = self._runs_by  # before the stalls, which the heartbeat updates first
+        runs_by = self._runs_by  # read before `_stalls`, which the heartbeat updates first
         recent = tuple(stall for stall in self._stalls if now - stall[0] < timeout)
         late = now - max(runs_by, recent[-1][0]) if recent else now - runs_by
         return (*recent, (now, late)) if late > timeout / _TRIES else recent
@@ -491,7 +493,7 @@ class Heartbeat:
         try:
             self._live()
         except BaseException:
-            self._is_running = False  # whoever comes next starts it anew
+            self._is_running = False  # the next call of `start` spawns a new thread
             raise
 
     def _live(self) -> None:
@@ -522,7 +524,7 @@ class Heartbeat:
                 self._watch(now)
                 session.holders.poll_if_watches_stall()
                 session.holders.write_down()
-            except Exception:  # no thread to be had: the heart has to beat on
+            except Exception:  # e.g. no thread is available; the heartbeat must keep running
                 _log.exception("could not check the state of held locks")
             pause = self._pause(used_at)
             self._runs_by = now + pause
@@ -536,7 +538,7 @@ class Heartbeat:
         return max(self._session.beat_due_at(), self._beats_from)
 
     def _send(self, request: tuple[Multi | Exists], report: Callable[[float], None], now: float) -> None:
-        """Send a beat or a read, unless the last one is still in flight. Does not wait for the response."""
+        """Send a heartbeat or a read, unless the last one is still in flight. Does not wait for the response."""
         session = self._session
         if self._under_way is not None:
             connection, _, answers = self._under_way
@@ -551,7 +553,7 @@ class Heartbeat:
             (result,) = session.kazoo.results(request, answers)
             if session.session_id == session_id and is_from_leader(result):
                 report(now)
-            elif isinstance(result, Throttled):  # all sessions that ask again at once would keep the server busy
+            elif isinstance(result, Throttled):  # back off, because immediate retries would keep the server overloaded
                 self._beats_from = session.now() + session.session_timeout / _TRIES
             self._wakeup.set()
 
@@ -559,15 +561,15 @@ class Heartbeat:
         self._under_way = (connection, now, session.kazoo.send(request, None, answered))
 
     def _rest(self) -> bool:
-        """Rest, unless somebody holds or waits; tells whether it does."""
-        self._is_resting = True  # first, so that whoever begins after the look below sees it, and wakes us
+        """Become idle unless the session is in use, and return whether the heartbeat is now idle."""
+        self._is_resting = True  # set before the check, so that a concurrent `start` sees it and wakes the thread
         if self._session.in_use:
             self._is_resting = False
             return False
         return True
 
     def _hurry(self) -> None:
-        """Leave a server that has not answered the last beat, while another one can still prove the session in time."""
+        """Switch servers if the last heartbeat got no response, while another server can still renew the lease."""
         session = self._session
         if self._under_way is None or not session.holders.any or not isinstance(session.client, Client):
             return
@@ -579,16 +581,16 @@ class Heartbeat:
             session.client.leave_server()
 
     def _lose(self) -> None:
-        """Tell those who hold when the lease is about to run out."""
+        """Notify holders if the lease is about to expire."""
         session = self._session
         if session.until_warning() <= 0:
             session.holders.lease_over(lambda: session.until_warning() <= 0)
 
     def _watch(self, now: float) -> None:
-        """Have the nodes watched of those who hold a lock for longer than a glance: most do not."""
+        """Set watches on the nodes of locks held for longer than a short delay. Most locks are released earlier."""
         if self._is_watching and now >= self._glances_at:
             self._glances_at = now + MOMENT
-            self._is_watching = False  # first: whoever is granted a lock behind the look below says so again
+            self._is_watching = False  # clear first, so that a concurrent grant can set it again
             are_younger = True
             try:
                 are_younger = self._session.holders.watch()
@@ -597,7 +599,7 @@ class Heartbeat:
                     self._is_watching = True
 
     def _pause(self, used_at: float) -> float:
-        """How long there is nothing to do, in seconds."""
+        """Return the seconds until the next wakeup."""
         pause = self._pause_between_beats(used_at)
         return min(pause, MOMENT) if self._is_watching else pause
 
