@@ -8,7 +8,7 @@ RUN apt-get update \
     && useradd --system --uid 1000 worker
 ENV PATH=/opt/zkfence/bin:$PATH PYTHONUNBUFFERED=1
 WORKDIR /tmp/clone
-COPY pyproject.toml constraints.txt README.md LICENSE ./
+COPY pyproject.toml constraints.txt README.md CHANGELOG.md LICENSE ./
 COPY zkfence zkfence
 COPY receivers receivers
 COPY docs docs

@@ -37,3 +37,17 @@ def test_it_says_which_pages_there_are_instead() -> None:
     assert shown.returncode == 2
     assert "'lock'" in shown.stderr
     assert "locks" in shown.stderr
+
+
+@pytest.mark.parametrize("name", ["changelog", "CHANGELOG.md"])
+def test_changelog_is_shown(name: str) -> None:
+    assert _docs(name).stdout.startswith("# Changelog\n")
+
+
+@pytest.mark.parametrize("command", ["docs", "verify"])
+def test_misplaced_url_password_is_not_printed(command: str) -> None:
+    arguments = [sys.executable, "-c", "from zkfence.cli import main; main()", command, "postgresql://app:hunter2@db/x"]
+    result = subprocess.run(arguments, capture_output=True, text=True, check=False)
+
+    assert result.returncode == 2
+    assert "hunter2" not in result.stdout + result.stderr

@@ -59,6 +59,7 @@ def test_brings_the_pages_that_messages_name(bare: Environment) -> None:
         shown = bare.run("zkfence", "docs", page)
         title, _, _ = (ROOT / "docs" / f"{page}.md").read_text(encoding="utf-8").partition("\n")
         assert (shown.returncode, shown.stdout.partition("\n")[0]) == (0, title)
+    assert bare.run("zkfence", "docs", "changelog").stdout.startswith("# Changelog\n")
 
 
 def test_has_the_two_packages_and_nothing_else(wheel: Path) -> None:

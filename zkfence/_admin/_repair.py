@@ -91,6 +91,12 @@ class Repair:
     objections: tuple[str, ...] = ()
 
 
+def read_namespace_id(client: KazooClient, namespace: str) -> str | None:
+    """Return the namespace's id, or ``None`` if the namespace does not exist."""
+    found = _run(_session_of(client, None), lambda: survey(Layout(namespace)))
+    return None if found is None else found.identity.id
+
+
 def plan(
     client: KazooClient,
     above: Token,

@@ -96,8 +96,7 @@ Lock = Annotated[
         "--lock",
         metavar="ID/NAME",
         show_default=False,
-        help="Lock that guards the resource: <namespace id>/<lock name>. `zkfence epoch raise --above 1.0 --zk HOSTS "
-        "--dry-run` shows the id.",
+        help="Lock that guards the resource: <namespace id>/<lock name>. `zkfence namespace id` prints the id.",
     ),
 ]
 TokenOfLock = Annotated[

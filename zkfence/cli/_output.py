@@ -44,7 +44,7 @@ def without_secrets(message: str, arguments: Iterable[str]) -> str:
 
     for argument in arguments:
         value = re.sub(r"^--[\w-]+=", "", argument)
-        if re.search(r"://.*@|password\s*=", value, re.DOTALL):
+        if re.search(r":/.*@|password\s*=", value, re.DOTALL):
             for quoted in (repr(value), shlex.quote(value), value):
                 message = message.replace(quoted, repr(masked(value)))
     return message

@@ -1,4 +1,4 @@
-"""The commands ``zkfence epoch raise`` and ``zkfence namespace adopt``."""
+"""The commands ``zkfence epoch raise``, ``zkfence namespace adopt`` and ``zkfence namespace id``."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import typer
 
 from zkfence_receivers.words import Token
 
-from .._admin._repair import Remaining, Repair, plan, repair
+from .._admin._repair import Remaining, Repair, plan, read_namespace_id, repair
 from .._config._settings import Config
 from ._options import DryRun, Json, Yes, read_duration, read_token
 from ._output import Output, confirm, refuse
@@ -41,7 +41,7 @@ Run it before starting the workers: resources first claimed under the new ensemb
 """
 
 epoch: Final = typer.Typer(no_args_is_help=True, help="Repair tokens after a ZooKeeper restore.")
-namespace: Final = typer.Typer(no_args_is_help=True, help="Recover from the loss of an ensemble.")
+namespace: Final = typer.Typer(no_args_is_help=True, help="Show the namespace id, or recover a lost ensemble's.")
 
 
 Above = Annotated[
@@ -81,6 +81,17 @@ def adopt_namespace(
     as_json: Json = False,
 ) -> None:
     _Command(above, config, namespace_id, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
+
+
+@namespace.command("id")
+@with_config
+def show_id(config: Config) -> None:
+    """Print the namespace's id, which stamps and marks contain. Exit with 1 if the namespace does not exist."""
+    with zookeeper(config) as client:
+        found = read_namespace_id(client, config.namespace)
+    if found is None:
+        refuse(f"Namespace {config.namespace} does not exist. Check --namespace, or acquire any lock to create it.")
+    typer.echo(found)
 
 
 class _Command:

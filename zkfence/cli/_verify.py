@@ -17,6 +17,8 @@ from rich.text import Text
 from zkfence.verify import History, HistoryError, Nodes, Operation, Report, Violation, check, read_history
 from zkfence_receivers import Token
 
+from ._output import without_secrets
+
 _SHOWN: Final = 10  # violations that are shown one by one
 _VIOLATED, _UNUSABLE = 1, 2
 _UNKNOWN: Final = "outcome unknown"
@@ -53,7 +55,7 @@ def verify(histories: Histories, zk_log: ZooKeeper = None, as_json: Json = False
             raise HistoryError("nothing was recorded, so there is nothing to check")
         report = check(history, Nodes.read(*zk_log) if zk_log else None)
     except (HistoryError, OSError) as error:
-        typer.echo(str(error), err=True)
+        typer.echo(without_secrets(str(error), map(str, (*histories, *(zk_log or ())))), err=True)
         raise typer.Exit(_UNUSABLE) from error
     if as_json:
         typer.echo(json.dumps(_as_dict(history, report), indent=2))
