@@ -37,6 +37,7 @@ autodoc_typehints_format = "short"
 
 # A page that is missing here fails the build.
 NAVIGATION = {
+    "Getting started": ["tutorial"],
     "Locks": ["locks", "per-entity", "asyncio", "delegates", "run", "containers", "leaving-kazoo"],
     "Stores": [
         "receivers",
@@ -87,6 +88,12 @@ def show_public_bases(_app: Sphinx, _name: str, made: type, _options: Any, bases
     bases[:] = [base for base in bases if "._" not in base.__module__] or ours[:1] or [object]
 
 
+def hide_module_maps(_app: Sphinx, _kind: str, _name: str, _object: Any, _options: Any, lines: list[str]) -> None:
+    """Cut package docstrings where they start to list private modules."""
+    if "Source layout, for maintainers:" in lines:
+        del lines[lines.index("Source layout, for maintainers:") :]
+
+
 def add_index(app: Sphinx, failure: Exception | None) -> None:
     first = Path(app.outdir, f"{root_doc}.html")
     if not failure and first.exists():
@@ -97,4 +104,5 @@ def setup(app: Sphinx) -> None:
     app.connect("source-read", add_navigation)
     app.connect("missing-reference", leave_unlinked)
     app.connect("autodoc-process-bases", show_public_bases)
+    app.connect("autodoc-process-docstring", hide_module_maps)
     app.connect("build-finished", add_index)

@@ -4,7 +4,7 @@
 `LocalMariaDB`, `LocalS3` and `LocalMoto` start server processes. `Zombie` pauses a worker until its session expires. A
 POSIX system is required.
 
-Modules:
+Source layout, for maintainers:
 
 - ``plugin``: the pytest fixtures.
 - ``_ensemble``, ``_node``: real ZooKeeper servers. ``_installation`` locates ZooKeeper and Java.

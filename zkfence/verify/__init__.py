@@ -2,7 +2,7 @@
 
 ``zkfence verify`` runs the checker. ``zkfence docs verify`` describes the invariants and the history format.
 
-Modules:
+Source layout, for maintainers:
 
 - ``_recorder``: the recorder, with its proxies in ``_recorded_locks`` and ``_recorded_receivers``.
 - ``_history``: reads and writes history files.

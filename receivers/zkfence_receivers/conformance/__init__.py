@@ -33,8 +33,10 @@ The suite covers token comparison, atomicity, durability, lock pinning, reordere
 changes, readers, streams, snapshots and datasets. It kills processes but does not simulate power failures, so it cannot
 detect a store that acknowledges writes before they reach the disk.
 
-Source layout, for maintainers: ``_checks`` contains the tests, ``_harness`` the interface to the store, and ``_grant``
-and ``_vectors`` the test inputs. ``_interleaving`` interleaves two clients line by line, ``_load`` generates concurrent
+Source layout, for maintainers:
+
+``_checks`` contains the tests, ``_harness`` the interface to the store, and ``_grant`` and
+``_vectors`` the test inputs. ``_interleaving`` interleaves two clients line by line, ``_load`` generates concurrent
 load, and ``_child`` runs ``_process`` as a client that can be killed. ``_blocking`` adapts asyncio receivers.
 """
 

@@ -2,7 +2,7 @@
 
 See ``zkfence.testing`` for ZooKeeper servers, pytest fixtures and pausing workers.
 
-Modules:
+Source layout, for maintainers:
 
 - ``_redis``, ``_postgres``, ``_mariadb``, ``_s3``: the servers for each store.
 - ``_server``: their base class, binary lookup and port allocation.
