@@ -1,4 +1,4 @@
-"""Acquiring: the recipe, once for every kind of lock. docs/internals/protocol.md gives the reasons."""
+"""The acquisition recipe shared by all lock types. The rationale is in docs/internals/protocol.md."""
 
 from __future__ import annotations
 
@@ -39,21 +39,21 @@ from ._shared_epoch import opening
 
 
 class Procedure(Protocol):
-    """A way to a grant."""
+    """The common interface of lock and semaphore acquisitions."""
 
     @property
     def attempts(self) -> Sequence[Attempt]:
-        """All that may have left a node so far, in the order in which they are to be left."""
+        """The attempts that may have created a node so far, in the order in which they must be cleaned up."""
 
     def run(self) -> Steps[Granted | None]:
-        """Queue, wait for the turn, be granted. ``None`` where it would have to wait and must not.
+        """Join the queue and wait for the grant. Return ``None`` if the lock is busy and the call is non-blocking.
 
-        The caller leaves (`leave`) every attempt whenever this does not return a grant.
+        Unless a grant is returned, the caller must call `leave` for every attempt.
         """
 
 
 class Acquisition:
-    """One run of the recipe. ``reads_own``: no grant before the own node was read, which detects an unusable ACL."""
+    """One acquisition of a lock. With ``reads_own``, the node is read before the grant to detect an unusable ACL."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class Acquisition:
         return (self._attempt,)
 
     def run(self) -> Steps[Granted | None]:
-        """See `Procedure`."""
+        """Acquire the lock, retrying with backoff if the node or the session is lost."""
         tries = 0
         while True:
             try:
@@ -109,12 +109,12 @@ class Acquisition:
             facts = yield from find_epoch(
                 attempt, session, self._fresh_id, closed=facts.epoch, missing=not attempt.path
             )
-            if attempt.path and attempt.epoch != facts.epoch:  # another client rolled the lock: leave the closed path
+            if attempt.path and attempt.epoch != facts.epoch:  # another client rolled the lock: delete the stale node
                 yield from delete_surely(attempt.path, attempt.czxid)
                 attempt.gone()
         if facts.is_sealed(session):
             facts = session.cache.add_lock(attempt.lock_path, facts)
-        else:  # not cached: the node may be from an earlier namespace, which the queue finds out by reading it again
+        else:  # the node may belong to an earlier namespace, so skip the cache and make the queue read the node again
             attempt.connection = None
             facts = LockFacts((yield from find_namespace(attempt.layout, session, self._fresh_id)), facts.epoch)
         facts.prediction.record(number)
@@ -124,16 +124,18 @@ class Acquisition:
         return (yield from Queue(attempt, session, facts, number, wait=self._wait, ceiling=self._ceiling).run(look))
 
     def _is_first(self, facts: LockFacts, number: int, look: Node | None) -> bool:
-        """Whether the lock was free. An only child is the own node if its creation was the last change."""
+        """Return whether the lock was free. A single child is the attempt's node if its creation was the last
+        change.
+        """
         is_alone = look is not None and look.stat.numChildren == 1 and look.stat.pzxid == self._attempt.czxid
         return facts.older_epochs_empty and (is_alone or number == 0)
 
-    # --- entering -----------------------------------------------------------------------------------------------
+    # --- creating the node ------------------------------------------------------------------------------------------
 
     def _enter(self, facts: LockFacts) -> Steps[Node | None]:
-        """Create the own node and read the counter path, in one batch. Also watch the node if its name is predictable.
+        """Create the attempt's node and read the counter path in one batch. Watch the node if its name is predictable.
 
-        Returns the read of the counter path, if any. No own node afterwards means that the counter path does not exist.
+        Return the counter path's node if it was read. If ``attempt.path`` stays empty, the counter path does not exist.
         """
         attempt, epoch = self._attempt, facts.epoch
         counter = counter_path(attempt.lock_path, epoch)
@@ -143,7 +145,7 @@ class Acquisition:
             reads.append(Get(f"{counter}/{contender_name(attempt.kind.prefix, 0)}", watch=True))
         tries = 0
         while True:
-            yield WaitConnected()  # what is not sent need not be looked for afterwards
+            yield WaitConnected()  # a create that was never sent needs no recovery
             attempt.creating(epoch)
             connection = self._session.connection
             replies = yield from send(create, *reads)
@@ -169,7 +171,7 @@ class Acquisition:
             if look is None or isinstance(look, Failure):
                 return None
             if reads[-1].path == attempt.path:
-                attempt.path = reads[-1].path  # kazoo keeps this string with the watch: one copy is enough
+                attempt.path = reads[-1].path  # share the string that kazoo stores with the watch, to save memory
                 self._note_watch(replies.results[-1], connection)
             return cast(Node, unwrap(look))
 
@@ -181,16 +183,16 @@ class Acquisition:
             raise StartOver from None
 
     def _note_watch(self, own: object, connection: int) -> None:
-        """``own``: the result of a watching read of the own node's path."""
+        """Record that the attempt's node is watched. ``own`` is the result of the read that set the watch."""
         if isinstance(own, NoNode):
             raise StartOver
         if isinstance(own, Node) and own.stat.czxid == self._attempt.czxid:
             self._attempt.connection = connection
 
     def _after_node_exists(self, epoch: int, counter: str) -> Steps[Created | None]:
-        """The name that the counter gave is taken. ``None``: try again, perhaps in another epoch.
+        """Handle `NodeExists` from a sequential create. Return the attempt's node if it exists, or ``None`` to retry.
 
-        It is never a proof that the path is closed: it may be the own node, or anybody's.
+        The error does not prove that the counter path is closed: the name may belong to this or any other client.
         """
         attempt = self._attempt
         found = yield from own_node(attempt, self._session)
@@ -210,7 +212,7 @@ class Acquisition:
                         raise ForeignNode(f"{counter}/{closing.name}")
                     if not self._wait:
                         raise WouldWait
-                    yield WaitChanged()  # its owner rolls the lock, or leaves
+                    yield WaitChanged()  # the node's owner will roll the lock or delete the node
                     return None
         for contender in contenders:
             (node,) = yield from read(Get(f"{counter}/{contender.name}"))

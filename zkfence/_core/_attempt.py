@@ -1,4 +1,4 @@
-"""Attempt: one contender, from its first request to its grant or its leaving."""
+"""The state of one contender, from its first request until its node is deleted."""
 
 from __future__ import annotations
 
@@ -14,52 +14,52 @@ from ._operations import Created, SessionView
 
 
 class State(Enum):
-    """How much of an attempt may be in ZooKeeper."""
+    """The state of an attempt's node in ZooKeeper."""
 
-    IDLE = auto()  # nothing
-    CREATING = auto()  # a node may exist: a create was sent and its answer is not known
-    QUEUED = auto()  # exactly the node ``path``
+    IDLE = auto()  # no node exists
+    CREATING = auto()  # a create was sent and its outcome is unknown, so a node may exist
+    QUEUED = auto()  # the node exists at ``path``
 
 
 class NodeQuota(Protocol):
-    """Where the room is reserved that the attempt's node takes in its session."""
+    """The session's limit on the total size of its ephemeral node paths."""
 
     def cancel(self, node: Attempt) -> None: ...
 
 
 @dataclass(slots=True)
 class Attempt:
-    """What has to be known to leave without a trace, wherever the attempt is interrupted."""
+    """The state needed to delete a contender's nodes, at whatever point the acquisition is interrupted."""
 
     layout: Layout
     lock_name: str
     guid: str
-    data: bytes  # the contender's node
+    data: bytes  # the content of the contender's node
     kind: Kind = EXCLUSIVE
-    reserve: Callable[[Attempt, int], None] | None = None  # room for a path of so many bytes; raises if there is none
+    reserve: Callable[[Attempt, int], None] | None = None  # reserves quota for a path length, or raises
     lock_path: str = ""
     state: State = State.IDLE
-    epoch: int = 0  # in whose counter path a node may exist
+    epoch: int = 0  # the epoch of the counter path in which a node may exist
     path: str = ""
-    czxid: int = 0  # tells the own node from one at the same path, in a namespace that was made anew
+    czxid: int = 0  # the creation id, which distinguishes this node from one at the same path in a recreated namespace
     session_id: int = 0
-    connection: int | None = None  # the node is watched, as long as the connection is this one
-    lost_creates: bool = False  # a lost create may still be applied late: a second node
-    facts: LockFacts | None = None  # once it is granted: what was known of the lock then
-    marker: str = ""  # the path of a marker that may exist: see `_shared_epoch`
-    watermark: int | None = None  # to be left behind: every contender up to this one is gone
+    connection: int | None = None  # the connection on which the node is watched
+    lost_creates: bool = False  # a create without a response may still be applied, producing a second node
+    facts: LockFacts | None = None  # the cached lock state at the time of the grant
+    marker: str = ""  # the path of a marker node that may exist; see `_shared_epoch`
+    watermark: int | None = None  # written on release: all contenders up to this number have left
     quota: NodeQuota | None = None
     reserved: int = 0
     runners: Sequence[str] = ()  # the GUIDs of the enclosing `zkfence run` commands that hold a lock of this name
     may_write: Callable[[], bool] | None = None  # whether the client is known to have WRITE permission on its new nodes
-    temporary: bool = False  # it creates the lock's node and counter path as containers
+    temporary: bool = False  # create the lock's node and counter path as container nodes
 
     def __post_init__(self) -> None:
         self.lock_path = self.lock_path or self.layout.lock(self.lock_name)
 
     @property
     def counter(self) -> str:
-        """The counter path in which a node may exist."""
+        """The counter path in which the attempt's node may exist."""
         return counter_path(self.lock_path, self.epoch)
 
     @property
@@ -76,27 +76,28 @@ class Attempt:
         self.state = State.CREATING
 
     def is_surely_own(self, session: SessionView) -> bool:
-        """What is at its path can be no other node than the own one."""
+        """Return whether ``path`` is known not to have been reused for another client's node."""
         return self.connection == session.connection or (self.facts is not None and self.facts.is_sealed(session))
 
     def queued(self, created: Created, session_id: int | None) -> None:
-        """``session_id``: the present one, which should be the node's: one number for all who hold."""
+        """Record the created node. The current ``session_id`` is stored if it is the owner, to share one int object."""
         owner = created.stat.ephemeralOwner
         self.czxid, self.connection = created.stat.czxid, None
         self.session_id = session_id if session_id == owner else owner
-        self.state, self.path = State.QUEUED, created.path  # last: who is interrupted before looks for the node
+        # set last, so that cleanup after an interrupt finds the node
+        self.state, self.path = State.QUEUED, created.path
 
     def granted(self) -> None:
-        """There may be many thousands of these from now on: let go of what only an acquisition needs."""
+        """Drop the fields that only an acquisition needs, since a client may hold thousands of grants."""
         self.data, self.reserve, self.may_write = b"", None, None
 
     def gone(self) -> None:
-        """Its node is not there any more. A lost create may still come, as long as the session lives."""
+        """Record that the node no longer exists. A lost create may still be applied while the session is alive."""
         self.state, self.path, self.watermark, self.facts = State.IDLE, "", None, None
         if self.quota is not None:
             self.quota.cancel(self)
 
     def session_lost(self) -> None:
-        """The session took every node of the attempt with it."""
+        """Record that the session has expired, which deletes all of the attempt's nodes."""
         self.gone()
         self.lost_creates, self.marker = False, ""

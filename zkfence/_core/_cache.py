@@ -1,4 +1,4 @@
-"""What a session knows about its namespaces and locks. Lock objects keep none of it."""
+"""The per-session cache of namespace and lock state, shared by all lock objects."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Final, NamedTuple
 
 from ._seal import Seal, SealChecker
 
-CAPACITY: Final = 4096  # lock names; a miss costs one round trip
+CAPACITY: Final = 4096  # the number of locks to cache; a miss costs one round trip
 
 
 class SharedEpoch(NamedTuple):
-    """An epoch above those of all deleted locks, as long as `_shared_epoch.deletions` has this value."""
+    """An epoch above those of all deleted locks. Valid while `_shared_epoch.deletions` returns ``deletions``."""
 
     epoch: int
     deletions: tuple[int, int] | None  # None: unknown, so the epoch cannot be reused
@@ -21,7 +21,7 @@ class SharedEpoch(NamedTuple):
 
 @dataclass(slots=True)
 class Namespace:
-    """A namespace node as it was read. Valid while the seal is unbroken."""
+    """A cached namespace node. Valid until its watch, ``seal``, fires."""
 
     seal: Seal
     id: str
@@ -32,10 +32,10 @@ class Namespace:
 
 @dataclass(slots=True)
 class Prediction:
-    """Selects which reads are sent. A wrong value costs a round trip and never grants a lock."""
+    """A hint that selects which reads are sent. A wrong value costs a round trip, but never grants a lock."""
 
     last: int = -1  # the session's latest sequence number
-    is_alone: bool = False  # no other client took a number just before that one
+    is_alone: bool = False  # whether that number directly followed the session's previous one
 
     @classmethod
     def for_new_lock(cls) -> Prediction:
@@ -47,13 +47,13 @@ class Prediction:
 
     @property
     def expects_first(self) -> bool:
-        """The session has just opened the lock, so its contender will probably get number 0."""
+        """Whether the session has just created the lock, so that its contender will probably get number 0."""
         return self.is_alone and self.last == -1
 
 
 @dataclass(slots=True)
 class LockFacts:
-    """Facts about one counter path that grants depend on. They apply to a node if `is_sealed` after its creation."""
+    """Cached state of one counter path. It applies to a node only if `is_sealed` is true after the node's creation."""
 
     namespace: Namespace
     epoch: int
@@ -61,12 +61,12 @@ class LockFacts:
     prediction: Prediction = field(default_factory=Prediction)
 
     def is_sealed(self, session: SealChecker) -> bool:
-        """Paths are reused only in a recreated or restored namespace, and both break the seal."""
+        """Return whether the entry is still valid. Recreating or restoring the namespace invalidates it."""
         return session.is_unbroken(self.namespace.seal)
 
 
 class Cache:
-    """Keeps the most recently used locks. Needs no mutex: a race between threads only loses an entry."""
+    """An LRU cache of lock state. It needs no mutex, because a race between threads only loses an entry."""
 
     def __init__(self, session: SealChecker) -> None:
         self._session = session
@@ -78,7 +78,7 @@ class Cache:
         return known if known is not None and self._session.is_unbroken(known.seal) else None
 
     def add_namespace(self, namespace: Namespace) -> Namespace:
-        """Returns the entry to use, which a concurrent acquisition may have added."""
+        """Cache the namespace and return the entry to use, which a concurrent acquisition may have added."""
         path = namespace.seal.path
         namespace = self._namespaces[path] = self.namespace(path) or namespace
         return namespace
@@ -92,7 +92,7 @@ class Cache:
         return facts if facts.is_sealed(self._session) else None
 
     def add_lock(self, path: str, facts: LockFacts) -> LockFacts:
-        """Returns the entry to use, which a concurrent acquisition may have added."""
+        """Cache the lock and return the entry to use, which a concurrent acquisition may have added."""
         known = self.lock(path)
         if known is not None and known.namespace is facts.namespace and known.epoch == facts.epoch:
             return known

@@ -1,4 +1,4 @@
-"""Contender: one who holds a lock or waits for it, as its node tells; and who they all are."""
+"""Listing the holders and waiters of a lock, and verifying that a grant is still held."""
 
 from __future__ import annotations
 
@@ -30,22 +30,22 @@ from ._operations import (
     unwrap,
 )
 
-_HELD_SINCE: Final = "held"  # in a contender's data
+_HELD_SINCE: Final = "held"  # the key in a contender's node data
 
 
 def list_contenders(layout: Layout, lock_name: str) -> Steps[Sequence[Contender]]:
-    """Everybody who holds the lock or waits for it, in the order in which they are served."""
+    """Return the lock's holders and waiters in queue order."""
     line = yield from read_line([layout.lock(lock_name)])
     return (yield from _told(layout, {lock_name: line}))[lock_name]
 
 
 def list_holders(layout: Layout, lines: Mapping[str, Sequence[Place]]) -> Steps[Mapping[str, Sequence[Contender]]]:
-    """Those who hold each lock, by its name, given its line. Of the others no more than their names is read."""
+    """Return the holders of each lock, given its queue. The nodes of waiters are not read."""
     return (yield from _told(layout, {name: _at_the_head(line) for name, line in lines.items()}))
 
 
 def find_holder(layout: Layout, lock_name: str) -> Steps[Contender | None]:
-    """The first one who holds the lock: the first in the line. Of the others no more than their names is read."""
+    """Return the lock's first holder, or ``None`` if the lock is free. Later contenders are not read."""
     for place in (yield from read_line([layout.lock(lock_name)])):
         for holder in (yield from _told(layout, {lock_name: [place]}))[lock_name]:
             return holder
@@ -53,13 +53,13 @@ def find_holder(layout: Layout, lock_name: str) -> Steps[Contender | None]:
 
 
 def read_line(lock_paths: Sequence[str]) -> Steps[Sequence[Place]]:
-    """The places in all of these locks."""
+    """Return the queue entries of all the given locks."""
     found = yield from read_lock_nodes(lock_paths)
     return [place for lock in found.values() if not isinstance(lock, NoNode) for place in unwrap(lock).line]
 
 
 def slots_of(layout: Layout, lock_name: str, line: Sequence[Place]) -> Sequence[str]:
-    """The paths of the slots' own locks, where these are a semaphore's contenders."""
+    """Return the paths of a semaphore's slot locks, or an empty list for other lock types."""
     permits = max((kind_of(place.prefix).permits for place in line), default=0)
     return [layout.lock(slot_name(lock_name, slot)) for slot in range(permits)]
 
@@ -70,8 +70,8 @@ def _at_the_head(line: Sequence[Place]) -> Sequence[Place]:
 
 
 def _who_holds(prefixes: Iterable[str]) -> Iterator[bool]:
-    """Whether each one in a line does."""
-    ahead: Counter[str] = Counter()  # so many of each prefix
+    """Yield whether each contender in a queue holds the lock, given their node name prefixes."""
+    ahead: Counter[str] = Counter()  # the number of preceding contenders per prefix
     for prefix in prefixes:
         kind = kind_of(prefix)
         yield ahead.total() - sum(ahead[beside] for beside in kind.beside) < kind.places
@@ -79,10 +79,10 @@ def _who_holds(prefixes: Iterable[str]) -> Iterator[bool]:
 
 
 def _told(layout: Layout, lines: Mapping[str, Sequence[Place]]) -> Steps[Mapping[str, Sequence[Contender]]]:
-    """Those of each line who are still there."""
+    """Read the nodes in each queue and return them as `Contender` objects, skipping deleted ones."""
     nodes = yield from _read_nodes([place.path for line in lines.values() for place in line])
     slots = [path for lock_name, line in lines.items() for path in slots_of(layout, lock_name, line)]
-    in_slots: dict[str, tuple[Token, dict[str, Any]]] = {}  # by the GUID of the acquisition
+    in_slots: dict[str, tuple[Token, dict[str, Any]]] = {}  # keyed by the acquisition's GUID
     if slots:
         slot_line = yield from read_line(slots)
         slot_nodes = yield from _read_nodes([place.path for place in slot_line])
@@ -109,7 +109,7 @@ def _contender(
     pid = fields.get("pid")
     token: Token | None = place.token
     held_since = _time(fields, _HELD_SINCE)
-    if kind.permits:  # it contends for a slot only once there is one for it
+    if kind.permits:  # a semaphore's token comes from its slot, which waiters do not have yet
         token, in_slot = in_slots.get(holder, (None, {}))
         held_since = _time(in_slot, "since")
     return Contender(
@@ -128,14 +128,15 @@ def _contender(
 
 
 def _read_nodes(paths: Sequence[str]) -> Steps[Mapping[str, Node]]:
-    """Those that are still there."""
+    """Read the nodes at ``paths``, omitting those that no longer exist."""
     nodes = yield from read_many([Get(path) for path in paths])
     return {path: unwrap(node) for path, node in zip(paths, nodes, strict=True) if not isinstance(node, NoNode)}
 
 
 def write_down(held: Sequence[tuple[str, int, float]]) -> Steps[None]:
-    """Let up to a hundred holders' nodes tell since when they hold: their paths and creation ids, and seconds since
-    1970. What is refused, or not there any more, stays as it is. Whoever waits behind one of them looks again.
+    """Store the grant time in the nodes of up to 100 holders, given as ``(path, czxid, Unix time)``.
+
+    Deleted nodes and rejected writes are skipped. Each write wakes the waiters that watch the node.
     """
     while held:
         nodes = yield from read(*(Get(path) for path, _, _ in held))
@@ -162,13 +163,13 @@ def _text(fields: dict[str, Any], name: str) -> str:
 
 
 def is_surely_held(path: str, czxid: int, session_id: int, session: SessionView) -> Steps[bool]:
-    """Whether the node ``path`` of a grant was there at some moment after this began: so long, nobody else can have
-    had a larger token. ``False`` where that is not certain. Asks once, and never again.
+    """Return whether a grant's node existed at some point during this call, which rules out a higher token until then.
 
-    The check is a quorum write: the leader commits it, and a server that lags or was deposed cannot. It knows nothing
-    of creation ids, so the node is read behind it: a session is FIFO, so the read sees everything up to the check. The
-    very node, then, was there when the check was committed, and not another one that was made at its path since. A
-    wiped ensemble may issue a creation id again, but not to a session that it does not know.
+    Return ``False`` if that is uncertain. The request is not retried.
+
+    The check is a quorum write, which a lagging or deposed server cannot commit. It cannot compare creation ids, so the
+    node is read afterwards: a session's requests are ordered, so a matching id shows that the same node was checked. A
+    wiped ensemble may reissue a creation id, but does not know the session.
     """
     replies = yield from send(Multi((Check(path),)), Get(path))
     checked, node = replies.results
@@ -181,10 +182,10 @@ def is_surely_held(path: str, czxid: int, session_id: int, session: SessionView)
 
 
 def is_stamp_current(layout: Layout, stamp: Stamp) -> Steps[bool]:
-    """Whether the grant that made ``stamp`` held its lock at some moment after this began: the node that its token
-    names was there, and was its holder's. As `is_surely_held`, by what a stamp tells; without an answer it asks again.
+    """Return whether the grant that issued ``stamp`` held its lock at some point during this call.
 
-    Raises `InvalidStamp` for one of another namespace, or without a lock or a holder, and `SessionLost`.
+    Like `verify_held`, but identifies the node by the stamp's token and holder, and retries after a connection loss.
+    Raises `InvalidStamp` if the stamp has another namespace or lacks a lock or holder, and `SessionLost`.
     """
     named = {"Fencing-Lock": stamp.lock, "Fencing-Holder": stamp.holder}
     if missing := [header for header, text in named.items() if not text]:
@@ -200,7 +201,7 @@ def is_stamp_current(layout: Layout, stamp: Stamp) -> Steps[bool]:
             f"lock {stamp.lock!r} of this stamp belongs to another ZooKeeper or namespace, not to {layout.namespace}"
         )
     counter = counter_path(layout.lock(lock_name), stamp.token.epoch)
-    # A semaphore's token is that of a slot, an exclusive lock. A writer may have become a reader, and writes no more.
+    # A semaphore's token belongs to a slot, which is an exclusive lock. A downgraded writer is valid only for reads.
     for prefix in (EXCLUSIVE.prefix, READ.prefix) if stamp.mode is Mode.READ else (EXCLUSIVE.prefix,):
         path = f"{counter}/{contender_name(prefix, stamp.token.sequence)}"
         while True:

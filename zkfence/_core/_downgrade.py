@@ -1,4 +1,4 @@
-"""Downgrade: a writer that holds becomes a reader that holds, and nobody gets in between."""
+"""Atomic downgrade of a write lock to a read lock."""
 
 from __future__ import annotations
 
@@ -32,17 +32,17 @@ NODE_DELETED: Final = "its node was deleted"
 
 
 def downgrade(attempt: Attempt, session: SessionView) -> Steps[None]:
-    """Put a reader's node with the *same number* in the place of the writer's, in one transaction.
+    """Replace the writer's node with a reader node of the *same number*, in one transaction.
 
-    With a new number it would stand behind the writers that wait by now, and the first of these would see nobody in
-    front. Raises `LockLost`, `SessionLost`. Whatever ends it early, `leave` finds the node, be it the one or the other.
+    A new number would queue it behind the waiting writers, and the first of them would acquire the lock. If the
+    downgrade is interrupted, `leave` finds whichever node exists. Raises `LockLost` or `SessionLost`.
     """
     writer = attempt.path
     (own,) = yield from read(Get(writer))
     if isinstance(own, NoNode) or unwrap(own).stat.czxid != attempt.czxid:
         raise LockLost(attempt.lock_name, NODE_DELETED)
     reader = f"{attempt.counter}/{contender_name(READ.prefix, sequence_of(writer))}"
-    # Watches then report a change. The next waiter would take a deletion for a release.
+    # Write first so that watches report a change: the next waiter would mistake a deletion for a release.
     notice = [SetData(writer, own.data)] if allows_handoff(own.data) else []
     change = Multi((*notice, Delete(writer), Create(reader, own.data, ephemeral=True)))
     had_lost_creates, attempt.lost_creates = attempt.lost_creates, True
@@ -50,9 +50,9 @@ def downgrade(attempt: Attempt, session: SessionView) -> Steps[None]:
         try:
             yield from ask(change)
         except ConnectionLost:
-            continue  # applied or not: it cannot be twice
+            continue  # safe to retry: the transaction cannot be applied twice
         except NoNode:
-            pass  # it was applied, or somebody has deleted the node
+            pass  # an earlier attempt succeeded, or another client deleted the node
         except NodeExists:
             raise ForeignNode(reader) from None
         break
@@ -60,10 +60,10 @@ def downgrade(attempt: Attempt, session: SessionView) -> Steps[None]:
     own, counter = yield from read(Get(reader, watch=True), Exists(attempt.counter))
     if isinstance(own, NoNode) or guid_of(unwrap(own).data) != attempt.guid:
         raise LockLost(attempt.lock_name, NODE_DELETED)
-    if isinstance(counter, NoNode) or unwrap(counter).czxid > attempt.czxid:  # the namespace was recreated meanwhile
+    if isinstance(counter, NoNode) or unwrap(counter).czxid > attempt.czxid:  # the namespace was recreated
         raise LockLost(attempt.lock_name, NODE_DELETED)
     if not attempt.session_id == own.stat.ephemeralOwner == session.session_id:
-        raise SessionLost  # a server that lags may still show the node
+        raise SessionLost  # a lagging server may still show the expired session's node
     attempt.kind, attempt.watermark = READ, None
     attempt.queued(Created(reader, own.stat), session.session_id)
     attempt.connection, attempt.lost_creates = connection, had_lost_creates

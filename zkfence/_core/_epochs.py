@@ -1,4 +1,4 @@
-"""Opening: which counter path is a lock's current one; opens a lock, and rolls it to the next epoch."""
+"""Finding a lock's current epoch, creating namespaces and locks, and epoch rollover."""
 
 from __future__ import annotations
 
@@ -49,13 +49,13 @@ from ._shared_epoch import may_share, reserve_name, share_epoch
 
 _log: Final = get_logger()
 _WARN_AT: Final = EPOCHS // 2
-_SPREAD: Final = 2  # every opening of the namespace is a rival, and each of their tries takes two round trips
+_SPREAD: Final = 2  # start with a longer backoff: all new locks compete for /epoch, at two round trips per attempt
 
 
 def find_namespace(layout: Layout, session: SessionView, fresh_id: Callable[[], str]) -> Steps[Namespace]:
-    """Read and seal the namespace, unless it is cached; create it if it does not exist.
+    """Return the cached namespace, or read and watch it. Create it if it does not exist.
 
-    ``fresh_id`` returns another id each time: a namespace that was deleted meanwhile may have issued tokens.
+    ``fresh_id`` must return a new id on every call, because a deleted namespace may already have issued tokens.
     """
     while (known := session.cache.namespace(layout.namespace)) is None:
         seal = Seal(layout.namespace, session.connection)
@@ -70,12 +70,12 @@ def find_namespace(layout: Layout, session: SessionView, fresh_id: Callable[[], 
 
 
 def facts_of(namespace: Namespace, lock: str, node: Node) -> LockFacts:
-    """From the lock's node. If its current counter path turns out to exist, an only child was that path."""
+    """Build a cache entry from the lock's node. A single child is the current counter path, if that path exists."""
     return LockFacts(namespace, load_lock_epoch(lock, node.data), older_epochs_empty=node.stat.numChildren == 1)
 
 
 def find_existing(attempt: Attempt, session: SessionView) -> Steps[LockFacts | None]:
-    """A lookup with a single read, for a lock that probably exists. ``None``: use `find_epoch`."""
+    """Look up a lock that probably exists with a single read. Return ``None`` to fall back to `find_epoch`."""
     namespace = session.cache.namespace(attempt.layout.namespace)
     if namespace is not None and namespace.issued:
         (node,) = yield from read(Get(attempt.lock_path))
@@ -85,7 +85,7 @@ def find_existing(attempt: Attempt, session: SessionView) -> Steps[LockFacts | N
 
 
 def reserve_new(attempt: Attempt, session: SessionView) -> Steps[LockFacts | None]:
-    """Reserve a temporary lock without a lookup, if the last name was new too. ``None``: use `find_epoch`."""
+    """Reserve a temporary lock without a lookup if the previous name was new. Return ``None`` to use `find_epoch`."""
     namespace = session.cache.namespace(attempt.layout.namespace)
     if namespace is None or namespace.issued or not attempt.temporary:
         return None
@@ -100,21 +100,21 @@ def find_epoch(
     closed: int | None = None,
     missing: bool = False,
 ) -> Steps[LockFacts]:
-    """The lock's current epoch; makes the namespace and opens the lock where they are not there yet.
+    """Return the lock's current epoch, creating the namespace and the lock if necessary.
 
-    ``closed`` is an epoch whose counter path cannot be used: because the attempt's own node in it has a closing number
-    (the node is deleted, in the same transaction that rolls the lock), or, with ``missing``, because the path was not
-    there. The lock is rolled only if that epoch is still its current one.
+    ``closed`` is an epoch whose counter path is unusable: either the attempt's node in it has a closing number, or,
+    with ``missing``, the path did not exist. If that epoch is still current, the lock is rolled to a new one, and the
+    attempt's node is deleted in the same transaction.
 
-    If ``attempt.marker`` is set afterwards, the caller must send `_shared_epoch.opening`. A temporary attempt may be
-    queued in the returned epoch already. Raises `SessionLost`.
+    If ``attempt.marker`` is set afterwards, the caller must send `_shared_epoch.opening`. A temporary attempt may
+    already be queued in the returned epoch. Raises `SessionLost`.
     """
     layout, lock = attempt.layout, attempt.lock_path
     tries = 0
-    taken = 0  # a stranger's node stands where this epoch's counter path would
+    taken = 0  # an epoch to skip, because a foreign node occupies its counter path
     while True:
         namespace = yield from find_namespace(layout, session, fresh_id)
-        # /epoch first and the lock after it: a roll based on an older view of the lock then loses on the version.
+        # Read /epoch before the lock, so that a roll based on an outdated lock fails the version check on /epoch.
         reads = [Get(layout.epoch), Get(lock)]
         if attempt.path:
             reads.append(Get(attempt.path))
@@ -123,7 +123,7 @@ def find_epoch(
         found_epoch, found_lock, *found = yield from read(*reads)
         if attempt.path and (isinstance(found[0], NoNode) or unwrap(found[0]).stat.czxid != attempt.czxid):
             attempt.gone()
-            closed = None  # only the own closing node could prove a closure
+            closed = None  # without the attempt's node, there is no proof that the path is closed
         if isinstance(found_epoch, NoNode):
             yield from make_namespace(layout, dump(id=fresh_id()))
             continue
@@ -163,7 +163,7 @@ def find_epoch(
             raise EpochExhausted(layout.namespace)
         if coming >= _WARN_AT:
             _log.warning("namespace %s has used %d of its %d epochs", layout.namespace, coming, EPOCHS)
-        for epoch in range(issued + 1, coming + 1):  # one by one: each raises the version as well
+        for epoch in range(issued + 1, coming + 1):  # one write per epoch keeps the data and the version in step
             changes.append(SetData(layout.epoch, str(epoch).encode(), version))
             version += 1
         if lock_node is None:
@@ -173,10 +173,10 @@ def find_epoch(
         session.epoch_versions[layout.epoch] = version
         try:
             yield from _open_counter(attempt, session, coming, changes)
-        except (BadVersion, NodeExists, NoNode) as failure:  # somebody else was faster, or removed something
+        except (BadVersion, NodeExists, NoNode) as failure:  # a concurrent change by another client
             session.epoch_versions.pop(layout.epoch, None)
             if isinstance(failure, NodeExists) and lock_node is not None:
-                taken = coming  # the version of /epoch was right, so this epoch was never issued
+                taken = coming  # the version of /epoch matched, so this epoch was never issued
             if isinstance(failure, NoNode) and lock_node is None:
                 yield from _check_locks(layout, epoch_node)
             if isinstance(failure, BadVersion) and lock_node is None and may_share(attempt):
@@ -186,15 +186,15 @@ def find_epoch(
             yield Backoff(_SPREAD + tries)
             tries += 1
         except ConnectionLost:
-            continue  # applied or not: the next look tells
+            continue  # the next read shows whether it was applied
         else:
             return LockFacts(namespace, coming, lock_node is None, prediction=Prediction.for_new_lock())
 
 
 def _remove_childless(lock: str) -> Steps[bool]:
-    """Delete a lock that the server has half removed, unless that is denied. Returns whether to look it up again.
+    """Delete a lock whose counter path the server has removed, if permitted. Return whether to retry the lookup.
 
-    A roll would have to win the compare-and-set of ``/epoch`` against all other openings. A new lock does not.
+    Unlike a new lock, a roll would have to win the compare-and-set of ``/epoch`` against all other clients.
     """
     (result,) = (yield from send(Delete(lock))).results
     if isinstance(result, SessionLost):
@@ -217,7 +217,7 @@ def _open_counter(
 
 
 def _check_locks(layout: Layout, epoch_node: Node) -> Steps[None]:
-    """``/locks`` was made together with ``/epoch``: one without the other is damage, and nothing to wait for."""
+    """Raise `NamespaceDamaged` if ``/locks`` is missing although ``/epoch``, which was created with it, exists."""
     locks, epoch = yield from read(Exists(layout.locks), Get(layout.epoch))
     is_same = not isinstance(epoch, NoNode) and unwrap(epoch).stat.czxid == epoch_node.stat.czxid
     if isinstance(locks, NoNode) and is_same:
@@ -227,11 +227,11 @@ def _check_locks(layout: Layout, epoch_node: Node) -> Steps[None]:
 
 
 def _behind_others(layout: Layout, session: SessionView) -> Steps[tuple[Check, int, int] | None]:
-    """Others of this session are opening locks at the same moment: what ``/epoch`` will be, data and version, once all
-    that they have sent is done, and what has to hold for that. Else all but one would fail, again and again.
+    """Predict the value and version of ``/epoch`` after this session's pending transactions, and return a guard too.
 
-    Both rise by one with each opening, and so the version tells the data; if not all of them are done, ours fails on
-    the version. Only a repair raises the data by more, and it changes the namespace's node as well.
+    Otherwise only one of the session's concurrent lock creations would succeed per round. Each increments both value
+    and version, so a wrong prediction fails the version check. Only a repair adds more to the value, and it also
+    changes the namespace node, which the guard checks. Return ``None`` if the namespace was deleted.
     """
     namespace, epoch = yield from read(Get(layout.namespace), Get(layout.epoch))
     if isinstance(namespace, NoNode) or isinstance(epoch, NoNode):
@@ -243,7 +243,7 @@ def _behind_others(layout: Layout, session: SessionView) -> Steps[tuple[Check, i
 
 
 def _check_issued(attempt: Attempt, current: int) -> Steps[None]:
-    """A lock's epoch above ``/epoch`` is damage, unless one of them was changed, or all was made anew, in between."""
+    """Raise `NamespaceDamaged` if a second read confirms that the lock's epoch is above ``/epoch``."""
     layout = attempt.layout
     before, found, after = yield from read(Get(attempt.lock_path), Get(layout.epoch), Get(attempt.lock_path))
     if any(isinstance(each, NoNode) for each in (before, found, after)):
@@ -256,11 +256,11 @@ def _check_issued(attempt: Attempt, current: int) -> Steps[None]:
 
 
 def make_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[None]:
-    """Make the namespace whole, in one transaction, or find that somebody else has. Half a namespace is damage.
+    """Create the namespace in one transaction, unless another client has. Raise `NamespaceDamaged` if it is partial.
 
-    ``identity`` is the data of its node, ``issued`` the epoch that counts as the last one issued.
+    ``identity`` is the data of the namespace node, and ``issued`` the initial value of ``/epoch``.
     """
-    # The namespace once more behind the others: what is missing in between may have gone with the whole of it.
+    # Read the namespace node again at the end, to distinguish missing children from a concurrent deletion.
     found, locks, epoch, still = yield from read(
         Get(layout.namespace), Get(layout.locks), Get(layout.epoch), Get(layout.namespace)
     )
@@ -272,19 +272,20 @@ def make_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[No
             (there,) = yield from read(Get(ancestor))
             if isinstance(there, NoNode):
                 replies = yield from send(Create(ancestor))
-                # Somebody else may be faster, or the answer be lost: the transaction below tells. A refusal stands.
+                # A race or a lost response shows in the transaction below. Only errors such as access denied are
+                # raised.
                 if not isinstance(replies.results[0], Failure):
                     unwrap(replies.results[0])
         head: Create | SetData = Create(layout.namespace, identity)
     else:
         node: Node = unwrap(found)
         if not isinstance(epoch, NoNode):
-            return  # somebody else has made it since
+            return  # another client has created it
         if isinstance(still, NoNode) or unwrap(still).stat.czxid != node.stat.czxid:
             return
         if node.data or not isinstance(locks, NoNode):
             raise NamespaceDamaged(layout.epoch, "the namespace exists, but its epoch node is missing")
-        head = SetData(layout.namespace, identity, node.stat.version)  # a bare node that an administrator has made
+        head = SetData(layout.namespace, identity, node.stat.version)  # an empty node created by an administrator
     try:
         yield from ask(Multi((head, Create(layout.epoch, str(issued).encode()), Create(layout.locks))))
     except (NodeExists, NoNode, BadVersion, NotEmpty, ConnectionLost):

@@ -1,4 +1,4 @@
-"""Eviction: a lock is taken away from its holder by somebody else, who deletes its nodes."""
+"""Breaking a lock by deleting its holder's nodes."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from ._operations import Backoff, ConnectionLost, Delete, Multi, NoNode, Steps, 
 
 
 def evict(layout: Layout, lock_name: str, token: Token) -> Steps[None]:
-    """See to it that nobody holds the lock with this token any more.
+    """Delete the nodes of the holder with this token, if any. Raises `SessionLost`.
 
-    It can hit nobody else: a contender's path has its epoch and its number, which make the token. Who has a permit of a
-    semaphore has two nodes, and both go together: the next one needs a place as well as a slot. Raises `SessionLost`.
+    No other holder can be affected, because a contender's path contains the epoch and number that form its token. A
+    semaphore holder's permit and slot nodes are deleted together, since the next waiter needs both.
     """
     tries = 0
     while True:
@@ -28,14 +28,14 @@ def evict(layout: Layout, lock_name: str, token: Token) -> Steps[None]:
         try:
             yield from ask(Multi(tuple(Delete(path) for path in doomed)))
         except ConnectionLost:
-            continue  # applied or not: the next look tells
-        except NoNode:  # it leaves by itself
+            continue  # the next read shows whether it was applied
+        except NoNode:  # the holder is releasing the lock concurrently
             yield Backoff(tries)
             tries += 1
 
 
 def holding_name(layout: Layout, lock_name: str) -> Steps[str]:
-    """The name of the semaphore, where this is the name of a slot of it: messages name the slot's own lock."""
+    """Return the semaphore's name if ``lock_name`` is one of its slots, as shown in messages, or else ``lock_name``."""
     semaphore, mark, slot = lock_name.rpartition("#")
     if mark and semaphore and slot.isascii() and slot.isdecimal():
         line = yield from read_line([layout.lock(semaphore)])

@@ -33,7 +33,7 @@ from ._operations import (
 
 
 class Floor(NamedTuple):
-    """``lock`` is the path of a lock that keeps ``epoch`` from being higher, or empty if none does."""
+    """The result of `find_floor`. ``lock`` is the path of a lock that limits ``epoch``, or empty if none does."""
 
     namespace_id: str
     epoch: int
@@ -44,10 +44,10 @@ class Floor(NamedTuple):
 def find_floor(
     layout: Layout, prefix: str, on_progress: Callable[[int, int], object], *, estimate: bool = False
 ) -> Steps[Floor]:
-    """An ``estimate`` changes nothing in ZooKeeper, but may be too high, so it must not be stored.
+    """Compute the floor. An ``estimate`` writes nothing to ZooKeeper, but may be too high and must not be stored.
 
-    Raises `RepairRefused` without a namespace, `NamespaceDamaged`, `SessionLost`, and `AccessDenied` for a lock that
-    cannot be read, whose epoch could be any.
+    Raises `RepairRefused` without a namespace, `NamespaceDamaged`, `SessionLost`, and `AccessDenied` for an unreadable
+    lock, which could have any epoch.
     """
     while True:
         _, before, issued = yield from read(Sync(layout.namespace), Get(layout.namespace), Get(layout.epoch))
@@ -83,11 +83,11 @@ def find_floor(
 
 
 def _end_shared_epochs(layout: Layout) -> Steps[None]:
-    """A session stops opening locks in its cached epoch once any lock was deleted. No lock name has this encoding."""
+    """Invalidate all cached shared epochs by creating and deleting a dummy lock, whose name no real lock can have."""
     dummy = f"{layout.locks}/%retire"
     while True:
         with suppress(ConnectionLost):
-            with suppress(NoNode):  # reported by the listing
+            with suppress(NoNode):  # a missing /locks is reported by the listing that follows
                 yield from ask(Multi((Create(dummy), Delete(dummy))))
             return
 
@@ -101,9 +101,9 @@ def _names(layout: Layout, prefix: str) -> Steps[Sequence[str]]:
 
 
 def _cancel_opening(lock: str, children: Sequence[str]) -> Steps[Sequence[str]]:
-    """A placeholder with a marker may still get any shared epoch. Without it, its client starts over in a new one.
+    """Delete a placeholder's marker, so that its client cannot open the lock in an old shared epoch.
 
-    Returns the lock's children afterwards, because the opening may have been faster.
+    Return the lock's children afterwards, because that client may have won the race.
     """
     for marker in (name for name in children if name.startswith("0") and name.isdecimal()):
         while True:

@@ -1,4 +1,4 @@
-"""Kind: what tells the locks apart. Which of those in front of a contender have to leave before it is its turn."""
+"""The lock types (exclusive, read and semaphore) and the rules for which contenders block each other."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from zkfence_receivers.words import Mode
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """It is a contender's turn while fewer than ``places`` are ahead, not counting those that it may hold ``beside``.
+    """A lock type. A contender is granted once fewer than ``capacity`` incompatible contenders precede it.
 
-    So the last ones of them have to be watched, as many as there are places: one of these has to leave first.
+    A waiter therefore watches the nearest ``capacity`` of them, since one of those must leave first.
     """
 
-    prefix: str  # of its contenders' nodes
-    mode: Mode  # what a grant may do at a receiver
-    family: frozenset[str]  # the prefixes of those that may contend for the same lock
-    beside: frozenset[str] = frozenset()  # prefixes
-    last: bool = False  # a grant means that nobody is ahead any more
-    permits: int = 0  # of a semaphore
+    prefix: str  # the name prefix of its contenders' nodes
+    mode: Mode  # the access that its grants have at a receiver
+    family: frozenset[str]  # the prefixes that may share a lock with this type
+    beside: frozenset[str] = frozenset()  # the prefixes that do not block this type
+    last: bool = False  # a grant implies that all earlier contenders have left
+    permits: int = 0  # 0 unless this is a semaphore
     places: int = 1
 
 
@@ -35,12 +35,12 @@ READ: Final = Kind(_READER, Mode.READ, _READERS_AND_WRITERS, beside=frozenset({_
 
 @lru_cache(maxsize=256)
 def semaphore(permits: int) -> Kind:
-    """Admitted as one of the first ``permits``."""
+    """Return the lock type of a semaphore with this number of permits."""
     prefix = f"s{permits}-"
     return Kind(prefix, Mode.WRITE, frozenset({prefix}), permits=permits, places=permits)
 
 
 def kind_of(prefix: str) -> Kind:
-    """The kind of a contender's prefix."""
+    """Return the lock type for a node name prefix."""
     kinds = {EXCLUSIVE.prefix: EXCLUSIVE, READ.prefix: READ}
     return kinds.get(prefix) or semaphore(int(prefix[1:-1]))

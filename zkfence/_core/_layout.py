@@ -1,4 +1,4 @@
-"""Layout: where a namespace keeps what, and in which format. docs/architecture.md has a picture."""
+"""The ZooKeeper paths and node data formats of a namespace. See docs/architecture.md for a diagram."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from .._errors import NamespaceDamaged
 
 FORMAT: Final = 1
 EPOCHS: Final = 2**32
-CEILING: Final = 2**31 - 2**20  # a path that has handed out this number, or a negative one, is closed
+CEILING: Final = 2**31 - 2**20  # a counter path is closed once it has issued this number or a negative one
 
 MAX_CONTENDER_BYTES: Final = 1024
 MAX_PERMITS: Final = 1000
 _CONTENDER: Final = re.compile(r"([xr]-|s(?:[1-9][0-9]{0,2}|1000)-)([0-9]{10}|-[0-9]{9,10})", re.ASCII)
 _EPOCH: Final = re.compile(r"[1-9][0-9]{0,9}", re.ASCII)
-UNUSABLE: Final = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\U0010ffff]")  # in a path, says ZooKeeper
-DIGITS: Final = 10  # of a contender's number
+UNUSABLE: Final = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\U0010ffff]")  # rejected by ZooKeeper
+DIGITS: Final = 10  # the width of a sequence number in a node name
 
 
 class NodeName(NamedTuple):
-    """A contender, as its node's name tells it. A closing number may stand on several nodes, of different prefixes."""
+    """A parsed contender node name. Nodes with different prefixes can share a number once the counter saturates."""
 
     number: int
     prefix: str
@@ -34,28 +34,28 @@ class NodeName(NamedTuple):
 
 
 def parse_node_name(name: str) -> NodeName | None:
-    """The contender of a node's name; ``None`` for a name that no contender has."""
+    """Parse a contender's node name. Return ``None`` for any other name."""
     match = _CONTENDER.fullmatch(name)
     return None if match is None else NodeName(int(match[2]), match[1], name)
 
 
 def sequence_of(path: str) -> int:
-    """The number at the end of the path that ZooKeeper gave to a contender."""
+    """Return the sequence number at the end of a contender's path."""
     return int(path.rpartition("/")[2].partition("-")[2])
 
 
 def contender_name(prefix: str, number: int) -> str:
-    """The name that ZooKeeper gives to a contender."""
+    """Return the name that ZooKeeper gives to a sequential node with this prefix and number."""
     return f"{prefix}{number:0{DIGITS}d}"
 
 
 def contenders_in(names: Iterable[str]) -> list[NodeName]:
-    """Those children that are contenders, in no order; anything else under a counter path is ignored."""
+    """Return the contenders among a counter path's children, unsorted. Other names are ignored."""
     return [contender for name in names if (contender := parse_node_name(name)) is not None]
 
 
 def epochs_in(names: Iterable[str]) -> list[int]:
-    """The epochs of those children of a lock that are counter paths, in order; anything else beside them is ignored."""
+    """Return the sorted epochs of the counter paths among a lock's children. Other names are ignored."""
     return sorted(epoch for name in names if _EPOCH.fullmatch(name) and (epoch := int(name)) < EPOCHS)
 
 
@@ -87,7 +87,7 @@ class Layout:
 
     @property
     def ancestors(self) -> list[str]:
-        """The nodes above the namespace, the highest first."""
+        """The paths of the namespace's ancestors, from the root down."""
         parts = self.namespace.split("/")[1:-1]
         return ["/" + "/".join(parts[: depth + 1]) for depth in range(len(parts))]
 
@@ -97,9 +97,10 @@ def counter_path(lock: str, epoch: int) -> str:
 
 
 def marker_path(lock: str, guid: str) -> str:
-    """A child of the lock that identifies one opening, and is no longer than a contender's path.
+    """Return the path of the marker node that identifies one attempt to create a lock.
 
-    In every release a repair deletes children with decimal names, and a name with a leading zero is not an epoch.
+    It is no longer than a contender's path. Its name is decimal so that a repair of any zkfence version deletes it, and
+    has a leading zero so that it is not parsed as an epoch.
     """
     return f"{lock}/0{int.from_bytes(sha256(guid.encode()).digest()) % 10**13}"
 
@@ -110,26 +111,26 @@ def may_be_slot(lock_name: str) -> bool:
 
 
 def slot_name(lock_name: str, slot: int) -> str:
-    """The name of the exclusive lock that is one slot of a semaphore."""
+    """Return the name of the exclusive lock that implements one slot of a semaphore."""
     return f"{lock_name}#{slot}"
 
 
 def dump(**fields: object) -> bytes:
-    """A small versioned JSON object."""
+    """Serialize ``fields`` as a compact, versioned JSON object."""
     return json.dumps({"v": FORMAT, **fields}, ensure_ascii=False, separators=(",", ":")).encode()
 
 
 PLACEHOLDER: Final = dump(epoch=1, placeholder=True)  # the data of a lock that has no counter path yet
-HANDOFF: Final = "handoff"  # in a contender's data: see `allows_handoff`
+HANDOFF: Final = "handoff"  # the key in a contender's node data; see `allows_handoff`
 
 
 def allows_handoff(data: bytes) -> bool:
-    """The contender promises that a deletion event for its node is neither a downgrade nor a repair."""
+    """Return whether the contender guarantees that a deletion event for its node is not a downgrade or a repair."""
     return fields_of(data).get(HANDOFF) == 1
 
 
 def fields_of(data: bytes) -> dict[str, Any]:
-    """The fields of a JSON object; none where the data is something else."""
+    """Parse a JSON object. Return an empty dict for any other data."""
     try:
         fields = json.loads(data)
     except (ValueError, RecursionError):
@@ -161,21 +162,22 @@ def load_lock_epoch(path: str, data: bytes) -> int:
 
 
 def load_epoch(path: str, data: bytes) -> int:
-    """The last epoch issued; 0 in a new namespace."""
+    """Parse the data of ``/epoch``: the last epoch issued, or 0 in a new namespace."""
     if not data.isdigit() or len(data) > len(str(EPOCHS)):
         raise NamespaceDamaged(path, "its data is not an epoch")
     return int(data)
 
 
 def dump_watermark(number: int, czxid: int) -> bytes:
-    """The counter path's data: every contender up to ``number`` is gone. ``czxid``: of the holder's node."""
+    """Serialize the watermark: all contenders up to ``number`` have left. ``czxid`` identifies the holder's node."""
     return dump(gone=number, by=czxid)
 
 
 def load_watermark(data: bytes, czxid: int = 0) -> int:
-    """Every contender up to this number is gone; -1 where nothing is known: it only saves a listing.
+    """Return the number up to which all contenders have left, or -1 if it is unknown, which only costs a listing.
 
-    ``czxid``: of the counter path. An older holder's watermark is a delayed release from a deleted namespace.
+    ``czxid`` is the counter path's creation id. A watermark by an older holder is ignored, because it comes from a
+    delayed release in a deleted namespace.
     """
     fields = fields_of(data) if data else {}
     gone, holder = fields.get("gone"), fields.get("by", czxid)
@@ -186,10 +188,10 @@ def load_watermark(data: bytes, czxid: int = 0) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """``id``: what stamps carry. The rest is there only in a namespace that was repaired.
+    """The data of the namespace node. ``id`` is included in stamps; the other fields are set only by a repair.
 
-    ``floor``: every lock of this epoch or an older one is to be retired, so that its next token is above. It stays when
-    a repair dies half way, and the next run goes on from there. ``former``: the ids that it had before.
+    Locks whose epoch is at most ``floor`` must be retired, so that their next token is above it. It is stored so that
+    an interrupted repair can resume. ``former`` lists the namespace's previous ids.
     """
 
     id: str
@@ -201,7 +203,7 @@ class Identity:
 
 
 def load_identity(path: str, data: bytes) -> Identity:
-    """Raises `NamespaceDamaged`."""
+    """Parse the data of the namespace node. Raises `NamespaceDamaged` if it is invalid."""
     namespace_id = load_namespace_id(path, data)
     fields = json.loads(data)
     floor, former = fields.get("floor", 0), fields.get("former", [])

@@ -1,4 +1,4 @@
-"""Line: the contenders of one counter path, in the order in which they are served."""
+"""The contenders of one counter path, sorted by sequence number."""
 
 from __future__ import annotations
 
@@ -12,8 +12,7 @@ _number = attrgetter("number")
 
 
 class Line:
-    """Put in order once for all who share a look: whatever one of them asks costs next to nothing, however many
-    stand there."""
+    """A sorted index of a listing, built once so that all waiters that share the listing can search it in O(log n)."""
 
     def __init__(self, names: Iterable[str]) -> None:
         self._all = sorted(each for each in contenders_in(names) if each.number >= 0)
@@ -24,7 +23,9 @@ class Line:
         return place < len(self._all) and self._all[place].name == name
 
     def ahead(self, number: int, most: int, beside: Set[str] = frozenset()) -> Sequence[NodeName]:
-        """The last ones in front of a number, up to so many; those with a prefix of ``beside`` do not count."""
+        """Return up to ``limit`` contenders that directly precede ``number``, skipping those with ``ignored``
+        prefixes.
+        """
         those: Sequence[NodeName] = self._all
         if beside:
             if beside not in self._without:

@@ -1,4 +1,4 @@
-"""Lock nodes: who is in a lock, and when somebody last was, as its nodes tell without their data. For many at once."""
+"""Batched listing of many locks' nodes, which shows their contenders and last use without reading node data."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ._operations import Children, Listing, NoNode, Stat, Steps, read_many
 
 
 class Place(NamedTuple):
-    """A contender's place in the line."""
+    """A contender's entry in a lock's queue."""
 
     token: Token
     prefix: str
@@ -20,15 +20,15 @@ class Place(NamedTuple):
 
 
 class LockNodes(NamedTuple):
-    """A lock's node and its counter paths, those that could be listed."""
+    """The listings of a lock's node and of those counter paths that still existed."""
 
     path: str
     node: Listing
-    counters: dict[int, Listing]  # by epoch, the oldest first
+    counters: dict[int, Listing]  # keyed by epoch, oldest first
 
     @property
     def line(self) -> Sequence[Place]:
-        """The contenders of all epochs, in order. (One with a closing number is about to queue anew.)"""
+        """The contenders of all epochs in order, except those with a closing number, which are about to requeue."""
         return [
             Place(Token.of(epoch, each.number), each.prefix, f"{counter_path(self.path, epoch)}/{each.name}")
             for epoch, listing in self.counters.items()
@@ -38,7 +38,7 @@ class LockNodes(NamedTuple):
 
     @property
     def is_empty(self) -> bool:
-        """There are its counter paths and nothing else: no contender, and nothing of a stranger's."""
+        """Whether the lock has only empty counter paths, without contenders or foreign nodes."""
         return 0 < len(self.counters) == len(self.node.names) and not any(
             listing.names for listing in self.counters.values()
         )
@@ -49,12 +49,12 @@ class LockNodes(NamedTuple):
 
     @property
     def last_used(self) -> int:
-        """The transaction in which somebody last came or went."""
+        """The zxid of the last transaction that added or removed a child node."""
         return max(stat.pzxid for stat in self.stats)
 
 
 def read_lock_nodes(paths: Sequence[str]) -> Steps[Mapping[str, LockNodes | Exception]]:
-    """Of each lock. A failure stands in its place, as after `read`: where it is gone, or may not be read."""
+    """List the nodes of each lock. A missing or unreadable lock maps to its exception, as with `read`."""
     found: dict[str, LockNodes | Exception] = {}
     counters: list[tuple[str, int]] = []
     listings = yield from read_many([Children(path) for path in paths])

@@ -1,4 +1,4 @@
-"""What a protocol step may ask for, and what it gets."""
+"""The ZooKeeper requests and waits that a protocol step can yield, and their results and failures."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class Stat(Protocol):
     @property
     def czxid(self) -> int: ...
     @property
-    def ctime(self) -> int: ...  # milliseconds since 1970, by the clock of the leader
+    def ctime(self) -> int: ...  # Unix time in milliseconds, by the leader's clock
     @property
     def mzxid(self) -> int: ...
     @property
@@ -33,7 +33,7 @@ class Stat(Protocol):
     def pzxid(self) -> int: ...
 
 
-# Tuples, because they are made several times per acquisition, and a frozen dataclass takes three times as long.
+# These are named tuples because each acquisition creates several, and a frozen dataclass is three times slower.
 
 
 class Node(NamedTuple):
@@ -44,7 +44,7 @@ class Node(NamedTuple):
 
 
 class Listing:
-    """The names of a node's children, in no order, and the node's own stat. Several may share one."""
+    """The unsorted names of a node's children, and the node's stat. Several waiters may share one instance."""
 
     __match_args__ = ("names", "stat")
     __slots__ = ("_line", "names", "stat")
@@ -56,14 +56,14 @@ class Listing:
 
     @property
     def line(self) -> Line:
-        """The children of a counter path in their order."""
+        """The contenders among the children, sorted on first access."""
         if self._line is None:
             self._line = Line(self.names)
         return self._line
 
 
 class Created(NamedTuple):
-    """The full path that ZooKeeper gave to a new node, and its stat."""
+    """The full path and stat of a newly created node."""
 
     path: str
     stat: Stat
@@ -73,7 +73,7 @@ class Created(NamedTuple):
 
 
 class Get(NamedTuple):
-    """Answered with a `Node`. With ``watch``, the next change of the node ends a `WaitChanged`."""
+    """Read a node, returning a `Node`. With ``watch``, the node's next change wakes `WaitChanged`."""
 
     path: str
     watch: bool = False
@@ -82,33 +82,34 @@ class Get(NamedTuple):
 
 
 class GetAcl(NamedTuple):
-    """Returns the node's ACL entries, which are opaque to the protocol."""
+    """Read a node's ACL entries, which are opaque to the protocol."""
 
     path: str
 
 
 class Exists(NamedTuple):
-    """Answered with a `Stat`, or `NoNode`."""
+    """Read a node's `Stat`. Fails with `NoNode` if the node does not exist."""
 
     path: str
 
 
 class Children(NamedTuple):
-    """Answered with a `Listing`. With ``shared``, one that another of the session has asked for will do, if its answer
-    is still to come: then it shows whatever the session has been told of by now."""
+    """List a node's children, returning a `Listing`. With ``shared``, a pending listing of the same session may be
+    reused, since its response reflects everything that the session has observed so far.
+    """
 
     path: str
     shared: bool = False
 
 
 class Create(NamedTuple):
-    """Answered with `Created` (``None`` inside a `Multi`)."""
+    """Create a node, returning `Created` (``None`` inside a `Multi`)."""
 
     path: str
     data: bytes = b""
     contender: bool = False  # ephemeral and sequential
-    ephemeral: bool = False  # with the very name that it is given; inside a `Multi`
-    container: bool = False  # the server deletes it some time after its last child; inside a `Multi`
+    ephemeral: bool = False  # ephemeral but not sequential; only inside a `Multi`
+    container: bool = False  # deleted by the server some time after its last child; only inside a `Multi`
 
 
 class Delete(NamedTuple):
@@ -118,24 +119,24 @@ class Delete(NamedTuple):
 class SetData(NamedTuple):
     path: str
     data: bytes
-    version: int = -1  # any
+    version: int = -1  # -1 matches any version
 
 
 class Check(NamedTuple):
-    """Inside a `Multi`: the node exists, and has this version."""
+    """Assert inside a `Multi` that the node exists and has this version."""
 
     path: str
-    version: int = -1  # any
+    version: int = -1  # -1 matches any version
 
 
 class Multi(NamedTuple):
-    """All or nothing; a quorum write even where it only checks."""
+    """An atomic transaction. It is a quorum write even if it contains only checks."""
 
     operations: tuple[Create | Delete | SetData | Check, ...]
 
 
 class Sync(NamedTuple):
-    """What is read behind it on the same connection is at least as new as the leader was when it answered."""
+    """Make later reads on the same connection at least as recent as the leader's state at the time of the sync."""
 
     path: str
 
@@ -149,11 +150,11 @@ Operation = Read | Write
 
 
 class Failure(Exception):
-    """What ZooKeeper, or the loss of it, answered instead of a result."""
+    """Base class for ZooKeeper errors and connection failures that are returned in place of a result."""
 
 
 class NoNode(Failure):
-    """The node, or the parent of a node to be created, is not there. In a `Multi`, ``index`` tells which operation."""
+    """The node, or the parent of a node to create, does not exist. In a `Multi`, ``index`` is the failed operation."""
 
     def __init__(self, index: int = 0) -> None:
         super().__init__(index)
@@ -173,23 +174,24 @@ class NotEmpty(Failure):
 
 
 class ConnectionLost(Failure):
-    """No answer: a write may or may not have been applied. Answered only once there is a connection again, so that
-    asking again at once is all right."""
+    """The connection was lost, so a write may or may not have been applied. This is reported only after
+    reconnecting, so the caller can retry immediately.
+    """
 
 
 class Throttled(ConnectionLost):
-    """The server had too much to do: it has certainly not done this. What is sent next waits for a moment."""
+    """The server was overloaded and did not execute the request. The next request is delayed briefly."""
 
 
 class SessionLost(Failure):
-    """The session is over, and so is every ephemeral node of it."""
+    """The session has expired or was closed, which deletes all its ephemeral nodes."""
 
 
-# --- what a step yields -----------------------------------------------------------------------------------------
+# --- effects that a step yields ---------------------------------------------------------------------------------
 
 
 class PastHolder(NamedTuple):
-    """Who has held a lock alone: when it was granted, nobody was in front any more."""
+    """The identity of a node that held the lock exclusively, which implies that all earlier contenders have left."""
 
     path: str
     czxid: int
@@ -197,7 +199,7 @@ class PastHolder(NamedTuple):
 
 
 class Deleted(NamedTuple):
-    """A deletion event from a watch that was set after ``seal``. While that is unbroken, the path is unambiguous."""
+    """A deletion event from a watch that was set after ``seal``. Until that fires, ``path`` cannot have been reused."""
 
     path: str
     seal: Seal
@@ -207,12 +209,10 @@ Departure = PastHolder | Deleted
 
 
 class Batch(NamedTuple):
-    """Operations sent back to back, without waiting for each other's answer. ZooKeeper keeps their order.
+    """Operations that are pipelined and executed in order, returning `Replies`. A failure does not stop later ones.
 
-    Answered with `Replies`. A failed operation does not stop the later ones.
-
-    ``leaving``: the one operation deletes the node of this holder, and somebody of the same session waits for that. Who
-    waits is told by the answer then, and not by the watch, which fires before it: `WaitChanged` ends with the holder.
+    ``leaving`` is set if the only operation deletes this holder's node and a waiter of the same session watches it.
+    That waiter's `WaitChanged` then returns the `PastHolder` when the response arrives, not on the earlier watch event.
     """
 
     operations: tuple[Operation, ...]
@@ -220,46 +220,49 @@ class Batch(NamedTuple):
 
 
 class Replies(NamedTuple):
-    """``sent_at``: the clock (seconds) just before the first operation left. A failure stands in its result's place,
-    and so does the `LockError` for an answer that no step can handle."""
+    """The results of a `Batch`, with a `Failure` or `LockError` in place of each failed operation's result.
+
+    ``sent_at`` is the clock time in seconds just before the first operation was sent.
+    """
 
     sent_at: float
     results: tuple[Any, ...]
 
 
 class WaitConnected(NamedTuple):
-    """Wait until there is a connection that can write."""
+    """Wait until the client has a read-write connection."""
 
 
 class WaitChanged(NamedTuple):
-    """Wait until a watched node changes or the connection does. Answered with the paths of the nodes whose watches
-    have fired, and with a `Departure` for each one whose cause is known. Whatever came before is in the
-    same answer. May end early: look again."""
+    """Wait until a watched node or the connection changes. May wake spuriously, so the step must check again.
+
+    Returns the paths whose watches fired since the last wait, plus a `Departure` for each one whose cause is known.
+    """
 
 
 class Backoff(NamedTuple):
-    """Pause for a short random time that grows with ``attempt`` (0, 1, 2 …), so that rivals do not meet again."""
+    """Sleep for a short random time that grows with ``attempt`` (0, 1, 2 …), so that competing clients spread out."""
 
     attempt: int
 
 
 Effect = Batch | WaitConnected | WaitChanged | Backoff
 
-MOMENT: Final = 0.05  # seconds; the node of a longer grant is watched
-BATCH: Final = 100  # requests at a time; kazoo's queue stalls above some 270 while the connection is away
+MOMENT: Final = 0.05  # seconds after which a grant's node gets a watch
+BATCH: Final = 100  # requests per batch; kazoo's queue stalls at about 270 while disconnected
 
 T = TypeVar("T")
 Steps = Generator[Effect, Any, T]
-"""A protocol step: yields effects, is sent their answers, returns a ``T``."""
+"""A protocol step: a generator that yields effects, receives their results and returns a ``T``."""
 
 
 def send(*operations: Operation, leaving: PastHolder | None = None) -> Steps[Replies]:
-    """One `Batch`, and its answers."""
+    """Send the operations as one `Batch` and return the replies."""
     return cast(Replies, (yield Batch(operations, leaving)))
 
 
 def creates_persistent(batch: Batch) -> bool:
-    """Whether the batch creates a node that outlives the session."""
+    """Return whether the batch creates a node that outlives the session."""
     return any(
         isinstance(part, Create) and not (part.contender or part.ephemeral)
         for operation in batch.operations
@@ -268,22 +271,22 @@ def creates_persistent(batch: Batch) -> bool:
 
 
 def unwrap(result: object) -> Any:
-    """A result as it is; a failure, or an error that no step can handle, raised."""
+    """Return ``result``, or raise it if it is an exception."""
     if isinstance(result, Exception):
         raise result
     return result
 
 
 def ask(operation: Operation, leaving: PastHolder | None = None) -> Steps[Any]:
-    """A batch of one: its result, or its failure raised."""
+    """Send a single operation and return its result, or raise its failure."""
     replies = yield from send(operation, leaving=leaving)
     return unwrap(replies.results[0])
 
 
 def read(*operations: Read) -> Steps[tuple[Any, ...]]:
-    """A batch of reads, sent again until none is lost with a connection. Other failures stand in their places.
+    """Send a batch of reads, retrying after a connection loss. Raises `SessionLost`.
 
-    Raises `SessionLost`.
+    Other failures are returned in place of their results.
     """
     answered: tuple[Any, ...] = ()
     while True:
@@ -292,7 +295,7 @@ def read(*operations: Read) -> Steps[tuple[Any, ...]]:
             if isinstance(result, SessionLost):
                 raise SessionLost
             if isinstance(result, ConnectionLost):
-                # A busy server may never do all in one go. What is read later is only newer, as in any batch.
+                # Keep partial results if throttled, since a busy server may never complete the whole batch.
                 answered = answered + replies.results[:index] if isinstance(result, Throttled) else ()
                 break
         else:
@@ -300,7 +303,7 @@ def read(*operations: Read) -> Steps[tuple[Any, ...]]:
 
 
 def read_many(operations: Sequence[Read]) -> Steps[list[Any]]:
-    """`read` for any number of operations, in several batches."""
+    """Like `read`, but split any number of operations into batches."""
     results: list[Any] = []
     for start in range(0, len(operations), BATCH):
         results += yield from read(*operations[start : start + BATCH])
@@ -308,32 +311,32 @@ def read_many(operations: Sequence[Read]) -> Steps[list[Any]]:
 
 
 class SessionView(Protocol):
-    """What a protocol step may know of its session without asking ZooKeeper."""
+    """The session state that a protocol step can access without I/O."""
 
     @property
     def session_id(self) -> int | None:
-        """The id of the session, while disconnected too; ``None`` once it is lost, until there is a new one."""
+        """The session id, also while disconnected. It is ``None`` between an expiry and the next session."""
 
     @property
     def connection(self) -> int:
-        """A number that changes whenever the connection is lost: watches do not survive that."""
+        """A number that changes on every connection loss, which invalidates all watches."""
 
     def is_awaited(self, path: str) -> bool:
-        """Somebody of this very session waits for a change of this node."""
+        """Return whether a waiter in this session is watching the node."""
 
     @property
     def cache(self) -> Cache: ...
 
     def is_unbroken(self, seal: Seal) -> bool:
-        """The seal is on its node, on the present connection."""
+        """Return whether the watch ``seal`` is set on the current connection and has not fired."""
 
     @property
     def session_timeout(self) -> float:
-        """Seconds."""
+        """The session timeout in seconds."""
 
     @property
     def epoch_versions(self) -> MutableMapping[str, int]:
-        """For each ``/epoch`` its version after all that this session has sent; a guess."""
+        """The expected version of each ``/epoch`` node after this session's pending writes."""
 
     def remaining(self) -> float:
-        """Seconds for which the session surely lives, as far as its acknowledged writes prove it."""
+        """Return the seconds for which acknowledged writes guarantee that the session stays alive."""

@@ -1,4 +1,4 @@
-"""Runs independent steps concurrently, so that they share their round trips."""
+"""Concurrent execution of independent protocol steps, so that they share round trips."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Leaving: nothing of an attempt stays behind, and nothing else is touched."""
+"""Deleting an attempt's nodes after a release or an aborted acquisition, and finding nodes after a lost response."""
 
 from __future__ import annotations
 
@@ -36,17 +36,17 @@ from ._operations import (
 
 
 def own_nodes(attempt: Attempt, session: SessionView) -> Steps[list[Created]]:
-    """The attempt's nodes in its counter path, the lowest number first: its GUID *and* owned by the present session.
+    """Return the nodes that have the attempt's GUID *and* belong to the current session, lowest number first.
 
-    Behind a `Sync` that the leader has answered: a server that lags would hide a node whose create was applied. A node
-    of an earlier session with the same GUID is about to vanish and is nobody's. Raises `SessionLost`.
+    The search follows a `Sync`, because a lagging server could miss a node that was just created. Nodes of an earlier
+    session are ignored, since they are about to be deleted. Raises `SessionLost`.
     """
     found = yield from _nodes_of({attempt.guid}, attempt.counter, attempt.kind.family, session)
     return [created for _, created in found]
 
 
 def own_node(attempt: Attempt, session: SessionView) -> Steps[Created | None]:
-    """The own node that a create without an answer may have made; of two, the lower one stays."""
+    """Return the node that a create with a lost response produced, if any. Of duplicates, only the lowest is kept."""
     found = yield from own_nodes(attempt, session)
     for surplus in found[1:]:
         yield from delete_surely(surplus.path, surplus.stat.czxid)
@@ -56,7 +56,7 @@ def own_node(attempt: Attempt, session: SessionView) -> Steps[Created | None]:
 def _nodes_of(
     guids: Collection[str], counter: str, prefixes: Set[str], session: SessionView
 ) -> Steps[list[tuple[str, Created]]]:
-    """Of several attempts at once: see `own_nodes`. Each node with its GUID."""
+    """Like `find_own_nodes`, but for several attempts. Return ``(guid, node)`` pairs."""
     session_id = session.session_id
     if session_id is None:
         raise SessionLost
@@ -64,7 +64,7 @@ def _nodes_of(
     if isinstance(answer, NoNode):
         return []
     listing: Listing = unwrap(answer)
-    # A closing number stands last in the queue, a negative one too.
+    # Negative numbers come from a counter overflow, so they sort last.
     contenders = sorted(contenders_in(listing.names), key=lambda each: (each.number < 0, each.number))
     paths = [f"{counter}/{each.name}" for each in contenders if each.prefix in prefixes]
     nodes = yield from read_many([Get(path) for path in paths])
@@ -80,7 +80,7 @@ def _nodes_of(
 
 
 def guid_of(data: bytes) -> str | None:
-    """The GUID in a contender's data; ``None`` where somebody else made the node."""
+    """Return the GUID in a contender's data, or ``None`` if zkfence did not create the node."""
     guid = fields_of(data).get("guid")
     return guid if isinstance(guid, str) else None
 
@@ -88,14 +88,13 @@ def guid_of(data: bytes) -> str | None:
 def delete_surely(
     path: str, czxid: int, *, is_own: bool = False, along: SetData | None = None, leaving: PastHolder | None = None
 ) -> Steps[None]:
-    """Delete this very node, until an answer says that it is gone. Raises `SessionLost`: then it goes by itself.
+    """Delete the node with this creation id, retrying until confirmed. Raises `SessionLost`, which also deletes it.
 
-    ``along`` is done in the same transaction, or not at all: for a node that is gone already, or where ZooKeeper
-    refuses the two together, for want of a permission or of room under a quota.
+    ``along`` is applied in the same transaction. It is dropped if the node was already deleted, or if ZooKeeper rejects
+    the transaction because of an ACL or a quota.
 
-    A namespace that was deleted and made anew has other nodes at the same paths. ``is_own``: it can be no other one
-    (`Attempt.is_surely_own`); otherwise it is looked at first. (In the one round trip between look and
-    deletion it could still be exchanged: ZooKeeper cannot delete by creation id.)
+    A recreated namespace may have another node at the same path, so the creation id is checked first, unless ``is_own``
+    is set (see `Attempt.owns_path`). ZooKeeper cannot delete by creation id, so a race of one round trip remains.
     """
     while True:
         if not is_own:
@@ -119,13 +118,14 @@ def delete_surely(
 
 
 def _is_gone(stat: object, czxid: int) -> bool:
-    """``stat`` is the result of `Exists`, for which recent servers require READ permission. A node that cannot be read
-    is deleted anyway, or a mistyped ``acl`` would block the lock for the rest of the session."""
+    """Return whether the result of `Exists` shows that the node was deleted or replaced. An unreadable node counts
+    as present and is deleted anyway, or a mistyped ``acl`` would block the lock for the rest of the session.
+    """
     return not isinstance(stat, AccessDenied) and (isinstance(stat, NoNode) or unwrap(stat).czxid != czxid)
 
 
 def remove_marker(attempt: Attempt) -> Steps[None]:
-    """Its name is unique, so it is deleted without a check. Raises `SessionLost`."""
+    """Delete the attempt's marker node, if any. Its name is unique, so no check is needed. Raises `SessionLost`."""
     while attempt.marker:
         with suppress(ConnectionLost):
             with suppress(NoNode):
@@ -134,7 +134,7 @@ def remove_marker(attempt: Attempt) -> Steps[None]:
 
 
 def leave(attempt: Attempt, session: SessionView) -> Steps[None]:
-    """Remove every node of the attempt. Raises `SessionLost` where the session was over first: they go with it."""
+    """Delete all of the attempt's nodes. Raises `SessionLost` if the session expires first, which also deletes them."""
     yield from remove_marker(attempt)
     if attempt.state is State.QUEUED and attempt.session_id == session.session_id:
         is_own = attempt.is_surely_own(session)
@@ -147,8 +147,10 @@ def leave(attempt: Attempt, session: SessionView) -> Steps[None]:
 
 
 def leave_all(attempts: Sequence[Attempt], session: SessionView) -> Steps[None]:
-    """`leave` for up to a hundred attempts, in a few round trips: when a crowd is cancelled, or times out, nobody
-    behind it should have to wait for one after another. Raises `SessionLost`."""
+    """Run `leave` for up to 100 attempts in a few round trips. Raises `SessionLost`.
+
+    When many waiters are cancelled or time out together, deleting their nodes one by one would delay the queue.
+    """
     here = [each for each in attempts if each.state is State.QUEUED and each.session_id == session.session_id]
     doubted = [each for each in here if not each.is_surely_own(session)]
     stats = yield from read_many([Exists(each.path) for each in doubted])
@@ -189,14 +191,14 @@ def _deletion(path: str, along: SetData | None) -> Delete | Multi:
 
 
 def _past_holder(attempt: Attempt) -> PastHolder | None:
-    """``None`` for whoever has not held the lock alone."""
+    """Return the attempt as a `PastHolder`, or ``None`` if it has not held the lock exclusively."""
     if attempt.facts is not None and attempt.kind.last:
         return PastHolder(attempt.path, attempt.czxid, attempt.facts.namespace.id)
     return None
 
 
 def _watermark(attempt: Attempt) -> SetData | None:
-    """What a holder writes down when it leaves."""
+    """Return the write that stores the watermark on release, if there is one."""
     return (
         None
         if attempt.watermark is None

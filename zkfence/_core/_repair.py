@@ -1,26 +1,26 @@
-"""Raising: a namespace whose tokens have to go on above a given one, after ZooKeeper was restored or made anew.
+"""Raising a namespace's epochs above a given token, after ZooKeeper was restored or rebuilt.
 
-A namespace has a *floor*. Raising sets it, in one transaction with ``/epoch``, to the last epoch that counts as issued:
-locks that are opened or rolled from then on are above it. Locks at the floor or below are *retired* one by one: deleted
-with their counter paths, in one transaction each, as an administrator might. A client that remembers such a counter
-path gets `NoNode` for its next contender, looks the lock up, and opens it again, with an epoch above the floor.
+A repair sets the namespace's *floor* to the last epoch that counts as issued, in one transaction with ``/epoch``. Locks
+that are created or rolled afterwards are above it. Each lock at or below the floor is then *retired*: deleted with its
+counter paths in one transaction. A client that has cached such a counter path gets `NoNode` on its next acquisition,
+and recreates the lock in an epoch above the floor.
 
-Why nobody holds twice: ZooKeeper deletes no node that has children. So a lock can go only with every contender in it,
-and those that go with it hold nothing: there are none, or all of them stand behind the raiser's own contender, which
-was granted the lock by the recipe and is deleted in the same transaction: it still held when that was committed.
-Whoever holds, or stands before the raiser, keeps the lock in peace and is waited for.
+Mutual exclusion: ZooKeeper does not delete a node that has children, so a lock can be deleted only together with all
+its contenders. Either there are none, or they all wait behind the repair's own contender, which acquired the lock
+normally and is deleted in the same transaction. The repair waits for holders and for contenders ahead of it.
 
-Why it may die anywhere: the floor is written before the first lock goes, each lock goes as a whole or not at all, and
-the raiser's contenders are ephemeral. The next run finds the floor, and what is still below it.
+Crash safety: the floor is written before the first lock is deleted, each deletion is atomic, and the repair's
+contenders are ephemeral. The next run reads the floor and retires the remaining locks.
 
-Why workers cannot starve it: every opening changes ``/epoch``, so a distant client may never win a compare-and-set with
-the version that it has read. It therefore sends one transaction for each of many later versions. While the namespace's
-node is unchanged, the data of ``/epoch`` rises in step with its version, so each transaction is the one that a read of
-that version would have produced. All of them check and change the namespace's node, so at most one succeeds.
+Starvation: every new lock changes ``/epoch``, so a client with high latency may never win a compare-and-set with the
+version that it has read. The repair therefore sends one transaction for each of many later versions. While the
+namespace node is unchanged, the value of ``/epoch`` increases in step with its version, so each transaction equals the
+one that a read of that version would have produced. All of them check and change the namespace node, so at most one
+succeeds.
 
-Why nobody goes on with the former id of an adopted namespace: the id is written in the same transaction as the floor. A
-client learns it behind the creation of its node in a counter path, and remembers it for that path only. Once every lock
-at the floor or below is gone, each counter path was made after the new id was written, and so is seen after it.
+Changing the id: an adopted id is written in the same transaction as the floor. A client reads the id after creating its
+node in a counter path, and caches it for that path only. Once all locks at or below the floor are retired, every
+counter path is newer than the new id, so no client still uses the old one.
 """
 
 from __future__ import annotations
@@ -59,15 +59,15 @@ from ._operations import (
 )
 from ._queue import Granted
 
-_MOST_BYTES: Final = 512 * 1024  # in one transaction; ZooKeeper drops a connection that sends more than 1 MB
-_OVERHEAD: Final = 20  # of each path in it
-_BEHIND_A_WRITER: Final = ("x-", "r-")  # contenders that an exclusive one in front of them keeps waiting
+_MOST_BYTES: Final = 512 * 1024  # ZooKeeper drops a connection that sends more than 1 MB
+_OVERHEAD: Final = 20  # bytes per path in a transaction
+_BEHIND_A_WRITER: Final = ("x-", "r-")  # prefixes of the contenders that an exclusive holder blocks
 _SEMAPHORE: Final = "s"
 
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """``issued``: the last epoch issued, as ``/epoch`` says."""
+    """A namespace's identity and the last epoch that it has issued."""
 
     identity: Identity
     issued: int
@@ -75,17 +75,17 @@ class Situation:
 
 class _Seen(NamedTuple):
     situation: Situation
-    versions: tuple[int, int]  # of the namespace's node and of /epoch
+    versions: tuple[int, int]  # the versions of the namespace node and of /epoch
 
 
 def survey(layout: Layout) -> Steps[Situation | None]:
-    """What the namespace says of itself; ``None`` where there is none. Raises `NamespaceDamaged`, `SessionLost`."""
+    """Return the namespace's state, or ``None`` if it does not exist. Raises `NamespaceDamaged` or `SessionLost`."""
     seen = yield from _see(layout)
     return None if seen is None else seen.situation
 
 
 def _see(layout: Layout) -> Steps[_Seen | None]:
-    # Behind a sync: an older view would be no reason to change anything, but a wrong thing to tell.
+    # Sync first: a stale read would not cause a wrong write, but would be reported to the user.
     _, namespace, epoch, locks = yield from read(
         Sync(layout.namespace), Get(layout.namespace), Get(layout.epoch), Exists(layout.locks)
     )
@@ -102,12 +102,12 @@ def _see(layout: Layout) -> Steps[_Seen | None]:
 
 
 def raised(layout: Layout, before: Situation | None, epoch: int, namespace_id: str | None = None) -> Situation:
-    """What the namespace has to become so that its next tokens are above those of ``epoch``, and carry
-    ``namespace_id`` (``None``: the id that it has). Only ever upwards. Raises `EpochExhausted`, and `RepairRefused`
-    where there is no namespace whose id could stay.
+    """Return the state in which the namespace's next tokens are above ``epoch``. Epochs never decrease.
 
-    A restored or rebuilt ensemble has lost count of all its locks and not only of the one that was noticed; a new id
-    must reach them all. So the floor is at everything that was issued, and not only at ``epoch``.
+    ``namespace_id`` is the new id, or ``None`` to keep the current one. Raises `EpochExhausted`, or `RepairRefused` if
+    there is neither a namespace nor a new id.
+
+    The floor covers all issued epochs, not only ``epoch``, because a restore, a rebuild or a new id affects every lock.
     """
     if before is None:
         if namespace_id is None:
@@ -133,7 +133,7 @@ def raised(layout: Layout, before: Situation | None, epoch: int, namespace_id: s
 
 
 def objections(before: Situation | None, after: Situation) -> list[str]:
-    """Why this is probably a mistake."""
+    """Return the reasons why this change is probably a mistake."""
     found = []
     if before is not None and after.identity.id != before.identity.id and after.identity.id in before.identity.former:
         found.append(
@@ -151,13 +151,12 @@ def objections(before: Situation | None, after: Situation) -> list[str]:
 def raise_floor(
     layout: Layout, epoch: int, namespace_id: str | None = None, *, force: bool = False
 ) -> Steps[Situation]:
-    """Make the namespace what `raised` says. With a ``namespace_id`` it is made where it is
-    missing. ``force``: over `objections`.
+    """Write the state that `plan_raise` computes. With a ``namespace_id``, a missing namespace is created.
 
-    Raises `RepairRefused`, `EpochExhausted`, `NamespaceDamaged`, `SessionLost`.
+    ``force`` overrides `objections`. Raises `RepairRefused`, `EpochExhausted`, `NamespaceDamaged` or `SessionLost`.
     """
     tries = 0
-    leads = range(1)  # by how much /epoch may have risen when the transaction arrives
+    leads = range(1)  # guesses of how far /epoch will have advanced when the transaction arrives
     while True:
         seen = yield from _see(layout)
         before = None if seen is None else seen.situation
@@ -182,7 +181,7 @@ def raise_floor(
             if not isinstance(result, BadVersion | NoNode | ConnectionLost):
                 unwrap(result)
                 return outcome
-        # Another client opens locks or repairs too, or a response was lost: the next read shows which.
+        # Another client changed the namespace, or a response was lost. The next read shows which.
         missed = latest.stat.version - seen.versions[1] if isinstance(latest, Node) else 0
         first = max(0, missed - BATCH // 2)
         leads = range(first, first + BATCH)
@@ -192,7 +191,7 @@ def raise_floor(
 
 def _change(layout: Layout, seen: _Seen, lead: int, after: Situation) -> Multi:
     name_version, epoch_version = seen.versions
-    epoch_version = (epoch_version + lead + 2**31) % 2**32 - 2**31  # it overflows like a Java int
+    epoch_version = (epoch_version + lead + 2**31) % 2**32 - 2**31  # versions wrap around like a Java int
     return Multi(
         (
             SetData(layout.namespace, after.identity.to_data(), name_version),
@@ -202,7 +201,7 @@ def _change(layout: Layout, seen: _Seen, lead: int, after: Situation) -> Multi:
 
 
 def list_lock_nodes(layout: Layout) -> Steps[Sequence[str]]:
-    """The node names of all locks, as the leader knew them when it was asked. Paths would double the memory."""
+    """Return the node names of all locks, after a sync with the leader. Full paths would use twice the memory."""
     _, listing = yield from read(Sync(layout.locks), Children(layout.locks))
     if isinstance(listing, NoNode):
         raise NamespaceDamaged(layout.locks, "it does not exist")
@@ -210,26 +209,26 @@ def list_lock_nodes(layout: Layout) -> Steps[Sequence[str]]:
 
 
 class Fate(Enum):
-    """What has become of a lock in a raise."""
+    """The outcome of an attempt to retire a lock."""
 
-    ABOVE = auto()  # its next token is above the floor already
-    RETIRED = auto()  # it was deleted, and comes back above the floor
-    DUE = auto()  # only looked at: it could be deleted now
-    BUSY = auto()  # somebody holds it or stands in line
+    ABOVE = auto()  # the lock's next token is already above the floor
+    RETIRED = auto()  # the lock was deleted, and will be recreated above the floor
+    DUE = auto()  # dry run only: the lock could be deleted now
+    BUSY = auto()  # the lock has a holder or waiters
 
 
 class Finding(NamedTuple):
-    """``obstacle``: the path of what keeps a busy lock from being retired."""
+    """The result of `retire`. ``obstacle`` is the path of the node that prevents a busy lock from being retired."""
 
     fate: Fate
     obstacle: str = ""
 
 
 def only_contend(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
-    """The acquisition, up to where it would make nodes that stay; then ``None``.
+    """Run an acquisition, but stop and return ``None`` before it creates a persistent node.
 
-    Who may not administer the namespace is not shown its ACL, and would lock others out of what it makes. There is no
-    need to: a lock that is gone, or at its last number, goes on above the floor with whoever comes next.
+    A client without ADMIN permission cannot read the namespace's ACL, so its nodes could lock other clients out. They
+    are not needed either: the next client moves a deleted or exhausted lock above the floor.
     """
     answer: Any = None
     try:
@@ -246,10 +245,10 @@ def only_contend(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
 
 
 def retire(lock: str, floor: int, own: Attempt | None = None, *, look_only: bool = False) -> Steps[Finding]:
-    """Delete ``lock`` with its counter paths, if its epoch is not above ``floor`` and nobody is in it.
+    """Delete ``lock`` with its counter paths, if its epoch is at most ``floor`` and it has no contenders.
 
-    With ``own``, a contender that holds it, those who wait behind it are deleted too: each of them queues anew, and so
-    finds the lock's next epoch. Raises `NamespaceDamaged`, `SessionLost`.
+    If the attempt ``own`` holds the lock, it is deleted too, together with the waiters behind it, which requeue in the
+    lock's next epoch. Raises `NamespaceDamaged` or `SessionLost`.
     """
     tries = 0
     while True:
@@ -272,12 +271,12 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, look_only: bool
             for name in sorted(unwrap(listing).names)
         ]
         if inside and all(_is_in_semaphore(path) for path in inside):
-            return Finding(Fate.ABOVE)  # a semaphore's queue: its grants carry the tokens of the slots' locks
+            return Finding(Fate.ABOVE)  # a semaphore's queue issues no tokens; its slot locks do
         obstacle = next((path for path in inside if not _gives_way(path, own)), None)
         if obstacle is not None:
             return Finding(Fate.BUSY, obstacle)
         if own is not None and own.path not in inside:
-            return Finding(Fate.BUSY, own.path)  # it was lost: it holds nothing that could be given up
+            return Finding(Fate.BUSY, own.path)  # the repair's own node was deleted, so it lost the lock
         if look_only:
             return Finding(Fate.DUE)
         doomed = [*inside, *counters, lock]
@@ -285,11 +284,11 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, look_only: bool
             return Finding(Fate.BUSY, inside[-1])
         try:
             yield from ask(Multi(tuple(Delete(path) for path in doomed)))
-        except (NoNode, NotEmpty):  # somebody came or went
+        except (NoNode, NotEmpty):  # a contender joined or left concurrently
             yield Backoff(tries)
             tries += 1
         except ConnectionLost:
-            continue  # applied or not: the next look tells
+            continue  # the next read shows whether it was applied
         else:
             if own is not None:
                 own.gone()
@@ -297,9 +296,9 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, look_only: bool
 
 
 def _gives_way(path: str, own: Attempt | None) -> bool:
-    """Whether ``path`` may be deleted in one transaction with ``own``, which holds the lock.
+    """Return whether ``path`` may be deleted in one transaction with ``own``, which holds the lock.
 
-    All lower numbers were gone when it was granted, and none comes back: whoever else is there stands behind it.
+    All lower numbers had left when it was granted and cannot return, so every other contender is a waiter.
     """
     counter, _, name = path.rpartition("/")
     return (

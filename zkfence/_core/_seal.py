@@ -1,4 +1,4 @@
-"""Seals: how a session knows that what it has cached is still valid."""
+"""Seals: watches that invalidate a session's cache when the namespace node changes."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from typing import Protocol
 
 
 class Seal:
-    """A watch that nobody waits for. As long as it `is_unbroken`, no answer that has come shows its node changed.
+    """A watch that is polled instead of awaited. While `is_unbroken`, no response received reflects a changed node.
 
-    One `Get` puts it on its node, and no second one does.
+    Each instance must be set by exactly one `Get`.
     """
 
     __slots__ = ("connection", "path")
@@ -18,7 +18,7 @@ class Seal:
         self.connection = connection
 
     def __call__(self, event: object) -> None:
-        """kazoo calls what it takes off the node."""
+        """Ignore the event. kazoo requires watches to be callable."""
 
 
 class SealChecker(Protocol):

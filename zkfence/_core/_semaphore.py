@@ -1,6 +1,6 @@
-"""Slots: a semaphore's second step. One of its first n contenders takes a free one of n exclusive locks.
+"""Semaphore acquisition: each of the first n contenders acquires one of n exclusive locks, called slots.
 
-So no two holders have the same lock at the same time, and the tokens of one do not fence out the other.
+Concurrent holders thus never share a lock, so their tokens do not fence each other out.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ from ._operations import (
 from ._queue import Granted, StartOver
 from ._release import leave
 
-_LOOK: Final = 16  # slots are looked at together: the first of them is free most of the time
-_TRIES: Final = 5  # of one that does not wait: others that look for a slot may have been in those that it tried
+_LOOK: Final = 16  # slots to check per round trip; the first batch usually has a free one
+_TRIES: Final = 5  # for a non-blocking acquisition, whose slots other clients may have probed concurrently
 
 
 class SlotAcquisition:
@@ -46,8 +46,7 @@ class SlotAcquisition:
         *,
         wait: bool,
     ) -> None:
-        """``slots``: in the order in which they are to be tried. ``enter`` makes an acquisition of a slot's lock, one
-        that does not wait."""
+        """``slots`` lists the slots in the order to try. ``enter`` returns a non-blocking acquisition of a slot."""
         self.queue = queue
         self.slot: int | None = None
         self._session = session
@@ -58,11 +57,11 @@ class SlotAcquisition:
 
     @property
     def attempts(self) -> Sequence[Attempt]:
-        # The slot first: whoever is admitted next finds it free.
+        # Release the slot before the permit, so that the next holder finds a free slot.
         return (*(self._taking.attempts if self._taking else ()), *self.queue.attempts)
 
     def run(self) -> Steps[Granted | None]:
-        """See `Procedure`."""
+        """Acquire a permit and a slot, retrying with backoff if the permit or the session is lost."""
         (permit,) = self.queue.attempts
         tries = 0
         while True:
@@ -82,7 +81,7 @@ class SlotAcquisition:
             tries += 1
 
     def _take_one(self) -> Steps[Granted | None]:
-        """Raises `SessionLost` or `StartOver` where the permit is gone; a slot may be taken all the same."""
+        """Acquire a free slot. Raises `SessionLost` or `StartOver` if the permit is lost; a slot may then be held."""
         (permit,) = self.queue.attempts
         for tries in count():
             for start in range(0, len(self._slots), _LOOK):
@@ -98,7 +97,7 @@ class SlotAcquisition:
                     yield from self._leave_slot()
             if not self._wait and tries == _TRIES:
                 break
-            # Everybody who has a slot has a permit too, but may be about to leave, or have lost only the permit.
+            # All slots can be busy while a holder is releasing, or if one has lost its permit but not its slot.
             yield Backoff(tries)
         return None
 
@@ -108,9 +107,9 @@ class SlotAcquisition:
             self._taking = None
 
     def _free_among(self, slots: Sequence[int], *, will_do: bool) -> Steps[Sequence[int]]:
-        """Those that seem to be free: where nobody was seen a moment ago. With ``will_do``, some of them will do.
+        """Return the slots that appear to be free. With ``allow_partial``, skip uncached ones if a cached one is free.
 
-        A slot that seems to be free may be held from an older epoch, for long: then the others have to be looked at.
+        A slot that appears free may be held in an older epoch for a long time, so a retry must check all of them.
         """
         (permit,) = self.queue.attempts
         session_id = self._session.session_id
@@ -129,14 +128,14 @@ class SlotAcquisition:
             *(Get(locks[slot]) for slot in unknown),
         )
         if isinstance(own, NoNode) or unwrap(own).czxid != permit.czxid:
-            raise StartOver  # gone, or somebody else's in a namespace that was made anew
+            raise StartOver  # the permit's node was deleted, or replaced in a recreated namespace
         free = [slot for slot, listing in zip(counters, found, strict=False) if not _is_taken(listing)]
         if free and will_do:
             return free
         learned: dict[int, str] = {}
         for slot, node in zip(unknown, found[len(counters) :], strict=True):
             if isinstance(node, NoNode):
-                free.append(slot)  # nobody has used it yet
+                free.append(slot)  # the slot's lock does not exist yet
             else:
                 assert permit.facts is not None
                 facts = facts_of(permit.facts.namespace, locks[slot], unwrap(node))

@@ -29,13 +29,16 @@ from ._release import remove_marker
 
 
 def may_share(attempt: Attempt) -> bool:
-    """A placeholder must be writable. Slots need distinct tokens, by which an eviction identifies their holders."""
+    """Return whether the attempt may use a shared epoch, which requires write permission on the placeholder.
+
+    Semaphore slots may not, because an eviction identifies their holders by distinct tokens.
+    """
     is_writable = attempt.may_write is not None and attempt.may_write()
     return is_writable and not attempt.path and not may_be_slot(attempt.lock_name)
 
 
 def deletions(locks: Stat | Exception) -> tuple[int, int] | None:
-    """A value that changes whenever a lock is deleted, from the stat of ``/locks``. ``None`` if it is unknown.
+    """Return a value that changes whenever a lock is deleted, given the stat of ``/locks``, or ``None`` if unknown.
 
     ``cversion`` counts creations plus deletions of children. It overflows long before the server's counter stops.
     """
@@ -58,13 +61,13 @@ def _issue(layout: Layout, locks: Stat | Exception, node: Node) -> Steps[SharedE
         return None
     increment = Multi((SetData(layout.epoch, str(epoch).encode(), node.stat.version),))
     _, after = (yield from send(increment, Get(layout.epoch))).results
-    # If another client raised it first, that is just as good.
+    # It does not matter whether this client or another one incremented /epoch.
     is_issued = isinstance(after, Node) and load_epoch(layout.epoch, after.data) >= epoch
     return SharedEpoch(epoch, deletions(locks)) if is_issued else None
 
 
 def reserve_name(attempt: Attempt, session: SessionView, namespace: Namespace) -> Steps[LockFacts | None]:
-    """Step 1: create the lock as a placeholder with a marker, and select its epoch. ``None``: look the lock up."""
+    """Create the lock as a placeholder with a marker, and select its epoch. Return ``None`` to use a normal lookup."""
     layout, shared = attempt.layout, namespace.shared
     if shared is None or not may_share(attempt):
         return None
@@ -83,7 +86,7 @@ def reserve_name(attempt: Attempt, session: SessionView, namespace: Namespace) -
         issued = load_epoch(layout.epoch, node.data)
         if shared.deletions is None or deletions(locks) != shared.deletions or shared.epoch > issued:
             # Every earlier incarnation was deleted before the placeholder was created, so none is above `issued`.
-            has_rivals = issued > shared.epoch  # otherwise the compare-and-set alone is faster
+            has_rivals = issued > shared.epoch  # without contention, the plain compare-and-set is faster
             shared = yield from _issue(layout, locks, node)
             namespace.shared = shared if has_rivals else None
         if shared is not None and session.is_unbroken(namespace.seal):
@@ -94,7 +97,7 @@ def reserve_name(attempt: Attempt, session: SessionView, namespace: Namespace) -
 
 
 def opening(attempt: Attempt, facts: LockFacts) -> tuple[Check, Delete, SetData]:
-    """Step 2: the changes that turn the placeholder into a lock, for `open_as_first`."""
+    """Return the operations that turn the placeholder from `reserve_name` into a lock, for `open_as_first`."""
     return (
         Check(attempt.layout.namespace, facts.namespace.version),
         Delete(attempt.marker),

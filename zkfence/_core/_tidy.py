@@ -1,10 +1,10 @@
-"""Tidying: locks that nobody has used for a while are deleted, each with its counter paths in one transaction.
+"""Deleting idle locks, each with its counter paths in one transaction.
 
-Nobody can lose a lock by it, or get a token twice: ZooKeeper deletes no node that has children, so nobody is in a lock
-that goes, and whoever comes later opens it again, in the next epoch.
+This cannot revoke a grant or reissue a token. ZooKeeper does not delete a node that has children, so a deleted lock has
+no contenders, and the next acquisition recreates it in a higher epoch.
 
-ZooKeeper has no time of a lock's last use, only the number of the transaction in which somebody last came or went.
-Other nodes tell both number and time of one. So a lock is known to be idle since the next of those.
+ZooKeeper records only the zxid of a lock's last use, not its time. Other stats pair a zxid with a time, so a lock is
+known to have been idle since the time of the next such zxid.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ from ._operations import (
 
 
 class Dates:
-    """Collects what the locks' nodes reveal about the times of transactions.
+    """Bounds on the times of transactions, collected from the stats of lock nodes.
 
-    ``last_before`` is the last transaction that is known to be from before ``time``, in seconds since 1970, and
-    ``newest`` the last one whose time is known. Both are 0 if there is none.
+    ``last_before`` is the highest zxid that is known to precede ``time`` (Unix time), and ``newest`` the highest one
+    whose time is known. Both are 0 if there is none.
     """
 
     def __init__(self, time: float) -> None:
@@ -52,8 +52,10 @@ class Dates:
 
 
 def leave_date(path: str) -> Steps[None]:
-    """Write into the lock's counter path what is there already: then it tells when that was, and so of all that was
-    before. Best done to a lock that is used seldom, which keeps the date. Where it fails, the next run does it."""
+    """Rewrite the data of the lock's counter path, so that its stat pairs the current zxid with a time.
+
+    A rarely used lock preserves that timestamp longest. Failures are ignored, because the next run retries.
+    """
     lock = (yield from read_lock_nodes([path]))[path]
     if not isinstance(lock, LockNodes) or not lock.counters:
         return
@@ -64,16 +66,16 @@ def leave_date(path: str) -> Steps[None]:
 
 
 def remove_idle(layout: Layout, paths: Sequence[str], last: int) -> Steps[Mapping[str, LockError | None]]:
-    """Delete those locks, of up to a hundred, that are empty and were not used after the transaction ``last``.
+    """Delete those of up to 100 locks that are empty and were not used after the zxid ``last``.
 
-    Tells of each that is gone ``None``, and of others why it cannot be deleted. Raises `SessionLost`,
-    `NamespaceDamaged`.
+    The result maps each lock that no longer exists to ``None``, and each one that could not be deleted to the error.
+    Raises `SessionLost` or `NamespaceDamaged`.
     """
     told: dict[str, LockError | None] = {}
     left = paths
     while left:
         found = yield from read_lock_nodes(left)
-        # Read after the locks, so that one that was just reopened is not mistaken for damage.
+        # Read /epoch after the locks, so that a lock that was just recreated is not reported as damage.
         (epoch,) = yield from read(Get(layout.epoch))
         if isinstance(epoch, NoNode):
             raise NamespaceDamaged(layout.epoch, "it is missing")
@@ -87,7 +89,7 @@ def remove_idle(layout: Layout, paths: Sequence[str], last: int) -> Steps[Mappin
             elif isinstance(lock, LockNodes) and lock.is_empty and lock.last_used <= last:
                 if max(lock.counters) <= issued:
                     idle.append(lock)
-                else:  # it would be opened again below its old tokens
+                else:  # recreating the lock would reissue old tokens
                     told[path] = NamespaceDamaged(layout.epoch, f"it is lower than the epoch of {path}")
         if not idle:
             break
@@ -97,10 +99,10 @@ def remove_idle(layout: Layout, paths: Sequence[str], last: int) -> Steps[Mappin
             if isinstance(result, SessionLost):
                 raise SessionLost
             if isinstance(result, ConnectionLost):
-                left.append(lock.path)  # applied or not: the next look tells
+                left.append(lock.path)  # the next read shows whether it was applied
             elif isinstance(result, LockError):
                 told[lock.path] = result
-            elif not isinstance(result, Failure):  # which says that somebody came
+            elif not isinstance(result, Failure):  # a Failure means that the lock changed concurrently
                 told[lock.path] = None
     return told
 

@@ -9,9 +9,6 @@
 - ``_errors``: the exception hierarchy. ``_refusals``: errors about a particular request.
 """
 
-# `_admit` is the rule. `_token`, `_stamp` and `_mark` are the formats, `_stamp_counter` numbers a grant's requests,
-# `_encoding` makes file names and keys of any text. `_errors` has the tree of errors, `_refusals` those that say no.
-
 from ._admit import CLAIMS, Action, Decision, Verdict, admit, digest_of, refusal, with_reply
 from ._encoding import check_name, decode_component, encode_component
 from ._errors import (

@@ -1,6 +1,6 @@
-"""The rule: which requests a destination accepts. One pure function, obeyed by every receiver.
+"""The admission rule: the pure function by which every receiver accepts or rejects a request.
 
-Receivers that cannot call Python (a Lua script, SQL) are tested against the same table, ``admit_vectors.json``.
+Implementations in Lua and SQL are tested against the same cases, ``admit_vectors.json``.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ class Action(StrEnum):
     READ = "read"
     WRITE = "write"
     DELETE = "delete"
-    CHANGE = "change"  # several of the store's own operations in one step: a pipeline, a transaction
+    CHANGE = "change"  # several native operations of the store, applied atomically: a pipeline or transaction
 
 
-# Begun once, since to begin takes longer than all the rest of a small payload.
+# Initialized once and copied, because creating a hash object takes longer than hashing a small payload.
 _DIGESTS = {action: hashlib.sha256(action.encode() + b"\0") for action in Action}
 
 CLAIMS = frozenset({Action.CLAIM, Action.ADOPT})
@@ -76,14 +76,14 @@ class Decision:
 
 
 def begin_digest(action: Action) -> hashlib._Hash:
-    """`digest_of` for a payload that arrives in chunks."""
+    """Return a hash object that computes `digest_of` incrementally, for a payload that arrives in chunks."""
     return _DIGESTS[action].copy()
 
 
 def digest_of(action: Action, payload: bytes) -> str:
     """Return the SHA-256 hex digest that distinguishes a retry from a different request with the same number."""
     digest = _DIGESTS[action].copy()
-    digest.update(payload)  # without a copy of it
+    digest.update(payload)  # avoids copying the payload
     return digest.hexdigest()
 
 
@@ -139,7 +139,7 @@ def admit(
 
 
 def _admit_unmarked(stamp: Stamp, action: Action, digest: str, floor: Token) -> Decision:
-    """The resource may have had a mark that was retired, so assume that every token below the floor has written."""
+    """Apply the rule under a floor. The mark may have been retired, so assume that every lower token has written."""
     if stamp.token < floor:
         return Decision(Verdict.STALE_TOKEN, None)
     decision = admit(None, stamp, action, digest)
@@ -149,7 +149,7 @@ def _admit_unmarked(stamp: Stamp, action: Action, digest: str, floor: Token) -> 
 
 
 def _admit_reader(mark: Mark | None, stamp: Stamp, action: Action) -> Decision:
-    """Readers are stopped by writes only: a claim alone does not shut out those who read beside it."""
+    """Apply the rule for readers, which only a newer write makes stale. A newer claim alone does not."""
     if action not in CLAIMS and action is not Action.READ:
         return Decision(Verdict.READ_ONLY, mark)
     if mark is not None and mark.written is not None and stamp.token < mark.written:

@@ -1,4 +1,4 @@
-"""Names of locks and resources, their reversible encoding to one path component, and JSON that has one meaning."""
+"""Validation of lock and resource names, their encoding as path components, and strict JSON parsing."""
 
 from __future__ import annotations
 
@@ -48,8 +48,9 @@ def decode_component(component: str) -> str:
 
 
 def load_object(text: str | bytes) -> dict[str, Any]:
-    """Read a JSON object. Raises ValueError for anything else, and for a name that stands twice anywhere in it: readers
-    differ in which of the two they take."""
+    """Parse a JSON object. Raises ValueError for any other input, and for duplicate keys at any depth, which parsers
+    resolve differently.
+    """
     try:
         fields = json.loads(text, object_pairs_hook=_unique)
     except (TypeError, RecursionError) as error:

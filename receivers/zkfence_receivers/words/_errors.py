@@ -46,8 +46,8 @@ from typing import TYPE_CHECKING, Final
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
-        """Pickles of 0.1.0, of workers that are not upgraded yet, look here for the refusals too."""
-        if name.startswith("__"):  # Python asks for __path__ while this module is being imported
+        """Resolve the classes in `_refusals`, because pickles from version 0.1.0 look for them in this module."""
+        if name.startswith("__"):  # Python looks up __path__ while this module is being imported
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(import_module("._refusals", __package__), name)
 
@@ -74,12 +74,12 @@ class ZkfenceError(Exception):
             cls.__init__ = _accepting_message(cls.__init__)  # type: ignore[method-assign]
 
     def __reduce__(self) -> tuple[object, ...]:
-        # The default would call the class with the message alone, which breaks process pools.
+        # The default would call the class with only the message, which breaks process pools.
         return _restore, (type(self), self.args, self.__dict__.copy())
 
 
 def _accepting_message(init: Callable[..., None]) -> Callable[..., None]:
-    """Let ``type(error)(*error.args)`` rebuild an error, as Celery does. Its attributes are ``None`` then."""
+    """Wrap ``__init__`` so that ``type(error)(*error.args)`` works, as Celery requires. Attributes become ``None``."""
 
     @wraps(init)
     def initialize(self: ZkfenceError, *args: object, **options: object) -> None:
@@ -98,7 +98,7 @@ def _accepting_message(init: Callable[..., None]) -> Callable[..., None]:
 
 
 def _restore(error: type[ZkfenceError], args: tuple[object, ...], attributes: dict[str, object]) -> ZkfenceError:
-    # Pickles name this function: it stays where it is.
+    # Pickles refer to this function by name, so do not move or rename it.
     restored = error.__new__(error)
     restored.args = args
     restored.__dict__.update(attributes)

@@ -1,4 +1,4 @@
-"""Mark: what a destination remembers about a resource."""
+"""The high-water mark that a store records for each resource."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ._token import Token
 
 FORMAT: Final = 1
 _KEYS: Final = frozenset({"v", "token", "written", "lock", "holder", "op", "digest", "reply"})
-REPLY_LIMIT: Final = 256  # bytes of an op's reply that a mark keeps, for duplicates
+REPLY_LIMIT: Final = 256  # the largest reply, in bytes, that a mark stores for duplicate requests
 
 
 @dataclass(frozen=True, slots=True)

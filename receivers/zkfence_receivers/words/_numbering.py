@@ -1,4 +1,4 @@
-"""Which number a request gets, so that processes that share a token never use each other's numbers."""
+"""Allocation of request numbers, so that processes that share a token never use the same number."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ def _later(first: Stamp, requests: int) -> Stamp:
 
 
 class Counter:
-    """Gives every attempt a new number, so that a late copy of a failed request cannot overwrite the next one."""
+    """A request counter that numbers every attempt, so that a delayed failed request cannot overwrite a later one."""
 
     def __init__(self, first: Stamp) -> None:
         self._first = first
         self._taken = 0
-        self._lock = threading.RLock()  # a signal handler may ask for a stamp
+        self._lock = threading.RLock()  # reentrant, because a signal handler may request a stamp
 
     def take(self) -> Stamp:
         with self._lock:
@@ -43,7 +43,7 @@ class Counter:
         return _later(self._first, offset)
 
     def reserve(self) -> Stamp:
-        """The first stamp of a range that this counter skips."""
+        """Reserve a range of numbers, which this counter then skips, and return its first stamp."""
         if self._first.op is None:
             return self._first
         with self._lock:
@@ -54,18 +54,18 @@ class Counter:
 
 
 class Call:
-    """The numbers and the request lock of one call to an endpoint.
+    """The request counter and request lock of one call to an endpoint.
 
-    A number is used until a change succeeds with it. Every attempt at a change, in this call or in a retry of the call,
-    therefore has the same number, and the store applies at most one. A change has succeeded if it leaves the request
-    lock without an exception.
+    A number is reused until a change succeeds with it. Every attempt at a change, in this call or in a retry of the
+    call, therefore has the same number, and the store applies at most one. A change counts as successful if the request
+    lock is released without an exception.
     """
 
     def __init__(self, first: Stamp) -> None:
         self._first = first
         self._succeeded = 0
         self._is_changing = False
-        self.replayed_on: str | None = None  # the resource, once the store has reported a duplicate
+        self.replayed_on: str | None = None  # the resource on which the store reported a duplicate, if any
         # Not an RLock: a framework may enter a block in one thread and leave it in another.
         lock = threading.Lock()
         self.acquire, self.release, self.locked = lock.acquire, lock.release, lock.locked
@@ -84,7 +84,7 @@ class Call:
         self._is_changing = False
 
     def claiming(self) -> Stamp:
-        """A claim has no number: a retry of the call must be able to claim again."""
+        """Return the stamp for a claim. It has no number, so that a retry of the call can claim again."""
         self._is_changing = False
         return replace(self._first, op=None)
 

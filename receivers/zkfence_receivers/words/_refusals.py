@@ -1,4 +1,4 @@
-"""What a receiver says about a request: refused, applied already, or nobody knows. `_errors` has the whole tree."""
+"""Errors for a request that was rejected, was already applied or has an unknown outcome. See `_errors` for all."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ class LeaseOver(StaleToken):
     """
 
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
-        about = f"{resource!r}: " if resource else ""  # a service may ask before it has looked what the call is about
+        about = f"{resource!r}: " if resource else ""  # a service may validate the lease before it knows the resource
         return (
             f"{about}ZooKeeper reports that token {stamp.token.dotted} no longer holds lock {stamp.lock!r}. Discard "
             "this result, and acquire the lock again if there is work left"
@@ -210,12 +210,12 @@ class WrongNamespace(WrongLock):
 
 
 def _is_of_etcd(*locks: str) -> bool:
-    """Whether one of them is an `EtcdLock`: what a person can do is not the same there."""
+    """Return whether any of the locks is an `EtcdLock`, for which the recovery advice differs."""
     return any(lock.startswith("etcd-") for lock in locks)
 
 
 def _incomplete(resource: str, field: str, *, now: str, before: str) -> str:
-    """For stamps of foreign clients, which may leave a field empty, but then always."""
+    """Return the message for a third-party client that sent a stamp field in some requests and omitted it in others."""
     return (
         f"{resource!r}: the stamp's {field} was {before!r} in the claim and is {now!r} in this request, so one of "
         "them omitted it. Send the whole stamp from to_json() or to_headers() with every request"

@@ -1,4 +1,4 @@
-"""Stamp: what travels with every request, so that the destination can judge it."""
+"""The stamp that is sent with every request, and its JSON and HTTP header formats."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from ._errors import InvalidStamp, InvalidToken
 from ._token import Token
 
 FORMAT: Final = 1
-MAX_OP: Final = 2**53 - 1  # exact in every number type that a store may have
+MAX_OP: Final = 2**53 - 1  # the largest integer that is exact as a double, and thus in every store
 
 _KEYS: Final = frozenset({"v", "token", "lock", "holder", "mode", "op"})
 _HEADER: Final = "Fencing-"
-_OTHER_HEADER: Final = "X-Fencing-"  # what others call it
-_MOST_BYTES: Final = 1024  # of a lock or a holder: each mark keeps them, and each refusal repeats them
+_OTHER_HEADER: Final = "X-Fencing-"  # an alternative prefix that other implementations use
+_MOST_BYTES: Final = 1024  # for the lock and the holder, which are copied into every mark and error
 _OP: Final = re.compile(r"[1-9][0-9]{0,15}", re.ASCII)
 
 
@@ -76,7 +76,7 @@ class Stamp:
             return self
         if self.op + requests > MAX_OP:
             raise InvalidStamp("a grant cannot send more than 2**53-1 requests to a resource")
-        stamp = object.__new__(type(self))  # all else has been checked, and this is on the way of every request
+        stamp = object.__new__(type(self))  # skip validation on this hot path: the other fields are unchanged
         put = object.__setattr__
         put(stamp, "token", self.token)
         put(stamp, "lock", self.lock)

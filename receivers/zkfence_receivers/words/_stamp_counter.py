@@ -1,4 +1,4 @@
-"""The numbers of a grant's requests on one resource, and its request lock: they are sent one after another."""
+"""Numbering and serializing the requests of one grant on one resource."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Stamps:
         self._first = first
         self._counter = Counter(first)
         self._call = Call(first) if of_call else None
-        # A lock that knows its owner, so that who waits for himself is told so; nobody ever takes it twice.
+        # An RLock tracks its owner, which allows detecting a self-deadlock. It is never acquired recursively.
         self._turn = self._call or threading.RLock()
         self._may_collide = False  # another process may be counting from the same stamp
         self.check = check
@@ -60,7 +60,7 @@ class Stamps:
         Call it before reads in a store where an open transaction would block them.
         """
         self.check_task()
-        # threading.Condition asks an RLock so, too.
+        # _is_owned() is private, but threading.Condition relies on it too.
         if self._call.locked() if self._call else self._turn._is_owned():  # type: ignore[union-attr]
             raise TurnHeld(self._first.token)
 
@@ -80,7 +80,7 @@ class Stamps:
             if self._call:
                 self._call.succeed()
         finally:
-            turn.stamps = None  # tasks that were started meanwhile have a copy of the context, for as long as they live
+            turn.stamps = None  # tasks started inside the block keep a copy of the context
             _turns_of_tasks.set(before)
 
     def take(self) -> Stamp:
@@ -89,7 +89,7 @@ class Stamps:
         return (self._call or self._counter).take()
 
     def _reserve(self) -> Stamp:
-        """A stamp for another process, which may number further requests from it."""
+        """Return a stamp for another process, with a reserved range of request numbers."""
         self.check()
         return self._counter.reserve()
 
@@ -112,7 +112,7 @@ class Stamps:
 
 
 class _TaskTurn:
-    """A turn that a task has; without ``stamps`` once it is over."""
+    """A task's hold on a request lock. ``stamps`` is set to ``None`` when it is released."""
 
     __slots__ = ("stamps",)
 
@@ -142,7 +142,7 @@ class StampedClaimant:
     """A claimant for a stamp from another process. Request numbers continue from the stamp's number."""
 
     def __init__(self, stamp: Stamp, *, of_call: bool = False) -> None:
-        """``of_call``: see `Stamps`."""
+        """See `Stamps` for ``of_call``."""
         self._stamp = stamp
         self._of_call = of_call
         self._claims: dict[tuple[int, str], tuple[object, Stamps]] = {}
@@ -154,7 +154,7 @@ class StampedClaimant:
 
 
 def stamps_at(store: object, grant: Claimant | Stamp, resource: str) -> Stamps:
-    """`stamps_of`, except that a call that claims twice at one store continues its numbering."""
+    """Like `stamps_of`, but an endpoint call that claims a resource twice in one store gets the same counter."""
     stamps = stamps_of(grant, resource)
     if isinstance(grant, StampedClaimant) and grant._of_call:
         # The entry references the store so that its id is not reused.

@@ -1,6 +1,6 @@
-"""Token: the number that every grant carries.
+"""Fencing tokens.
 
-Larger than that of every earlier grant of the same lock, for ever. The idea is Chubby's sequencer
+A grant's token is greater than that of every earlier grant of the same lock. The design follows Chubby's sequencer
 (Burrows 2006, section 2.4) and Kafka's producer epoch.
 """
 
@@ -37,7 +37,7 @@ class Token(int):
 
     @classmethod
     def of(cls, epoch: int, sequence: int) -> Self:
-        """The token of contender ``sequence`` in ``epoch``."""
+        """Return the token of contender ``sequence`` in ``epoch``."""
         if not 1 <= epoch < 2**32 or not 0 <= sequence < SEQUENCES_PER_EPOCH:
             raise InvalidToken(f"no token has epoch {epoch} and sequence {sequence}")
         return cls(epoch * SEQUENCES_PER_EPOCH + sequence)
