@@ -10,7 +10,7 @@ from .._core._downgrade import downgrade
 from .._core._operations import SessionLost
 from .._errors import LockLost
 from .._session._driver import DeadlinePassed, Driver, leave_later, leave_now
-from .._session._holding import SILENCE, State
+from .._session._holding import NO_RESPONSE_REASON, State
 from ._grant_base import GrantBase
 from ._grant_common import BlockingGrant
 
@@ -108,7 +108,7 @@ class Grant(GrantBase, BlockingGrant):
             holding.drop()
             leave_later(session, holding.attempts)
             if isinstance(error, SessionLost | DeadlinePassed):
-                raise LockLost(self.lock_name, SILENCE) from None
+                raise LockLost(self.lock_name, NO_RESPONSE_REASON) from None
             raise
 
     def _start(self, callback: Callable[[Grant], object]) -> None:

@@ -17,7 +17,7 @@ from .._errors import LockLost
 from .._logging import get_logger
 from .._session._driver import DeadlinePassed, leave_later
 from .._session._driver_async import Driver, leave_now
-from .._session._holding import SILENCE, Holding, State
+from .._session._holding import NO_RESPONSE_REASON, Holding, State
 from ._grant_base import GrantBase
 
 _log: Final = get_logger()
@@ -126,7 +126,7 @@ class Grant(GrantBase):
             holding.drop()
             leave_later(session, holding.attempts)
             if isinstance(error, SessionLost | DeadlinePassed):
-                raise LockLost(self.lock_name, SILENCE) from None
+                raise LockLost(self.lock_name, NO_RESPONSE_REASON) from None
             raise
 
     def _on_loop(self, call: Callable[[], object], context: contextvars.Context | None = None) -> None:

@@ -35,7 +35,7 @@ class GrantBase(CommonGrant):
         self._is_released = False
         self._raises_if_lost = raises_if_lost
         self._lost: Any = None  # an event, created on first access
-        holding.take(self)
+        holding.add_handle(self)
 
     @property
     def token(self) -> Token:
@@ -100,7 +100,7 @@ class GrantBase(CommonGrant):
         holding = self._holding
         if not self._raises_if_lost or error is not None or os.getpid() != holding.session.pid:
             return None
-        return LockLost(self.lock_name, holding.reason) if holding.look() is State.LOST else None
+        return LockLost(self.lock_name, holding.reason) if holding.refresh_state() is State.LOST else None
 
     def check(self) -> None:
         """Raise `LockLost`, `GrantReleased` or `ForkedError` if the grant is known to be invalid.
@@ -191,11 +191,11 @@ def diagnose(holding: Holding, error: StaleToken) -> Refused:
     except Exception:
         _log.debug("could not determine whether lock %r is still held", attempt.lock_name, exc_info=True)
         return error
-    where = _where(session, attempt.layout.namespace)
+    where = _cli_options(session, attempt.layout.namespace)
     return TokenRegressed(error.resource, error.stamp, error.mark, where=where, floor=error.floor)
 
 
-def _where(session: Session, namespace: str) -> str:
+def _cli_options(session: Session, namespace: str) -> str:
     """Return the command-line options that select this ensemble and namespace."""
     client = session.client
     hosts = ",".join(host_and_port(host, port) for host, port in client.hosts)

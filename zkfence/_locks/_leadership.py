@@ -9,18 +9,18 @@ from types import TracebackType
 
 from .._errors import LockCancelled
 from ._grant import Grant
-from ._leadership_base import PAUSE, TICK, Event, LeadershipBase, TermBase
+from ._leadership_base import POLL_INTERVAL, TERM_DELAY, Event, LeadershipBase, TermBase
 from ._lock import FencedLock, FencedSemaphore
 
 
-def _comes(condition: Callable[[], bool], within: float) -> bool:
+def _wait_until(condition: Callable[[], bool], timeout: float) -> bool:
     """Poll ``condition`` for up to ``timeout`` seconds and return whether it became true."""
-    end = monotonic() + within
+    end = monotonic() + timeout
     while not condition():
         left = end - monotonic()
         if left <= 0:
             return False
-        sleep(min(left, TICK))
+        sleep(min(left, POLL_INTERVAL))
     return True
 
 
@@ -37,7 +37,7 @@ class Term(TermBase[Grant]):
         Returns false as soon as the leadership is stopped, the lock is lost or its deadline is near. In the last case,
         about a tenth of the session timeout is left to finish.
         """
-        return not _comes(self._ends, seconds)
+        return not _wait_until(self._has_ended, seconds)
 
     def __enter__(self) -> Grant:
         return self.grant
@@ -78,32 +78,32 @@ class Leadership(LeadershipBase):
         return self._terms()
 
     def _terms(self) -> Iterator[Term]:
-        while not self._is_told():
-            grant = self._stand_by()
+        while not self._should_stop():
+            grant = self._await_grant()
             if grant is None:
                 return
             try:
-                if not self._is_told():
-                    yield Term(grant, self._is_told)
+                if not self._should_stop():
+                    yield Term(grant, self._should_stop)
             finally:
                 grant.release()
-            _comes(self._is_told, PAUSE)
+            _wait_until(self._should_stop, TERM_DELAY)
 
-    def _stand_by(self) -> Grant | None:
+    def _await_grant(self) -> Grant | None:
         """Wait for the lock and return its grant, or ``None`` if the leadership is stopped first."""
         granted = threading.Event()
         try:
-            threading.Thread(target=self._cancel_if_told, args=(granted,), name="zkfence-standby", daemon=True).start()
+            threading.Thread(target=self._cancel_on_stop, args=(granted,), name="zkfence-standby", daemon=True).start()
             return self._lock.acquire()
         except LockCancelled:
-            if self._is_told():
+            if self._should_stop():
                 return None
             raise
         finally:
             granted.set()
 
-    def _cancel_if_told(self, granted: threading.Event) -> None:
+    def _cancel_on_stop(self, granted: threading.Event) -> None:
         """Cancel the acquisition after a stop request. Repeats, because the first call may precede ``acquire``."""
-        while not granted.wait(TICK):
-            if self._is_told():
+        while not granted.wait(POLL_INTERVAL):
+            if self._should_stop():
                 self._lock.cancel()

@@ -11,18 +11,18 @@ from time import monotonic
 from types import TracebackType
 
 from ._grant_async import Grant
-from ._leadership_base import PAUSE, TICK, Event, LeadershipBase, TermBase
+from ._leadership_base import POLL_INTERVAL, TERM_DELAY, Event, LeadershipBase, TermBase
 from ._lock_async import FencedLock, FencedSemaphore
 
 
-async def _comes(condition: Callable[[], bool], within: float) -> bool:
+async def _wait_until(condition: Callable[[], bool], timeout: float) -> bool:
     """Poll ``condition`` for up to ``timeout`` seconds and return whether it became true."""
-    end = monotonic() + within
+    end = monotonic() + timeout
     while not condition():
         left = end - monotonic()
         if left <= 0:
             return False
-        await sleep(min(left, TICK))
+        await sleep(min(left, POLL_INTERVAL))
     return True
 
 
@@ -33,7 +33,7 @@ async def _cancelled_when(condition: Callable[[], bool]) -> AsyncIterator[None]:
     scope = asyncio.timeout(None)
 
     async def watch() -> None:
-        await _comes(condition, math.inf)
+        await _wait_until(condition, math.inf)
         scope.reschedule(0.0)
 
     try:
@@ -62,10 +62,10 @@ class Term(TermBase[Grant]):
         Returns false as soon as the leadership is stopped, the lock is lost or its deadline is near. In the last case,
         about a tenth of the session timeout is left to finish.
         """
-        return not await _comes(self._ends, seconds)
+        return not await _wait_until(self._has_ended, seconds)
 
     async def __aenter__(self) -> Grant:
-        self._block = _cancelled_when(self._ends)
+        self._block = _cancelled_when(self._has_ended)
         await self._block.__aenter__()
         return self.grant
 
@@ -102,19 +102,19 @@ class Leadership(LeadershipBase):
         return self._terms()
 
     async def _terms(self) -> AsyncIterator[Term]:
-        while not self._is_told():
-            grant = await self._stand_by()
+        while not self._should_stop():
+            grant = await self._await_grant()
             if grant is None:
                 return
             try:
-                if not self._is_told():
-                    yield Term(grant, self._is_told)
+                if not self._should_stop():
+                    yield Term(grant, self._should_stop)
             finally:
                 await grant.release()
-            await _comes(self._is_told, PAUSE)
+            await _wait_until(self._should_stop, TERM_DELAY)
 
-    async def _stand_by(self) -> Grant | None:
+    async def _await_grant(self) -> Grant | None:
         """Wait for the lock and return its grant, or ``None`` if the leadership is stopped first."""
-        async with _cancelled_when(self._is_told):
+        async with _cancelled_when(self._should_stop):
             return await self._lock.acquire()
         return None

@@ -12,10 +12,10 @@ from .._logging import get_logger
 from ._grant_base import GrantBase
 
 _log: Final = get_logger()
-_RESERVE: Final = 0.1  # fraction of the session timeout that a leader gets to finish its work
+_GRACE_SHARE: Final = 0.1  # fraction of the session timeout that a leader gets to finish its work
 
-TICK: Final = 0.1  # seconds; no single event covers a stop, a loss and an approaching deadline
-PAUSE: Final = 1.0  # seconds; avoids a busy loop if the work fails immediately
+POLL_INTERVAL: Final = 0.1  # seconds; no single event covers a stop, a loss and an approaching deadline
+TERM_DELAY: Final = 1.0  # seconds; avoids a busy loop if the work fails immediately
 
 G = TypeVar("G", bound=GrantBase)
 
@@ -37,24 +37,24 @@ class LeadershipBase:
         """End the current term and leave the election. Does not block; safe in any thread or signal handler."""
         self._is_stopped = True
 
-    def _is_told(self) -> bool:
+    def _should_stop(self) -> bool:
         return self._is_stopped or (self._until is not None and self._until.is_set())
 
 
 class TermBase(Generic[G]):
     """Base class that determines when a leader's term must end."""
 
-    def __init__(self, grant: G, is_told: Callable[[], bool]) -> None:
+    def __init__(self, grant: G, should_stop: Callable[[], bool]) -> None:
         self.grant: Final = grant
-        self._is_told = is_told
-        promised = grant._holding.session.session_timeout * _RESERVE
-        self._reserve = promised + min(2 * TICK, promised)  # allow for polling delay and early loss
-        self._is_over = False
+        self._should_stop = should_stop
+        grace = grant._holding.session.session_timeout * _GRACE_SHARE
+        self._grace_period = grace + min(2 * POLL_INTERVAL, grace)  # allow for polling delay and early loss
+        self._is_ended = False
 
-    def _ends(self) -> bool:
+    def _has_ended(self) -> bool:
         """Return whether the term has ended. This is final even if ZooKeeper recovers, as work may have stopped."""
-        self._is_over = self._is_over or self._is_told() or self.grant.remaining() <= self._reserve
-        return self._is_over
+        self._is_ended = self._is_ended or self._should_stop() or self.grant.remaining() <= self._grace_period
+        return self._is_ended
 
     def _is_loss(self, error: BaseException | None) -> bool:
         """Return whether ``error`` only reports the loss of this term's grant. Call it before the release."""

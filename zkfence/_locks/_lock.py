@@ -21,7 +21,7 @@ from .._session._holding import State
 from .._session._inherited_acl import with_acl
 from .._session._session import Session
 from ._grant import Grant
-from ._lock_base import NO_ANSWER, LockBase, PlainBase, SemaphoreBase, current_owner
+from ._lock_base import NO_RESPONSE, LockBase, SemaphoreBase, SimpleLockBase, current_owner
 
 P = ParamSpec("P")
 
@@ -29,16 +29,16 @@ P = ParamSpec("P")
 _acquiring: Final[dict[Driver, _Lock]] = {}
 
 
-def ask(session: Session, steps: Callable[P, Steps[T]], *about: P.args, **options: P.kwargs) -> T:
+def ask(session: Session, steps: Callable[P, Steps[T]], *arguments: P.args, **options: P.kwargs) -> T:
     """Run restartable steps, retrying if the session expires. Raises `NotConnected` if ZooKeeper does not respond."""
     while True:
         try:
             with Driver(session, None) as driver:
-                return driver.run(steps(*about, **options), patience=session.session_timeout)
+                return driver.run(steps(*arguments, **options), step_timeout=session.session_timeout)
         except SessionLost:
             continue
         except DeadlinePassed:
-            raise session.explain(NotConnected(NO_ANSWER)) from None
+            raise session.explain(NotConnected(NO_RESPONSE)) from None
 
 
 class _Lock(LockBase):
@@ -82,11 +82,11 @@ class _Lock(LockBase):
 
         Raises `NotConnected` if ZooKeeper does not respond within the session timeout.
         """
-        return self._ask(list_contenders)
+        return self._query(list_contenders)
 
     def holder(self) -> Contender | None:
         """Return the first holder, or ``None`` if the lock is free. See `contenders`."""
-        return self._ask(find_holder)
+        return self._query(find_holder)
 
     def _acquire_within(self, timeout: float | None, since: float | None = None) -> Grant:
         """Acquire the lock within ``timeout``, counted from ``since`` if the lock is part of a set."""
@@ -99,34 +99,34 @@ class _Lock(LockBase):
         assert grant is not None
         return grant
 
-    def _ask(self, question: Callable[[Layout, str], Steps[T]]) -> T:
+    def _query(self, make_steps: Callable[[Layout, str], Steps[T]]) -> T:
         self._session.check_usable(self.name)
-        return ask(self._session, question, self._layout, self.name)
+        return ask(self._session, make_steps, self._layout, self.name)
 
     def _acquire(self, timeout: float | None, *, wait: bool = True, since: float | None = None) -> Grant | None:
         """Acquire the lock. Return ``None`` only if it is busy and ``wait`` is false."""
         session = self._session
-        inquiry = HolderLookup(session, self._layout, self.name, since) if wait and timeout is not None else None
-        deadline = self._deadline(timeout, inquiry)
+        lookup = HolderLookup(session, self._layout, self.name, since) if wait and timeout is not None else None
+        deadline = self._deadline(timeout, lookup)
         session.check_usable(self.name)
         owner = current_owner(session.client.handler)
-        again = self._again(owner, wait=wait)
-        if again is not None:
-            grant = Grant(again, raises_if_lost=self._raises_if_lost)
-            if again.state is State.HELD:
+        existing = self._again(owner, wait=wait)
+        if existing is not None:
+            grant = Grant(existing, raises_if_lost=self._raises_if_lost)
+            if existing.state is State.HELD:
                 return grant
             grant.release()  # the lock was just lost, or released by another thread
-        procedure = self._begin(wait=wait)
+        procedure = self._new_procedure(wait=wait)
         events = self._events(procedure)
         try:
-            with Driver(session, deadline, self._acl, in_line=inquiry) as driver:
+            with Driver(session, deadline, self._acl, wait_limiter=lookup) as driver:
                 try:
                     _acquiring[driver] = self
                     granted = driver.run(with_acl(self._acl, procedure.run()))
                 except DeadlinePassed:
-                    if inquiry is None or timeout is None:
-                        raise session.explain(NotConnected(NO_ANSWER)) from None
-                    raise inquiry.timed_out(timeout) from None
+                    if lookup is None or timeout is None:
+                        raise session.explain(NotConnected(NO_RESPONSE)) from None
+                    raise lookup.timed_out(timeout) from None
                 finally:
                     _acquiring.pop(driver, None)
                     self._finish(procedure)
@@ -158,18 +158,18 @@ class _Lock(LockBase):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        left: list[Any] = []
+        popped: list[Any] = []
         try:
-            self._leave(current_owner(self._session.client.handler), left)
-            left[0].__exit__(kind, error, trace)
+            self._pop_grant(current_owner(self._session.client.handler), popped)
+            popped[0].__exit__(kind, error, trace)
         except BaseException as interrupt:
-            if not left and not isinstance(interrupt, RuntimeError):  # interrupted before the grant was found
-                self._leave(current_owner(self._session.client.handler), left)
-            for grant in left:
+            if not popped and not isinstance(interrupt, RuntimeError):  # interrupted before the grant was found
+                self._pop_grant(current_owner(self._session.client.handler), popped)
+            for grant in popped:
                 grant._release_later()
             raise
 
-    def _leave(self, owner: object, left: list[Any]) -> None:
+    def _pop_grant(self, owner: object, popped: list[Any]) -> None:
         """Move the grant of the exiting ``with`` block to ``popped``. The block may exit in a different thread, as
         in a fixture's teardown or a web server that resumes a generator in its thread pool.
         """
@@ -184,10 +184,10 @@ class _Lock(LockBase):
                         "lock.acquire() as grant:`, which can exit in any thread"
                     )
                 owner = (ended or only)[-1]
-            super()._leave(owner, left)
+            super()._pop_grant(owner, popped)
 
 
-class FencedLock(_Lock, PlainBase):
+class FencedLock(_Lock, SimpleLockBase):
     """An exclusive lock on ZooKeeper. Every grant carries a fencing token.
 
     Tokens increase with every grant, across crashes, restarts, deletion of the lock's nodes and overflow of ZooKeeper's
@@ -201,7 +201,7 @@ class FencedLock(_Lock, PlainBase):
 
     __slots__ = ()
 
-    _of_kind = EXCLUSIVE
+    _lock_kind = EXCLUSIVE
 
 
 class FencedWriteLock(FencedLock):
@@ -213,7 +213,7 @@ class FencedWriteLock(FencedLock):
     __slots__ = ()
 
 
-class FencedReadLock(_Lock, PlainBase):
+class FencedReadLock(_Lock, SimpleLockBase):
     """The read side of a read-write lock. It waits for earlier writers and is shared with other readers.
 
     The queue is FIFO, so neither readers nor writers starve. Receivers reject writes with a read grant, and its claim
@@ -222,7 +222,7 @@ class FencedReadLock(_Lock, PlainBase):
 
     __slots__ = ()
 
-    _of_kind = READ
+    _lock_kind = READ
 
 
 class FencedSemaphore(SemaphoreBase, _Lock):

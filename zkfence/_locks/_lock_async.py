@@ -26,23 +26,23 @@ from .._session._holding import State
 from .._session._inherited_acl import with_acl
 from .._session._session import Session
 from ._grant_async import Grant
-from ._lock_base import NO_ANSWER, LockBase, PlainBase, SemaphoreBase, is_green
+from ._lock_base import NO_RESPONSE, LockBase, SemaphoreBase, SimpleLockBase, is_green
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
-async def ask(session: Session, steps: Callable[P, Steps[T]], *about: P.args, **options: P.kwargs) -> T:
+async def ask(session: Session, steps: Callable[P, Steps[T]], *arguments: P.args, **options: P.kwargs) -> T:
     """Run restartable steps, retrying if the session expires. Raises `NotConnected` if ZooKeeper does not respond."""
     while True:
-        answering = steps(*about, **options)
+        generator = steps(*arguments, **options)
         try:
-            with closing(answering), Driver(session, None) as driver:
-                return await driver.run(answering, patience=session.session_timeout)
+            with closing(generator), Driver(session, None) as driver:
+                return await driver.run(generator, step_timeout=session.session_timeout)
         except SessionLost:
             continue
         except DeadlinePassed:
-            raise session.explain(NotConnected(NO_ANSWER)) from None
+            raise session.explain(NotConnected(NO_RESPONSE)) from None
 
 
 class _Lock(LockBase):
@@ -84,15 +84,15 @@ class _Lock(LockBase):
 
         Raises `NotConnected` if ZooKeeper does not respond within the session timeout.
         """
-        return await self._ask(list_contenders)
+        return await self._query(list_contenders)
 
     async def holder(self) -> Contender | None:
         """Return the first holder, or ``None`` if the lock is free. See `contenders`."""
-        return await self._ask(find_holder)
+        return await self._query(find_holder)
 
-    async def _ask(self, question: Callable[[Layout, str], Steps[T]]) -> T:
+    async def _query(self, make_steps: Callable[[Layout, str], Steps[T]]) -> T:
         self._session.check_usable(self.name)
-        return await ask(self._session, question, self._layout, self.name)
+        return await ask(self._session, make_steps, self._layout, self.name)
 
     async def _acquire_within(self, timeout: float | None, since: float | None = None) -> Grant:
         """Acquire the lock within ``timeout``, counted from ``since`` if the lock is part of a set."""
@@ -108,23 +108,23 @@ class _Lock(LockBase):
     async def _acquire(self, timeout: float | None, *, wait: bool = True, since: float | None = None) -> Grant | None:
         """Acquire the lock. Return ``None`` only if it is busy and ``wait`` is false."""
         session = self._session
-        inquiry = HolderLookup(session, self._layout, self.name, since) if wait and timeout is not None else None
-        deadline = self._deadline(timeout, inquiry)
+        lookup = HolderLookup(session, self._layout, self.name, since) if wait and timeout is not None else None
+        deadline = self._deadline(timeout, lookup)
         session.check_usable(self.name)
         owner = current_task()
-        again = self._again(owner, wait=wait)
-        if again is not None:
-            grant = Grant(again, raises_if_lost=self._raises_if_lost)
-            if again.state is State.HELD:
+        existing = self._again(owner, wait=wait)
+        if existing is not None:
+            grant = Grant(existing, raises_if_lost=self._raises_if_lost)
+            if existing.state is State.HELD:
                 return grant
             await grant.release()  # the lock was just lost, or released on another event loop
-        procedure = self._begin(wait=wait)
+        procedure = self._new_procedure(wait=wait)
         events = self._events(procedure)
         driver = Driver(
             session,
             deadline,
             self._acl,
-            in_line=inquiry,
+            wait_limiter=lookup,
             leave=lambda: leave_later(session, procedure.attempts),
             lock=self._lock_path,
         )
@@ -133,9 +133,9 @@ class _Lock(LockBase):
                 try:
                     granted = await driver.run(with_acl(self._acl, procedure.run()))
                 except DeadlinePassed:
-                    if inquiry is None or timeout is None:
-                        raise session.explain(NotConnected(NO_ANSWER)) from None
-                    raise inquiry.timed_out(timeout) from None
+                    if lookup is None or timeout is None:
+                        raise session.explain(NotConnected(NO_RESPONSE)) from None
+                    raise lookup.timed_out(timeout) from None
                 finally:
                     self._finish(procedure)
                 if granted is not None:  # no await until the return, so cancellation cannot leak the grant
@@ -162,11 +162,11 @@ class _Lock(LockBase):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        left: list[Any] = []
-        self._leave(current_task(), left)
-        await left[0].__aexit__(kind, error, trace)
+        popped: list[Any] = []
+        self._pop_grant(current_task(), popped)
+        await popped[0].__aexit__(kind, error, trace)
 
-    def _leave(self, owner: object, left: list[Any]) -> None:
+    def _pop_grant(self, owner: object, popped: list[Any]) -> None:
         """Move the exiting block's grant to ``popped``. An exit stack or fixture may exit in a different task."""
         entered = self._entered or {}
         if owner not in entered:
@@ -177,14 +177,14 @@ class _Lock(LockBase):
                     "instead"
                 )
             owner = ended[-1]
-        super()._leave(owner, left)
+        super()._pop_grant(owner, popped)
 
 
 def current_task() -> object:
     return asyncio.current_task() or object()  # a coroutine outside any task gets a unique owner
 
 
-class FencedLock(_Lock, PlainBase):
+class FencedLock(_Lock, SimpleLockBase):
     """An exclusive lock on ZooKeeper for asyncio. Every grant carries a fencing token.
 
     ::
@@ -206,7 +206,7 @@ class FencedLock(_Lock, PlainBase):
 
     __slots__ = ()
 
-    _of_kind = EXCLUSIVE
+    _lock_kind = EXCLUSIVE
 
 
 class FencedWriteLock(FencedLock):
@@ -218,7 +218,7 @@ class FencedWriteLock(FencedLock):
     __slots__ = ()
 
 
-class FencedReadLock(_Lock, PlainBase):
+class FencedReadLock(_Lock, SimpleLockBase):
     """The read side of a read-write lock. It waits for earlier writers and is shared with other readers.
 
     See `zkfence.FencedReadLock`. The options are those of `FencedLock`.
@@ -226,7 +226,7 @@ class FencedReadLock(_Lock, PlainBase):
 
     __slots__ = ()
 
-    _of_kind = READ
+    _lock_kind = READ
 
 
 class FencedSemaphore(SemaphoreBase, _Lock):

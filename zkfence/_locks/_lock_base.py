@@ -33,7 +33,7 @@ from .._core._layout import CEILING, FORMAT, HANDOFF, MAX_CONTENDER_BYTES, MAX_P
 from .._core._queue import Granted
 from .._core._semaphore import SlotAcquisition
 from .._errors import WouldDeadlock
-from .._session._acl import check_acl, tell_if_exposed
+from .._session._acl import check_acl, warn_if_exposed
 from .._session._driver import leave_later
 from .._session._held_locks import HeldLocks
 from .._session._holder_lookup import HolderLookup
@@ -54,11 +54,11 @@ _layout_of: Final = lru_cache(maxsize=64)(Layout)
 
 F = TypeVar("F", bound=Callable[..., None])
 
-NO_ANSWER: Final = "ZooKeeper did not respond within the session timeout; check that the ensemble is running"
+NO_RESPONSE: Final = "ZooKeeper did not respond within the session timeout; check that the ensemble is running"
 
 
 @lru_cache(maxsize=256)
-def _about(pid: int, info: str) -> bytes:
+def _identity(pid: int, info: str) -> bytes:
     """Return the JSON fields for host, pid and info. Cached, because most locks in a process share them."""
     fields = {"host": _HOST, "pid": pid, "info": info}
     return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode()[1:-1]
@@ -85,8 +85,17 @@ class LockBase:
     """A lock's name, namespace and options. Its ZooKeeper state is cached in the session."""
 
     __slots__ = (
-        "_about", "_acl", "_entered", "_held", "_kind", "_layout",
-        "_lock_path", "_raises_if_lost", "_reentrant", "_temporary", "name",
+        "_acl",
+        "_entered",
+        "_held",
+        "_identity",
+        "_kind",
+        "_layout",
+        "_lock_path",
+        "_raises_if_lost",
+        "_reentrant",
+        "_temporary",
+        "name",
     )  # fmt: skip
 
     _ceiling: int = CEILING  # tests lower this to force an epoch rollover
@@ -117,14 +126,14 @@ class LockBase:
         self._entered: dict[object, list[object]] | None = None  # grants of open `with` blocks, by owner
         self.name: Final[str] = check_name(name, "lock")
         self._lock_path = self._layout.lock(name)
-        self._about = _about(os.getpid(), str(info or ""))  # callers also pass ids and paths
+        self._identity = _identity(os.getpid(), str(info or ""))  # callers also pass ids and paths
         if len(self._contender("0" * 32)) > MAX_CONTENDER_BYTES:
             raise ValueError(f"info is too long: a contender's data is limited to {MAX_CONTENDER_BYTES} bytes")
         if session_timeout is not None:
             session_timeout = seconds(session_timeout, "session_timeout")
             if not session_timeout:
                 raise ValueError(f"session_timeout must be positive, got {session_timeout}")
-            self._session.tell_timeout(session_timeout)
+            self._session.declare_timeout(session_timeout)
 
     @property
     def _session(self) -> Session:
@@ -140,16 +149,16 @@ class LockBase:
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r} in {self._layout.namespace}>"
 
-    def _deadline(self, timeout: float | None, inquiry: HolderLookup | None) -> float | None:
+    def _deadline(self, timeout: float | None, lookup: HolderLookup | None) -> float | None:
         """Return the acquisition's deadline on the session's clock, or ``None`` if there is no timeout."""
         if timeout is None:
             return None
-        begun_at = self._session.now() if inquiry is None else inquiry.begun_at
-        return max(begun_at + min(timeout, threading.TIMEOUT_MAX), self._session.earliest_timeout)
+        started_at = self._session.now() if lookup is None else lookup.started_at
+        return max(started_at + min(timeout, threading.TIMEOUT_MAX), self._session.earliest_timeout)
 
     def _contender(self, guid: str, flags: bytes = b"") -> bytes:
         """Return the JSON data for a contender's node."""
-        return b'{"v":%d,"guid":"%s","since":%.3f,%s%s}' % (FORMAT, guid.encode(), time.time(), flags, self._about)
+        return b'{"v":%d,"guid":"%s","since":%.3f,%s%s}' % (FORMAT, guid.encode(), time.time(), flags, self._identity)
 
     def _may_write(self) -> bool:
         return may_write_own(self._session.client, self._acl)
@@ -180,7 +189,7 @@ class LockBase:
             attempt, self._session, fresh_id=fresh_id, wait=wait, reads_own=reads_own, ceiling=self._ceiling
         )
 
-    def _begin(self, *, wait: bool) -> Procedure:
+    def _new_procedure(self, *, wait: bool) -> Procedure:
         """Create the protocol procedure for a new acquisition."""
         return self._acquisition(self._attempt(self.name, self._kind, fresh_id()), wait=wait)
 
@@ -194,7 +203,7 @@ class LockBase:
         """Run the follow-up work of an acquisition, whether it succeeded or failed."""
         if self._session.cache.namespace(self._layout.namespace) is not None:
             explicit = None if isinstance(self._acl, InheritedAcl) else self._acl or self._session.client.default_acl
-            tell_if_exposed(self._session.client, self._layout, explicit)
+            warn_if_exposed(self._session.client, self._layout, explicit)
 
     def _again(self, owner: object, *, wait: bool) -> Holding | None:
         """Return the owner's existing holding if the lock is reentrant, else ``None``. Raises `WouldDeadlock` if the
@@ -202,7 +211,7 @@ class LockBase:
         """
         held = []
         for holding in self._held.by(owner, self._lock_path):
-            if holding.look() is State.LOST:  # the session may still be alive, so its node could block us
+            if holding.refresh_state() is State.LOST:  # the session may still be alive, so its node could block us
                 holding.drop()
                 leave_later(self._session, holding.attempts)
             else:
@@ -211,11 +220,11 @@ class LockBase:
             return None
         if self._reentrant and held[0].granted.attempt.kind == self._kind:
             return held[0]
-        if wait and self._waits_for(held):
-            raise WouldDeadlock(self.name, f"token {held[0].token.dotted}", self._way_out(held[0]))
+        if wait and self._would_deadlock(held):
+            raise WouldDeadlock(self.name, f"token {held[0].token.dotted}", self._deadlock_advice(held[0]))
         return None
 
-    def _way_out(self, held: Holding) -> str:
+    def _deadlock_advice(self, held: Holding) -> str:
         """Return advice for a `WouldDeadlock` error that ``reentrant=True`` would not prevent, or an empty string."""
         if held.mode is self._kind.mode:
             return ""
@@ -223,7 +232,7 @@ class LockBase:
             return "the write grant can also read, so reuse it, or release it first"
         return "a read lock cannot be upgraded, so release it first, and read again under the write lock"
 
-    def _waits_for(self, held: Sequence[Holding]) -> bool:
+    def _would_deadlock(self, held: Sequence[Holding]) -> bool:
         """Return whether the owner of ``held`` would deadlock by waiting for this lock."""
         return True
 
@@ -243,22 +252,22 @@ class LockBase:
                 self._entered = {}
             self._entered.setdefault(owner, []).append(grant)
 
-    def _leave(self, owner: object, left: list[Any]) -> None:
+    def _pop_grant(self, owner: object, popped: list[Any]) -> None:
         """Move the owner's most recent grant to ``popped``, where the caller can find it even after an interrupt."""
         assert self._entered is not None
         grants = self._entered[owner]
-        left.append(grants[-1])
+        popped.append(grants[-1])
         del grants[-1]
         if not grants:
             del self._entered[owner]
 
 
-class PlainBase(LockBase):
+class SimpleLockBase(LockBase):
     """Base class of exclusive, read and write locks."""
 
     __slots__ = ()
 
-    _of_kind: ClassVar[Kind]
+    _lock_kind: ClassVar[Kind]
 
     @_explains_unknown_arguments
     def __init__(
@@ -293,7 +302,7 @@ class PlainBase(LockBase):
         super().__init__(
             client,
             name,
-            self._of_kind,
+            self._lock_kind,
             namespace=namespace,
             info=info,
             acl=acl,
@@ -343,7 +352,7 @@ class SemaphoreBase(LockBase):
 
     unwrap(__init__).__qualname__ = "FencedSemaphore"
 
-    def _begin(self, *, wait: bool) -> SlotAcquisition:
+    def _new_procedure(self, *, wait: bool) -> SlotAcquisition:
         guid = fresh_id()
         queue = self._acquisition(self._attempt(self.name, self._kind, guid), wait=wait)
         slots = random.sample(range(self.permits), self.permits)  # random order reduces collisions
@@ -360,10 +369,10 @@ class SemaphoreBase(LockBase):
         super()._finish(procedure)
         self._last_slot = procedure.slot
 
-    def _waits_for(self, held: Sequence[Holding]) -> bool:
+    def _would_deadlock(self, held: Sequence[Holding]) -> bool:
         return len(held) >= self.permits
 
-    def _way_out(self, held: Holding) -> str:
+    def _deadlock_advice(self, held: Holding) -> str:
         return f"it holds all permits ({self.permits}), so reuse one of its grants, or release one first"
 
 

@@ -51,7 +51,7 @@ class FencedLocks(LockSetBase[FencedLock]):
     acquire all their locks in one call cannot deadlock.
     """
 
-    _of_kind = FencedLock
+    _lock_class = FencedLock
 
     def acquire(self, *, timeout: Duration | None = None) -> Pending[Grants]:
         """Wait for all locks. ``timeout`` covers the whole call.

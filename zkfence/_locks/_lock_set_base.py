@@ -11,10 +11,10 @@ from kazoo.security import ACL
 from zkfence_receivers._shared._durations import Duration
 
 from ._grant_base import GrantBase
-from ._lock_base import PlainBase
+from ._lock_base import SimpleLockBase
 
 G = TypeVar("G", bound=GrantBase)
-L = TypeVar("L", bound=PlainBase)
+L = TypeVar("L", bound=SimpleLockBase)
 
 
 class Options(TypedDict, total=False):
@@ -49,7 +49,7 @@ class GrantsBase(dict[str, G]):
 class LockSetBase(Generic[L]):
     """A set of locks, sorted into the global acquisition order."""
 
-    _of_kind: type[L]
+    _lock_class: type[L]
 
     def __init__(self, client: KazooClient, names: Iterable[str], **options: Unpack[Options]) -> None:
         """Create a lock set. Duplicate ``names`` are acquired once. ``options`` are passed to each `FencedLock`."""
@@ -57,7 +57,7 @@ class LockSetBase(Generic[L]):
             raise TypeError(
                 f"FencedLocks requires a list of names, such as [{names!r}]; use FencedLock for a single lock"
             )
-        locks = {name: self._of_kind(client, name, **options) for name in names}
+        locks = {name: self._lock_class(client, name, **options) for name in names}
         if not locks:
             raise ValueError("FencedLocks needs at least one name (a generator can only be consumed once)")
         self._names = tuple(locks)

@@ -41,7 +41,7 @@ def check_acl(acl: Sequence[ACL] | None) -> None:
 class Requirement:
     """The ``permission`` on ``node`` that is required to perform ``action`` on ``path``."""
 
-    deed: str
+    action: str
     path: str
     permission: str
     node: str
@@ -63,7 +63,7 @@ def requirement_of(operation: object) -> Requirement | None:
     return None
 
 
-def refusal(operation: object, error: Exception, chroot: str) -> AccessDenied:
+def access_denied(operation: object, error: Exception, chroot: str) -> AccessDenied:
     """Convert a kazoo permission or authentication error to an `AccessDenied` that names the missing permission.
 
     ``operation`` is the individual operation that was denied, not its enclosing transaction.
@@ -74,16 +74,16 @@ def refusal(operation: object, error: Exception, chroot: str) -> AccessDenied:
             "ZooKeeper authentication failed: the credentials are wrong, or the servers require another method "
             "(sasl=, auth=). See `zkfence docs security`"
         )
-    refused = f"ZooKeeper denied the request to {requirement.deed} {chroot}{requirement.path}"
+    denied = f"ZooKeeper denied the request to {requirement.action} {chroot}{requirement.path}"
     if isinstance(error, exceptions.InvalidACLError):
         return AccessDenied(
-            f"{refused}: the acl= of the lock is not valid for this client. It must not be empty, and CREATOR_ALL_ACL "
+            f"{denied}: the acl= of the lock is not valid for this client. It must not be empty, and CREATOR_ALL_ACL "
             "requires an authenticated client",
             path=requirement.path,
         )
     node = requirement.node if requirement.node != "/" or not chroot else ""
     return AccessDenied(
-        f"{refused}: this client has no {requirement.permission} permission on {chroot}{node}. Use other credentials, "
+        f"{denied}: this client has no {requirement.permission} permission on {chroot}{node}. Use other credentials, "
         "or change the ACL of that node (setAcl). `zkfence docs security` lists the required permissions",
         path=requirement.path,
         permission=requirement.permission,
@@ -98,18 +98,18 @@ def _parent(path: str) -> str:
 # operators, is emitted once per namespace, and comes from a background thread, where an "error" filter is useless.
 _log: Final = get_logger("zkfence.exposure")
 
-_CHANGES: Final = {
+_MODIFY_PERMISSIONS: Final = {
     "write": Permissions.WRITE,
     "create": Permissions.CREATE,
     "delete": Permissions.DELETE,
     "admin": Permissions.ADMIN,
 }
 
-_looked_at: Final[WeakKeyDictionary[KazooClient, set[str]]] = WeakKeyDictionary()
-_looking: Final = threading.Lock()
+_checked: Final[WeakKeyDictionary[KazooClient, set[str]]] = WeakKeyDictionary()
+_checked_lock: Final = threading.Lock()
 
 
-def tell_if_exposed(client: KazooClient, layout: Layout, acl: Sequence[ACL] | None) -> None:
+def warn_if_exposed(client: KazooClient, layout: Layout, acl: Sequence[ACL] | None) -> None:
     """Log a warning if the namespace is world-writable, once per client and namespace.
 
     The check runs in the background and never blocks or raises ZooKeeper errors. If all servers are on loopback, as in
@@ -117,41 +117,41 @@ def tell_if_exposed(client: KazooClient, layout: Layout, acl: Sequence[ACL] | No
     """
     if open_permissions(acl or ()):
         return
-    with _looking:
-        looked_at = _looked_at.setdefault(client, set())
-        if layout.namespace in looked_at:
+    with _checked_lock:
+        checked = _checked.setdefault(client, set())
+        if layout.namespace in checked:
             return
-        looked_at.add(layout.namespace)
-    _Look(client, layout).begin()
+        checked.add(layout.namespace)
+    _ExposureCheck(client, layout).start()
 
 
-class _Look:
+class _ExposureCheck:
     """An asynchronous ACL check of the nodes that determine future tokens."""
 
     def __init__(self, client: KazooClient, layout: Layout) -> None:
         self._client = client
         self._namespace = layout.namespace
-        self._awaited = [layout.namespace, layout.locks, layout.epoch]
+        self._pending = [layout.namespace, layout.locks, layout.epoch]
         self._open: dict[str, list[str]] = {}
 
-    def begin(self) -> None:
-        for path in list(self._awaited):
-            self._client.get_acls_async(path).rawlink(partial(self._answered, path))
+    def start(self) -> None:
+        for path in list(self._pending):
+            self._client.get_acls_async(path).rawlink(partial(self._on_response, path))
 
-    def _answered(self, path: str, answer: IAsyncResult) -> None:
+    def _on_response(self, path: str, response: IAsyncResult) -> None:
         """Record one node's ACL. kazoo calls this from a single thread, in request order."""
         try:
-            acls, _ = answer.get(block=False)
+            acls, _ = response.get(block=False)
         except Exception as error:  # permission denied, node deleted or connection lost
             _log.debug("could not read the ACL of %s: %r", path, error)
         else:
             if permissions := open_permissions(acls):
                 self._open[path] = permissions
-        self._awaited.remove(path)
-        if self._open and not self._awaited:
-            self._tell()
+        self._pending.remove(path)
+        if self._open and not self._pending:
+            self._report()
 
-    def _tell(self) -> None:
+    def _report(self) -> None:
         _log.log(
             logging.INFO if _is_local(self._client) else logging.WARNING,
             "namespace %s is open to any client that can reach ZooKeeper at %s: world:anyone may %s. Such clients "
@@ -169,7 +169,7 @@ def open_permissions(acls: Sequence[ACL]) -> list[str]:
     for acl in acls:
         if (acl.id.scheme, acl.id.id) == ("world", "anyone"):
             given |= acl.perms
-    return [name for name, permission in _CHANGES.items() if given & permission]
+    return [name for name, permission in _MODIFY_PERMISSIONS.items() if given & permission]
 
 
 def _is_local(client: KazooClient) -> bool:

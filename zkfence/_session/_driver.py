@@ -39,23 +39,23 @@ from ._kazoo import Answers, AutoResetEvent, is_from_leader
 from ._session import Session
 
 _JITTER: Final = 0.004  # seconds; doubles with each attempt
-_JITTER_MOST: Final = 0.5
+_MAX_JITTER: Final = 0.5
 
 
 class DeadlinePassed(Exception):
     """Raised when a driver's deadline passes. Requests in flight are not cancelled."""
 
 
-class Pausing(Protocol):
+class WaitLimiter(Protocol):
     """A hook that splits the wait for a lock into intervals. Implemented by `HolderLookup`."""
 
     def pause(self, remaining: float) -> float:
         """Return the length of the next wait, given the seconds until the deadline."""
 
 
-def pause(attempt: int) -> float:
+def backoff_delay(attempt: int) -> float:
     """Return a random delay in seconds for a `Backoff` step."""
-    return random.uniform(0, min(_JITTER * 2 ** min(attempt, 10), _JITTER_MOST))  # noqa: S311  # not for security
+    return random.uniform(0, min(_JITTER * 2 ** min(attempt, 10), _MAX_JITTER))  # noqa: S311  # not for security
 
 
 def seconds_until(deadline: float | None, now: float) -> float | None:
@@ -67,7 +67,7 @@ def seconds_until(deadline: float | None, now: float) -> float | None:
     return deadline - now
 
 
-def lost(session: Session, batch: Batch) -> Replies:
+def connection_lost(session: Session, batch: Batch) -> Replies:
     """Return `ConnectionLost` results for a batch that was not sent because the client was disconnected. kazoo would
     queue it until the next connection, and its queue blocks at about 270 requests.
     """
@@ -77,22 +77,22 @@ def lost(session: Session, batch: Batch) -> Replies:
 _WRITES: Final = (Create, Delete, Multi)  # isinstance() runs per response and is faster with a tuple
 
 
-def send(session: Session, batch: Batch, acl: AclSource, arrived: Callable[[Answers], object]) -> Answers:
+def send(session: Session, batch: Batch, acl: AclSource, on_response: Callable[[Answers], object]) -> Answers:
     """Send a batch without waiting for the response. See `KazooAdapter.send`."""
     holder = batch.leaving
     if holder is None:
-        return session.kazoo.send(batch.operations, acl, arrived)
+        return session.kazoo.send(batch.operations, acl, on_response)
 
-    def left(answers: Answers) -> None:
-        (result,) = session.kazoo.results(batch.operations, answers)
+    def on_deleted(responses: Answers) -> None:
+        (result,) = session.kazoo.results(batch.operations, responses)
         # Dispatch through the watch queue, so that waiters receive all earlier events first.
-        told = Callback("watch", session.left, (holder, not isinstance(result, Exception)))
-        session.client.handler.dispatch_callback(told)
-        arrived(answers)
+        callback = Callback("watch", session.left, (holder, not isinstance(result, Exception)))
+        session.client.handler.dispatch_callback(callback)
+        on_response(responses)
 
     try:
         session.leaves(holder)
-        return session.kazoo.send(batch.operations, acl, left)
+        return session.kazoo.send(batch.operations, acl, on_deleted)
     except BaseException:
         session.left(holder, False)
         raise
@@ -103,7 +103,7 @@ def is_throttled(replies: Replies) -> bool:
     return Throttled in map(type, replies.results)
 
 
-def prove(session: Session, session_id: int | None, batch: Batch, replies: Replies) -> None:
+def extend_lease(session: Session, session_id: int | None, batch: Batch, replies: Replies) -> None:
     """Extend the session's lease if the batch contains an acknowledged quorum write."""
     for operation, result in zip(batch.operations, replies.results, strict=True):
         if isinstance(operation, _WRITES) and is_from_leader(result):
@@ -115,8 +115,8 @@ def prove(session: Session, session_id: int | None, batch: Batch, replies: Repli
 _log: Final = get_logger()
 # kazoo can drop a request that is queued just as the session expires. After a connection change, wait only this long
 # for outstanding responses.
-PATIENCE: Final = 1.0  # seconds
-_STEP: Final = 0.5  # seconds
+RESPONSE_GRACE_PERIOD: Final = 1.0  # seconds
+_SIGNAL_POLL_INTERVAL: Final = 0.5  # seconds
 _LEAVE_BATCH: Final = 100
 _REFUSAL_PAUSE: Final = 5.0  # seconds between attempts to delete a node after ZooKeeper rejected it
 
@@ -132,7 +132,7 @@ class Driver:
         deadline: float | None,
         acl: AclSource = None,
         *,
-        in_line: Pausing | None = None,
+        wait_limiter: WaitLimiter | None = None,
     ) -> None:
         """Create a driver. ``deadline`` is a time on the session's clock, or ``None`` to wait indefinitely.
         ``wait_limiter`` limits each wait for other contenders.
@@ -141,7 +141,7 @@ class Driver:
         self._deadline = deadline
         self._cancelled_with: Exception | None = None
         self._acl = acl
-        self._in_line = in_line
+        self._wait_limiter = wait_limiter
         self._woken = AutoResetEvent(session.client.handler)  # set on any response, event or cancellation
         self._fired: deque[str | Departure] = deque()
         self._watched: set[str] = set()  # subscribed paths; "" stands for connection changes
@@ -175,16 +175,16 @@ class Driver:
         """Whether a watched node or the connection has changed since the last `WaitChanged` step."""
         return bool(self._fired) or ("" not in self._watched and self._session.connection != self._connection)
 
-    def run(self, steps: Steps[T], *, patience: float | None = None) -> T:
+    def run(self, steps: Steps[T], *, step_timeout: float | None = None) -> T:
         """Run the steps and return their result. Raises `DeadlinePassed`, the error passed to `cancel`, or the
         steps' error. ``step_timeout`` (seconds) resets the deadline before each step.
         """
-        answer: Replies | set[str | Departure] | None = None
+        response: Replies | set[str | Departure] | None = None
         try:
             while True:
-                if patience is not None:
-                    self._deadline = self._session.now() + patience
-                answer = self._do(steps.send(answer))
+                if step_timeout is not None:
+                    self._deadline = self._session.now() + step_timeout
+                response = self._do(steps.send(response))
         except StopIteration as stop:
             result: T = stop.value
             return result
@@ -198,13 +198,13 @@ class Driver:
             case WaitConnected():
                 self._await_connection()
             case WaitChanged():
-                self._follow_connection()
+                self._subscribe_connection()
                 while not self._fired:
-                    self._wait(self._pause_in_line)
+                    self._wait(self._queue_timeout)
                 return {self._fired.popleft() for _ in range(len(self._fired))}
             case Backoff(attempt):
-                longest, remaining = pause(attempt), self._pause_in_line()
-                self._session.client.handler.sleep_func(longest if remaining is None else min(longest, remaining))
+                delay, remaining = backoff_delay(attempt), self._queue_timeout()
+                self._session.client.handler.sleep_func(delay if remaining is None else min(delay, remaining))
                 self._remaining()
         return None
 
@@ -213,43 +213,43 @@ class Driver:
         for operation in batch.operations:
             # Subscribe before setting the watch, so that no event is missed.
             if type(operation) is Get and operation.watch and operation.path not in self._watched:
-                self._follow(operation.path)
+                self._subscribe(operation.path)
         if self._throttled:
             self._do(Backoff(self._throttled))
         if not session.ready:
             self._await_connection()
-            return lost(session, batch)
+            return connection_lost(session, batch)
         self._remaining()
         sent_at, session_id, connection = session.now(), session.session_id, session.connection
-        answers = send(session, batch, self._acl, self._arrived)
-        self._await(answers, connection)
-        replies = Replies(sent_at, session.kazoo.results(batch.operations, answers))
-        prove(session, session_id, batch, replies)
+        responses = send(session, batch, self._acl, self._on_response)
+        self._await(responses, connection)
+        replies = Replies(sent_at, session.kazoo.results(batch.operations, responses))
+        extend_lease(session, session_id, batch, replies)
         self._throttled = self._throttled + 1 if is_throttled(replies) else 0
         return replies
 
-    def _await(self, answers: Answers, connection: int) -> None:
+    def _await(self, responses: Answers, connection: int) -> None:
         """Wait for the responses to a batch that was sent on ``connection``."""
         is_cut_off = False
-        while not answers.complete:
-            if not self._woken.wait(shorter(self._remaining(), PATIENCE)):
+        while not responses.complete:
+            if not self._woken.wait(cap_timeout(self._remaining(), RESPONSE_GRACE_PERIOD)):
                 self._remaining()
                 if self._session.connection != connection:
                     if is_cut_off:
-                        answers.give_up()
+                        responses.fail_pending()
                     is_cut_off = True
 
-    def _arrived(self, answers: object) -> None:
+    def _on_response(self, responses: object) -> None:
         self._woken.set()
 
-    def _follow(self, path: str) -> None:
+    def _subscribe(self, path: str) -> None:
         """Subscribe to changes of a node, or of the connection if ``path`` is empty."""
         self._watched.add(path)  # first, so that `__exit__` unsubscribes even after an interrupt
         self._session.subscribe(path, self)
 
-    def _follow_connection(self) -> None:
+    def _subscribe_connection(self) -> None:
         if "" not in self._watched:
-            self._follow("")
+            self._subscribe("")
             if self._session.connection != self._connection:  # the connection changed before the subscription
                 self._fired.append("")
 
@@ -258,24 +258,24 @@ class Driver:
         session = self._session
         if session.ready:
             return
-        self._follow_connection()
+        self._subscribe_connection()
         while not session.ready:
             if session.closed:
                 raise NotConnected("the ZooKeeper client was closed while it was in use")
             self._wait(self._remaining)
 
-    def _wait(self, patience: Callable[[], float | None]) -> None:
+    def _wait(self, timeout: Callable[[], float | None]) -> None:
         """Wait for the next wakeup. Raises `DeadlinePassed`. The main thread waits in short intervals, because
         Python defers the handler of a signal that arrives just before a blocking wait until that wait returns.
         """
-        in_steps = threading.current_thread() is threading.main_thread()
-        while not self._woken.wait(shorter(patience(), _STEP) if in_steps else patience()):
+        is_main_thread = threading.current_thread() is threading.main_thread()
+        while not self._woken.wait(cap_timeout(timeout(), _SIGNAL_POLL_INTERVAL) if is_main_thread else timeout()):
             pass  # the loop condition rechecks the deadline
 
-    def _pause_in_line(self) -> float | None:
+    def _queue_timeout(self) -> float | None:
         """Return the timeout in seconds for the next wait for other contenders. Raises `DeadlinePassed`."""
         remaining = self._remaining()
-        return remaining if remaining is None or self._in_line is None else self._in_line.pause(remaining)
+        return remaining if remaining is None or self._wait_limiter is None else self._wait_limiter.pause(remaining)
 
     def _remaining(self) -> float | None:
         """Return the seconds until the deadline. Raises `DeadlinePassed`, or the error passed to `cancel`."""
@@ -284,8 +284,8 @@ class Driver:
         return seconds_until(self._deadline, self._session.now())
 
 
-def shorter(remaining: float | None, longest: float) -> float:
-    return longest if remaining is None else min(remaining, longest)
+def cap_timeout(remaining: float | None, limit: float) -> float:
+    return limit if remaining is None else min(remaining, limit)
 
 
 def leave_now(session: Session, attempts: Sequence[Attempt]) -> None:
@@ -304,36 +304,36 @@ def leave_later(session: Session, attempts: Sequence[Attempt]) -> None:
     """Delete the attempts' nodes in the background, retrying until that succeeds or the session expires."""
     left = [attempt for attempt in attempts if not attempt.nothing_left]
     if left:
-        session.leaving.extend(left)
-        session.run_errand(partial(_leave_crowd, session))
+        session.pending_removals.extend(left)
+        session.run_errand(partial(_leave_batch, session))
 
 
-def _leave_crowd(session: Session) -> None:
+def _leave_batch(session: Session) -> None:
     """Delete the nodes of the next batch of queued attempts. An earlier job may already have drained the queue."""
-    crowd: list[Attempt] = []
-    while session.leaving and len(crowd) < _LEAVE_BATCH:
-        crowd.append(session.leaving.popleft())
-    if not crowd:
+    attempts: list[Attempt] = []
+    while session.pending_removals and len(attempts) < _LEAVE_BATCH:
+        attempts.append(session.pending_removals.popleft())
+    if not attempts:
         return
     try:
         with Driver(session, None) as driver:
-            driver.run(leave_all(crowd, session))
+            driver.run(leave_all(attempts, session))
     except (SessionLost, NotConnected):
-        for attempt in crowd:
+        for attempt in attempts:
             attempt.session_lost()
     except LockError:  # retry individually, so that one failure does not block the other deletions
-        refused = []
-        for attempt in crowd:
+        rejected = []
+        for attempt in attempts:
             try:
                 _leave(session, [attempt], None)
             except LockError as error:
                 _log.warning("lock %r stays held while ZooKeeper rejects its release: %s", attempt.lock_name, error)
-                refused.append(attempt)
-        if refused:
-            session.client.handler.spawn(_leave_refused, session, refused)
+                rejected.append(attempt)
+        if rejected:
+            session.client.handler.spawn(_retry_leave, session, rejected)
 
 
-def _leave_refused(session: Session, attempts: Sequence[Attempt]) -> None:
+def _retry_leave(session: Session, attempts: Sequence[Attempt]) -> None:
     """Retry rejected deletions until they succeed or the session expires. Runs in a dedicated thread."""
     left = list(attempts)
     while left:

@@ -26,17 +26,17 @@ from .._core._operations import (
 from .._core._release import leave
 from .._errors import NotConnected
 from ._driver import (
-    PATIENCE,
+    RESPONSE_GRACE_PERIOD,
     DeadlinePassed,
-    Pausing,
+    WaitLimiter,
+    backoff_delay,
+    cap_timeout,
+    connection_lost,
+    extend_lease,
     is_throttled,
     leave_later,
-    lost,
-    pause,
-    prove,
     seconds_until,
     send,
-    shorter,
 )
 from ._inherited_acl import AclSource
 from ._kazoo import Answers, backlog
@@ -71,7 +71,7 @@ class AutoResetEvent:
         until = None if timeout is None else self._loop.time() + timeout
         while not self._is_set:
             self._waiter = waiter = self._loop.create_future()
-            timer = None if until is None else self._loop.call_at(until, _end, waiter)
+            timer = None if until is None else self._loop.call_at(until, _resolve, waiter)
             try:
                 await waiter
             finally:
@@ -88,17 +88,17 @@ class AutoResetEvent:
     def _wake(self) -> None:
         self._is_set = True
         if self._waiter is not None:
-            _end(self._waiter)
+            _resolve(self._waiter)
 
 
-def _end(waiter: asyncio.Future[None]) -> None:
+def _resolve(waiter: asyncio.Future[None]) -> None:
     if not waiter.done():
         waiter.set_result(None)
 
 
 _SMALL_BATCH: Final = 3  # maximum number of requests in a batch that follows `WaitConnected`
-_BACKLOG: Final = 240  # unread requests from all users of the client; more could block the event loop
-_BREATH: Final = 0.005  # seconds
+_MAX_BACKLOG: Final = 240  # unread requests from all users of the client; more could block the event loop
+_BACKLOG_POLL_INTERVAL: Final = 0.005  # seconds
 
 T = TypeVar("T")
 
@@ -107,7 +107,7 @@ class _Sent(NamedTuple):
     """A batch in flight."""
 
     batch: Batch
-    answers: Answers
+    responses: Answers
     sent_at: float
     session_id: int | None
 
@@ -121,7 +121,7 @@ class Driver:
         deadline: float | None,
         acl: AclSource = None,
         *,
-        in_line: Pausing | None = None,
+        wait_limiter: WaitLimiter | None = None,
         leave: Callable[[], object] = lambda: None,
         lock: str = "",
     ) -> None:
@@ -132,11 +132,11 @@ class Driver:
         self._session = session
         self._deadline = deadline
         self._acl = acl
-        self._in_line = in_line
+        self._wait_limiter = wait_limiter
         self._leave = leave
         self._lock = lock
-        self._answered = AutoResetEvent(loop)  # also set when the connection changes
-        self._cleared = AutoResetEvent(loop)  # set when the request limit admits the next batch
+        self._responded = AutoResetEvent(loop)  # also set when the connection changes
+        self._admitted = AutoResetEvent(loop)  # set when the request limit admits the next batch
         self._changed = AutoResetEvent(loop)
         self._fired: deque[str | Departure] = deque()
         self._watched = {""}  # the empty path stands for connection changes
@@ -155,30 +155,30 @@ class Driver:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._session.unsubscribe(self._watched, self)
-        self._give_way()
+        self._release_reservation()
 
     def changed(self, path: str, departure: Departure | None = None) -> None:
         self._fired.extend((path,) if departure is None else (departure, path))
         self._notify(self._changed)
         if not path:
-            self._notify(self._answered)
+            self._notify(self._responded)
 
     @property
     def woken(self) -> bool:
         """Whether a watched node or the connection has changed since the last `WaitChanged` step."""
         return bool(self._fired)
 
-    async def run(self, steps: Steps[T], *, patience: float | None = None) -> T:
+    async def run(self, steps: Steps[T], *, step_timeout: float | None = None) -> T:
         """Run the steps and return their result. Raises `DeadlinePassed`, `CancelledError` or the steps' error; the
         caller must then call `abandon`. ``step_timeout`` (seconds) resets the deadline before each step.
         """
         self._steps = steps
-        answer: Replies | set[str | Departure] | None = None
+        response: Replies | set[str | Departure] | None = None
         try:
             while True:
-                if patience is not None:
-                    self._deadline = self._session.now() + patience
-                answer = await self._do(steps.send(answer))
+                if step_timeout is not None:
+                    self._deadline = self._session.now() + step_timeout
+                response = await self._do(steps.send(response))
         except StopIteration as stop:
             self._steps = None
             result: T = stop.value
@@ -191,7 +191,7 @@ class Driver:
         saturate the session when many tasks are cancelled.
         """
         self._is_abandoned = True
-        if self._sent is None or self._sent.answers.complete:
+        if self._sent is None or self._sent.responses.complete:
             self._session.run_errand(self._finish)
 
     async def _do(self, effect: Effect) -> Replies | set[str | Departure] | None:
@@ -202,11 +202,11 @@ class Driver:
                 await self._reserve(_SMALL_BATCH)
                 await self._await_connection()
             case WaitChanged():
-                await self._wait_for(self._changed, self._pause_in_line)
+                await self._wait_for(self._changed, self._queue_timeout)
                 return {self._fired.popleft() for _ in range(len(self._fired))}
             case Backoff(attempt):
-                longest, remaining = pause(attempt), self._pause_in_line()
-                await asyncio.sleep(longest if remaining is None else min(longest, remaining))
+                delay, remaining = backoff_delay(attempt), self._queue_timeout()
+                await asyncio.sleep(delay if remaining is None else min(delay, remaining))
                 self._remaining()
         return None
 
@@ -224,47 +224,47 @@ class Driver:
         await self._reserve(len(batch.operations))
         try:
             if await self._await_connection():
-                return lost(session, batch)
-            while backlog(session.client) + len(batch.operations) > _BACKLOG:
-                await asyncio.sleep(_BREATH)
+                return connection_lost(session, batch)
+            while backlog(session.client) + len(batch.operations) > _MAX_BACKLOG:
+                await asyncio.sleep(_BACKLOG_POLL_INTERVAL)
                 self._remaining()
                 if not session.ready:
-                    return lost(session, batch)
+                    return connection_lost(session, batch)
             self._remaining()
             assert self._reservation is not None
             sent_at, session_id, connection = session.now(), session.session_id, session.connection
-            answers = send(session, batch, self._acl, partial(self._arrived, self._reservation))
-            self._sent = sent = _Sent(batch, answers, sent_at, session_id)
+            responses = send(session, batch, self._acl, partial(self._on_response, self._reservation))
+            self._sent = sent = _Sent(batch, responses, sent_at, session_id)
             self._reservation = None  # released when the responses arrive, even if the task is cancelled
         finally:
-            self._give_way()
-        await self._await(answers, connection)
+            self._release_reservation()
+        await self._await(responses, connection)
         self._sent = None
         replies = self._result(sent)
         self._throttled = self._throttled + 1 if is_throttled(replies) else 0
         return replies
 
-    async def _await(self, answers: Answers, connection: int) -> None:
+    async def _await(self, responses: Answers, connection: int) -> None:
         """Wait for the responses to a batch that was sent on ``connection``."""
-        while not answers.complete:
+        while not responses.complete:
             if self._session.connection == connection:
-                await self._wait_for(self._answered)
-            elif not await self._answered.wait(shorter(self._remaining(), PATIENCE)):
+                await self._wait_for(self._responded)
+            elif not await self._responded.wait(cap_timeout(self._remaining(), RESPONSE_GRACE_PERIOD)):
                 self._remaining()
-                answers.give_up()
+                responses.fail_pending()
 
     def _result(self, sent: _Sent) -> Replies:
         session, batch = self._session, sent.batch
-        replies = Replies(sent.sent_at, session.kazoo.results(batch.operations, sent.answers))
-        prove(session, sent.session_id, batch, replies)
+        replies = Replies(sent.sent_at, session.kazoo.results(batch.operations, sent.responses))
+        extend_lease(session, sent.session_id, batch, replies)
         return replies
 
-    def _arrived(self, reservation: Reservation, answers: object) -> None:
+    def _on_response(self, reservation: Reservation, responses: object) -> None:
         self._limit.leave(reservation)
         if self._is_abandoned:
             self._session.run_errand(self._finish)
         else:
-            self._notify(self._answered)
+            self._notify(self._responded)
 
     def _finish(self) -> None:
         """Pass the last batch's result to the steps, close them and clean up. Runs as a serialized background job."""
@@ -280,14 +280,14 @@ class Driver:
     async def _reserve(self, requests: int) -> None:
         """Reserve capacity for the next batch, before the steps create any state that would need cleanup."""
         if self._reservation is not None and self._reservation.requests < requests:
-            self._give_way()
+            self._release_reservation()
         if self._reservation is None:
-            self._reservation = self._limit.enter(requests, partial(self._notify, self._cleared), self._lock)
+            self._reservation = self._limit.enter(requests, partial(self._notify, self._admitted), self._lock)
         while not self._reservation.taken:
-            await self._wait_for(self._cleared)
+            await self._wait_for(self._admitted)
             self._limit.take(self._reservation)
 
-    def _give_way(self) -> None:
+    def _release_reservation(self) -> None:
         reservation, self._reservation = self._reservation, None
         if reservation is not None:
             self._limit.leave(reservation)
@@ -300,21 +300,21 @@ class Driver:
         while not session.ready:
             if session.closed:
                 raise NotConnected("the ZooKeeper client was closed while it was in use")
-            await self._wait_for(self._answered)
+            await self._wait_for(self._responded)
         return True
 
     # --- waiting ------------------------------------------------------------------------------------------------
 
-    async def _wait_for(self, event: AutoResetEvent, patience: Callable[[], float | None] | None = None) -> None:
+    async def _wait_for(self, event: AutoResetEvent, timeout: Callable[[], float | None] | None = None) -> None:
         """Wait until ``event`` is set. Raises `DeadlinePassed`."""
-        patience = patience or self._remaining
-        while not await event.wait(patience()):
+        timeout = timeout or self._remaining
+        while not await event.wait(timeout()):
             pass  # the loop condition rechecks the deadline
 
-    def _pause_in_line(self) -> float | None:
+    def _queue_timeout(self) -> float | None:
         """Return the timeout in seconds for the next wait for other contenders. Raises `DeadlinePassed`."""
         remaining = self._remaining()
-        return remaining if remaining is None or self._in_line is None else self._in_line.pause(remaining)
+        return remaining if remaining is None or self._wait_limiter is None else self._wait_limiter.pause(remaining)
 
     def _remaining(self) -> float | None:
         """Return the seconds until the deadline. Raises `DeadlinePassed`."""

@@ -14,17 +14,17 @@ from .._core._operations import BATCH, Get, NoNode, SessionLost, read, unwrap
 from .._errors import LockError, NotConnected
 from .._logging import get_logger
 from ._driver import Driver, leave_later
-from ._held_since import write_down_long
+from ._held_since import publish_grant_times
 from ._holding import Holding, State, lose
 from ._node_quota import ContenderKey
-from ._revived import remove_revived
-from ._session import Holders, Session
+from ._revived import remove_orphaned_nodes
+from ._session import HeldLocksBase, Session
 
 _log: Final = get_logger()
-_POLLS: Final = 6  # maximum number of polls per session timeout
+_POLLS_PER_TIMEOUT: Final = 6  # maximum number of polls per session timeout
 
 
-class HeldLocks(Holders):
+class HeldLocks(HeldLocksBase):
     """The locks held on one session, indexed by node path and owner. Notifies each holding when it is lost."""
 
     def __init__(self, session: Session) -> None:
@@ -40,9 +40,9 @@ class HeldLocks(Holders):
     def of(cls, session: Session) -> HeldLocks:
         """Return the session's registry, creating it on first use."""
         with session.changing:
-            if isinstance(session.holders, cls):
-                return session.holders
-            held = session.holders = cls(session)
+            if isinstance(session.held_locks, cls):
+                return session.held_locks
+            held = session.held_locks = cls(session)
         session.expect_locks()
         return held
 
@@ -64,7 +64,7 @@ class HeldLocks(Holders):
 
     def contenders(self) -> set[ContenderKey]:
         with self.session.lock:
-            held = [each for of_owner in self._by_owner.values() for same in of_owner.values() for each in same]
+            held = [each for by_lock in self._by_owner.values() for same in by_lock.values() for each in same]
         return {(attempt.lock_path, attempt.guid) for holding in held for attempt in holding.attempts}
 
     def add(self, holding: Holding) -> None:
@@ -75,14 +75,14 @@ class HeldLocks(Holders):
             if alive:
                 for attempt in attempts:
                     self._by_path[attempt.path] = holding
-                of_owner = self._by_owner.setdefault(holding.owner, {})
-                same = of_owner.get(holding.lock_path, ())
+                by_lock = self._by_owner.setdefault(holding.owner, {})
+                same = by_lock.get(holding.lock_path, ())
                 if holding not in same:
-                    of_owner[holding.lock_path] = (*same, holding)
+                    by_lock[holding.lock_path] = (*same, holding)
         for attempt in attempts:
             session.unsettled.pop(id(attempt), None)
         if not alive:
-            lose([holding], Holding.session_over)
+            lose([holding], Holding.session_lost)
         elif session.remaining() <= 0:  # the process stalled after the lease was last extended
             lose([holding], Holding.lease_over)
         else:
@@ -95,15 +95,15 @@ class HeldLocks(Holders):
         """Unregister a holding whose nodes are deleted or about to be deleted."""
         self.watch_no_more(holding)
         with self.session.lock:
-            of_owner = self._by_owner.get(holding.owner, {})
-            same = of_owner.get(holding.lock_path, ())
+            by_lock = self._by_owner.get(holding.owner, {})
+            same = by_lock.get(holding.lock_path, ())
             if holding in same:
                 others = tuple(each for each in same if each is not holding)
                 if others:
-                    of_owner[holding.lock_path] = others
+                    by_lock[holding.lock_path] = others
                 else:
-                    del of_owner[holding.lock_path]
-                    if not of_owner:
+                    del by_lock[holding.lock_path]
+                    if not by_lock:
                         del self._by_owner[holding.owner]
 
     def watch_no_more(self, holding: Holding) -> None:
@@ -129,22 +129,22 @@ class HeldLocks(Holders):
             else:
                 self._verify_first([holding])
 
-    def session_over(self) -> None:
+    def session_lost(self) -> None:
         with self.session.lock:
             held = list(dict.fromkeys(self._by_path.values()))
             self._by_path.clear()
             self._by_owner.clear()
-        lose(held, Holding.session_over)
+        lose(held, Holding.session_lost)
 
     def reconnected(self) -> None:
         held = self.all()
         if held:
             self._verify_first(held)
-        self.session.run_errand(partial(remove_revived, self.session))
+        self.session.run_errand(partial(remove_orphaned_nodes, self.session))
 
-    def lease_over(self, is_over: Callable[[], bool]) -> None:
+    def lease_over(self, is_expired: Callable[[], bool]) -> None:
         held = self.all()
-        if is_over():
+        if is_expired():
             lose(held, Holding.lease_over)
 
     def watch(self) -> bool:
@@ -154,8 +154,8 @@ class HeldLocks(Holders):
             self._verify_first(held)
         return bool(self._unwatched_before)
 
-    def write_down(self) -> None:
-        write_down_long(self.session, self.all())
+    def publish_grant_times(self) -> None:
+        publish_grant_times(self.session, self.all())
 
     # --- node verification ------------------------------------------------------------------------------------------
 
@@ -166,7 +166,7 @@ class HeldLocks(Holders):
         session = self.session
         if isinstance(session.client, Client) or not self.any or not session.ready or session.now() < self._poll_at:
             return
-        self._poll_at = session.now() + session.session_timeout / _POLLS
+        self._poll_at = session.now() + session.session_timeout / _POLLS_PER_TIMEOUT
         if self._probed == session.connection:
             self._verify_first(self.all())
         else:

@@ -28,19 +28,19 @@ class Held(Protocol):
     held_since: float | None
 
 
-def write_down_long(session: Session, holdings: Iterable[Held]) -> None:
+def publish_grant_times(session: Session, holdings: Iterable[Held]) -> None:
     """Publish, in the background, the grant times of locks that have been held for at least `_PUBLISH_DELAY`."""
     latest = time.time() - _LONG
-    notes = []
+    updates = []
     for holding in holdings:
         since = holding.held_since
         if since is not None and since < latest:
             holding.held_since = None
-            notes.append((holding.granted.attempt.path, holding.granted.attempt.czxid, since))
-    for start in range(0, len(notes), BATCH):
-        session.run_errand(partial(_write, session, notes[start : start + BATCH]))
+            updates.append((holding.granted.attempt.path, holding.granted.attempt.czxid, since))
+    for start in range(0, len(updates), BATCH):
+        session.run_errand(partial(_write, session, updates[start : start + BATCH]))
 
 
-def _write(session: Session, notes: Sequence[tuple[str, int, float]]) -> None:
+def _write(session: Session, updates: Sequence[tuple[str, int, float]]) -> None:
     with suppress(SessionLost, NotConnected), Driver(session, None) as driver:
-        driver.run(write_down(notes))
+        driver.run(write_down(updates))

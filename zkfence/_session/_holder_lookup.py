@@ -17,53 +17,53 @@ _BEFORE: Final = 1.0  # seconds before the deadline; an earlier lookup could ret
 _SILENCE: Final = 0.9  # seconds; the connection to a hung server takes much longer to fail
 
 
-class _Question:
+class _HolderQuery:
     """One holder query, shared by all waiters that are about to time out, because each query lists the whole queue."""
 
-    _open: Final[dict[tuple[Session, str], _Question]] = {}
+    _pending: Final[dict[tuple[Session, str], _HolderQuery]] = {}
 
     def __init__(self, session: Session, layout: Layout, lock_name: str) -> None:
         self._session = session
         self._layout = layout
         self._lock_name = lock_name
-        self._asked_at = session.now()
-        self._is_answered = False
+        self._started_at = session.now()
+        self._has_response = False
         self.holder: Contender | None = None
 
     @classmethod
-    def ask(cls, session: Session, layout: Layout, lock_name: str) -> _Question:
+    def start(cls, session: Session, layout: Layout, lock_name: str) -> _HolderQuery:
         """Return a recent pending query for the lock, or start a new one. Does not block."""
         key = session, layout.lock(lock_name)
-        question = cls._open.get(key)
-        if question is None or question.is_old:
-            question = cls._open[key] = cls(session, layout, lock_name)
+        query = cls._pending.get(key)
+        if query is None or query.is_expired:
+            query = cls._pending[key] = cls(session, layout, lock_name)
             try:
-                session.client.handler.spawn(question._find_out, key)
+                session.client.handler.spawn(query._run, key)
             except RuntimeError:  # no thread is available; the caller keeps waiting for the lock
                 _log.debug("could not start looking up the holder of lock %r", lock_name, exc_info=True)
-        return question
+        return query
 
     @property
-    def is_old(self) -> bool:
-        return self._session.now() - self._asked_at > _SILENCE
+    def is_expired(self) -> bool:
+        return self._session.now() - self._started_at > _SILENCE
 
     @property
-    def is_ignored(self) -> bool:
+    def is_overdue(self) -> bool:
         """Whether ZooKeeper failed to respond in time."""
-        return self.is_old and not self._is_answered
+        return self.is_expired and not self._has_response
 
-    def _find_out(self, key: tuple[Session, str]) -> None:
+    def _run(self, key: tuple[Session, str]) -> None:
         try:
-            with Driver(self._session, self._asked_at + _BEFORE) as driver:
+            with Driver(self._session, self._started_at + _BEFORE) as driver:
                 self.holder = driver.run(find_holder(self._layout, self._lock_name))
-            self._is_answered = True
+            self._has_response = True
         except DeadlinePassed:
             pass
         except Exception:  # an error response also shows that the server is responsive
-            self._is_answered = True
+            self._has_response = True
             _log.debug("could not look up the holder of lock %r", self._lock_name, exc_info=True)
         finally:
-            self._open.pop(key, None)
+            self._pending.pop(key, None)
 
 
 class HolderLookup:
@@ -74,24 +74,24 @@ class HolderLookup:
         self._session = session
         self._layout = layout
         self._lock_name = lock_name
-        self.begun_at: Final = session.now() if since is None else since
-        self._question: _Question | None = None
+        self.started_at: Final = session.now() if since is None else since
+        self._query: _HolderQuery | None = None
 
     def pause(self, remaining: float) -> float:
         """Return the length of the next wait in seconds, and start the query when the deadline is near."""
-        if self._question is None:
+        if self._query is None:
             if remaining > _BEFORE:
                 return remaining - _BEFORE
-            self._question = _Question.ask(self._session, self._layout, self._lock_name)
+            self._query = _HolderQuery.start(self._session, self._layout, self._lock_name)
         return remaining
 
     def timed_out(self, timeout: float) -> LockTimeout:
         """Return the error to raise at the deadline: `LockTimeout`, or `NoAnswer` if ZooKeeper is unresponsive."""
-        session, question = self._session, self._question
-        if question is None:  # never queued: ZooKeeper did not respond, or many other requests were ahead
-            is_answered, holder = session.answered_at >= self.begun_at, None
+        session, query = self._session, self._query
+        if query is None:  # never queued: ZooKeeper did not respond, or many other requests were ahead
+            has_response, holder = session.last_write_at >= self.started_at, None
         else:
-            is_answered, holder = not question.is_ignored, question.holder
-        if is_answered and session.ready:
+            has_response, holder = not query.is_overdue, query.holder
+        if has_response and session.ready:
             return LockTimeout(self._lock_name, timeout, holder)
         return session.explain(NoAnswer(self._lock_name, timeout))

@@ -21,7 +21,7 @@ from ._session import Session
 
 _log: Final = get_logger()
 _STOPPED: Final = "its client was stopped"
-SILENCE: Final = "ZooKeeper did not respond in time, and the session may have expired"
+NO_RESPONSE_REASON: Final = "ZooKeeper did not respond in time, and the session may have expired"
 _EXPIRED: Final = "the ZooKeeper session expired"
 _STALLED: Final = (
     "this process stalled for at least {:.1f} s and did not renew its session in time (a long call that holds the GIL, "
@@ -124,7 +124,7 @@ class Holding:
 
     # --- loss detection ---------------------------------------------------------------------------------------------
 
-    def look(self) -> State:
+    def refresh_state(self) -> State:
         """Return the current state, first marking the lock as lost if the lease has expired."""
         if self.state is State.HELD and self.session.remaining() <= 0:
             lose([self], Holding.lease_over)  # after a pause, this can run before the heartbeat does
@@ -134,7 +134,7 @@ class Holding:
         """Raise `LockLost`, `GrantReleased` or `ForkedError` if the holding is known to be invalid."""
         if os.getpid() != self.session.pid:
             raise ForkedError(self.lock_name)
-        self.look()
+        self.refresh_state()
         if self.state is State.RELEASED:
             raise GrantReleased(self.lock_name)
         if self.state is State.LOST:
@@ -167,12 +167,12 @@ class Holding:
                 attempt.gone()
         reason = "its node was deleted"
         # Session expiry also deletes the node, and a stalled process may receive that event first.
-        return self._lose(self._stall_or(reason) if self.session.remaining() <= 0 else reason)
+        return self._lose(self._stall_reason_or(reason) if self.session.remaining() <= 0 else reason)
 
-    def session_over(self) -> bool:
+    def session_lost(self) -> bool:
         for attempt in self.attempts:
             attempt.session_lost()
-        return self._lose(_STOPPED if was_stopped(self.session.client) else self._stall_or(_EXPIRED))
+        return self._lose(_STOPPED if was_stopped(self.session.client) else self._stall_reason_or(_EXPIRED))
 
     def lease_over(self) -> bool:
         """Mark the lock as lost because the session may have expired. If the session survives, the nodes remain
@@ -181,9 +181,9 @@ class Holding:
         self._held.watch_no_more(self)
         for attempt in self.attempts:
             attempt.connection = None  # the node is no longer watched, so the release must verify it first
-        return self._lose(self._stall_or(SILENCE))
+        return self._lose(self._stall_reason_or(NO_RESPONSE_REASON))
 
-    def _stall_or(self, reason: str) -> str:
+    def _stall_reason_or(self, reason: str) -> str:
         seconds = self.session.stalled()
         return _STALLED.format(seconds) if seconds else reason
 
@@ -195,20 +195,20 @@ class Holding:
             self.state, self.reason = State.LOST, reason
             listeners, self._listeners = self._listeners or (), None
         for listener in listeners:
-            self._tell(listener)
+            self._notify(listener)
         return True
 
     def report_loss(self) -> None:
         reason = self.reason
         if reason is _STOPPED:  # holding a lock until the program exits is legitimate
-            told = "lock %r, token %s was still held when its client was stopped; call release() to free it earlier"
-            _log.info(told, self.lock_name, self.token.dotted)
+            message = "lock %r, token %s was still held when its client was stopped; call release() to free it earlier"
+            _log.info(message, self.lock_name, self.token.dotted)
         else:
             _log.warning("lock %r, token %s is lost: %s", self.lock_name, self.token.dotted, reason)
         if self._events is not None:
             self._events.lost(reason)
 
-    def _tell(self, listener: Callable[[], object]) -> None:
+    def _notify(self, listener: Callable[[], object]) -> None:
         """Call a loss listener and log any error, so that the remaining listeners and grants are still notified."""
         try:
             listener()
@@ -227,7 +227,7 @@ class Holding:
 
     # --- handles ------------------------------------------------------------------------------------------------
 
-    def take(self, handle: object) -> bool:
+    def add_handle(self, handle: object) -> bool:
         """Add a handle if the lock is still held, and return whether it is."""
         with self.session.changing:
             if self.state is not State.HELD:
@@ -270,7 +270,7 @@ class Holding:
         with self.session.changing:
             stamps, self._stamps = self._stamps or {}, None
         for each in stamps.values():
-            each.check = self._refuse
+            each.check = self._raise_released
         self.check()
 
     def resume(self, *, is_certain: bool) -> None:
@@ -279,7 +279,7 @@ class Holding:
         if not is_certain:
             self._held.verify_soon(self)
 
-    def _refuse(self) -> None:
+    def _raise_released(self) -> None:
         raise GrantReleased(self.lock_name)
 
     # --- stamps -------------------------------------------------------------------------------------------------

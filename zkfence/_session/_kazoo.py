@@ -28,7 +28,7 @@ from .._core import _operations as core
 from .._core._operations import ConnectionLost, Failure, SessionLost
 from .._errors import AccessDenied, LockError, NotConnected, ZooKeeperFailed
 from .._logging import get_logger
-from ._acl import refusal
+from ._acl import access_denied
 from ._inherited_acl import AclSource, InheritedAcl
 
 _log: Final = get_logger()
@@ -36,7 +36,7 @@ _CONTENDER: Final = 3  # ZooKeeper's flags: ephemeral and sequential
 _CONTAINER: Final = 4
 _EPHEMERAL: Final = 1
 _PERSISTENT: Final = 0
-_UNANSWERED: Final = object()
+_PENDING: Final = object()
 
 _FAILURES: Final[dict[type[Exception], type[core.Failure]]] = {
     exceptions.NoNodeError: core.NoNode,
@@ -52,7 +52,7 @@ _FAILURES: Final[dict[type[Exception], type[core.Failure]]] = {
 }
 
 
-_REFUSALS: Final = (
+_ACCESS_ERRORS: Final = (
     exceptions.NoAuthError,
     exceptions.AuthFailedError,
     exceptions.InvalidACLError,
@@ -60,60 +60,60 @@ _REFUSALS: Final = (
 )
 
 
-class Reply:
+class ResponseSlot:
     """The result object in which kazoo stores the response to one request."""
 
-    __slots__ = ("_answers", "answer")
+    __slots__ = ("_batch", "value")
 
-    def __init__(self, answers: Answers) -> None:
-        self._answers = answers
-        self.answer: object = _UNANSWERED
+    def __init__(self, responses: Answers) -> None:
+        self._batch = responses
+        self.value: object = _PENDING
 
     def ready(self) -> bool:
-        return self.answer is not _UNANSWERED
+        return self.value is not _PENDING
 
     def set(self, value: object = None) -> None:
-        if self.answer is _UNANSWERED:  # kazoo may call this twice after a signal or a close
-            self.answer = value
-            answers = self._answers
+        if self.value is _PENDING:  # kazoo may call this twice after a signal or a close
+            self.value = value
+            responses = self._batch
             # Responses arrive in order, so checking the last slot first avoids scanning the batch for each one.
-            if answers.replies[-1].answer is not _UNANSWERED:
-                answers.check()
+            if responses.replies[-1].value is not _PENDING:
+                responses.check()
 
     def set_exception(self, error: Exception) -> None:
         self.set(error)
         if isinstance(error, exceptions.SessionClosedRequireSaslError):
             # otherwise they would fail as connection losses and be retried indefinitely
-            for reply in self._answers.replies:
-                reply.set(error)
+            for slot in self._batch.replies:
+                slot.set(error)
 
 
-class SharedReply(Reply):
+class SharedReply(ResponseSlot):
     """A slot that forwards its response to identical requests made while it is in flight."""
 
-    __slots__ = ("__weakref__", "_changing", "_others")
+    __slots__ = ("__weakref__", "_lock", "_others")
 
-    def __init__(self, answers: Answers) -> None:
-        super().__init__(answers)
-        self._changing = threading.Lock()
-        self._others: list[Reply] = []
+    def __init__(self, responses: Answers) -> None:
+        super().__init__(responses)
+        self._lock = threading.Lock()
+        self._others: list[ResponseSlot] = []
 
-    def join(self, other: Reply) -> bool:
+    def join(self, other: ResponseSlot) -> bool:
         """Forward the response to ``other`` too. Return false if it has already arrived."""
-        with self._changing:
+        with self._lock:
             if not self.ready():
                 self._others.append(other)
                 return True
             return False
 
     def set(self, value: Any = None) -> None:
-        with self._changing:
+        with self._lock:
             others, self._others = self._others, []
             if not self.ready():  # share one Listing, so that the results cached on it are shared too
-                self.answer = core.Listing(*value) if isinstance(value, tuple) else value
+                self.value = core.Listing(*value) if isinstance(value, tuple) else value
         for other in others:
-            other.set(self.answer)
-        self._answers.check()
+            other.set(self.value)
+        self._batch.check()
 
 
 class Answers:
@@ -123,18 +123,18 @@ class Answers:
 
     def __init__(self, number: int, done: Callable[[Answers], object]) -> None:
         self.complete = not number
-        self.replies = [Reply(self) for _ in range(number)]
+        self.replies = [ResponseSlot(self) for _ in range(number)]
         self._done = done
 
-    def give_up(self) -> None:
+    def fail_pending(self) -> None:
         """Fail all outstanding requests with ``ConnectionLoss``."""
-        for reply in self.replies:
-            reply.set_exception(exceptions.ConnectionLoss())
+        for slot in self.replies:
+            slot.set_exception(exceptions.ConnectionLoss())
 
     def check(self) -> None:
         """Complete the batch if all responses have arrived."""
-        for reply in self.replies:
-            if reply.answer is _UNANSWERED:
+        for slot in self.replies:
+            if slot.value is _PENDING:
                 return
         self.complete = True
         try:
@@ -149,25 +149,25 @@ class AutoResetEvent:
     It is cheaper than `threading.Event`, which allocates two more objects, and another one per wait.
     """
 
-    __slots__ = ("_silent",)
+    __slots__ = ("_lock",)
 
     def __init__(self, handler: IHandler) -> None:
-        self._silent = handler.lock_object()
-        self._silent.acquire()
+        self._lock = handler.lock_object()
+        self._lock.acquire()
 
     def set(self) -> None:
         """Wake the current or next waiter without blocking."""
-        if self._silent.locked():
+        if self._lock.locked():
             try:  # noqa: SIM105  # hot path, where suppress() is too slow
-                self._silent.release()
+                self._lock.release()
             except (RuntimeError, ValueError):  # another thread released the lock first
                 pass
 
     def wait(self, timeout: float | None = None) -> bool:
         """Wait up to ``timeout`` seconds and return whether the event was set."""
         if timeout is None:
-            return self._silent.acquire()
-        return self._silent.acquire(True, min(timeout, threading.TIMEOUT_MAX))
+            return self._lock.acquire()
+        return self._lock.acquire(True, min(timeout, threading.TIMEOUT_MAX))
 
 
 @never_blocks
@@ -189,11 +189,11 @@ class Kazoo:
         """Create an adapter. ``watch`` is the watcher for all paths, so kazoo stores it only once per node."""
         self._client = client
         self._watch = watch
-        self._under_way: WeakValueDictionary[str, SharedReply] = WeakValueDictionary()  # keyed by the listed path
+        self._in_flight: WeakValueDictionary[str, SharedReply] = WeakValueDictionary()  # keyed by the listed path
 
     def connection_changed(self) -> None:
         """Stop sharing the requests in flight, which may never get a response."""
-        self._under_way = WeakValueDictionary()
+        self._in_flight = WeakValueDictionary()
 
     def is_watching(self, seal: core.Seal) -> bool:
         """Return whether the seal's watch is still set. kazoo removes a fired watch before it reads later responses."""
@@ -203,29 +203,29 @@ class Kazoo:
         """Queue the operations without waiting. Call only while connected: a disconnected client's queue blocks at
         about 270 requests, and would send them long after the caller has timed out.
         """
-        client, under_way = self._client, self._under_way
-        answers = Answers(len(operations), done)
+        client, in_flight = self._client, self._in_flight
+        responses = Answers(len(operations), done)
         calls = []
         shared: dict[str, SharedReply] = {}
-        for place, operation in enumerate(operations):
+        for index, operation in enumerate(operations):
             if type(operation) is core.Children and operation.shared:
-                there = under_way.get(operation.path)
-                if there is not None and there.join(answers.replies[place]):
+                existing = in_flight.get(operation.path)
+                if existing is not None and existing.join(responses.replies[index]):
                     continue
-                shared[operation.path] = answers.replies[place] = SharedReply(answers)
-            calls.append((self._request(operation, acl), answers.replies[place]))
+                shared[operation.path] = responses.replies[index] = SharedReply(responses)
+            calls.append((self._request(operation, acl), responses.replies[index]))
         try:
             if len(calls) > 1 and isinstance(client, Client):
                 client.call_all(calls)
             else:
-                for request, reply in calls:
-                    submit(client, request, reply)
+                for request, slot in calls:
+                    submit(client, request, slot)
         except BaseException:
             nudge(client)
             raise
         if shared:  # share only after queuing, because an interrupted request never gets a response
-            under_way.update(shared)
-        return answers
+            in_flight.update(shared)
+        return responses
 
     def _request(self, operation: core.Operation, acl: AclSource) -> object:
         if isinstance(operation, core.Multi):
@@ -273,45 +273,45 @@ class Kazoo:
             return self._client.default_acl or acl.entries(ephemeral=flags != _PERSISTENT)
         return acl or self._client.default_acl or OPEN_ACL_UNSAFE
 
-    def results(self, operations: Sequence[core.Operation], answers: Answers) -> tuple[object, ...]:
-        replies = zip(operations, answers.replies, strict=True)
-        return tuple([self._result(operation, reply.answer) for operation, reply in replies])
+    def results(self, operations: Sequence[core.Operation], responses: Answers) -> tuple[object, ...]:
+        replies = zip(operations, responses.replies, strict=True)
+        return tuple([self._result(operation, slot.value) for operation, slot in replies])
 
-    def _result(self, operation: core.Operation, answer: Any) -> object:
+    def _result(self, operation: core.Operation, response: Any) -> object:
         """Convert a kazoo response to a protocol result or failure, or to a `LockError` if no step can handle it."""
-        if isinstance(answer, Exception):
-            return self._failure(operation, answer)
+        if isinstance(response, Exception):
+            return self._failure(operation, response)
         try:
             if isinstance(operation, core.Create):
-                path, stat = answer
+                path, stat = response
                 return core.Created(self._client.unchroot(path), stat)
             if isinstance(operation, core.Delete):
                 return None
             if isinstance(operation, core.Get):
-                data, stat = answer
+                data, stat = response
                 return core.Node(data or b"", stat)  # a node's data can be null
             if isinstance(operation, core.Children):
-                return answer if isinstance(answer, core.Listing) else core.Listing(*answer)
+                return response if isinstance(response, core.Listing) else core.Listing(*response)
             if isinstance(operation, core.Exists):
-                return core.NoNode() if answer is None else answer
+                return core.NoNode() if response is None else response
             if isinstance(operation, core.Multi):
-                return self._first_failure(operation.operations, answer)
+                return self._first_failure(operation.operations, response)
             if isinstance(operation, core.GetAcl):
-                acl, _ = answer
+                acl, _ = response
                 return acl
         except (TypeError, ValueError) as error:  # KazooClient can deliver add_auth()'s response to another request
             return self._failure(operation, error)
         return None
 
-    def _first_failure(self, parts: Sequence[object], answers: Sequence[object]) -> object:
+    def _first_failure(self, parts: Sequence[object], responses: Sequence[object]) -> object:
         """Return the error that aborted a transaction, or ``None``. Operations before the failed one report
         RolledBack, and those after it RuntimeInconsistency.
         """
-        for index, answer in enumerate(answers):
-            if isinstance(answer, Exception) and not isinstance(
-                answer, exceptions.RolledBackError | exceptions.RuntimeInconsistency
+        for index, response in enumerate(responses):
+            if isinstance(response, Exception) and not isinstance(
+                response, exceptions.RolledBackError | exceptions.RuntimeInconsistency
             ):
-                failure = self._failure(parts[index], answer)
+                failure = self._failure(parts[index], response)
                 return core.NoNode(index) if isinstance(failure, core.NoNode) else failure
         return None
 
@@ -324,8 +324,8 @@ class Kazoo:
         for kind, failure in _FAILURES.items():
             if isinstance(error, kind):
                 return failure()
-        if isinstance(error, _REFUSALS):
-            wrapped: LockError = refusal(operation, error, self._client.chroot or "")
+        if isinstance(error, _ACCESS_ERRORS):
+            wrapped: LockError = access_denied(operation, error, self._client.chroot or "")
         elif isinstance(error, exceptions.QuotaExceededError):
             wrapped = ZooKeeperFailed(
                 f"{operation} exceeds a ZooKeeper quota. In zkCli.sh, `listquota` shows it and `setquota` raises it"

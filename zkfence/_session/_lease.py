@@ -15,22 +15,22 @@ from .._clock import now
 
 __all__ = ["BEAT_SHARE", "Lease", "longest_tick", "now", "warm_up"]
 
-_LONGEST_TICK: Final = 6.0
+_MAX_TICK: Final = 6.0
 _ROUND: Final = 3.3  # seconds: half of the longest tickTime, plus a margin for a late leader ping
 _ROUND_SHARE: Final = 0.275  # the same bound as a fraction of the session timeout, which is at least two ticks
 BEAT_SHARE: Final = 1 / 6
 _LAG_SHARE: Final = 1 / 2  # maximum age of the last proven touch between regular heartbeats
 _DRIFT_SHARE: Final = 0.01
 # Notify holders this much before the deadline, because a thread may wake up late.
-_EARLY: Final = 0.1  # seconds
-_MOST_EARLY_SHARE: Final = 0.05
-_GRAIN: Final = 8  # touches recorded per round
+_WARNING_MARGIN: Final = 0.1  # seconds
+_MAX_WARNING_SHARE: Final = 0.05
+_TOUCHES_PER_ROUND: Final = 8  # touches recorded per round
 _ROUNDS_KEPT: Final = 8  # discarding a touch can only shorten the lease
 
 
 class _Touch(NamedTuple):
     sent_at: float
-    answered_at: float
+    responded_at: float
 
 
 class Lease:
@@ -40,57 +40,57 @@ class Lease:
     """
 
     def __init__(self) -> None:
-        self._heard = float("-inf")  # lower bound on the leader's last contact with the client
+        self._leader_contact_at = float("-inf")  # lower bound on the leader's last contact with the client
         self._written_at = float("-inf")
         self._touched_at = float("-inf")
-        self._unproven: deque[_Touch] = deque(maxlen=_GRAIN * _ROUNDS_KEPT)
+        self._unproven: deque[_Touch] = deque(maxlen=_TOUCHES_PER_ROUND * _ROUNDS_KEPT)
         self._connected = _Touch(float("-inf"), float("inf"))
         self._counts_from = float("-inf")  # writes sent before this time cannot extend the lease
-        self._changing = threading.Lock()
+        self._lock = threading.Lock()
 
-    def connected(self, apart_at: float, connected_at: float) -> None:
+    def connected(self, disconnected_at: float, connected_at: float) -> None:
         """Record a connection whose handshake started no earlier than ``disconnected_at``."""
-        with self._changing:
-            self._connected = _Touch(apart_at, connected_at)
+        with self._lock:
+            self._connected = _Touch(disconnected_at, connected_at)
             self._counts_from = float("-inf")
 
-    def touched(self, sent_at: float, answered_at: float, timeout: float) -> None:
+    def touched(self, sent_at: float, responded_at: float, timeout: float) -> None:
         """Record a response to any request. It extends the lease only after a later write is acknowledged."""
-        if sent_at >= self._touched_at + _round(timeout) / _GRAIN:
-            with self._changing:
+        if sent_at >= self._touched_at + _round(timeout) / _TOUCHES_PER_ROUND:
+            with self._lock:
                 self._touched_at = sent_at
-                self._unproven.append(_Touch(sent_at, answered_at))
+                self._unproven.append(_Touch(sent_at, responded_at))
 
-    def proved(self, sent_at: float, answered_at: float, timeout: float) -> None:
+    def proved(self, sent_at: float, responded_at: float, timeout: float) -> None:
         """Record an acknowledged quorum write and extend the lease."""
         if sent_at < self._counts_from:
             return
-        self.touched(sent_at, answered_at, timeout)
+        self.touched(sent_at, responded_at, timeout)
         round_ = _round(timeout)
-        with self._changing:
+        with self._lock:
             while self._provable_at(round_) <= sent_at:
-                self._heard = max(self._heard, self._unproven.popleft().sent_at)
-            if sent_at >= self._connected.answered_at:
-                self._heard = max(self._heard, self._connected.sent_at)
-                self._counts_from = min(self._provable_at(round_), sent_at + round_ / _GRAIN)
+                self._leader_contact_at = max(self._leader_contact_at, self._unproven.popleft().sent_at)
+            if sent_at >= self._connected.responded_at:
+                self._leader_contact_at = max(self._leader_contact_at, self._connected.sent_at)
+                self._counts_from = min(self._provable_at(round_), sent_at + round_ / _TOUCHES_PER_ROUND)
             self._written_at = max(self._written_at, sent_at)
 
     def _provable_at(self, round_: float) -> float:
         """Return the earliest send time at which a write proves the oldest unproven touch."""
-        return self._unproven[0].answered_at + round_ if self._unproven else float("inf")
+        return self._unproven[0].responded_at + round_ if self._unproven else float("inf")
 
     def ends_at(self, timeout: float) -> float:
         """Return the time until which the session is guaranteed to be alive, or ``-inf`` before the first write."""
-        return self._heard + timeout * (1 - _DRIFT_SHARE)
+        return self._leader_contact_at + timeout * (1 - _DRIFT_SHARE)
 
     def warns_at(self, timeout: float) -> float:
         """Return the time, shortly before `ends_at`, at which holders are notified of the loss."""
-        return self.ends_at(timeout) - min(_EARLY, timeout * _MOST_EARLY_SHARE)
+        return self.ends_at(timeout) - min(_WARNING_MARGIN, timeout * _MAX_WARNING_SHARE)
 
     def beat_due_at(self, timeout: float) -> float:
         """Return the time at which the next write should be sent to renew the lease."""
-        with self._changing:
-            catch_up = max(self._heard + timeout * _LAG_SHARE, self._provable_at(_round(timeout)))
+        with self._lock:
+            catch_up = max(self._leader_contact_at + timeout * _LAG_SHARE, self._provable_at(_round(timeout)))
             return min(self._written_at + timeout * BEAT_SHARE, catch_up)
 
 
@@ -101,7 +101,7 @@ def warm_up(timeout: float) -> float:
 
 def longest_tick(timeout: float) -> float:
     """Return the longest ``tickTime``, in seconds, for which the lease is valid."""
-    return min(_LONGEST_TICK, timeout / 2)
+    return min(_MAX_TICK, timeout / 2)
 
 
 def _round(timeout: float) -> float:

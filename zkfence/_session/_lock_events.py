@@ -27,29 +27,29 @@ class LockEvents:
         self._holder = holder
         self._since = now()
         self._token: Token | None = None
-        self._tell(Waiting)
+        self._emit(Waiting)
 
     def granted(self, token: Token) -> None:
         seconds = self._lap()
         self._token = token
-        self._tell(Granted, token, seconds)
+        self._emit(Granted, token, seconds)
         if seconds > _LONG:
             _log.info("lock %r, token %s was granted after %.0f s", self._lock, token.dotted, seconds)
 
     def gave_up(self, error: BaseException | None) -> None:
-        self._tell(GaveUp, self._lap(), error and type(error))
+        self._emit(GaveUp, self._lap(), error and type(error))
 
     def released(self) -> None:
-        self._tell(Released, self._token, self._lap())
+        self._emit(Released, self._token, self._lap())
 
     def lost(self, reason: str) -> None:
-        self._tell(Lost, self._token, self._lap(), reason)
+        self._emit(Lost, self._token, self._lap(), reason)
 
     def _lap(self) -> float:
         """Return the seconds since the last event, and restart the timer."""
         before, self._since = self._since, now()
         return self._since - before
 
-    def _tell(self, event: Callable[..., LockEvent], *more: object) -> None:
+    def _emit(self, event: Callable[..., LockEvent], *fields: object) -> None:
         if _listeners.listeners:
-            _listeners.tell(event(time.time(), self._lock, self._holder, *more))
+            _listeners.tell(event(time.time(), self._lock, self._holder, *fields))

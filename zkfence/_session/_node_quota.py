@@ -12,10 +12,10 @@ ContenderKey = tuple[str, str]  # lock path and GUID; a semaphore uses one GUID 
 # Closing a session writes one record with the paths of all its nodes. Followers cannot read a record larger than
 # jute.maxbuffer (1 MB by default), which takes down the whole ensemble (ZOOKEEPER-4306).
 LIMIT: Final = 900_000  # bytes
-_LENGTH: Final = 4  # bytes in each path's length prefix
+_LENGTH_PREFIX: Final = 4  # bytes in each path's length prefix
 
 
-class Reserving(Protocol):
+class QuotaNode(Protocol):
     guid: str
     lock_path: str
     quota: Any
@@ -31,12 +31,12 @@ class NodeQuota:
         """Create a quota. Reserved nodes are recorded in ``unsettled``, keyed by ``id()``."""
         self._taken = 0
         self._unsettled = unsettled
-        self._counting = threading.Lock()
+        self._lock = threading.Lock()
 
-    def reserve(self, node: Reserving, lock_name: str, path_length: int) -> None:
+    def reserve(self, node: QuotaNode, lock_name: str, path_length: int) -> None:
         """Reserve space for one node. Raises `TooManyLocks`."""
-        size = path_length + _LENGTH
-        with self._counting:
+        size = path_length + _LENGTH_PREFIX
+        with self._lock:
             if self._taken + size > LIMIT:
                 raise TooManyLocks(lock_name, LIMIT)
             node.quota = self
@@ -44,9 +44,9 @@ class NodeQuota:
             node.reserved = size
             self._unsettled[id(node)] = node.lock_path, node.guid
 
-    def cancel(self, node: Reserving) -> None:
+    def cancel(self, node: QuotaNode) -> None:
         """Release a node's reservation. Idempotent."""
-        with self._counting:
+        with self._lock:
             self._taken -= node.reserved
             node.reserved = 0
             self._unsettled.pop(id(node), None)

@@ -15,11 +15,11 @@ from ._session import Session
 LIMIT: Final = 128  # requests; no protocol batch is larger
 
 
-class State(Enum):
+class ReservationState(Enum):
     WAITING = auto()
-    CLEARED = auto()  # capacity is assigned, but the task has not resumed yet
+    ADMITTED = auto()  # capacity is assigned, but the task has not resumed yet
     TAKEN = auto()
-    OVER = auto()
+    RELEASED = auto()
 
 
 class Reservation:
@@ -30,12 +30,12 @@ class Reservation:
     def __init__(self, requests: int, wake: Callable[[], object]) -> None:
         self.requests = requests
         self.wake = wake
-        self.state = State.WAITING
+        self.state = ReservationState.WAITING
 
     @property
     def taken(self) -> bool:
         """Whether the capacity is acquired and not yet released."""
-        return self.state is State.TAKEN
+        return self.state is ReservationState.TAKEN
 
 
 class RequestLimit:
@@ -45,23 +45,23 @@ class RequestLimit:
     others. Capacity is released when the responses arrive, not when the sending task is cancelled.
     """
 
-    _of_session: Final[WeakKeyDictionary[Session, RequestLimit]] = WeakKeyDictionary()
-    _registry: Final = threading.Lock()
+    _by_session: Final[WeakKeyDictionary[Session, RequestLimit]] = WeakKeyDictionary()
+    _registry_lock: Final = threading.Lock()
 
     def __init__(self) -> None:
-        self._changing = threading.RLock()  # reentrant: ``wake`` releases capacity if its loop is closed
+        self._lock = threading.RLock()  # reentrant: ``wake`` releases capacity if its loop is closed
         self._waiting: dict[str, deque[Reservation]] = {}  # queues by lock, in round-robin order
         self._in_use = 0
-        self._cleared = 0  # admitted tasks that have not resumed yet; new requests must not overtake them
-        self._is_clearing = False
+        self._admitted = 0  # admitted tasks that have not resumed yet; new requests must not overtake them
+        self._is_admitting = False
 
     @classmethod
     def of(cls, session: Session) -> RequestLimit:
         """Return the session's limit, creating it on first use."""
-        with cls._registry:
-            limit = cls._of_session.get(session)
+        with cls._registry_lock:
+            limit = cls._by_session.get(session)
             if limit is None:
-                limit = cls._of_session[session] = cls()
+                limit = cls._by_session[session] = cls()
             return limit
 
     def enter(self, requests: int, wake: Callable[[], object], lock: str = "") -> Reservation:
@@ -69,52 +69,52 @@ class RequestLimit:
         run in any thread and must not block.
         """
         reservation = Reservation(requests, wake)
-        with self._changing:
-            if not self._waiting and not self._cleared and self._fits(reservation):
-                reservation.state = State.TAKEN
+        with self._lock:
+            if not self._waiting and not self._admitted and self._fits(reservation):
+                reservation.state = ReservationState.TAKEN
                 self._in_use += requests
             else:
                 self._waiting.setdefault(lock, deque()).append(reservation)
-                self._clear()
+                self._admit()
         return reservation
 
     def take(self, reservation: Reservation) -> None:
         """Acquire the reserved capacity if the reservation has been admitted."""
-        with self._changing:
-            if reservation.state is State.CLEARED:
-                reservation.state = State.TAKEN
-                self._cleared -= 1
+        with self._lock:
+            if reservation.state is ReservationState.ADMITTED:
+                reservation.state = ReservationState.TAKEN
+                self._admitted -= 1
 
     def leave(self, reservation: Reservation) -> None:
         """Release the capacity, or cancel a queued reservation. Idempotent."""
-        with self._changing:
-            if reservation.state is State.CLEARED:
-                self._cleared -= 1
-            if reservation.state in (State.CLEARED, State.TAKEN):
+        with self._lock:
+            if reservation.state is ReservationState.ADMITTED:
+                self._admitted -= 1
+            if reservation.state in (ReservationState.ADMITTED, ReservationState.TAKEN):
                 self._in_use -= reservation.requests
-            reservation.state, reservation.requests = State.OVER, 0
-            self._clear()
+            reservation.state, reservation.requests = ReservationState.RELEASED, 0
+            self._admit()
 
     def _fits(self, reservation: Reservation) -> bool:
         return not self._in_use or self._in_use + reservation.requests <= LIMIT
 
-    def _clear(self) -> None:
-        if self._is_clearing:
+    def _admit(self) -> None:
+        if self._is_admitting:
             return
-        self._is_clearing = True
+        self._is_admitting = True
         try:
             while self._waiting:
-                lock, line = next(iter(self._waiting.items()))
-                if not self._fits(line[0]):
+                lock, queue = next(iter(self._waiting.items()))
+                if not self._fits(queue[0]):
                     break
-                reservation = line.popleft()
+                reservation = queue.popleft()
                 del self._waiting[lock]
-                if line:
-                    self._waiting[lock] = line  # move this lock to the back of the rotation
-                if reservation.state is State.WAITING:
-                    reservation.state = State.CLEARED
-                    self._cleared += 1
+                if queue:
+                    self._waiting[lock] = queue  # move this lock to the back of the rotation
+                if reservation.state is ReservationState.WAITING:
+                    reservation.state = ReservationState.ADMITTED
+                    self._admitted += 1
                     self._in_use += reservation.requests
                     reservation.wake()
         finally:
-            self._is_clearing = False
+            self._is_admitting = False

@@ -20,23 +20,23 @@ from .._errors import NotConnected
 from ._driver import Driver
 from ._session import Session
 
-_without_answer: Final[WeakSet[Session]] = WeakSet()
+_unsupported: Final[WeakSet[Session]] = WeakSet()
 
 
-def remove_revived(session: Session) -> None:
+def remove_orphaned_nodes(session: Session) -> None:
     """Delete the session's contender nodes that are unknown to this process. May block."""
-    if session in _without_answer:
+    if session in _unsupported:
         return
     try:
         with Driver(session, None) as driver:
             driver.run(read(Sync("/")))  # a lagging server may still list nodes that were just deleted
             paths = [path for path in _ephemerals_of(session) if parse_node_name(path.rpartition("/")[2])]
-            unknown = [path for path in paths if not session.holders.has(path)]
+            unknown = [path for path in paths if not session.held_locks.has(path)]
             nodes = driver.run(read_many([Get(path) for path in unknown]))
             # Collect known contenders after reading the nodes, because each is registered before its node is created.
             # Read `unsettled` first, because a contender is added to the held locks before it is removed from there.
             known = set(session.unsettled.values())
-            known |= session.holders.contenders()
+            known |= session.held_locks.contenders()
             for path, node in zip(unknown, nodes, strict=True):
                 if not isinstance(node, NoNode):
                     guid = guid_of(unwrap(node).data)
@@ -47,12 +47,12 @@ def remove_revived(session: Session) -> None:
 
 
 def _ephemerals_of(session: Session) -> list[str]:
-    client, answer = session.client, session.client.handler.async_result()
-    submit(client, _GetEphemerals(f"{client.chroot}/"), answer)
+    client, response = session.client, session.client.handler.async_result()
+    submit(client, _GetEphemerals(f"{client.chroot}/"), response)
     try:
-        paths: list[str] = answer.get(timeout=session.session_timeout)
+        paths: list[str] = response.get(timeout=session.session_timeout)
     except UnimplementedError:  # ZooKeeper 3.5 also disconnects, so retrying would loop indefinitely
-        _without_answer.add(session)
+        _unsupported.add(session)
         return []
     except (KazooException, client.handler.timeout_exception):  # retried after the next reconnect
         return []

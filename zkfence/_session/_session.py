@@ -31,13 +31,13 @@ from ._lease import BEAT_SHARE, Lease, warm_up
 from ._node_quota import ContenderKey, NodeQuota
 
 _log: Final = get_logger()
-_OLDEST_SHARE: Final = 0.65  # of the session timeout; an older touch leaves too short a lease for a grant
+_MAX_TOUCH_AGE_SHARE: Final = 0.65  # of the session timeout; an older touch leaves too short a lease for a grant
 _PROOF_TIME: Final = 1.0  # seconds for a backoff and one write
 
 E = TypeVar("E", bound=NotConnected)
 
 
-class Waker(Protocol):
+class Subscriber(Protocol):
     """A receiver of watch events and connection changes."""
 
     def changed(self, path: str, departure: Departure | None = None) -> None:
@@ -46,7 +46,7 @@ class Waker(Protocol):
         """
 
 
-class Holders:
+class HeldLocksBase:
     """A session's interface to its held locks. This default holds none; `HeldLocks` is the implementation."""
 
     @property
@@ -64,12 +64,12 @@ class Holders:
     def node_changed(self, path: str, *, deleted: bool) -> None:
         """Handle a watch event. Like `session_lost` and `reconnected`, it runs on kazoo's thread and must not block."""
 
-    def session_over(self) -> None: ...
+    def session_lost(self) -> None: ...
 
     def reconnected(self) -> None:
         """Restore the watches on held nodes after a reconnect."""
 
-    def lease_over(self, is_over: Callable[[], bool]) -> None:
+    def lease_over(self, is_expired: Callable[[], bool]) -> None:
         """Mark all locks as lost if ``is_expired()`` still holds after listing them, which spares newer grants."""
 
     def watch(self) -> bool:
@@ -81,7 +81,7 @@ class Holders:
     def poll_if_watches_stall(self) -> None:
         """Check the held nodes in the background while watch events are not delivered. Must not block."""
 
-    def write_down(self) -> None:
+    def publish_grant_times(self) -> None:
         """Publish the grant times of long-held locks. Must not block."""
 
 
@@ -92,7 +92,7 @@ class Session:
     only wakes waiters and starts threads.
     """
 
-    _of_client: Final[WeakValueDictionary[int, Session]] = WeakValueDictionary()
+    _by_client: Final[WeakValueDictionary[int, Session]] = WeakValueDictionary()
     _registry = threading.Lock()
 
     def __init__(self, client: KazooClient) -> None:
@@ -100,30 +100,30 @@ class Session:
         self.kazoo = Kazoo(client, self._watch)
         self.unsettled: dict[int, ContenderKey] = {}  # contenders whose nodes may exist but are not yet held
         self.quota = NodeQuota(self.unsettled)
-        self.leaving: deque[Attempt] = deque()  # attempts whose nodes await background deletion
+        self.pending_removals: deque[Attempt] = deque()  # attempts whose nodes await background deletion
         self.changing = threading.Lock()  # guards the state of all holdings; held only briefly
-        self.holders = Holders()
+        self.held_locks = HeldLocksBase()
         self.pid = os.getpid()
         self.lock = threading.Lock()  # guards subscribers, held locks and jobs; held only briefly
         self.epoch_versions: dict[str, int] = {}
         self.cache = Cache(self)
         self.readable_acls: tuple[object, ...] = ()  # ACLs under which this client could read its own node
         self._acls: dict[str, InheritedAcl] = {}
-        self._wakers: dict[str, set[Waker]] = defaultdict(set)
+        self._wakers: dict[str, set[Subscriber]] = defaultdict(set)
         self._leaving: set[str] = set()  # awaited nodes that a local holder is currently deleting
         self._errands: deque[Callable[[], None]] = deque()
         self._errands_running = False
         self.session_id: int | None = None
         self.connection = 0
-        self._advised = 0
+        self._warned_connection = 0
         self._lease = Lease()
-        self.answered_at = float("-inf")  # time of the last acknowledged write
-        self._told_timeout: float | None = None
-        self._learn_timeout()
+        self.last_write_at = float("-inf")  # time of the last acknowledged write
+        self._declared_timeout: float | None = None
+        self._update_timeout()
         self._heartbeat = Heartbeat(self)
         now = self.now()
-        self._apart_at = now if self.closed else float("-inf")  # lower bound on the next handshake
-        self._sees_responses = isinstance(client, Client) and client._observe(self.touched, lambda: self.holders.any)
+        self._disconnected_at = now if self.closed else float("-inf")  # lower bound on the next handshake
+        self._sees_responses = isinstance(client, Client) and client._observe(self.touched, lambda: self.held_locks.any)
         self.needs_reads = False
         self.earliest_timeout = float("-inf")  # no acquisition times out before this time
         # An earlier handshake was not observed, but it cannot predate the client's connection thread.
@@ -132,28 +132,28 @@ class Session:
         self._continue_xids = xid_listener(client)
         client.add_listener(self._state_changed)
         if client.state == KazooState.CONNECTED:
-            self._learn_id()
+            self._update_session_id()
 
     @classmethod
     def of(cls, client: KazooClient) -> Session:
         """Return the client's session object, creating it on first use."""
         with cls._registry:
-            session = cls._of_client.get(id(client))
+            session = cls._by_client.get(id(client))
             if session is None:
-                session = cls._of_client[id(client)] = cls(client)
+                session = cls._by_client[id(client)] = cls(client)
             return session
 
     @classmethod
     def all(cls) -> list[Session]:
         """Return all session objects in this process that have not been garbage collected."""
         with cls._registry:
-            return list(cls._of_client.values())
+            return list(cls._by_client.values())
 
     @classmethod
-    def _forked(cls) -> None:
+    def _after_fork(cls) -> None:
         """Replace the mutexes in a forked child, where the threads that held them no longer exist."""
         cls._registry = threading.Lock()
-        for session in list(cls._of_client.values()):
+        for session in list(cls._by_client.values()):
             session.changing, session.lock = threading.Lock(), threading.Lock()
 
     def inherited_acl(self, layout: Layout) -> InheritedAcl | None:
@@ -190,19 +190,19 @@ class Session:
         """Whether the session timeout is known to be the negotiated one."""
         return self._timeout_is_verified
 
-    def tell_timeout(self, seconds: float) -> None:
+    def declare_timeout(self, seconds: float) -> None:
         """Record the negotiated session timeout as declared by the user. The shortest declared value applies."""
         with self.lock:
-            self._told_timeout = min(seconds, self._told_timeout or seconds)
-            self._learn_timeout()
+            self._declared_timeout = min(seconds, self._declared_timeout or seconds)
+            self._update_timeout()
 
-    def _learn_timeout(self) -> None:
-        self.session_timeout, self._timeout_is_verified = session_timeout_of(self.client, self._told_timeout)
+    def _update_timeout(self) -> None:
+        self.session_timeout, self._timeout_is_verified = session_timeout_of(self.client, self._declared_timeout)
 
     def proved(self, sent_at: float) -> None:
         """Record that a quorum write of the current session, sent at ``sent_at``, was just acknowledged."""
-        self.answered_at = self.now()
-        self._lease.proved(sent_at, self.answered_at, self.session_timeout)
+        self.last_write_at = self.now()
+        self._lease.proved(sent_at, self.last_write_at, self.session_timeout)
 
     def touched(self, sent_at: float) -> None:
         """Record that a request of the current session, sent at ``sent_at``, just got a response."""
@@ -219,7 +219,7 @@ class Session:
         self.needs_reads = True
         if not self.closed:
             provable_at = self.now() + warm_up(self.session_timeout)
-            if provable_at - self._started_at > self.session_timeout * _OLDEST_SHARE:
+            if provable_at - self._started_at > self.session_timeout * _MAX_TOUCH_AGE_SHARE:
                 self.earliest_timeout = provable_at + _PROOF_TIME
             self._start_reads()
 
@@ -260,7 +260,7 @@ class Session:
     @property
     def in_use(self) -> bool:
         """Whether any lock is held or awaited on this session."""
-        return self.holders.any or bool(self._wakers.get(""))
+        return self.held_locks.any or bool(self._wakers.get(""))
 
     def explain(self, error: E) -> E:
         """Return a timeout error, with a more specific message if the client is connected to a read-only server."""
@@ -293,30 +293,30 @@ class Session:
         deleted = event.type == EventType.DELETED
         if not deleted or path not in self._leaving:  # otherwise `end_release` notifies the subscribers
             self._wake(path, Deleted(path, under) if deleted and under else None)
-        self.holders.node_changed(path, deleted=deleted)
+        self.held_locks.node_changed(path, deleted=deleted)
 
     def _wake(self, path: str, departure: Departure | None = None) -> None:
         with self.lock:
-            wakers = list(self._wakers.get(path, ()))
-        for waker in wakers:
+            subscribers = list(self._wakers.get(path, ()))
+        for subscriber in subscribers:
             try:
-                waker.changed(path, departure)
+                subscriber.changed(path, departure)
             except Exception:  # e.g. no thread is available; other waiters and holders must still be notified
                 _log.exception("could not notify a lock waiter of a change")
 
-    def subscribe(self, path: str, waker: Waker) -> None:
+    def subscribe(self, path: str, subscriber: Subscriber) -> None:
         """Subscribe to watch events on ``path``, or to connection changes if ``path`` is empty."""
         with self.lock:
-            self._wakers[path].add(waker)
+            self._wakers[path].add(subscriber)
         if not path:
             self.keep_alive()
 
-    def unsubscribe(self, paths: Iterable[str], waker: Waker) -> None:
+    def unsubscribe(self, paths: Iterable[str], subscriber: Subscriber) -> None:
         with self.lock:
             for path in paths:
-                wakers = self._wakers[path]
-                wakers.discard(waker)
-                if not wakers:
+                subscribers = self._wakers[path]
+                subscribers.discard(subscriber)
+                if not subscribers:
                     del self._wakers[path]
 
     def is_awaited(self, path: str) -> bool:
@@ -334,7 +334,7 @@ class Session:
 
     # --- state --------------------------------------------------------------------------------------------------
 
-    def _learn_id(self) -> None:
+    def _update_session_id(self) -> None:
         client_id = self.client.client_id
         if client_id is not None:
             self.session_id = client_id[0]
@@ -344,51 +344,51 @@ class Session:
         with self.lock:
             if state == KazooState.CONNECTED:
                 before = self.session_id
-                self._learn_id()
-                self._learn_timeout()
+                self._update_session_id()
+                self._update_timeout()
                 if before != self.session_id:
                     self._lease, self.quota = Lease(), NodeQuota(self.unsettled)
-                self._lease.connected(max(self._apart_at, handshake_sent_at(self.client)), self.now())
+                self._lease.connected(max(self._disconnected_at, handshake_sent_at(self.client)), self.now())
             else:
-                self._apart_at = self.now()
+                self._disconnected_at = self.now()
                 self.connection += 1
                 self._leaving.clear()  # kazoo may have dropped the requests, and all waiters recheck anyway
             if state == KazooState.LOST:
                 self.session_id = None
         self.kazoo.connection_changed()
         if state == KazooState.LOST:
-            self.holders.session_over()  # first, so that woken callers see the loss and can acquire again
+            self.held_locks.session_lost()  # first, so that woken callers see the loss and can acquire again
         self._wake("")
         self._heartbeat.connection_changed()
         if state == KazooState.CONNECTED:
             if self.needs_reads:  # the client may have been restarted
                 self._start_reads()
-            self.holders.reconnected()
+            self.held_locks.reconnected()
 
-    def advise(self) -> None:
+    def warn_of_outage(self) -> None:
         """Warn once per long outage that a plain KazooClient must be restarted if ZooKeeper was restored."""
-        if isinstance(self.client, Client) or self._advised == self.connection:
+        if isinstance(self.client, Client) or self._warned_connection == self.connection:
             return
-        lasting = self.now() - self._apart_at
-        if self.client.state == KazooState.SUSPENDED and lasting > self.session_timeout * PATIENCE:
-            self._advised = self.connection
+        duration = self.now() - self._disconnected_at
+        if self.client.state == KazooState.SUSPENDED and duration > self.session_timeout * PATIENCE:
+            self._warned_connection = self.connection
             _log.warning(
                 "a KazooClient has had no connection for %.0f s. If ZooKeeper was restored or rebuilt, it rejects "
                 "this client until you call stop() and start(); clients from zkfence.connect() recover automatically",
-                lasting,
+                duration,
             )
 
     # --- background jobs --------------------------------------------------------------------------------------------
 
-    def run_errand(self, errand: Callable[[], None], *, first: bool = False) -> None:
+    def run_errand(self, job: Callable[[], None], *, first: bool = False) -> None:
         """Queue ``job`` to run in the background, at the front of the queue if ``first`` is true.
 
         Jobs run sequentially in one thread, which exits when the queue is empty.
         """
         if first:
-            self._errands.appendleft(errand)
+            self._errands.appendleft(job)
         else:
-            self._errands.append(errand)
+            self._errands.append(job)
         self.go_on_errands()
 
     def go_on_errands(self) -> None:
@@ -411,9 +411,9 @@ class Session:
                 if not self._errands:
                     self._errands_running = False
                     return
-                errand = self._errands.popleft()
+                job = self._errands.popleft()
             try:
-                errand()
+                job()
             except Exception:
                 _log.exception("a background step of a lock failed")
 
@@ -422,11 +422,11 @@ class Session:
 _BEAT: Final = (Multi((Check("/"),)),)
 _READ: Final = (Exists("/"),)
 _STALL_SHARE: Final = 1 / 5  # of the session timeout; shorter stalls do not explain a loss
-_CHECKS: Final = 6  # minimum number of wakeups per session timeout
-_TRIES: Final = 30  # maximum number of heartbeats per session timeout when the server throttles them
-_LAST_CHANCE: Final = 1 / 4  # of the session timeout; reserved for renewing the lease on another server
-_SERVERS: Final = 3  # servers that can be tried within that time
-_SHORTEST: Final = 0.001  # minimum seconds between checks of an imminent deadline
+_WAKEUPS_PER_TIMEOUT: Final = 6  # minimum number of wakeups per session timeout
+_RETRIES_PER_TIMEOUT: Final = 30  # maximum number of heartbeats per session timeout when the server throttles them
+_FAILOVER_SHARE: Final = 1 / 4  # of the session timeout; reserved for renewing the lease on another server
+_FAILOVER_SERVERS: Final = 3  # servers that can be tried within that time
+_MIN_SLEEP: Final = 0.001  # minimum seconds between checks of an imminent deadline
 
 
 class Heartbeat:
@@ -442,10 +442,10 @@ class Heartbeat:
         self._is_running = False
         self._is_resting = False
         self._is_watching = False  # true while new grants are waiting for their watches
-        self._glances_at = 0.0
-        self._beats_from = 0.0  # delays the first heartbeat, because the caller is about to write anyway
-        self._under_way: tuple[int, float, Answers] | None = None  # connection number, send time, response
-        self._runs_by = float("inf")  # latest expected wakeup, unless the process stalls
+        self._next_watch_at = 0.0
+        self._not_before = 0.0  # delays the first heartbeat, because the caller is about to write anyway
+        self._in_flight: tuple[int, float, Answers] | None = None  # connection number, send time, response
+        self._expected_at = float("inf")  # latest expected wakeup, unless the process stalls
         self._stalls: tuple[tuple[float, float], ...] = ()  # end time and duration of each recent stall
 
     def start(self) -> None:
@@ -454,8 +454,8 @@ class Heartbeat:
             return
         session = self._session
         with session.changing:
-            self._beats_from = session.now() + session.session_timeout / _CHECKS / 2
-            self._runs_by = session.now()
+            self._not_before = session.now() + session.session_timeout / _WAKEUPS_PER_TIMEOUT / 2
+            self._expected_at = session.now()
             self._is_resting = False
             if self._is_running:
                 self._wakeup.set()
@@ -484,83 +484,83 @@ class Heartbeat:
 
     def _recent_stalls(self, now: float) -> tuple[tuple[float, float], ...]:
         timeout = self._session.session_timeout
-        runs_by = self._runs_by  # read before `_stalls`, which the heartbeat updates first
+        expected_at = self._expected_at  # read before `_stalls`, which the heartbeat updates first
         recent = tuple(stall for stall in self._stalls if now - stall[0] < timeout)
-        late = now - max(runs_by, recent[-1][0]) if recent else now - runs_by
-        return (*recent, (now, late)) if late > timeout / _TRIES else recent
+        late = now - max(expected_at, recent[-1][0]) if recent else now - expected_at
+        return (*recent, (now, late)) if late > timeout / _RETRIES_PER_TIMEOUT else recent
 
     def _run(self) -> None:
         try:
-            self._live()
+            self._loop()
         except BaseException:
             self._is_running = False  # the next call of `start` spawns a new thread
             raise
 
-    def _live(self) -> None:
+    def _loop(self) -> None:
         session = self._session
         used_at = session.now()
         while True:
             now = session.now()
             self._stalls = self._recent_stalls(now)
-            self._runs_by = now
+            self._expected_at = now
             if session.in_use:
                 used_at = now
-            elif self._may_end(now - used_at):
+            elif self._may_exit(now - used_at):
                 with session.changing:
-                    if self._rest() and self._may_end(now - used_at):
-                        self._is_running, self._runs_by = False, float("inf")
+                    if self._try_idle() and self._may_exit(now - used_at):
+                        self._is_running, self._expected_at = False, float("inf")
                         return
             if now >= self._due_at():
-                if not self._rest():
+                if not self._try_idle():
                     self._send(_BEAT, session.proved, now)
                 elif session.needs_reads:
-                    self._beats_from = now + session.session_timeout * BEAT_SHARE
+                    self._not_before = now + session.session_timeout * BEAT_SHARE
                     self._send(_READ, session.touched, now)
-            self._hurry()
+            self._fail_over()
             self._lose()
-            session.advise()
+            session.warn_of_outage()
             try:
                 session.go_on_errands()
                 self._watch(now)
-                session.holders.poll_if_watches_stall()
-                session.holders.write_down()
+                session.held_locks.poll_if_watches_stall()
+                session.held_locks.publish_grant_times()
             except Exception:  # e.g. no thread is available; the heartbeat must keep running
                 _log.exception("could not check the state of held locks")
-            pause = self._pause(used_at)
-            self._runs_by = now + pause
-            self._wakeup.wait(pause)
+            delay = self._sleep_time(used_at)
+            self._expected_at = now + delay
+            self._wakeup.wait(delay)
 
-    def _may_end(self, unused: float) -> bool:
+    def _may_exit(self, unused: float) -> bool:
         session = self._session
         return session.closed or (unused > session.session_timeout and not session.needs_reads)
 
     def _due_at(self) -> float:
-        return max(self._session.beat_due_at(), self._beats_from)
+        return max(self._session.beat_due_at(), self._not_before)
 
     def _send(self, request: tuple[Multi | Exists], report: Callable[[float], None], now: float) -> None:
         """Send a heartbeat or a read, unless the last one is still in flight. Does not wait for the response."""
         session = self._session
-        if self._under_way is not None:
-            connection, _, answers = self._under_way
-            if not answers.complete and connection == session.connection:
+        if self._in_flight is not None:
+            connection, _, responses = self._in_flight
+            if not responses.complete and connection == session.connection:
                 return
-            self._under_way = None
+            self._in_flight = None
         if not session.ready:
             return
         session_id = session.session_id
 
-        def answered(answers: Answers) -> None:
-            (result,) = session.kazoo.results(request, answers)
+        def on_response(responses: Answers) -> None:
+            (result,) = session.kazoo.results(request, responses)
             if session.session_id == session_id and is_from_leader(result):
                 report(now)
             elif isinstance(result, Throttled):  # back off, because immediate retries would keep the server overloaded
-                self._beats_from = session.now() + session.session_timeout / _TRIES
+                self._not_before = session.now() + session.session_timeout / _RETRIES_PER_TIMEOUT
             self._wakeup.set()
 
         connection = session.connection
-        self._under_way = (connection, now, session.kazoo.send(request, None, answered))
+        self._in_flight = (connection, now, session.kazoo.send(request, None, on_response))
 
-    def _rest(self) -> bool:
+    def _try_idle(self) -> bool:
         """Become idle unless the session is in use, and return whether the heartbeat is now idle."""
         self._is_resting = True  # set before the check, so that a concurrent `start` sees it and wakes the thread
         if self._session.in_use:
@@ -568,56 +568,58 @@ class Heartbeat:
             return False
         return True
 
-    def _hurry(self) -> None:
+    def _fail_over(self) -> None:
         """Switch servers if the last heartbeat got no response, while another server can still renew the lease."""
         session = self._session
-        if self._under_way is None or not session.holders.any or not isinstance(session.client, Client):
+        if self._in_flight is None or not session.held_locks.any or not isinstance(session.client, Client):
             return
-        connection, sent_at, answers = self._under_way
-        if connection != session.connection or answers.complete:
+        connection, sent_at, responses = self._in_flight
+        if connection != session.connection or responses.complete:
             return
-        chance = session.session_timeout * _LAST_CHANCE
-        if 0 < session.until_warning() <= chance and session.now() - sent_at >= chance / _SERVERS:
+        window = session.session_timeout * _FAILOVER_SHARE
+        if 0 < session.until_warning() <= window and session.now() - sent_at >= window / _FAILOVER_SERVERS:
             session.client.leave_server()
 
     def _lose(self) -> None:
         """Notify holders if the lease is about to expire."""
         session = self._session
         if session.until_warning() <= 0:
-            session.holders.lease_over(lambda: session.until_warning() <= 0)
+            session.held_locks.lease_over(lambda: session.until_warning() <= 0)
 
     def _watch(self, now: float) -> None:
         """Set watches on the nodes of locks held for longer than a short delay. Most locks are released earlier."""
-        if self._is_watching and now >= self._glances_at:
-            self._glances_at = now + MOMENT
+        if self._is_watching and now >= self._next_watch_at:
+            self._next_watch_at = now + MOMENT
             self._is_watching = False  # clear first, so that a concurrent grant can set it again
-            are_younger = True
+            has_more = True
             try:
-                are_younger = self._session.holders.watch()
+                has_more = self._session.held_locks.watch()
             finally:
-                if are_younger:
+                if has_more:
                     self._is_watching = True
 
-    def _pause(self, used_at: float) -> float:
+    def _sleep_time(self, used_at: float) -> float:
         """Return the seconds until the next wakeup."""
-        pause = self._pause_between_beats(used_at)
-        return min(pause, MOMENT) if self._is_watching else pause
+        delay = self._time_to_next_check(used_at)
+        return min(delay, MOMENT) if self._is_watching else delay
 
-    def _pause_between_beats(self, used_at: float) -> float:
+    def _time_to_next_check(self, used_at: float) -> float:
         session = self._session
         now, timeout = session.now(), session.session_timeout
         if self._is_resting and not session.needs_reads:
-            return max(used_at + timeout - now, 0) + _SHORTEST
-        pause = timeout / _CHECKS
+            return max(used_at + timeout - now, 0) + _MIN_SLEEP
+        delay = timeout / _WAKEUPS_PER_TIMEOUT
         due_in = self._due_at() - now
         if due_in > 0:
-            pause = min(pause, due_in)
-        if session.holders.any:
-            chance = timeout * _LAST_CHANCE
-            until_hurry = session.until_warning() - chance
-            pause = min(pause, until_hurry if until_hurry > 0 else chance / _SERVERS, session.until_warning())
-        return max(pause, _SHORTEST)
+            delay = min(delay, due_in)
+        if session.held_locks.any:
+            window = timeout * _FAILOVER_SHARE
+            until_failover = session.until_warning() - window
+            delay = min(
+                delay, until_failover if until_failover > 0 else window / _FAILOVER_SERVERS, session.until_warning()
+            )
+        return max(delay, _MIN_SLEEP)
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=Session._forked)
+    os.register_at_fork(after_in_child=Session._after_fork)
