@@ -90,7 +90,7 @@ def test_the_first_example_of_the_readme_runs_as_pasted(installation: str, reque
     ran = environment.run("python", "-W", "error::DeprecationWarning", "-c", example)
 
     assert (ran.returncode, ran.stderr) == (0, "")
-    assert "new report" in ran.stdout
+    assert "one more line" in ran.stdout
 
 
 def test_the_redis_receiver_names_its_extra(bare: Environment) -> None:
