@@ -85,17 +85,8 @@ class LockBase:
     """A lock's name, namespace and options. Its ZooKeeper state is cached in the session."""
 
     __slots__ = (
-        "_acl",
-        "_entered",
-        "_held",
-        "_identity",
-        "_kind",
-        "_layout",
-        "_lock_path",
-        "_raises_if_lost",
-        "_reentrant",
-        "_temporary",
-        "name",
+        "_acl", "_entered", "_held", "_identity", "_kind", "_layout",
+        "_lock_path", "_raises_if_lost", "_reentrant", "_temporary", "name",
     )  # fmt: skip
 
     _ceiling: int = CEILING  # tests lower this to force an epoch rollover

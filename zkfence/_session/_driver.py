@@ -86,15 +86,15 @@ def send(session: Session, batch: Batch, acl: AclSource, on_response: Callable[[
     def on_deleted(responses: Answers) -> None:
         (result,) = session.kazoo.results(batch.operations, responses)
         # Dispatch through the watch queue, so that waiters receive all earlier events first.
-        callback = Callback("watch", session.left, (holder, not isinstance(result, Exception)))
+        callback = Callback("watch", session.watches.end_release, (holder, not isinstance(result, Exception)))
         session.client.handler.dispatch_callback(callback)
         on_response(responses)
 
     try:
-        session.leaves(holder)
+        session.watches.begin_release(holder)
         return session.kazoo.send(batch.operations, acl, on_deleted)
     except BaseException:
-        session.left(holder, False)
+        session.watches.end_release(holder, False)
         raise
 
 

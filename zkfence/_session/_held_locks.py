@@ -14,11 +14,12 @@ from .._core._operations import BATCH, Get, NoNode, SessionLost, read, unwrap
 from .._errors import LockError, NotConnected
 from .._logging import get_logger
 from ._driver import Driver, leave_later
+from ._held_locks_base import HeldLocksBase
 from ._held_since import publish_grant_times
 from ._holding import Holding, State, lose
 from ._node_quota import ContenderKey
 from ._revived import remove_orphaned_nodes
-from ._session import HeldLocksBase, Session
+from ._session import Session
 
 _log: Final = get_logger()
 _POLLS_PER_TIMEOUT: Final = 6  # maximum number of polls per session timeout

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 import threading
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Final, Protocol, TypeVar
+from typing import Final, TypeVar
 from weakref import WeakValueDictionary
 
 from kazoo.client import KazooClient
@@ -21,68 +21,24 @@ from .._client._session_timeout import handshake_sent_at, session_timeout_of
 from .._core._attempt import Attempt
 from .._core._cache import Cache
 from .._core._layout import Layout
-from .._core._operations import MOMENT, Check, Deleted, Departure, Exists, Multi, PastHolder, Seal, Throttled
+from .._core._operations import Seal
 from .._errors import ForkedError, NotConnected
 from .._logging import get_logger
 from . import _lease
+from ._background_jobs import JobQueue
+from ._heartbeat import Heartbeat
+from ._held_locks_base import HeldLocksBase
 from ._inherited_acl import InheritedAcl
-from ._kazoo import Answers, AutoResetEvent, Kazoo, is_closed, is_from_leader, is_ready
-from ._lease import BEAT_SHARE, Lease, warm_up
+from ._kazoo import Kazoo, is_closed, is_ready
+from ._lease import Lease, warm_up
 from ._node_quota import ContenderKey, NodeQuota
+from ._watches import Subscriber, WatchDispatcher
 
 _log: Final = get_logger()
 _MAX_TOUCH_AGE_SHARE: Final = 0.65  # of the session timeout; an older touch leaves too short a lease for a grant
 _PROOF_TIME: Final = 1.0  # seconds for a backoff and one write
 
 E = TypeVar("E", bound=NotConnected)
-
-
-class Subscriber(Protocol):
-    """A receiver of watch events and connection changes."""
-
-    def changed(self, path: str, departure: Departure | None = None) -> None:
-        """Handle a watch event on ``path``, or a connection change if ``path`` is empty. ``departure`` is the cause,
-        if known. Called on kazoo's threads, so it must not block.
-        """
-
-
-class HeldLocksBase:
-    """A session's interface to its held locks. This default holds none; `HeldLocks` is the implementation."""
-
-    @property
-    def any(self) -> bool:
-        return False
-
-    def has(self, path: str) -> bool:
-        """Return whether the node at ``path`` is held."""
-        return False
-
-    def contenders(self) -> set[ContenderKey]:
-        """Return the keys of all contenders that are held, or lost but not yet released."""
-        return set()
-
-    def node_changed(self, path: str, *, deleted: bool) -> None:
-        """Handle a watch event. Like `session_lost` and `reconnected`, it runs on kazoo's thread and must not block."""
-
-    def session_lost(self) -> None: ...
-
-    def reconnected(self) -> None:
-        """Restore the watches on held nodes after a reconnect."""
-
-    def lease_over(self, is_expired: Callable[[], bool]) -> None:
-        """Mark all locks as lost if ``is_expired()`` still holds after listing them, which spares newer grants."""
-
-    def watch(self) -> bool:
-        """Watch the unwatched nodes that have been held since the previous call, without blocking. Return whether
-        newer unwatched nodes remain.
-        """
-        return False
-
-    def poll_if_watches_stall(self) -> None:
-        """Check the held nodes in the background while watch events are not delivered. Must not block."""
-
-    def publish_grant_times(self) -> None:
-        """Publish the grant times of long-held locks. Must not block."""
 
 
 class Session:
@@ -109,10 +65,8 @@ class Session:
         self.cache = Cache(self)
         self.readable_acls: tuple[object, ...] = ()  # ACLs under which this client could read its own node
         self._acls: dict[str, InheritedAcl] = {}
-        self._wakers: dict[str, set[Subscriber]] = defaultdict(set)
-        self._leaving: set[str] = set()  # awaited nodes that a local holder is currently deleting
-        self._errands: deque[Callable[[], None]] = deque()
-        self._errands_running = False
+        self.watches = WatchDispatcher(self.lock)
+        self.jobs = JobQueue(client, self.lock)
         self.session_id: int | None = None
         self.connection = 0
         self._warned_connection = 0
@@ -154,7 +108,8 @@ class Session:
         """Replace the mutexes in a forked child, where the threads that held them no longer exist."""
         cls._registry = threading.Lock()
         for session in list(cls._by_client.values()):
-            session.changing, session.lock = threading.Lock(), threading.Lock()
+            session.changing = threading.Lock()
+            session.lock = session.watches.lock = session.jobs.lock = threading.Lock()
 
     def inherited_acl(self, layout: Layout) -> InheritedAcl | None:
         """Return the ACL source for nodes without an explicit ACL, or ``None`` if the client has a ``default_acl``."""
@@ -260,7 +215,7 @@ class Session:
     @property
     def in_use(self) -> bool:
         """Whether any lock is held or awaited on this session."""
-        return self.held_locks.any or bool(self._wakers.get(""))
+        return self.held_locks.any or self.watches.has_waiters
 
     def explain(self, error: E) -> E:
         """Return a timeout error, with a more specific message if the client is connected to a read-only server."""
@@ -288,49 +243,23 @@ class Session:
         """Dispatch a kazoo watch event. An event without a path means that the connection and its watches were lost."""
         path = event.path
         if not path:
-            self._wake("")
+            self.watches.notify("")
             return
         deleted = event.type == EventType.DELETED
-        if not deleted or path not in self._leaving:  # otherwise `end_release` notifies the subscribers
-            self._wake(path, Deleted(path, under) if deleted and under else None)
+        self.watches.node_changed(path, under, deleted=deleted)
         self.held_locks.node_changed(path, deleted=deleted)
 
-    def _wake(self, path: str, departure: Departure | None = None) -> None:
-        with self.lock:
-            subscribers = list(self._wakers.get(path, ()))
-        for subscriber in subscribers:
-            try:
-                subscriber.changed(path, departure)
-            except Exception:  # e.g. no thread is available; other waiters and holders must still be notified
-                _log.exception("could not notify a lock waiter of a change")
-
     def subscribe(self, path: str, subscriber: Subscriber) -> None:
-        """Subscribe to watch events on ``path``, or to connection changes if ``path`` is empty."""
-        with self.lock:
-            self._wakers[path].add(subscriber)
+        """Subscribe to watch events on ``path``. An empty path selects connection changes and starts the heartbeat."""
+        self.watches.subscribe(path, subscriber)
         if not path:
             self.keep_alive()
 
     def unsubscribe(self, paths: Iterable[str], subscriber: Subscriber) -> None:
-        with self.lock:
-            for path in paths:
-                subscribers = self._wakers[path]
-                subscribers.discard(subscriber)
-                if not subscribers:
-                    del self._wakers[path]
+        self.watches.unsubscribe(paths, subscriber)
 
     def is_awaited(self, path: str) -> bool:
-        return path in self._wakers
-
-    def leaves(self, holder: PastHolder) -> None:
-        """Record that a local holder is about to delete its node. The caller must then call `end_release`."""
-        self._leaving.add(holder.path)
-
-    @never_blocks
-    def left(self, holder: PastHolder, deleted: bool) -> None:
-        """Notify the waiters for a holder's node. ``deleted`` is false if the deletion is unconfirmed."""
-        self._leaving.discard(holder.path)
-        self._wake(holder.path, holder if deleted else None)
+        return self.watches.is_awaited(path)
 
     # --- state --------------------------------------------------------------------------------------------------
 
@@ -352,13 +281,13 @@ class Session:
             else:
                 self._disconnected_at = self.now()
                 self.connection += 1
-                self._leaving.clear()  # kazoo may have dropped the requests, and all waiters recheck anyway
+                self.watches.forget_releases()
             if state == KazooState.LOST:
                 self.session_id = None
         self.kazoo.connection_changed()
         if state == KazooState.LOST:
             self.held_locks.session_lost()  # first, so that woken callers see the loss and can acquire again
-        self._wake("")
+        self.watches.notify("")
         self._heartbeat.connection_changed()
         if state == KazooState.CONNECTED:
             if self.needs_reads:  # the client may have been restarted
@@ -378,247 +307,9 @@ class Session:
                 duration,
             )
 
-    # --- background jobs --------------------------------------------------------------------------------------------
-
     def run_errand(self, job: Callable[[], None], *, first: bool = False) -> None:
-        """Queue ``job`` to run in the background, at the front of the queue if ``first`` is true.
-
-        Jobs run sequentially in one thread, which exits when the queue is empty.
-        """
-        if first:
-            self._errands.appendleft(job)
-        else:
-            self._errands.append(job)
-        self.go_on_errands()
-
-    def go_on_errands(self) -> None:
-        """Start the worker thread if jobs are queued and it is not running."""
-        is_first = False
-        try:
-            with self.lock:
-                if self._errands_running or not self._errands:
-                    return
-                is_first = self._errands_running = True
-            self.client.handler.spawn(self._run_errands)  # outside the lock: eventlet runs a new greenlet immediately
-        except BaseException:  # no thread available, or Ctrl-C; the next job or heartbeat retries
-            if is_first:
-                self._errands_running = False
-            raise
-
-    def _run_errands(self) -> None:
-        while True:
-            with self.lock:
-                if not self._errands:
-                    self._errands_running = False
-                    return
-                job = self._errands.popleft()
-            try:
-                job()
-            except Exception:
-                _log.exception("a background step of a lock failed")
-
-
-# The cheapest quorum write is a check-only transaction. Even a rejection comes from the leader and renews the lease.
-_BEAT: Final = (Multi((Check("/"),)),)
-_READ: Final = (Exists("/"),)
-_STALL_SHARE: Final = 1 / 5  # of the session timeout; shorter stalls do not explain a loss
-_WAKEUPS_PER_TIMEOUT: Final = 6  # minimum number of wakeups per session timeout
-_RETRIES_PER_TIMEOUT: Final = 30  # maximum number of heartbeats per session timeout when the server throttles them
-_FAILOVER_SHARE: Final = 1 / 4  # of the session timeout; reserved for renewing the lease on another server
-_FAILOVER_SERVERS: Final = 3  # servers that can be tried within that time
-_MIN_SLEEP: Final = 0.001  # minimum seconds between checks of an imminent deadline
-
-
-class Heartbeat:
-    """A thread or greenlet that renews the lease while any lock is held or awaited.
-
-    Otherwise it idles, and exits after one session timeout. If the session `needs_reads`, it sends reads while idle and
-    exits only when the client is closed.
-    """
-
-    def __init__(self, session: Session) -> None:
-        self._session = session
-        self._wakeup = AutoResetEvent(session.client.handler)
-        self._is_running = False
-        self._is_resting = False
-        self._is_watching = False  # true while new grants are waiting for their watches
-        self._next_watch_at = 0.0
-        self._not_before = 0.0  # delays the first heartbeat, because the caller is about to write anyway
-        self._in_flight: tuple[int, float, Answers] | None = None  # connection number, send time, response
-        self._expected_at = float("inf")  # latest expected wakeup, unless the process stalls
-        self._stalls: tuple[tuple[float, float], ...] = ()  # end time and duration of each recent stall
-
-    def start(self) -> None:
-        """Start or resume the heartbeat. Cheap if it is already active."""
-        if self._is_running and not self._is_resting:
-            return
-        session = self._session
-        with session.changing:
-            self._not_before = session.now() + session.session_timeout / _WAKEUPS_PER_TIMEOUT / 2
-            self._expected_at = session.now()
-            self._is_resting = False
-            if self._is_running:
-                self._wakeup.set()
-                return
-            self._is_running = True
-        try:
-            session.client.handler.spawn(self._run)
-        except BaseException:
-            self._is_running = False
-            raise
-
-    def watch_soon(self) -> None:
-        """Schedule watches for newly held nodes. Cheap if they are already scheduled."""
-        if not self._is_watching:
-            self._is_watching = True
-            self._wakeup.set()
-
-    def connection_changed(self) -> None:
-        """Wake the heartbeat to recheck the session. Does not block."""
-        self._wakeup.set()
-
-    def stalled(self) -> float:
-        """Return the seconds of recent process stalls, including one not yet recorded, or 0 if they are negligible."""
-        seconds = sum(length for _, length in self._recent_stalls(self._session.now()))
-        return seconds if seconds >= self._session.session_timeout * _STALL_SHARE else 0.0
-
-    def _recent_stalls(self, now: float) -> tuple[tuple[float, float], ...]:
-        timeout = self._session.session_timeout
-        expected_at = self._expected_at  # read before `_stalls`, which the heartbeat updates first
-        recent = tuple(stall for stall in self._stalls if now - stall[0] < timeout)
-        late = now - max(expected_at, recent[-1][0]) if recent else now - expected_at
-        return (*recent, (now, late)) if late > timeout / _RETRIES_PER_TIMEOUT else recent
-
-    def _run(self) -> None:
-        try:
-            self._loop()
-        except BaseException:
-            self._is_running = False  # the next call of `start` spawns a new thread
-            raise
-
-    def _loop(self) -> None:
-        session = self._session
-        used_at = session.now()
-        while True:
-            now = session.now()
-            self._stalls = self._recent_stalls(now)
-            self._expected_at = now
-            if session.in_use:
-                used_at = now
-            elif self._may_exit(now - used_at):
-                with session.changing:
-                    if self._try_idle() and self._may_exit(now - used_at):
-                        self._is_running, self._expected_at = False, float("inf")
-                        return
-            if now >= self._due_at():
-                if not self._try_idle():
-                    self._send(_BEAT, session.proved, now)
-                elif session.needs_reads:
-                    self._not_before = now + session.session_timeout * BEAT_SHARE
-                    self._send(_READ, session.touched, now)
-            self._fail_over()
-            self._lose()
-            session.warn_of_outage()
-            try:
-                session.go_on_errands()
-                self._watch(now)
-                session.held_locks.poll_if_watches_stall()
-                session.held_locks.publish_grant_times()
-            except Exception:  # e.g. no thread is available; the heartbeat must keep running
-                _log.exception("could not check the state of held locks")
-            delay = self._sleep_time(used_at)
-            self._expected_at = now + delay
-            self._wakeup.wait(delay)
-
-    def _may_exit(self, unused: float) -> bool:
-        session = self._session
-        return session.closed or (unused > session.session_timeout and not session.needs_reads)
-
-    def _due_at(self) -> float:
-        return max(self._session.beat_due_at(), self._not_before)
-
-    def _send(self, request: tuple[Multi | Exists], report: Callable[[float], None], now: float) -> None:
-        """Send a heartbeat or a read, unless the last one is still in flight. Does not wait for the response."""
-        session = self._session
-        if self._in_flight is not None:
-            connection, _, responses = self._in_flight
-            if not responses.complete and connection == session.connection:
-                return
-            self._in_flight = None
-        if not session.ready:
-            return
-        session_id = session.session_id
-
-        def on_response(responses: Answers) -> None:
-            (result,) = session.kazoo.results(request, responses)
-            if session.session_id == session_id and is_from_leader(result):
-                report(now)
-            elif isinstance(result, Throttled):  # back off, because immediate retries would keep the server overloaded
-                self._not_before = session.now() + session.session_timeout / _RETRIES_PER_TIMEOUT
-            self._wakeup.set()
-
-        connection = session.connection
-        self._in_flight = (connection, now, session.kazoo.send(request, None, on_response))
-
-    def _try_idle(self) -> bool:
-        """Become idle unless the session is in use, and return whether the heartbeat is now idle."""
-        self._is_resting = True  # set before the check, so that a concurrent `start` sees it and wakes the thread
-        if self._session.in_use:
-            self._is_resting = False
-            return False
-        return True
-
-    def _fail_over(self) -> None:
-        """Switch servers if the last heartbeat got no response, while another server can still renew the lease."""
-        session = self._session
-        if self._in_flight is None or not session.held_locks.any or not isinstance(session.client, Client):
-            return
-        connection, sent_at, responses = self._in_flight
-        if connection != session.connection or responses.complete:
-            return
-        window = session.session_timeout * _FAILOVER_SHARE
-        if 0 < session.until_warning() <= window and session.now() - sent_at >= window / _FAILOVER_SERVERS:
-            session.client.leave_server()
-
-    def _lose(self) -> None:
-        """Notify holders if the lease is about to expire."""
-        session = self._session
-        if session.until_warning() <= 0:
-            session.held_locks.lease_over(lambda: session.until_warning() <= 0)
-
-    def _watch(self, now: float) -> None:
-        """Set watches on the nodes of locks held for longer than a short delay. Most locks are released earlier."""
-        if self._is_watching and now >= self._next_watch_at:
-            self._next_watch_at = now + MOMENT
-            self._is_watching = False  # clear first, so that a concurrent grant can set it again
-            has_more = True
-            try:
-                has_more = self._session.held_locks.watch()
-            finally:
-                if has_more:
-                    self._is_watching = True
-
-    def _sleep_time(self, used_at: float) -> float:
-        """Return the seconds until the next wakeup."""
-        delay = self._time_to_next_check(used_at)
-        return min(delay, MOMENT) if self._is_watching else delay
-
-    def _time_to_next_check(self, used_at: float) -> float:
-        session = self._session
-        now, timeout = session.now(), session.session_timeout
-        if self._is_resting and not session.needs_reads:
-            return max(used_at + timeout - now, 0) + _MIN_SLEEP
-        delay = timeout / _WAKEUPS_PER_TIMEOUT
-        due_in = self._due_at() - now
-        if due_in > 0:
-            delay = min(delay, due_in)
-        if session.held_locks.any:
-            window = timeout * _FAILOVER_SHARE
-            until_failover = session.until_warning() - window
-            delay = min(
-                delay, until_failover if until_failover > 0 else window / _FAILOVER_SERVERS, session.until_warning()
-            )
-        return max(delay, _MIN_SLEEP)
+        """Queue a job on the session's background worker. See `JobQueue.submit`."""
+        self.jobs.submit(job, first=first)
 
 
 if hasattr(os, "register_at_fork"):

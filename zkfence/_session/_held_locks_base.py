@@ -1,0 +1,48 @@
+"""Interface through which a session queries and notifies its held locks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ._node_quota import ContenderKey
+
+
+class HeldLocksBase:
+    """An empty set of held locks, used until `HeldLocks` replaces it.
+
+    The callbacks run on kazoo's threads or the heartbeat thread, and must not block.
+    """
+
+    @property
+    def any(self) -> bool:
+        return False
+
+    def has(self, path: str) -> bool:
+        """Return whether the node at ``path`` is held."""
+        return False
+
+    def contenders(self) -> set[ContenderKey]:
+        """Return the keys of all contenders that are held, or lost but not yet released."""
+        return set()
+
+    def node_changed(self, path: str, *, deleted: bool) -> None:
+        """Handle a watch event on ``path``."""
+
+    def session_lost(self) -> None:
+        """Mark all locks as lost because the session has expired or was closed."""
+
+    def reconnected(self) -> None:
+        """Restore the watches on held nodes after a reconnect."""
+
+    def lease_over(self, is_expired: Callable[[], bool]) -> None:
+        """Mark all locks as lost if ``is_expired()`` still holds after listing them, which spares newer grants."""
+
+    def watch(self) -> bool:
+        """Watch the nodes held since the previous call, and return whether newer unwatched nodes remain."""
+        return False
+
+    def poll_if_watches_stall(self) -> None:
+        """Check the held nodes in the background while watch events are not delivered."""
+
+    def publish_grant_times(self) -> None:
+        """Publish the grant times of long-held locks."""
