@@ -18,8 +18,9 @@ from kazoo.security import make_acl, make_digest_acl
 
 import zkfence
 from tests.tools.holders import Holders
-from zkfence import FencedLock, FencedReadLock, FencedSemaphore, RepairRefused, Token, _admin
-from zkfence._admin import IdleLocks, break_lock, find_idle, line_of, overview, tidy
+from zkfence import FencedLock, FencedReadLock, FencedSemaphore, RepairRefused, Token
+from zkfence._admin import _locks
+from zkfence._admin._locks import IdleLocks, break_lock, find_idle, line_of, overview, tidy
 from zkfence.testing import LocalEnsemble, Zombie
 from zkfence_receivers import FileReceiver, StaleToken, Stamp
 
@@ -208,7 +209,7 @@ def test_idle_time_is_inferred_from_later_nodes(
     for name in ("a", "b", "c"):
         use(zk, zkfence_namespace, name)
     assert find().lock_names == [], "all locks were used within the hour"
-    monkeypatch.setattr(_admin, "time", lambda: time.time() + 7200)
+    monkeypatch.setattr(_locks, "time", lambda: time.time() + 7200)
     found = find()
     assert (found.lock_names, len(found.undated)) == (["a", "b"], 1)
     use(zk, zkfence_namespace, "b")

@@ -104,7 +104,7 @@ def test_blocking_or_failing_listener_is_isolated(
 
 def test_events_are_not_tracked_without_listeners(zk: zkfence.Client) -> None:
     with zkfence.FencedLock(zk, "silent") as grant:
-        assert grant._holding._story is None
+        assert grant._holding._events is None
 
 
 def test_long_wait_is_logged(
@@ -112,7 +112,7 @@ def test_long_wait_is_logged(
 ) -> None:
     caplog.set_level(logging.INFO, "zkfence")
     with zkfence.FencedLock(zk, "quick"):
-        monkeypatch.setattr("zkfence._session._story._LONG", 0.0)
+        monkeypatch.setattr("zkfence._session._lock_events._LONG", 0.0)
     with zkfence.FencedLock(zk, "slow") as grant:
         pass
 

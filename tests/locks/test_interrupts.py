@@ -14,7 +14,7 @@ import zkfence
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, LockTimeout
 from zkfence._core._operations import Create
-from zkfence._lock_base import current_owner
+from zkfence._locks._lock_base import current_owner
 from zkfence._session import _driver
 from zkfence._session._kazoo import Answers
 
@@ -44,13 +44,13 @@ def test_interrupted_release_still_deletes_node(
     elif step == "drop":
         monkeypatch.setattr(lock._held, "drop", raise_once(lock._held.drop, KeyboardInterrupt()))
     else:
-        monkeypatch.setattr("zkfence._grant.leave_now", raise_once(_driver.leave_now, KeyboardInterrupt()))
+        monkeypatch.setattr("zkfence._locks._grant.leave_now", raise_once(_driver.leave_now, KeyboardInterrupt()))
     with pytest.raises(KeyboardInterrupt):
         grant.release()
     eventually(lambda: nodes.contenders("a") == [], "the node is deleted")
 
 
-@pytest.mark.parametrize("step", ["zkfence._lock.current_owner", "zkfence.Grant._loss", "zkfence.Grant.release"])
+@pytest.mark.parametrize("step", ["zkfence._locks._lock.current_owner", "zkfence.Grant._loss", "zkfence.Grant.release"])
 def test_interrupt_at_end_of_with_block_still_releases(
     lock: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -149,7 +149,7 @@ def test_interrupt_before_acquire_returns_discards_grant(
 ) -> None:
     """The next `acquire()` neither reports a self-deadlock nor reenters the grant that is being released."""
     lock = FencedLock(zk, "a", namespace=zkfence_namespace, reentrant=reentrant)
-    monkeypatch.setattr("zkfence._lock.Grant", raise_once(zkfence.Grant, KeyboardInterrupt()))
+    monkeypatch.setattr("zkfence._locks._lock.Grant", raise_once(zkfence.Grant, KeyboardInterrupt()))
     with pytest.raises(KeyboardInterrupt):
         lock.acquire()
     with lock.acquire(timeout=60) as grant:

@@ -14,7 +14,7 @@ import zkfence
 from tests.tools.events import capture_events
 from tests.tools.waiting import eventually
 from zkfence import FencedLock, NoAnswer, NotConnected, ZooKeeperFailed
-from zkfence._session._inquiry import Inquiry
+from zkfence._session._holder_lookup import HolderLookup
 from zkfence.events import GaveUp
 from zkfence.testing import LocalEnsemble
 
@@ -38,7 +38,7 @@ def test_acquire_times_out_during_outage_and_leaves_no_node(ensemble: LocalEnsem
     """The number of attempts exceeds what kazoo can queue without blocking."""
     with zkfence.connect(ensemble.hosts, session_timeout=30.0) as client:
         lock = FencedLock(client, "a", namespace=zkfence_namespace)
-        inquiry = Inquiry(lock._session, lock._layout, "a")
+        inquiry = HolderLookup(lock._session, lock._layout, "a")
         lock.acquire().release()
         ensemble.nodes[0].kill()
         eventually(lambda: not client.connected, "the client is disconnected")

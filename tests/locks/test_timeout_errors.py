@@ -12,7 +12,7 @@ import pytest
 import zkfence
 from tests.tools.waiting import eventually
 from zkfence import AccessDenied, FencedLock, FencedReadLock, FencedSemaphore, LockTimeout, NoAnswer
-from zkfence._session import _inquiry
+from zkfence._session import _holder_lookup
 
 from .conftest import Background
 
@@ -51,8 +51,8 @@ def deny(*_: object) -> None:
 @pytest.mark.parametrize(
     ("owner", "name", "value"),
     [
-        (_inquiry.Inquiry, "pause", lambda _, remaining: remaining),  # time out before the holder lookup starts
-        (_inquiry, "find_holder", deny),
+        (_holder_lookup.HolderLookup, "pause", lambda _, remaining: remaining),  # time out before the lookup starts
+        (_holder_lookup, "find_holder", deny),
     ],
     ids=["late", "without rights"],
 )
@@ -60,7 +60,7 @@ def test_failed_holder_lookup_is_not_reported_as_outage(
     lock: FencedLock, other: FencedLock, monkeypatch: pytest.MonkeyPatch, owner: object, name: str, value: object
 ) -> None:
     monkeypatch.setattr(owner, name, value)
-    monkeypatch.setattr(_inquiry, "_SILENCE", 0.0)
+    monkeypatch.setattr(_holder_lookup, "_SILENCE", 0.0)
 
     def reports_plain_timeout() -> bool:  # retried, as a response can take over 0.1 s under load
         with pytest.raises(LockTimeout) as caught:
@@ -76,9 +76,9 @@ def test_lock_is_acquired_if_released_after_holder_lookup(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
     lookups: list[str] = []
-    find_holder = _inquiry.find_holder
-    monkeypatch.setattr(_inquiry, "_BEFORE", 60.0)
-    monkeypatch.setattr(_inquiry, "find_holder", lambda *lock: lookups.append(lock[1]) or find_holder(*lock))
+    find_holder = _holder_lookup.find_holder
+    monkeypatch.setattr(_holder_lookup, "_BEFORE", 60.0)
+    monkeypatch.setattr(_holder_lookup, "find_holder", lambda *lock: lookups.append(lock[1]) or find_holder(*lock))
     with lock:
         waiting = in_background(lambda: other.acquire(timeout=60))
         eventually(lambda: lookups, "the holder lookup has started")

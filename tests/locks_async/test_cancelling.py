@@ -167,7 +167,7 @@ async def test_cancelled_release_still_deletes_node(
     await (await other.acquire(timeout=60)).release()
 
 
-@pytest.mark.parametrize("step", ["os.getpid", "zkfence._grant_async.leave_now"])
+@pytest.mark.parametrize("step", ["os.getpid", "zkfence._locks._grant_async.leave_now"])
 async def test_interrupted_release_still_deletes_node(
     lock: FencedLock, nodes: Nodes, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:

@@ -17,7 +17,7 @@ import zkfence
 from tests.tools.holders import Holders
 from zkfence import GrantReleased, LockTimeout, NoAnswer, NotConnected, WouldDeadlock
 from zkfence._core._operations import Effect
-from zkfence._session import _inquiry
+from zkfence._session import _holder_lookup
 from zkfence._session._driver_async import Driver
 from zkfence.aio import FencedLock, FencedReadLock, FencedSemaphore, FencedWriteLock
 from zkfence.testing import LocalEnsemble
@@ -135,14 +135,14 @@ async def test_timeout_names_holder_or_raises_no_answer(
             holder = caught.value.holder
         assert holder.token == grant.token
         (server,) = zkfence_ensemble.nodes
-        find_holder = _inquiry.find_holder
+        find_holder = _holder_lookup.find_holder
 
         def pause_then_find_holder(*lock: Any) -> Any:
             server.pause()
             return find_holder(*lock)
 
-        monkeypatch.setattr(_inquiry, "find_holder", pause_then_find_holder)
-        monkeypatch.setattr(_inquiry, "_SILENCE", 0.05)
+        monkeypatch.setattr(_holder_lookup, "find_holder", pause_then_find_holder)
+        monkeypatch.setattr(_holder_lookup, "_SILENCE", 0.05)
         try:
             with pytest.raises(NoAnswer):
                 await other.acquire(timeout=1.5)

@@ -59,6 +59,7 @@ def test_wheel_includes_docs_referenced_in_messages(bare: Environment) -> None:
         shown = bare.run("zkfence", "docs", page)
         title, _, _ = (ROOT / "docs" / f"{page}.md").read_text(encoding="utf-8").partition("\n")
         assert (shown.returncode, shown.stdout.partition("\n")[0]) == (0, title)
+    assert bare.run("zkfence", "docs", "changelog").stdout.startswith("# Changelog\n")
 
 
 def test_wheel_contains_only_both_packages(wheel: Path) -> None:
@@ -89,7 +90,7 @@ def test_first_readme_example_runs_unmodified(installation: str, request: pytest
     ran = environment.run("python", "-W", "error::DeprecationWarning", "-c", example)
 
     assert (ran.returncode, ran.stderr) == (0, "")
-    assert "new report" in ran.stdout
+    assert "one more line" in ran.stdout
 
 
 def test_redis_receiver_import_error_names_extra(bare: Environment) -> None:

@@ -12,7 +12,8 @@ import pytest
 
 from tests.tools.events import capture_events
 from tests.tools.waiting import TIMEOUT, eventually
-from zkfence_receivers import MemoryReceiver, Refused, StaleToken, Stamp, Token, TokenRegressed, _listeners, events
+from zkfence_receivers import MemoryReceiver, Refused, StaleToken, Stamp, Token, TokenRegressed, events
+from zkfence_receivers._shared import _listeners
 from zkfence_receivers.aio import in_threads
 from zkfence_receivers.words import StampedClaimant
 

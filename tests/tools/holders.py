@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from zkfence import Token
-from zkfence._grant_base import GrantBase
+from zkfence._locks._grant_base import GrantBase
 
 # Without a pause, the GIL or the event loop would serialize the sections even without a lock. The pause only exposes
 # violations: correct runs do not depend on its length.

@@ -1,4 +1,4 @@
-"""The driver for tasks: runs protocol steps on an event loop, which it never blocks."""
+"""Asyncio driver that runs protocol steps without blocking the event loop."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ from .._core._operations import (
 from .._core._release import leave
 from .._errors import NotConnected
 from ._driver import (
-    PATIENCE,
+    RESPONSE_GRACE_PERIOD,
     DeadlinePassed,
-    Pausing,
+    WaitLimiter,
+    backoff_delay,
+    cap_timeout,
+    connection_lost,
+    extend_lease,
     is_throttled,
     leave_later,
-    lost,
-    pause,
-    prove,
     seconds_until,
     send,
-    shorter,
 )
 from ._inherited_acl import AclSource
 from ._kazoo import Answers, backlog
@@ -45,11 +45,10 @@ from ._session import Session
 
 
 class AutoResetEvent:
-    """An event of one event loop that is cleared by being waited for. May be set once too often: look at what it stands
-    for.
+    """An asyncio event that any thread can set, and that resets when a wait returns.
 
-    (asyncio's own events must be set on their loop; this one is set on kazoo's threads.) Tasks wake up in the order in
-    which their events were set.
+    Spurious wakeups are possible, so callers must recheck their condition. Tasks wake up in the order in which their
+    events were set.
     """
 
     __slots__ = ("_is_set", "_loop", "_waiter")
@@ -60,7 +59,7 @@ class AutoResetEvent:
         self._waiter: asyncio.Future[None] | None = None
 
     def set(self) -> bool:
-        """End the present wait, or else the next one. Never blocks. Tells whether the loop is there to hear it."""
+        """Wake the current or next waiter without blocking. Return false if the event loop is closed."""
         try:
             self._loop.call_soon_threadsafe(self._wake)
         except RuntimeError:  # the loop is closed
@@ -68,11 +67,11 @@ class AutoResetEvent:
         return True
 
     async def wait(self, timeout: float | None = None) -> bool:
-        """Wait until it is set, at most for ``timeout`` seconds; tells whether it did."""
+        """Wait up to ``timeout`` seconds and return whether the event was set."""
         until = None if timeout is None else self._loop.time() + timeout
         while not self._is_set:
             self._waiter = waiter = self._loop.create_future()
-            timer = None if until is None else self._loop.call_at(until, _end, waiter)
+            timer = None if until is None else self._loop.call_at(until, _resolve, waiter)
             try:
                 await waiter
             finally:
@@ -89,32 +88,32 @@ class AutoResetEvent:
     def _wake(self) -> None:
         self._is_set = True
         if self._waiter is not None:
-            _end(self._waiter)
+            _resolve(self._waiter)
 
 
-def _end(waiter: asyncio.Future[None]) -> None:
+def _resolve(waiter: asyncio.Future[None]) -> None:
     if not waiter.done():
         waiter.set_result(None)
 
 
-_SMALL_BATCH: Final = 3  # no batch that follows a `WaitConnected` has more requests
-_BACKLOG: Final = 240  # unread requests of everybody who uses the client, at which a loop would be about to block
-_BREATH: Final = 0.005  # seconds
+_SMALL_BATCH: Final = 3  # maximum number of requests in a batch that follows `WaitConnected`
+_MAX_BACKLOG: Final = 240  # unread requests from all users of the client; more could block the event loop
+_BACKLOG_POLL_INTERVAL: Final = 0.005  # seconds
 
 T = TypeVar("T")
 
 
 class _Sent(NamedTuple):
-    """A batch that is under way."""
+    """A batch in flight."""
 
     batch: Batch
-    answers: Answers
+    responses: Answers
     sent_at: float
     session_id: int | None
 
 
 class Driver:
-    """Runs steps for one task. Until it is left, it is told of the nodes that it has watched."""
+    """Asyncio runner of protocol steps for one task. It receives watch events until its ``with`` block exits."""
 
     def __init__(
         self,
@@ -122,27 +121,28 @@ class Driver:
         deadline: float | None,
         acl: AclSource = None,
         *,
-        in_line: Pausing | None = None,
+        wait_limiter: WaitLimiter | None = None,
         leave: Callable[[], object] = lambda: None,
         lock: str = "",
     ) -> None:
-        """``deadline`` is a moment of the session's clock; ``None`` waits for ever. ``leave`` removes in the background
-        what the steps may have made, after `abandon`. ``lock``: whose crowd the task may be one of."""
+        """Create a driver. ``deadline`` is a time on the session's clock, or ``None`` to wait indefinitely. After
+        `abandon`, ``leave`` deletes any created nodes in the background. ``lock`` selects the `RequestLimit` queue.
+        """
         loop = asyncio.get_running_loop()
         self._session = session
         self._deadline = deadline
         self._acl = acl
-        self._in_line = in_line
+        self._wait_limiter = wait_limiter
         self._leave = leave
         self._lock = lock
-        self._answered = AutoResetEvent(loop)  # or: the connection has changed
-        self._cleared = AutoResetEvent(loop)  # there is room for the next batch
+        self._responded = AutoResetEvent(loop)  # also set when the connection changes
+        self._admitted = AutoResetEvent(loop)  # set when the request limit admits the next batch
         self._changed = AutoResetEvent(loop)
         self._fired: deque[str | Departure] = deque()
-        self._watched = {""}  # no node has an empty path: changes of the connection
+        self._watched = {""}  # the empty path stands for connection changes
         self._limit = RequestLimit.of(session)
-        self._reservation: Reservation | None = None  # for the next batch
-        self._throttled = 0  # so many times in a row
+        self._reservation: Reservation | None = None  # capacity for the next batch
+        self._throttled = 0  # consecutive throttled batches
         self._steps: Steps[Any] | None = None
         self._sent: _Sent | None = None
         self._is_abandoned = False
@@ -155,42 +155,43 @@ class Driver:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._session.unsubscribe(self._watched, self)
-        self._give_way()
+        self._release_reservation()
 
     def changed(self, path: str, departure: Departure | None = None) -> None:
         self._fired.extend((path,) if departure is None else (departure, path))
         self._notify(self._changed)
         if not path:
-            self._notify(self._answered)
+            self._notify(self._responded)
 
     @property
     def woken(self) -> bool:
-        """Something that was watched has changed since the last `WaitChanged` ended."""
+        """Whether a watched node or the connection has changed since the last `WaitChanged` step."""
         return bool(self._fired)
 
-    async def run(self, steps: Steps[T], *, patience: float | None = None) -> T:
-        """Run the steps to their end. Raises `DeadlinePassed`, `CancelledError`, and whatever the steps raise; then
-        `abandon` them. With ``patience``, in seconds, each step has a deadline of its own, however many there are."""
+    async def run(self, steps: Steps[T], *, step_timeout: float | None = None) -> T:
+        """Run the steps and return their result. Raises `DeadlinePassed`, `CancelledError` or the steps' error; the
+        caller must then call `abandon`. ``step_timeout`` (seconds) resets the deadline before each step.
+        """
         self._steps = steps
-        answer: Replies | set[str | Departure] | None = None
+        response: Replies | set[str | Departure] | None = None
         try:
             while True:
-                if patience is not None:
-                    self._deadline = self._session.now() + patience
-                answer = await self._do(steps.send(answer))
+                if step_timeout is not None:
+                    self._deadline = self._session.now() + step_timeout
+                response = await self._do(steps.send(response))
         except StopIteration as stop:
             self._steps = None
             result: T = stop.value
             return result
 
     def abandon(self) -> None:
-        """The steps will not go on: leave, as soon as what is under way is answered. On any thread; does not block.
+        """Stop the steps and clean up once the batch in flight completes. Thread-safe, non-blocking and idempotent.
 
-        To wait for the answer of a create saves to look for its node, which takes a read per contender: a crowd that is
-        cancelled would keep the session busy with nothing else. Idempotent.
+        Waiting for the response to a create avoids searching for the node, which costs one read per contender and would
+        saturate the session when many tasks are cancelled.
         """
         self._is_abandoned = True
-        if self._sent is None or self._sent.answers.complete:
+        if self._sent is None or self._sent.responses.complete:
             self._session.run_errand(self._finish)
 
     async def _do(self, effect: Effect) -> Replies | set[str | Departure] | None:
@@ -201,11 +202,11 @@ class Driver:
                 await self._reserve(_SMALL_BATCH)
                 await self._await_connection()
             case WaitChanged():
-                await self._wait_for(self._changed, self._pause_in_line)
+                await self._wait_for(self._changed, self._queue_timeout)
                 return {self._fired.popleft() for _ in range(len(self._fired))}
             case Backoff(attempt):
-                longest, remaining = pause(attempt), self._pause_in_line()
-                await asyncio.sleep(longest if remaining is None else min(longest, remaining))
+                delay, remaining = backoff_delay(attempt), self._queue_timeout()
+                await asyncio.sleep(delay if remaining is None else min(delay, remaining))
                 self._remaining()
         return None
 
@@ -214,7 +215,7 @@ class Driver:
     async def _send(self, batch: Batch) -> Replies:
         session = self._session
         for operation in batch.operations:
-            # Told from before the watch is placed, so that no event can fall between the two.
+            # Subscribe before setting the watch, so that no event is missed.
             if isinstance(operation, Get) and operation.watch and operation.path not in self._watched:
                 self._watched.add(operation.path)
                 session.subscribe(operation.path, self)
@@ -223,114 +224,112 @@ class Driver:
         await self._reserve(len(batch.operations))
         try:
             if await self._await_connection():
-                return lost(session, batch)
-            while backlog(session.client) + len(batch.operations) > _BACKLOG:
-                await asyncio.sleep(_BREATH)
+                return connection_lost(session, batch)
+            while backlog(session.client) + len(batch.operations) > _MAX_BACKLOG:
+                await asyncio.sleep(_BACKLOG_POLL_INTERVAL)
                 self._remaining()
                 if not session.ready:
-                    return lost(session, batch)
+                    return connection_lost(session, batch)
             self._remaining()
             assert self._reservation is not None
             sent_at, session_id, connection = session.now(), session.session_id, session.connection
-            answers = send(session, batch, self._acl, partial(self._arrived, self._reservation))
-            self._sent = sent = _Sent(batch, answers, sent_at, session_id)
-            self._reservation = None  # is left when the answers arrive, whether anybody waits for them or not
+            responses = send(session, batch, self._acl, partial(self._on_response, self._reservation))
+            self._sent = sent = _Sent(batch, responses, sent_at, session_id)
+            self._reservation = None  # released when the responses arrive, even if the task is cancelled
         finally:
-            self._give_way()
-        await self._await(answers, connection)
+            self._release_reservation()
+        await self._await(responses, connection)
         self._sent = None
         replies = self._result(sent)
         self._throttled = self._throttled + 1 if is_throttled(replies) else 0
         return replies
 
-    async def _await(self, answers: Answers, connection: int) -> None:
-        """Wait until all have come that were asked for on this connection."""
-        while not answers.complete:
+    async def _await(self, responses: Answers, connection: int) -> None:
+        """Wait for the responses to a batch that was sent on ``connection``."""
+        while not responses.complete:
             if self._session.connection == connection:
-                await self._wait_for(self._answered)
-            elif not await self._answered.wait(shorter(self._remaining(), PATIENCE)):
+                await self._wait_for(self._responded)
+            elif not await self._responded.wait(cap_timeout(self._remaining(), RESPONSE_GRACE_PERIOD)):
                 self._remaining()
-                answers.give_up()
+                responses.fail_pending()
 
     def _result(self, sent: _Sent) -> Replies:
         session, batch = self._session, sent.batch
-        replies = Replies(sent.sent_at, session.kazoo.results(batch.operations, sent.answers))
-        prove(session, sent.session_id, batch, replies)
+        replies = Replies(sent.sent_at, session.kazoo.results(batch.operations, sent.responses))
+        extend_lease(session, sent.session_id, batch, replies)
         return replies
 
-    def _arrived(self, reservation: Reservation, answers: object) -> None:
+    def _on_response(self, reservation: Reservation, responses: object) -> None:
         self._limit.leave(reservation)
         if self._is_abandoned:
             self._session.run_errand(self._finish)
         else:
-            self._notify(self._answered)
+            self._notify(self._responded)
 
     def _finish(self) -> None:
-        """Let the steps know what has become of their last batch, and nothing more; then leave. Runs in the
-        background, where one thing is done after another."""
+        """Pass the last batch's result to the steps, close them and clean up. Runs as a serialized background job."""
         steps, self._steps = self._steps, None
         sent, self._sent = self._sent, None
         if steps is not None:
             if sent is not None:
-                with suppress(Exception):  # their end, or an error that nobody waits for any more
+                with suppress(Exception):  # StopIteration, or an error that no caller is waiting for
                     steps.send(self._result(sent))
             steps.close()
         self._leave()
 
     async def _reserve(self, requests: int) -> None:
-        """Have room for the next batch, before anything of it has to be cleaned up."""
+        """Reserve capacity for the next batch, before the steps create any state that would need cleanup."""
         if self._reservation is not None and self._reservation.requests < requests:
-            self._give_way()
+            self._release_reservation()
         if self._reservation is None:
-            self._reservation = self._limit.enter(requests, partial(self._notify, self._cleared), self._lock)
+            self._reservation = self._limit.enter(requests, partial(self._notify, self._admitted), self._lock)
         while not self._reservation.taken:
-            await self._wait_for(self._cleared)
+            await self._wait_for(self._admitted)
             self._limit.take(self._reservation)
 
-    def _give_way(self) -> None:
+    def _release_reservation(self) -> None:
         reservation, self._reservation = self._reservation, None
         if reservation is not None:
             self._limit.leave(reservation)
 
     async def _await_connection(self) -> bool:
-        """Wait until the client is connected; tells whether that was needed. Raises `NotConnected` if it is closed."""
+        """Wait for a connection and return whether waiting was necessary. Raises `NotConnected` on a closed client."""
         session = self._session
         if session.ready:
             return False
         while not session.ready:
             if session.closed:
                 raise NotConnected("the ZooKeeper client was closed while it was in use")
-            await self._wait_for(self._answered)
+            await self._wait_for(self._responded)
         return True
 
     # --- waiting ------------------------------------------------------------------------------------------------
 
-    async def _wait_for(self, event: AutoResetEvent, patience: Callable[[], float | None] | None = None) -> None:
-        """Raises `DeadlinePassed`."""
-        patience = patience or self._remaining
-        while not await event.wait(patience()):
-            pass  # the deadline is looked at again
+    async def _wait_for(self, event: AutoResetEvent, timeout: Callable[[], float | None] | None = None) -> None:
+        """Wait until ``event`` is set. Raises `DeadlinePassed`."""
+        timeout = timeout or self._remaining
+        while not await event.wait(timeout()):
+            pass  # the loop condition rechecks the deadline
 
-    def _pause_in_line(self) -> float | None:
-        """How long to wait for others at a time, in seconds. Raises `DeadlinePassed`."""
+    def _queue_timeout(self) -> float | None:
+        """Return the timeout in seconds for the next wait for other contenders. Raises `DeadlinePassed`."""
         remaining = self._remaining()
-        return remaining if remaining is None or self._in_line is None else self._in_line.pause(remaining)
+        return remaining if remaining is None or self._wait_limiter is None else self._wait_limiter.pause(remaining)
 
     def _remaining(self) -> float | None:
-        """Seconds until the deadline. Raises `DeadlinePassed`."""
+        """Return the seconds until the deadline. Raises `DeadlinePassed`."""
         return seconds_until(self._deadline, self._session.now())
 
     def _notify(self, event: AutoResetEvent) -> None:
-        if not event.set():  # the loop is closed, and the task will never go on
+        if not event.set():  # the loop is closed, so the task will never resume
             self.__exit__(None, None, None)
             self.abandon()
 
 
 async def leave_now(session: Session, attempts: Sequence[Attempt]) -> None:
-    """Remove every node of the attempts and wait for the confirmation, for one session timeout at most.
+    """Delete the attempts' nodes, waiting up to one session timeout for confirmation.
 
-    What is not confirmed by then goes on in the background until it is, or until the session is over; and so it does
-    where the task is cancelled.
+    After a timeout or cancellation, deletion continues in the background until it succeeds or the session expires.
     """
     deadline = session.now() + session.session_timeout
     driver = Driver(session, deadline, leave=partial(leave_later, session, attempts))

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final
 import typer
 import typer.core
 
-from zkfence_receivers._durations import seconds
+from zkfence_receivers._shared._durations import seconds
 from zkfence_receivers.words import InvalidToken, Token
 
 _DOTTED: Final = re.compile(r"([0-9]{1,10})\.([0-9]{1,10})", re.ASCII)
@@ -96,8 +96,7 @@ Lock = Annotated[
         "--lock",
         metavar="ID/NAME",
         show_default=False,
-        help="Lock that guards the resource: <namespace id>/<lock name>. `zkfence epoch raise --above 1.0 --zk HOSTS "
-        "--dry-run` shows the id.",
+        help="Lock that guards the resource: <namespace id>/<lock name>. `zkfence namespace id` prints the id.",
     ),
 ]
 TokenOfLock = Annotated[

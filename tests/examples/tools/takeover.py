@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import zkfence
-from zkfence._admin import break_lock
+from zkfence._admin._locks import break_lock
 
 
 def break_current_lock(zk: zkfence.Client, lock_name: str) -> None:

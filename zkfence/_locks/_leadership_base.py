@@ -1,0 +1,73 @@
+"""Stop and loss conditions shared by blocking and asyncio leader election."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, Generic, Protocol, TypeVar
+
+from zkfence_receivers.words import StaleToken, Stamp
+
+from .._errors import LockLost
+from .._logging import get_logger
+from ._grant_base import GrantBase
+
+_log: Final = get_logger()
+_GRACE_SHARE: Final = 0.1  # fraction of the session timeout that a leader gets to finish its work
+
+POLL_INTERVAL: Final = 0.1  # seconds; no single event covers a stop, a loss and an approaching deadline
+TERM_DELAY: Final = 1.0  # seconds; avoids a busy loop if the work fails immediately
+
+G = TypeVar("G", bound=GrantBase)
+
+
+class Event(Protocol):
+    """A stop signal, usually a `threading.Event` or an `asyncio.Event`."""
+
+    def is_set(self) -> bool: ...
+
+
+class LeadershipBase:
+    """Base class that tracks stop requests for a leader election."""
+
+    def __init__(self, until: Event | None) -> None:
+        self._until = until
+        self._is_stopped = False
+
+    def stop(self) -> None:
+        """End the current term and leave the election. Does not block; safe in any thread or signal handler."""
+        self._is_stopped = True
+
+    def _should_stop(self) -> bool:
+        return self._is_stopped or (self._until is not None and self._until.is_set())
+
+
+class TermBase(Generic[G]):
+    """Base class that determines when a leader's term must end."""
+
+    def __init__(self, grant: G, should_stop: Callable[[], bool]) -> None:
+        self.grant: Final = grant
+        self._should_stop = should_stop
+        grace = grant._holding.session.session_timeout * _GRACE_SHARE
+        self._grace_period = grace + min(2 * POLL_INTERVAL, grace)  # allow for polling delay and early loss
+        self._is_ended = False
+
+    def _has_ended(self) -> bool:
+        """Return whether the term has ended. This is final even if ZooKeeper recovers, as work may have stopped."""
+        self._is_ended = self._is_ended or self._should_stop() or self.grant.remaining() <= self._grace_period
+        return self._is_ended
+
+    def _is_loss(self, error: BaseException | None) -> bool:
+        """Return whether ``error`` only reports the loss of this term's grant. Call it before the release."""
+        match error:
+            case BaseExceptionGroup():  # raised by a TaskGroup
+                return all(map(self._is_loss, error.exceptions))
+            case LockLost():
+                # Names repeat across namespaces, so the grant must be lost too.
+                lost = error.lock_name == self.grant.lock_name and not self.grant.remaining()
+            case StaleToken(stamp=Stamp(holder=holder)):  # an error rebuilt by Celery has no stamp
+                lost = holder == self.grant.holder  # compare holders, because tokens are not unique across locks
+            case _:
+                return False
+        if lost:
+            _log.warning("lost the leadership of lock %r: %s", self.grant.lock_name, error)
+        return lost

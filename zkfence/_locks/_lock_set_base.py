@@ -1,0 +1,67 @@
+"""Base classes shared by blocking and asyncio lock sets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Generic, TypedDict, TypeVar, Unpack
+
+from kazoo.client import KazooClient
+from kazoo.security import ACL
+
+from zkfence_receivers._shared._durations import Duration
+
+from ._grant_base import GrantBase
+from ._lock_base import SimpleLockBase
+
+G = TypeVar("G", bound=GrantBase)
+L = TypeVar("L", bound=SimpleLockBase)
+
+
+class Options(TypedDict, total=False):
+    """The keyword options of `FencedLock`."""
+
+    namespace: str | None
+    info: str
+    acl: Sequence[ACL] | None
+    reentrant: bool
+    temporary: bool
+    raise_if_lost: bool
+    session_timeout: Duration | None
+
+
+class GrantsBase(dict[str, G]):
+    """A dict of grants, keyed by lock name."""
+
+    def check(self) -> None:
+        """Call `Grant.check` on every grant."""
+        for grant in self.values():
+            grant.check()
+
+    def _release_later(self) -> None:
+        for grant in self.values():
+            grant._release_later()
+
+    def _loss(self, error: BaseException | None) -> BaseException | None:
+        """Return the first error that ``raise_if_lost`` requires at the end of a ``with`` block, if any."""
+        return next(filter(None, [grant._loss(error) for grant in self.values()]), None)
+
+
+class LockSetBase(Generic[L]):
+    """A set of locks, sorted into the global acquisition order."""
+
+    _lock_class: type[L]
+
+    def __init__(self, client: KazooClient, names: Iterable[str], **options: Unpack[Options]) -> None:
+        """Create a lock set. Duplicate ``names`` are acquired once. ``options`` are passed to each `FencedLock`."""
+        if isinstance(names, str):
+            raise TypeError(
+                f"FencedLocks requires a list of names, such as [{names!r}]; use FencedLock for a single lock"
+            )
+        locks = {name: self._lock_class(client, name, **options) for name in names}
+        if not locks:
+            raise ValueError("FencedLocks needs at least one name (a generator can only be consumed once)")
+        self._names = tuple(locks)
+        self._locks = [locks[name] for name in sorted(locks)]  # code point order is the same in all processes
+        self._session = self._locks[0]._session
+
+    __init__.__qualname__ = "FencedLocks"
