@@ -37,9 +37,7 @@ def test_only_unfenced_control_loses_writes(tmp_path: Path) -> None:
     result = campaign(folder, "--once", "--workers", "4", "--stores", stores, "--faults", ",".join(faults))
     assert result.returncode == 0, result.stdout + result.stderr
     results = json.loads((folder / "results.json").read_text())
-    skipped = re.findall(
-        "(?:left out: |; )([a-z ]+) [(]", result.stderr
-    )  # faults that need root or a C compiler may be skipped
+    skipped = re.findall("(?:skipped: |; )([a-z ]+) [(]", result.stderr)  # faults that need root or a C compiler
     assert {name: each["number"] for name, each in results["faults"].items()} == {
         name.replace("-", " "): 1 for name in faults if name.replace("-", " ") not in skipped
     }

@@ -197,6 +197,7 @@ def test_loss_affects_all_nested_grants(reentrant: FencedLock, other_zk: KazooCl
     other_zk.delete(first.path)
     assert first.lost.wait(60)
     assert second.lost.wait(60)
+    eventually(lambda: notified == [second], "on_lost is called")
     for grant in (first, second):
         with pytest.raises(LockLost):
             grant.check()
@@ -206,7 +207,6 @@ def test_loss_affects_all_nested_grants(reentrant: FencedLock, other_zk: KazooCl
         second.release()
         again.check()
         assert nodes.contenders("a") == [again.path]
-    assert notified in ([], [second])
 
 
 def test_interrupted_release_keeps_other_nested_grants(

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import pickle
+import subprocess
+import sys
 import time
 from collections.abc import Callable
 from contextlib import AsyncExitStack
@@ -344,5 +346,5 @@ def test_two_event_loops_share_client_and_lock(lock: FencedLock, zk: zkfence.Cli
     assert len(holders.tokens) == 100
 
 
-async def test_aio_is_accessible_as_package_attribute(zk: Any) -> None:
-    assert zkfence.aio.FencedLock is FencedLock
+def test_aio_is_accessible_as_package_attribute() -> None:
+    subprocess.run([sys.executable, "-c", "import zkfence; zkfence.aio.FencedLock"], check=True)

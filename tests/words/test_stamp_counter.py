@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
@@ -56,6 +57,7 @@ def test_requests_of_one_grant_are_serialized_across_handles() -> None:
         def stamps(self, resource: str) -> Stamps:
             return self.counter
 
+    store.during = lambda: time.sleep(0.0001)  # yield the GIL, so that unserialized requests would overlap
     handles = [store.claim("r", Grant()) for _ in range(4)]
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(lambda number: handles[number % 4].write(b"%d" % number), range(400)))

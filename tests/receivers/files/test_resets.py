@@ -131,7 +131,6 @@ def test_store_of_another_user_is_rejected_with_chown_hint(tmp_path: Path, mode:
     )
     assert (run.returncode, run.stderr) == (0, "")
     assert "chown -R" in run.stdout
-    assert "chown -R" in run.stdout
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")

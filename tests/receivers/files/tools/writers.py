@@ -40,7 +40,7 @@ def stamp(token: int, op: int) -> Stamp:
 
 
 def open_store(root: str, keeping: str) -> FileReceiver:
-    return FileReceiver(root, lock_timeout=60, _xattrs=keeping is Keeping.XATTR)
+    return FileReceiver(root, lock_timeout=60, _xattrs=Keeping(keeping) is Keeping.XATTR)
 
 
 def payload_of(token: int, op: int) -> bytes:
