@@ -197,9 +197,7 @@ class LockBase:
             warn_if_exposed(self._session.client, self._layout, explicit)
 
     def _again(self, owner: object, *, wait: bool) -> Holding | None:
-        """Return the owner's existing holding if the lock is reentrant, else ``None``. Raises `WouldDeadlock` if the
-        owner would wait for itself.
-        """
+        """Return the owner's holding if reentrant. Raise `WouldDeadlock` if the owner would wait for itself."""
         held = []
         for holding in self._held.by(owner, self._lock_path):
             if holding.refresh_state() is State.LOST:  # the session may still be alive, so its node could block us

@@ -113,8 +113,7 @@ def extend_lease(session: Session, session_id: int | None, batch: Batch, replies
 
 
 _log: Final = get_logger()
-# kazoo can drop a request that is queued just as the session expires. After a connection change, wait only this long
-# for outstanding responses.
+# Wait limit for responses after a connection change: kazoo can drop a request queued just as the session expires.
 RESPONSE_GRACE_PERIOD: Final = 1.0  # seconds
 _SIGNAL_POLL_INTERVAL: Final = 0.5  # seconds
 _LEAVE_BATCH: Final = 100

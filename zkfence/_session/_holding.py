@@ -147,9 +147,7 @@ class Holding:
         return max(0.0, self.session.remaining())
 
     def when_lost(self, listener: Callable[[], object]) -> None:
-        """Call ``listener`` once on loss, or immediately if already lost. It may run in any thread and must not
-        block.
-        """
+        """Call ``listener`` once, in any thread, on loss or immediately if already lost. It must not block."""
         with self.session.changing:
             if self.state is State.HELD:
                 if self._listeners is None:
