@@ -1,4 +1,4 @@
-"""What a forked child must not use together with its parent."""
+"""Fork hooks that stop a child process from using its parent's connections and locks."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from typing import Final, Protocol
 
 class Inherited(Protocol):
     def leave_to_parent(self) -> None:
-        """Called in the child, which has one thread. Close nothing: that would end the parent's sessions."""
+        """Drop inherited state in the single-threaded child. Closing connections would end the parent's sessions."""
 
 
 _every: Final[weakref.WeakSet[Inherited]] = weakref.WeakSet()
 
 
 def tell_of_forks(thing: Inherited) -> None:
-    """Have ``thing`` leave what it has to the parent in each forked child, for as long as it lives."""
+    """Call ``instance.reset_after_fork()`` in every forked child. Only a weak reference is kept."""
     _every.add(thing)
 
 

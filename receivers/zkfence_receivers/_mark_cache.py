@@ -1,4 +1,4 @@
-"""The marks that a receiver has seen last: a change may be sent in one step, on the condition that they still stand."""
+"""Cache of recently seen marks, which lets a change be sent as a single conditional update."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ _MOST_CACHED: Final = 1024
 
 
 class MarkCache:
-    """The last mark that was seen of each resource. Shared by threads.
+    """A thread-safe LRU cache of each resource's last known mark.
 
-    It may be old. The store is only asked whether it still is the mark, which saves a round trip where it is.
+    Entries may be stale, so the update must be conditional on the cached mark. A hit saves one round trip.
     """
 
     def __init__(self) -> None:
@@ -26,11 +26,10 @@ class MarkCache:
         tell_of_forks(self)
 
     def leave_to_parent(self) -> None:
-        self._lock = threading.Lock()  # another thread of the parent may have it
+        self._lock = threading.Lock()  # a thread of the parent may have held it during the fork
 
     def expected(self, request: Request) -> tuple[Mark, Mark] | None:
-        """The mark that a counted change should find, and the one that has to stand then; ``None`` where the last one
-        that is known here is not its holder's."""
+        """Return the marks before and after a numbered change, if the cached mark has its token and admits it."""
         with self._lock:
             known = self._marks.get(request.resource)
         if known is None or known.token != request.stamp.token or not is_numbered(request.stamp):

@@ -1,5 +1,4 @@
-"""What Linux's mount table reveals about the safety of a file store or an SQLite database. Paths must be real and
-absolute. Other systems have no such table, and nothing is detected there."""
+"""File system safety checks based on Linux's mount table (no-ops elsewhere). Paths must be absolute and resolved."""
 
 from __future__ import annotations
 
@@ -14,7 +13,7 @@ from .words import UnsafeStore, UnverifiedStore
 
 MOUNTS: Final = Path("/proc/self/mountinfo")
 
-# Each machine caches marks and data, and may have its own locks.
+# On network file systems, each machine caches marks and data, and locks may be local to it.
 _NETWORK: Final = re.compile(
     r"afs|beegfs|ceph|cifs|coda|gfs2|gpfs|lustre|ncpfs|nfs4?|ocfs2|smb3|smbfs"
     r"|fuse\.(blobfuse2?|ceph|ceph-fuse|gcsfuse|glusterfs|juicefs|rclone|s3fs|sshfs)"
@@ -32,7 +31,7 @@ class Mount(NamedTuple):
 
 
 class Hazard(NamedTuple):
-    """``on_open`` is what a writer's constructor does about it. The health check always fails."""
+    """A risk of a file system. ``on_open`` is the action of a writer's constructor; the health check always fails."""
 
     reason: str
     on_open: Literal["reject", "warn", "accept"]
@@ -42,14 +41,14 @@ class Hazard(NamedTuple):
 
 
 def hazard_at(path: str, *, sqlite: bool) -> Hazard | None:
-    """SQLite needs more than files do, because its write-ahead log relies on shared memory."""
+    """Return the hazard of the file system at ``path``, if any. SQLite is stricter, as its WAL needs shared memory."""
     *_, kind, options = mount_of(path)
     where = f"it is on a file system of type {kind}"
     if _NETWORK.fullmatch(kind):
         return Hazard(f"{where}, which other machines may access concurrently", "reject")
     if kind in _VM_SHARES:
         return Hazard(f"{where}, whose locks the virtual machine's host may not see", "reject" if sqlite else "warn")
-    # Tests keep stores on the next two kinds on purpose, and often turn warnings into errors.
+    # No warning for the next two cases: test suites use them deliberately, often with warnings as errors.
     if kind in ("tmpfs", "ramfs"):
         return Hazard(f"{where}, which is in memory: a reboot erases the data and the marks", "accept")
     if kind in OVERLAYS and not {"volatile", "fsync=volatile"}.isdisjoint(options):
@@ -60,19 +59,19 @@ def hazard_at(path: str, *, sqlite: bool) -> Hazard | None:
 
 
 def check_file_system(path: str, durability: str, *, sqlite: bool, read_only: bool) -> None:
-    """Raise `UnsafeStore` or warn, on behalf of a receiver's constructor."""
+    """Raise `UnsafeStore` or warn if the file system is unsafe. Called by receiver constructors."""
     if durability not in ("verify", "asserted"):
         raise ValueError(f"durability must be 'verify' or 'asserted', got {durability!r}")
     hazard = hazard_at(path, sqlite=sqlite) if durability == "verify" else None
     if hazard is None or hazard.on_open == "accept":
         return
-    if hazard.on_open == "reject" and (sqlite or not read_only):  # a reader of files cannot damage them
+    if hazard.on_open == "reject" and (sqlite or not read_only):  # read-only access cannot damage a file store
         raise UnsafeStore(path, f"{path} cannot be used safely: {hazard}")
     warnings.warn(f"{path} may be unsafe: {hazard}", UnverifiedStore, stacklevel=3)
 
 
 def is_read_only(path: str, requested: bool) -> bool:
-    """Whether a receiver may only read: on request, or because of the mount."""
+    """Return whether read-only access was requested or the file system is mounted read-only."""
     if boolean(requested, "read_only"):
         return True
     try:
@@ -82,11 +81,11 @@ def is_read_only(path: str, requested: bool) -> bool:
 
 
 def mount_of(path: str) -> Mount:
-    """The mount that contains ``path``. Its fields are empty if it is unknown."""
+    """Return the mount that contains ``path``. Its fields are empty if it is unknown."""
     above = [mount for mount in _table() if f"{path}/".startswith(f"{mount.place.rstrip('/')}/")]
     found, hidden = Mount("", "", "", "", []), set[str]()
     for mount in sorted(above, key=lambda each: len(each.place)):
-        # The table still lists a mount after another one has covered a directory that leads to it.
+        # The table still lists a mount that is hidden by a later mount on one of its parent directories.
         covered = any(other.parent == mount.parent and 1 < len(other.place) < len(mount.place) for other in above)
         if covered or mount.parent in hidden:
             hidden.add(mount.id)
@@ -96,7 +95,7 @@ def mount_of(path: str) -> Mount:
 
 
 def mounted_in(directory: str) -> frozenset[str]:
-    """The names of the directory's entries that are mount points."""
+    """Return the names of the directory's entries that are mount points."""
     own = mount_of(directory).id
     places = (os.path.split(mount.place) for mount in _table() if mount.parent == own)
     return frozenset(name for parent, name in places if parent == directory and name)

@@ -1,12 +1,12 @@
-"""The file receiver: marks and data in a local directory.
+"""The file receiver: marks and data in a local directory. A resource's *sidecar* is its file ``.zkfence/NAME.mark``.
 
 - ``_receiver`` defines `FileReceiver`, and ``_folder`` defines `Folder` and its batches.
 - ``_lock`` serializes the requests for a resource across processes.
 - ``_recovery`` completes or rolls back changes that a crash interrupted.
-- ``_reader`` serves read-only receivers, which cannot do that.
+- ``_read_only`` serves read-only receivers, which cannot run recovery.
 - ``_xattr_files`` and ``_sidecar_files`` commit a file and its mark, with and without extended attributes.
-  ``_folder_files`` and ``_dataset_files`` do so for folders and datasets. ``_resource`` has their shared state and
-  record format.
+  ``_folder_files`` and ``_dataset_files`` do so for folders and datasets. ``_state`` has their base classes and record
+  format.
 - ``_staged`` holds uncommitted streams and datasets, and ``_versions`` retains and removes old versions.
 - ``_root`` opens the store's directory and checks the file system.
 - ``_directory`` replaces files durably, ``_names`` maps resources to file names, and ``_errors`` translates operating

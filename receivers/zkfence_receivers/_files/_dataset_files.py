@@ -1,4 +1,4 @@
-"""DatasetFiles: a resource that is a directory tree, replaced as a whole."""
+"""On-disk state of a dataset, a directory tree that is replaced as a whole."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from ._versions import DATA, MANIFEST, SEALED, open_version, versions_path
 
 
 class DatasetFiles(ResourceState):
-    """A version is committed by renaming the record, which holds the mark and the version's name.
+    """A dataset on disk. A version is committed by replacing the sidecar, which holds the mark and the version's name.
 
-    The symbolic link ``ROOT/NAME`` is switched afterwards, by the same request or by recovery. Until then it leads to
-    the previous version, which no sweep removes, because a sweep recovers first.
+    The symbolic link ``ROOT/NAME`` is switched afterwards, by the same request or by recovery. Until then it points to
+    the previous version, which cannot be swept because a sweep runs recovery first.
     """
 
     def __init__(self, root: Root, resource: str) -> None:
@@ -35,7 +35,7 @@ class DatasetFiles(ResourceState):
         self._remember(self._read_sidecar(DatasetRecord))
 
     def check_link(self) -> None:
-        """Raises `Misplaced` if switching the link would overwrite something else."""
+        """Raise `UnsafeEntry` if switching the link would overwrite an unrelated file."""
         if os.path.lexists(self._link) and not (self.version and self._link.is_symlink()):
             raise Misplaced(
                 f"{self._link} exists and is not a dataset of this store. Move it away; to import its files, move "
@@ -68,14 +68,14 @@ class DatasetFiles(ResourceState):
 
     def publish(self, mark: Mark, version: str) -> None:
         """Make a sealed version the current one."""
-        link = self._new_link(self._target_of(version))  # before the commit, because it needs disk space
+        link = self._new_link(self._target_of(version))  # create it before the commit, in case the disk is full
         (self._versions / f"{version}{SEALED}").rename(self._versions / version)
         sync_path(self._versions)
         self._root.ours.sync()
         try:
             self._commit(DatasetRecord(self.resource, mark, self.revision + 1, version))
         except OSError:
-            (self._versions / version).rename(self._versions / f"{version}{SEALED}")  # so that it is discarded
+            (self._versions / version).rename(self._versions / f"{version}{SEALED}")  # lets the caller discard it
             raise
         with after_commit():
             self._switch_link(link)
@@ -100,7 +100,7 @@ class DatasetFiles(ResourceState):
 
     def _switch_link(self, link: Path) -> None:
         with suppress(FileNotFoundError):
-            os.utime(self._versions / self._link.readlink().parent.name)  # its retention starts now
+            os.utime(self._versions / self._link.readlink().parent.name)  # start the old version's retention
         self._root.ours.move(link.name, self._root.data, self._names.data)
 
     def _commit(self, record: DatasetRecord) -> None:
@@ -116,7 +116,7 @@ class DatasetFiles(ResourceState):
 
 @dataclass(frozen=True, slots=True)
 class DatasetRecord(Record):
-    """``version`` is empty before the first commit. ``reset``: a reset that may not be in the store's list yet."""
+    """A dataset's sidecar. ``version`` is empty before the first commit; ``reset`` is a pending reset log entry."""
 
     form: ClassVar[str] = "dataset"
 
@@ -130,7 +130,7 @@ class DatasetRecord(Record):
 
 
 def read_dataset(resource: str, version: Path, token: Token | None) -> Snapshot:
-    """Needs no lock, because a committed version does not change."""
+    """Return a snapshot of a committed version. No lock is needed, because the version is immutable."""
     manifest, links = _manifest(resource, version), version.parent.with_name(Names.of(resource).plain) / version.name
     data = links if links.is_dir() else version / DATA
 

@@ -1,4 +1,4 @@
-"""Directory: plain files of one open folder, and how they are replaced durably."""
+"""File operations relative to an open directory, including atomic and durable replacement."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PRIVATE_FOLDER: Final = 0o700
 _CHUNK: Final = 2**20
 ATTRIBUTE: Final = "user.zkfence"
 
-# O_NONBLOCK: opening a planted FIFO must not hang.
+# O_NONBLOCK prevents open() from hanging if the file was replaced by a FIFO.
 _SAFE: Final = os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
 _FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _NEW: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | _SAFE
@@ -31,9 +31,9 @@ _NOT_A_FOLDER: Final = frozenset({errno.ELOOP, errno.ENOTDIR})
 
 
 class Directory:
-    """An open folder. Every operation is relative to its descriptor and follows no symbolic link.
+    """An open directory. Every operation is relative to its descriptor and does not follow symbolic links.
 
-    An `OSError` from a change means that the change did not happen, `InDoubt` that it may have.
+    A change that raises `OSError` was not applied. One that raises `InDoubt` may have been applied.
     """
 
     def __init__(self, file: Descriptor, path: str) -> None:
@@ -50,15 +50,14 @@ class Directory:
         return cls(file, path)
 
     def subfolder(self, name: str) -> Self:
-        """The folder ``name`` inside, made if need be."""
+        """Open the subdirectory ``name``, creating it if necessary."""
         self.make_subfolder(name)
         file = Descriptor()
         file.open(name, _FOLDER, dir_fd=self.fd)
         return type(self)(file, f"{self.path}/{name}")
 
     def open_subfolder(self, name: str, file: Descriptor) -> Directory | None:
-        """The folder ``name`` inside, ``None`` where there is nothing; raises `Misplaced` for anything else. To close
-        ``file`` is the caller's part, also after an error."""
+        """Open a subdirectory into ``file``, which the caller must always close. Returns ``None`` if it is missing."""
         try:
             file.open(name, _FOLDER, dir_fd=self.fd)
         except FileNotFoundError:
@@ -72,7 +71,7 @@ class Directory:
         return Directory(file, f"{self.path}/{name}")
 
     def lies_at(self, path: str, within: Directory | None = None) -> bool:
-        """Whether ``path``, relative to ``within``, still leads here, and not to another folder or to none."""
+        """Return whether ``path``, relative to ``within``, still refers to this directory."""
         try:
             status = os.stat(path, dir_fd=None if within is None else within.fd, follow_symlinks=False)
         except (FileNotFoundError, NotADirectoryError):
@@ -80,14 +79,14 @@ class Directory:
         return (status.st_dev, status.st_ino) == self._identity
 
     def make_subfolder(self, name: str, mode: int = PRIVATE_FOLDER) -> None:
-        """Make the folder ``name`` inside, if there is nothing of that name."""
+        """Create the subdirectory ``name`` unless that name already exists."""
         with suppress(FileExistsError):
             os.mkdir(name, mode, dir_fd=self.fd)
             if mode != PRIVATE_FOLDER:
-                os.chmod(name, mode | os.stat(name, dir_fd=self.fd).st_mode, dir_fd=self.fd)  # not left to the umask
+                os.chmod(name, mode | os.stat(name, dir_fd=self.fd).st_mode, dir_fd=self.fd)  # override the umask
 
     def names(self) -> list[str]:
-        """The plain files inside, in order."""
+        """Return the sorted names of the regular files in this directory."""
         with os.scandir(self.fd) as entries:
             return sorted(entry.name for entry in entries if entry.is_file(follow_symlinks=False))
 
@@ -96,8 +95,7 @@ class Directory:
         self.file.close()
 
     def open_into(self, file: Descriptor, name: str, flags: int) -> os.stat_result:
-        """Open the plain file ``name``; raises `Misplaced` for anything else that is there. To close it is the
-        caller's part, also after an error."""
+        """Open a regular file into ``file``, which the caller must always close. Other types raise `UnsafeEntry`."""
         try:
             fd = file.open(name, flags | _SAFE, PRIVATE_FILE, dir_fd=self.fd)
         except OSError as error:
@@ -116,7 +114,7 @@ class Directory:
             return None
 
     def identity(self, name: str) -> FileIdentity | None:
-        """Of whatever is there, so for comparing only; ``None`` where there is nothing."""
+        """Return the identity of an entry of any file type, or ``None`` if it does not exist."""
         try:
             status = os.stat(name, dir_fd=self.fd, follow_symlinks=False)
         except FileNotFoundError:
@@ -124,7 +122,7 @@ class Directory:
         return status.st_dev, status.st_ino, status.st_ctime_ns, status.st_size
 
     def plain_identity(self, name: str) -> FileIdentity | None:
-        """Of the plain file ``name``, ``None`` where there is none; raises `Misplaced` for anything else."""
+        """Return the identity of a regular file, or ``None`` if it is missing. Raises `UnsafeEntry` for other types."""
         status = self.status(name)
         if status is None:
             return None
@@ -133,21 +131,21 @@ class Directory:
         return identity_of(status)
 
     def has(self, name: str) -> bool:
-        """Whether the plain file ``name`` is there."""
+        """Return whether the regular file ``name`` exists."""
         return self.plain_identity(name) is not None
 
     def size(self, name: str) -> int | None:
-        """How many bytes the plain file ``name`` has, ``None`` where there is none."""
+        """Return the size in bytes of the regular file ``name``, or ``None`` if it does not exist."""
         identity = self.plain_identity(name)
         return None if identity is None else identity[-1]
 
     def read(self, name: str) -> bytes | None:
-        """The file's content, ``None`` where there is no file."""
+        """Return the file's content, or ``None`` if it does not exist."""
         found = self.find(name)
         return None if found is None else found.content
 
     def find(self, name: str) -> Found | None:
-        """The file and its content, ``None`` where there is no file."""
+        """Return the file's content and identity, or ``None`` if it does not exist."""
         file = Descriptor()
         try:
             status = self.open_into(file, name, os.O_RDONLY)
@@ -161,7 +159,7 @@ class Directory:
             file.close()
 
     def find_attribute(self, name: str) -> Found | None:
-        """The file and its `ATTRIBUTE`, ``None`` where there is no file."""
+        """Return the file's extended attribute and identity, or ``None`` if the file does not exist."""
         file = Descriptor()
         try:
             status = self.open_into(file, name, os.O_RDONLY)
@@ -177,17 +175,17 @@ class Directory:
             file.close()
 
     def create(self, name: str, content: bytes, *, mode: int = PRIVATE_FILE, attribute: bytes | None = None) -> None:
-        """Make a new file whose content is on the disk; what an earlier, interrupted attempt left there goes first.
+        """Create a file and fsync it, replacing any leftover from an interrupted attempt.
 
-        Only the content is durable; the name is once the folder is.
+        The directory entry is not durable until the directory is synced.
         """
         new = Descriptor()
         try:
             self._create(new, name, content, mode, attribute)
         finally:
-            try:  # noqa: SIM105  # a signal could come before suppress() is there
+            try:  # noqa: SIM105  # a signal could arrive while suppress() is being set up
                 new.close()
-            except OSError:  # what was written through it is on the disk
+            except OSError:  # the content was already synced
                 pass
 
     def replace(
@@ -200,9 +198,9 @@ class Directory:
         mode: int = PRIVATE_FILE,
         attribute: bytes | None = None,
     ) -> FileIdentity:
-        """Give the file ``name`` in ``to`` a new content, in one step and durably, by way of our ``temp``.
+        """Atomically and durably replace the file ``name`` in ``to``, using the file ``temp`` in this directory.
 
-        Returns its new identity; `NO_FILE` where that cannot be found out.
+        Returns the new file's identity, or `UNKNOWN_IDENTITY` if it cannot be read.
         """
         new = Descriptor()
         try:
@@ -211,20 +209,20 @@ class Directory:
                 self.move(temp, to, name)
             except OSError:
                 with suppress(OSError):
-                    self.discard(temp)  # a large file must not stay behind on a full disk
+                    self.discard(temp)  # free the space, in case the disk is full
                 raise
             try:
-                return identity_of(os.fstat(new.fd))  # after the rename, which is a change too
+                return identity_of(os.fstat(new.fd))  # read it after the rename, which updates the ctime
             except OSError:
                 return NO_FILE
         finally:
-            try:  # noqa: SIM105  # a signal could come before suppress() is there
+            try:  # noqa: SIM105  # a signal could arrive while suppress() is being set up
                 new.close()
-            except OSError:  # what was written through it is on the disk
+            except OSError:  # the content was already synced
                 pass
 
     def _create(self, new: Descriptor, name: str, content: bytes | Source, mode: int, attribute: bytes | None) -> None:
-        """Leaves the file open in ``new``, which is the caller's to close, also after an error."""
+        """Create and fsync a file, leaving it open in ``new``. The caller must close it, even after an error."""
         is_ours = False
         try:
             if isinstance(content, Source) and content.staged_digest:
@@ -244,7 +242,7 @@ class Directory:
                     write_all(fd, content)
             if attribute is not None:
                 os.setxattr(fd, ATTRIBUTE, attribute)
-            os.fchmod(fd, mode)  # not left to the umask
+            os.fchmod(fd, mode)  # override the umask
             sync_file(fd)
         except BaseException:
             if is_ours:
@@ -253,7 +251,7 @@ class Directory:
             raise
 
     def move(self, name: str, to: Directory, new_name: str) -> None:
-        """Put ``name`` in ``new_name``'s place, durably."""
+        """Durably rename ``name`` to ``new_name`` in the directory ``to``."""
         try:
             os.rename(name, new_name, src_dir_fd=self.fd, dst_dir_fd=to.fd)
         except OSError as error:
@@ -263,22 +261,22 @@ class Directory:
         try:
             sync_file(to.fd)
         except OSError as error:
-            # The next fsync may well succeed although this change is lost: nobody may take that for a confirmation.
+            # Do not retry: a second fsync can succeed even though the change was lost.
             raise InDoubt(f"fsync of {to.path}: {error}") from error
 
     def remove(self, name: str) -> None:
-        """Remove a file, durably."""
+        """Remove a file and fsync the directory."""
         with suppress(FileNotFoundError):
             os.unlink(name, dir_fd=self.fd)
         self.sync()
 
     def discard(self, name: str) -> None:
-        """Remove what an interrupted attempt may have left; it may come back in a power loss, and does no harm."""
+        """Remove a leftover file without an fsync. It may reappear after a power loss, which is harmless."""
         if self.has(name):
             os.unlink(name, dir_fd=self.fd)
 
     def sync(self) -> None:
-        """Make the folder's names durable."""
+        """Make the directory's entries durable."""
         sync_file(self.fd)
 
     def _is_certainly_there(self, name: str) -> bool:
@@ -298,7 +296,7 @@ class Directory:
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """Content that may not fit in memory. A staged file, which has a `Staged.digest`, is moved; any other is copied."""
+    """File content that may not fit in memory. A staged file, which has a digest, is moved; any other is copied."""
 
     directory: Directory
     name: str
@@ -314,7 +312,7 @@ class Source:
             file.close()
 
     def digest(self) -> str:
-        """The digest of a write of this content."""
+        """Return the digest of a write request with this content."""
         digest = begin_digest(Action.WRITE)
         self.feed(digest.update)
         return digest.hexdigest()
@@ -322,31 +320,30 @@ class Source:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What was read of a file, and which file it was."""
+    """A file's content or extended attribute, together with the file's identity."""
 
     content: bytes | None
     identity: FileIdentity
 
 
 FileIdentity = tuple[int, int, int, int]
-"""Device, inode, time of the last change of any kind, size. It differs for another file, and for the same file after a
-change that did not come through us (but for one in the same tick of the clock)."""
-NO_FILE: Final[FileIdentity] = (0, 0, 0, 0)  # of no file
+"""Device, inode, ctime and size. Detects replacement or modification of a file, except within the same clock tick."""
+NO_FILE: Final[FileIdentity] = (0, 0, 0, 0)  # never matches a real file
 
 
 def identity_of(status: os.stat_result) -> FileIdentity:
     return status.st_dev, status.st_ino, status.st_ctime_ns, status.st_size
 
 
-_END: Final = None  # what lies below the descriptor, so that popping ends
+_END: Final = None  # sentinel at the bottom of Descriptor._fds
 
 
 class Descriptor:
-    """One file descriptor, or none yet: ``try: file.open(…) … finally: file.close()``.
+    """A file descriptor that signals cannot leak. Usage: ``try: file.open(…) … finally: file.close()``.
 
-    A signal handler that raises (Ctrl-C) runs between any two steps of Python code, so ``fd = os.open(…)`` can open a
-    file and never get its number, and a function that closes can be left before its first line. Here a file is opened
-    and noted in one step of the interpreter, and crossed out and closed in one: no signal comes between.
+    A signal handler can raise (Ctrl-C) between any two bytecodes, so ``fd = os.open(…)`` can lose the descriptor, and a
+    cleanup function can be interrupted before its first line. This class opens and records the descriptor in a single C
+    call, and likewise removes and closes it.
     """
 
     __slots__ = ("_fds", "close")
@@ -354,7 +351,7 @@ class Descriptor:
     def __init__(self) -> None:
         self._fds: list[int | None] = [_END]
         self.close: Callable[[], object] = partial(deque, map(os.close, iter(self._fds.pop, _END)), 0)
-        """Close the file if it is open. Raises OSError; it is closed all the same. Then the object is used up."""
+        """Close the file if it is open, even if this raises `OSError`. The object cannot be reused."""
 
     def open(self, name: str, flags: int, mode: int = 0o600, *, dir_fd: int | None = None) -> int:
         self._fds.extend(map(partial(os.open, name, flags, dir_fd=dir_fd), (mode,)))
@@ -367,14 +364,14 @@ class Descriptor:
 
 
 def write_all(fd: int, content: bytes | memoryview) -> None:
-    """Write all of it; a system call may write less."""
+    """Write all of ``content``, continuing after short writes."""
     written = os.write(fd, content)
     while written < len(content):
         written += os.write(fd, memoryview(content)[written:])
 
 
 def directory_mode(file_mode: int) -> int:
-    """Let everyone who may read the files list and enter their directory, but never write to it."""
+    """Return a directory mode that lets readers of ``file_mode`` list and enter the directory, but not write to it."""
     readers = file_mode & 0o044
     return PRIVATE_FOLDER | readers | readers >> 2
 
@@ -388,10 +385,10 @@ def sync_path(path: os.PathLike[str]) -> None:
 
 
 def sync_file(fd: int) -> None:
-    """Put a file, or the names in a folder, on the disk."""
+    """Flush a file or directory to stable storage."""
     if sys.platform == "darwin":
         import fcntl
 
-        fcntl.fcntl(fd, fcntl.F_FULLFSYNC)  # fsync leaves the data in the drive's cache there
+        fcntl.fcntl(fd, fcntl.F_FULLFSYNC)  # on macOS, fsync does not flush the drive's cache
     else:
         os.fsync(fd)

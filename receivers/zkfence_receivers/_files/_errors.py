@@ -1,4 +1,4 @@
-"""What can go wrong with files, by what it says about the change that was under way."""
+"""Internal errors of the file receiver, and their translation to public errors."""
 
 from __future__ import annotations
 
@@ -10,23 +10,20 @@ from ..words import ReceiverError, StoreFailed, UnsafeStore
 
 
 class Misplaced(OSError):
-    """Something that cannot be ours (a symbolic link, a folder, a device) is where a file of ours belongs."""
+    """A path in the store is not the expected kind of entry, such as a symbolic link in place of a regular file."""
 
 
 class InDoubt(Exception):
-    """A change was made, but whether it would survive a crash of the machine is not known.
-
-    An `OSError` means the opposite: the change did not happen.
-    """
+    """A change may have been applied, but its durability is unknown. An `OSError` means that it was not applied."""
 
 
 class OtherForm(ReceiverError):
-    """A resource that is a folder was used as a file, or the other way round."""
+    """A resource was accessed as the wrong type (file, folder or dataset)."""
 
 
 @contextmanager
 def after_commit() -> Iterator[None]:
-    """For steps that follow the commit point: whatever fails there does not undo the change."""
+    """Convert `OSError` to `InDoubt`, because a failure after the commit point does not undo the change."""
     try:
         yield
     except OSError as error:
@@ -37,7 +34,7 @@ FAILURES: Final = (OSError, InDoubt)
 
 
 def translate(resource: str, error: OSError | InDoubt) -> ReceiverError:
-    """What to raise from one of `FAILURES` where nothing was applied for certain."""
+    """Return the public error for a request that failed without being applied."""
     if isinstance(error, Misplaced):
         return UnsafeStore(resource, f"{resource!r}: {error}. {_NOTHING}")
     if isinstance(error, PermissionError):

@@ -1,4 +1,4 @@
-"""Folder: several files of one directory under one mark."""
+"""Folders: flat directories of files that share one mark, and atomic batches of changes to them."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class Folder:
 
     def _change(self, changes: Changes) -> Reply:
         payload = encode_changes(changes)
-        self._stamps.check()  # before the turn too: in a forked child it may never come
+        self._stamps.check()  # check before locking: in a forked child, the lock may never be released
         with self._stamps.turn:
             stamp = self._stamps.take()
             reply = self._receiver._perform_told(Request(self.resource, Action.CHANGE, stamp, payload, claimed=True))
@@ -127,12 +127,12 @@ class Batch:
 
 
 class FolderReceiver(Receiver):
-    """The folders of a file store. Not for users: `FileReceiver` makes them."""
+    """Internal receiver that handles the folder requests of a `FileReceiver`."""
 
     def __init__(self, root: Root, locks: Locks[ResourceState], store: Receiver) -> None:
         self._root = root
         self._locks = locks
-        self._store = store  # closes the root when nobody has it any more
+        self._store = store  # keep it alive, because its finalizer closes the root
 
     def folder(self, action: Action, resource: str, grant: Claimant | Stamp) -> Folder:
         """Claim or adopt a folder."""
@@ -172,7 +172,7 @@ class FolderReceiver(Receiver):
 
 
 def _check_for_strangers(files: FolderFiles, root: Root, request: Request) -> None:
-    """Raise `StoreFailed` for what was there before zkfence and would not be seen."""
+    """Raise `StoreFailed` if the receiver would overlook existing files because of their names or types."""
     if not files.is_foreign:
         root.check_unencoded(request.resource)
     strangers = files.strangers() if request.action is Action.ADOPT else []
@@ -195,7 +195,7 @@ def _change(lock: HeldLock[ResourceState], files: FolderFiles, request: Request,
     if request.action is Action.CHANGE:
         changes = decode_changes(request.payload)
         deletions = [name for name, content in changes.items() if content is None]
-        files.holds_any(list(changes))  # raises where something else than a file is in the place of one
+        files.holds_any(list(changes))  # raises if a target exists but is not a regular file
         existed = files.holds_any(deletions)
         if deletions:
             mark = with_reply(mark, request.stamp, EXISTED if existed else ABSENT)

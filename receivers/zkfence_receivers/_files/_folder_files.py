@@ -1,4 +1,4 @@
-"""FolderFiles: a resource that is a folder of files, all under one mark."""
+"""On-disk state of a folder, and the journal that makes changes to several files atomic."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from ._root import Root
 
 
 class FolderFiles(ResourceState):
-    """Every change is committed by renaming the sidecar, which is also the journal.
+    """A folder on disk. Every change is committed by replacing the sidecar, which doubles as the journal.
 
-    A change puts all new files on the disk in a folder of our own ('next'), commits with a list of what is to be moved
-    and what to be removed, does that, and crosses the list out. Whoever comes next finishes what was committed. What
-    lies in 'next' belongs to the commit while there is a list, and is litter while there is none: a new change begins
-    only after the list is crossed out, and 'next' is cleared before anything is put there.
+    A change syncs its new files to the staging directory ``NAME.next``, commits a list of moves and removals, applies
+    it, and clears it. After a crash, the next request completes the list. Staged files belong to the commit while a
+    list exists and are garbage otherwise, because a new change starts only after the list is cleared, and empties the
+    staging directory first.
 
-    Those who look into the folder past the receiver may for a moment see some of a change's files and not others.
+    Programs that read the directory directly may briefly see a partially applied change.
     """
 
     def __init__(self, root: Root, resource: str) -> None:
@@ -36,22 +36,22 @@ class FolderFiles(ResourceState):
 
     @property
     def is_foreign(self) -> bool:
-        """Whether there are files, and no mark."""
+        """Whether the directory contains files but has no mark."""
         with self._data() as data:
-            return self._journal is None and data is not None and bool(os.listdir(data.fd))  # noqa: PTH208  # by descriptor
+            return self._journal is None and data is not None and bool(os.listdir(data.fd))  # noqa: PTH208  # takes an fd
 
     def read(self, name: str) -> bytes | None:
         with self._data() as data:
             return None if data is None else data.read(component_of(name))
 
     def names(self) -> list[str]:
-        """Without files that others have put there under a name that no receiver gives."""
+        """Return the sorted file names, omitting any that are not validly encoded."""
         with self._data() as data:
             components = [] if data is None else data.names()
         return sorted(decode_component(component) for component in components if _is_component(component))
 
     def size(self) -> int | None:
-        """All files together, including a committed change that recovery has yet to finish."""
+        """Return the total size of all files, including a committed change that recovery has yet to finish."""
         moves, removes = (self._journal.moves, self._journal.removes) if self._journal else ([], [])
         with self._data() as data, self._next() as staging:
             places = dict.fromkeys(data.names(), data) if data else {}
@@ -60,15 +60,15 @@ class FolderFiles(ResourceState):
         return sum(sizes) if sizes else None
 
     def strangers(self) -> list[str]:
-        """What lies there and is no file that a receiver would give."""
+        """Return the entries that are not regular files with validly encoded names."""
         with self._data() as data:
             if data is None:
                 return []
             seen = {name for name in data.names() if _is_component(name)}
-            return sorted(set(os.listdir(data.fd)) - seen)  # noqa: PTH208  # by descriptor
+            return sorted(set(os.listdir(data.fd)) - seen)  # noqa: PTH208  # takes an fd
 
     def holds_any(self, names: list[str]) -> bool:
-        """Whether one of the files is there. Raises `Misplaced` where one of them is no plain file."""
+        """Return whether any of the files exists. Raises `UnsafeEntry` if one is not a regular file."""
         with self._data() as data:
             found = [data is not None and data.has(component_of(name)) for name in names]
         return any(found)
@@ -84,7 +84,7 @@ class FolderFiles(ResourceState):
             return
         if journal.reset:
             self._root.resets.add(journal.reset)
-        self._commit(replace(journal, reset=""))  # also if it is the same: so it is durable
+        self._commit(replace(journal, reset=""))  # rewrite it even if unchanged, to make it durable
         self._make_folders()
         if journal.is_pending:
             self._finish(journal, again=True)
@@ -92,13 +92,13 @@ class FolderFiles(ResourceState):
     def claim(self, mark: Mark) -> None:
         is_first = self._journal is None
         self._commit(self._next_journal(mark))
-        if is_first:  # now that it is known what they are
+        if is_first:  # create the directories only after the sidecar records the resource's type
             with after_commit():
                 self._make_folders()
 
     def change(self, mark: Mark, changes: Changes) -> None:
-        """Change files and mark in one step."""
-        if self._journal is None:  # first it has to be known that it is a folder
+        """Atomically update the files and the mark."""
+        if self._journal is None:  # record the resource's type before creating its directories
             self.claim(Mark(mark.token, None, mark.lock, mark.holder))
         with self._data() as data:
             _existing(data, self._root.data, self._names.data)
@@ -116,7 +116,7 @@ class FolderFiles(ResourceState):
                 self._commit(journal)
             except OSError:
                 with suppress(OSError):
-                    _clear(staging)  # large files must not stay behind on a full disk
+                    _clear(staging)  # free the space, in case the disk is full
                 raise
         with after_commit():
             self._finish(journal)
@@ -136,13 +136,13 @@ class FolderFiles(ResourceState):
         self._journal, self.mark, self.revision = journal, journal.mark, journal.revision
 
     def _finish(self, journal: FolderJournal, *, again: bool = False) -> None:
-        """Do what was committed. ``again``: it was begun before, and what was done may not be on the disk."""
+        """Apply a committed journal. Pass ``resumed`` during recovery, when earlier moves may not be durable."""
         with self._data() as found, self._next() as found_next:
             data = _existing(found, self._root.data, self._names.data)
             staging = _existing(found_next, self._root.ours, self._names.next)
             for component in journal.moves:
                 if again and not staging.has(component) and (content := data.read(component)) is not None:
-                    # Not in place: a file that is half there must never lie in 'next'.
+                    # Copy through a temporary file, so that the staging directory never holds a partial file.
                     mode = self._root.file_mode
                     self._root.ours.replace(staging, component, content, temp=self._names.temp, mode=mode)
                 with suppress(FileNotFoundError):
@@ -151,10 +151,10 @@ class FolderFiles(ResourceState):
                 with suppress(FileNotFoundError):
                     os.unlink(component, dir_fd=data.fd)
             data.sync()
-        self.claim(journal.mark)  # crosses the list out
+        self.claim(journal.mark)  # clears the journal
 
     def _make_folders(self) -> None:
-        """Durably, also where they are there: perhaps they were made a moment ago, by somebody who was killed then."""
+        """Create the data and staging directories. Sync even if they exist, since their creator may have crashed."""
         for parent, name in ((self._root.data, self._names.data), (self._root.ours, self._names.next)):
             parent.make_subfolder(name, directory_mode(self._root.file_mode))
             parent.sync()
@@ -168,10 +168,10 @@ class FolderFiles(ResourceState):
 
 @dataclass(frozen=True, slots=True)
 class FolderJournal(Record):
-    """The record beside the folder, and what is still to be done in it.
+    """A folder's sidecar, including the unfinished steps of the last commit.
 
-    ``moves`` and ``removes``: the files, by their names on the disk, that a committed change has still to put in
-    place and to remove. ``reset``: the record of a reset of the mark, as long as it may not be in the store's list.
+    ``moves`` and ``removes`` are the encoded names of the files that remain to be moved into place or removed.
+    ``reset`` is a pending reset log entry.
     """
 
     form: ClassVar[str] = "folder"
@@ -194,13 +194,13 @@ class FolderJournal(Record):
 
 
 Changes = Mapping[str, bytes | None]
-"""By the file's name: its new content, or ``None`` where it is to be deleted."""
+"""New content by file name. ``None`` deletes the file."""
 
 _LINE: Final = b"\n"
 
 
 def encode_changes(changes: Changes) -> bytes:
-    """One text for one set of changes, whatever their order was. Raises `InvalidName`."""
+    """Serialize changes in a canonical order. Raises `InvalidName`."""
     names = sorted(changes)
     sizes = [
         [name, None if (content := changes[name]) is None else len(content)] for name in names if component_of(name)
@@ -210,7 +210,7 @@ def encode_changes(changes: Changes) -> bytes:
 
 
 def decode_changes(payload: bytes) -> dict[str, bytes | None]:
-    """Undo `encode_changes`."""
+    """Parse the output of `encode_changes`."""
     head, _, rest = payload.partition(_LINE)
     changes: dict[str, bytes | None] = {}
     for name, size in json.loads(head):
@@ -220,7 +220,7 @@ def decode_changes(payload: bytes) -> dict[str, bytes | None]:
 
 
 def component_of(name: str) -> str:
-    """The name of the file on the disk. Raises `InvalidName`."""
+    """Return the file's percent-encoded name on disk. Raises `InvalidName`."""
     component = encode_component(check_name(name, "file"))
     if len(component) > MAX_COMPONENT:
         raise InvalidName(
@@ -240,14 +240,14 @@ def _is_component(name: str) -> bool:
 
 @contextmanager
 def _opened(parent: Directory, name: str) -> Iterator[Directory | None]:
-    """The folder ``name``, ``None`` where there is none."""
+    """Yield the open subdirectory ``name``, or ``None`` if it does not exist."""
     file = Descriptor()
     try:
         yield parent.open_subfolder(name, file)
     finally:
-        try:  # noqa: SIM105  # a signal could come before suppress() is there
+        try:  # noqa: SIM105  # a signal could arrive while suppress() is being set up
             file.close()
-        except OSError:  # nothing was written through it
+        except OSError:  # the descriptor is read-only, so no data is lost
             pass
 
 
@@ -258,5 +258,5 @@ def _existing(folder: Directory | None, parent: Directory, name: str) -> Directo
 
 
 def _clear(staging: Directory) -> None:
-    for component in os.listdir(staging.fd):  # noqa: PTH208  # by descriptor
+    for component in os.listdir(staging.fd):  # noqa: PTH208  # takes an fd
         staging.discard(component)

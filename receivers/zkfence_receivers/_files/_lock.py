@@ -1,4 +1,4 @@
-"""Locks: one request at a time per resource, over all threads and processes of a machine."""
+"""Lock files that serialize the requests for a resource across all threads and processes of a machine."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-MAX_OPEN: Final = 256  # lock files that a receiver keeps open
-_SHARE: Final = 4  # all receivers of a process together keep at most 1/4 of the files open that it may open
+MAX_OPEN: Final = 256  # open lock files per receiver
+_SHARE: Final = 4  # all receivers together keep at most 1/4 of RLIMIT_NOFILE open
 
-_FIRST_DELAY: Final = 0.0005  # seconds between two attempts at a lock of another process: it doubles …
-_LAST_DELAY: Final = 0.002  # … up to this: a lock that is in constant use is free only for moments
+_FIRST_DELAY: Final = 0.0005  # seconds between flock attempts; doubles after each one
+_LAST_DELAY: Final = 0.002  # kept short, because a contended lock is free only briefly
 
 
 class Locks(Generic[T]):
     """The locks of one store: a lock file per resource, created once and never deleted.
 
-    Threads of one process queue for a mutex first, so that only one of them polls. ``timeout`` (seconds) is for the
-    whole wait. Locks end with their process, however it ends.
+    Threads of one process queue on a mutex first, so that only one of them polls. ``timeout`` (seconds) covers the
+    whole wait. The kernel releases a lock when its process exits or is killed.
     """
 
     def __init__(self, directory: Directory, timeout: float) -> None:
@@ -51,7 +51,7 @@ class Locks(Generic[T]):
         self._files: dict[str, LockFile[T]] = {}
 
     def leave_to_parent(self) -> None:
-        """In a forked child: close the parent's lock files, and forget its mutexes, whose threads are not there."""
+        """Close the inherited lock files in a forked child, and drop the mutexes that parent threads may hold."""
         for file in list(self._files.values()):
             file.close()
         self._forget_all()
@@ -68,15 +68,15 @@ class Locks(Generic[T]):
 
     @contextmanager
     def hold(self, name: str, resource: str) -> Iterator[HeldLock[T]]:
-        """Hold the lock file ``name``; raises `StoreBusy`, which tells who has it, at the deadline.
+        """Hold the lock file ``name``. On timeout, raises `StoreBusy` with the last writer's process id.
 
-        However it ends, the lock is free afterwards. A signal handler that raises may come before anything could be
-        noted, so what was got is asked of the locks themselves.
+        The lock is always released on exit. A signal handler can raise before an acquisition is recorded, so the
+        cleanup does not rely on flags alone.
         """
         file, mine = self._files.get(name) or self._new_file(name, resource), False
         try:
             deadline = None if file.mutex.acquire(blocking=False) else self._queue(file, resource)
-            if file.held:  # by this very thread: a signal handler, or a finalizer, in the middle of a request
+            if file.held:  # reentrant call from a signal handler or finalizer during a request
                 raise self._busy(name, resource)
             mine = file.held = True
             yield HeldLock(file, self._writer, self._lock(file, resource, deadline))
@@ -84,9 +84,9 @@ class Locks(Generic[T]):
             try:
                 if mine:
                     try:
-                        # First, and in one call: a signal comes before it or after it. And not by closing: a child
-                        # process that was forked in between shares the lock. It cannot undo what the request did, so
-                        # the request's answer stands whatever it says.
+                        # Unlock first and in a single call, so that a signal cannot interrupt it halfway. Closing is
+                        # not enough, because a child forked in the meantime shares the lock. An unlock error does not
+                        # affect the request's result.
                         fcntl.flock(file.fd, fcntl.LOCK_UN)
                         mine = file.held = False
                     except (OSError, ValueError):
@@ -98,12 +98,12 @@ class Locks(Generic[T]):
             finally:
                 try:
                     file.mutex.release()
-                except RuntimeError:  # whether it was acquired only the mutex knows for certain
+                except RuntimeError:  # this thread never acquired the mutex
                     mine = False
 
     @contextmanager
     def share(self, name: str, resource: str) -> Iterator[int]:
-        """Exclude writers without writing anything, if the lock file exists. Yields the durable revision."""
+        """Take a shared lock without writing anything, if the lock file exists, and yield the durable revision."""
         with closing(Descriptor()) as file:
             if not self._directory.has(name):
                 yield UNKNOWN
@@ -115,7 +115,7 @@ class Locks(Generic[T]):
                     raise self._busy(name, resource)
                 yield Header.decode(os.pread(file.fd, HEADER_SIZE, 0)).revision
             finally:
-                fcntl.flock(file.fd, fcntl.LOCK_UN)  # closing is not enough if a child was forked meanwhile
+                fcntl.flock(file.fd, fcntl.LOCK_UN)  # closing would not unlock it if a child has been forked
 
     def _new_file(self, name: str, resource: str) -> LockFile[T]:
         self.check_open(resource)
@@ -127,14 +127,14 @@ class Locks(Generic[T]):
             return self._files.setdefault(name, LockFile(name))
 
     def _queue(self, file: LockFile[T], resource: str) -> float:
-        """Wait for the threads of this process. Returns the deadline, which began to run."""
+        """Wait for the in-process mutex, and return the deadline for the remaining wait."""
         deadline = time.monotonic() + self._timeout
         if not file.mutex.acquire(timeout=self._timeout):
             raise self._busy(file.name, resource)
         return deadline
 
     def _lock(self, file: LockFile[T], resource: str, deadline: float | None) -> bytes:
-        """Lock the file; returns its header."""
+        """Lock the file and return its header."""
         while True:
             if file.fd < 0:
                 file.open(self._directory)
@@ -144,10 +144,10 @@ class Locks(Generic[T]):
                     raise self._busy(file.name, resource)
             status = self._directory.status(file.name)
             if status is not None and (status.st_dev, status.st_ino) == file.inode:
-                if status.st_nlink > 1:  # the header would be written into somebody else's file
+                if status.st_nlink > 1:  # writing the header would corrupt the linked file
                     raise Misplaced(f"{self._directory.path}/{file.name} has another hard link; remove that link")
                 return os.pread(file.fd, HEADER_SIZE, 0)
-            file.close()  # a person deleted or moved the lock file: others lock the new one
+            file.close()  # the lock file was deleted or moved, and other processes will lock its replacement
 
     def _busy(self, name: str, resource: str) -> StoreBusy:
         header = Header()
@@ -161,12 +161,12 @@ class Locks(Generic[T]):
         )
 
     def _close_one(self) -> bool:
-        """Close the lock file that has been open for longest and is not in use. Tells whether there was one."""
-        for file in list(self._files.values()):  # a copy: a finalizer may close these locks at any moment
+        """Close the oldest idle lock file, and return whether one was found."""
+        for file in list(self._files.values()):  # copy, because a finalizer may call close() at any time
             if file.mutex.acquire(blocking=False):
                 try:
                     if not file.held:
-                        file.is_forgotten = True  # by us; a thread that is about to queue for it closes it in the end
+                        file.is_forgotten = True  # a thread that still references it will close it after use
                         file.close()
                         self._files.pop(file.name, None)
                         return True
@@ -176,7 +176,7 @@ class Locks(Generic[T]):
 
 
 class HeldLock(Generic[T]):
-    """A resource's lock while it is held, with what this receiver knows of the resource from earlier requests."""
+    """An acquired resource lock, with access to the state cached by earlier requests."""
 
     __slots__ = ("_file", "_header", "_writer")
 
@@ -187,24 +187,23 @@ class HeldLock(Generic[T]):
 
     @property
     def cached(self) -> T | None:
-        """The resource's state after this receiver's last change; ``None`` where another process or receiver may have
-        changed it since."""
+        """The cached state of the resource, or ``None`` if another process or receiver may have changed it."""
         file = self._file
         return file.cached if file.header == self._header else None
 
     @property
     def durable_revision(self) -> int:
-        """The revision that is on the disk for certain."""
+        """The latest revision that is known to be durable."""
         return Header.decode(self._header).revision
 
     def cache(self, state: T) -> None:
-        """Keep what was read, if no other receiver has begun a change since our last one."""
+        """Cache ``state``, unless another receiver has started a change since this one last wrote."""
         file = self._file
         if Header.decode(self._header).writer == self._writer.id:
             file.header, file.cached = self._header, state
 
     def begin_change(self) -> None:
-        """To be called before anything is changed: the cache goes, and the header gets our name."""
+        """Invalidate the cache and record this writer in the header. Call this before modifying any file."""
         file, writer = self._file, self._writer
         file.cached = None
         if self._header != file.header:
@@ -213,11 +212,11 @@ class HeldLock(Generic[T]):
                 self._header = writer.sign(file.fd, header.revision)
 
     def end_change(self, revision: int, state: T) -> None:
-        """To be called when the change is on the disk for certain."""
+        """Record the new revision and cache ``state``. Call this once the change is durable."""
         file = self._file
         try:
             self._header = file.header = self._writer.confirm(file.fd, revision)
-        except OSError:  # the change is done; at worst the next request does it once more
+        except OSError:  # the change is committed; at worst, the next request runs an unnecessary recovery
             return
         file.cached = state
 
@@ -225,7 +224,7 @@ class HeldLock(Generic[T]):
 class LockFile(Generic[T]):
     """A resource's lock file, kept open between requests, and the resource's ``cached`` state.
 
-    The cache holds as long as the file's header is still ``header``, and the resource's files look the same.
+    The cache is valid while the file's header equals ``header`` and the resource's files are unchanged.
     """
 
     __slots__ = ("_file", "cached", "fd", "header", "held", "inode", "is_forgotten", "mutex", "name")
@@ -243,7 +242,7 @@ class LockFile(Generic[T]):
 
     def open(self, directory: Directory) -> None:
         with suppress(OSError):
-            self._file.close()  # left by an attempt that failed
+            self._file.close()  # may still be open after a failed attempt
         self._file = Descriptor()
         status = directory.open_into(self._file, self.name, os.O_RDWR | os.O_CREAT)
         self.inode = status.st_dev, status.st_ino
@@ -255,30 +254,28 @@ class LockFile(Generic[T]):
             self._file.close()
 
 
-_HEADER: Final = struct.Struct(">c8sQ")  # then, up to `_SIZE`, who the writer is, for people
+_HEADER: Final = struct.Struct(">c8sQ")  # followed by a human-readable writer name, padded to _SIZE
 _KIND: Final = b"="
 _SIZE: Final = 64
 
 HEADER_SIZE: Final = _HEADER.size
-UNKNOWN: Final = 2**64 - 1  # no resource has this revision
+UNKNOWN: Final = 2**64 - 1  # never matches a real revision
 
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """What a lock file says: whether the last change was completed, and who began it.
+    """The content of a lock file, which records who started the last change and whether it completed.
 
-    ``writer``: the receiver that was the last to begin a change, in whatever process; empty before the first one.
-    ``revision``: the resource's revision when a change, or a recovery, last ended with everything on the disk for
-    certain; 0 for a resource that nothing is known of.
+    ``writer`` is the id of the last receiver, in any process, that started a change; it is initially empty.
+    ``revision`` is the resource's revision after the last change or recovery that became durable; it is initially 0.
 
-    Where the resource itself has another revision, its last change was interrupted: the process was killed, or an fsync
-    failed. What that change did is visible, but perhaps not on the disk. Each change gives the resource a revision that
-    it never had, so the header need not be written before a change begins, but for one case: a receiver that was not
-    the last writer puts its name there first. So a receiver that finds the header as it left it knows that nobody else
-    has begun a change since, and may use its cache.
+    If the resource has a different revision, its last change was interrupted by a crash or a failed fsync, and may be
+    visible without being durable. Revisions are never reused, so the header is written before a change only if the
+    writer differs from the previous one. A receiver that finds the header unchanged therefore knows that no other
+    receiver has started a change, and may use its cache.
 
-    The header need not be durable. It is written after what it tells of is on the disk, so after a power loss it is
-    right or behind, and behind costs one recovery that was not needed.
+    The header is not synced. It is written after the change is durable, so after a power loss it is either correct or
+    outdated, and an outdated header only causes one unnecessary recovery.
     """
 
     writer: bytes = b""
@@ -289,29 +286,29 @@ class Header:
     def decode(cls, raw: bytes) -> Self:
         if not raw:
             return cls()
-        if raw[:1] != _KIND or len(raw) < HEADER_SIZE:  # cut off, or somebody else's: it confirms nothing
+        if raw[:1] != _KIND or len(raw) < HEADER_SIZE:  # a truncated or unrecognized header forces recovery
             return cls(revision=UNKNOWN)
         _, writer, revision = _HEADER.unpack_from(raw)
         return cls(writer, revision, raw[HEADER_SIZE:].decode(errors="replace").strip())
 
 
 class Writer:
-    """A receiver in a process, as it signs lock files."""
+    """The identity that a receiver writes to lock file headers."""
 
     def __init__(self) -> None:
         self.id = os.urandom(8)
         who = f"process {os.getpid()} on {socket.gethostname()}".encode(errors="replace")
-        # In place and of one size: after the first time it needs no space, not even on a full disk.
+        # Fixed size, so that overwriting it in place succeeds even on a full disk.
         self._who = who[: _SIZE - HEADER_SIZE].ljust(_SIZE - HEADER_SIZE)
 
     def sign(self, fd: int, revision: int) -> bytes:
-        """Put the writer's name into the file; returns the header as it is then."""
+        """Write this writer's id and name to the lock file, and return the new header."""
         header = _HEADER.pack(_KIND, self.id, revision)
         os.pwrite(fd, header + self._who, 0)
         return header
 
     def confirm(self, fd: int, revision: int) -> bytes:
-        """Change the revision, once the name is there."""
+        """Update the revision in a lock file that this writer has signed, and return the new header."""
         header = _HEADER.pack(_KIND, self.id, revision)
         os.pwrite(fd, header, 0)
         return header
@@ -335,19 +332,19 @@ def _wait_for(fd: int, deadline: float, mode: int = fcntl.LOCK_EX) -> bool:
     return False
 
 
-# For what changes with a lock file that is opened for the first time. A finalizer may close a store within it.
+# Guards the tables of open lock files. Reentrant, because a finalizer may close a store while it is held.
 _guard = threading.RLock()
 _every: weakref.WeakSet[Locks[Any]] = weakref.WeakSet()
 
 
 def _are_many() -> bool:
-    """Whether the lock files of all stores take more than their share of the files that the process may open."""
+    """Return whether the lock files of all stores have used up their share of the file descriptor limit."""
     most, _ = getrlimit(RLIMIT_NOFILE)
     return most != RLIM_INFINITY and sum(len(locks._files) for locks in _every) >= most // _SHARE
 
 
 def _leave_to_parent() -> None:
-    """A forked child shares the locks that its parent's threads hold, and would keep them if the parent were killed."""
+    """Close inherited lock files. Otherwise the child would keep its parent's locks if the parent were killed."""
     global _guard
     _guard = threading.RLock()
     for locks in list(_every):

@@ -1,4 +1,4 @@
-"""Names: which files belong to a resource."""
+"""Mapping from resource names to file names."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from typing import Final, Self
 
 from ..words import encode_component
 
-MAX_COMPONENT: Final = 255  # bytes, what the file system must offer
+MAX_COMPONENT: Final = 255  # file name length, in bytes, that the file system must support
 
 _MAX_STEM: Final = 240  # leaves room for the suffixes
 
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """The names of one resource's files. ``data`` lies in the root, all others in our own folder.
+    """The names of one resource's files. ``data`` is in the store's root, and all others are in ``.zkfence``.
 
-    No two resources share a name, on any file system that tells upper from lower case: the encoding is reversible,
-    each file has exactly one of seven suffixes, and "+" is only found where a name was too long and ends in its hash.
-    No stem starts with a dot, except the hash that replaces it in ``plain``.
+    Names cannot collide on a case-sensitive file system: the encoding is reversible, each metadata file has exactly one
+    of seven suffixes, and "+" occurs only in long names, which end in their hash. No stem starts with a dot, except the
+    hash that replaces it in ``plain``.
     """
 
     data: str
@@ -29,7 +29,7 @@ class Names:
     temp: str
     next: str
     versions: str
-    plain: str  # never contains "%" or "+", which tools that take a path for a URL would decode
+    plain: str  # never contains "%" or "+", which tools that treat paths as URLs would decode
 
     @property
     def is_encoded(self) -> bool:

@@ -1,5 +1,4 @@
-"""Reading a file store without changing it. A reader cannot recover an interrupted change, so it reports the state
-that recovery will produce."""
+"""Read-only access to a file store. Without running recovery, it reports the state that recovery would produce."""
 
 from __future__ import annotations
 
@@ -25,9 +24,9 @@ T = TypeVar("T")
 
 
 def ask(path: Path, timeout: float, resource: str, question: Callable[[ResourceState], T]) -> T | None:
-    """Return ``None`` if no writer has created the store yet. It is opened for each request, so that may change."""
+    """Open the store and return ``query`` applied to the resource, or ``None`` if the store does not exist yet."""
     names = Names.of(resource)
-    has_data = os.path.lexists(path / names.data)  # first: a writer creates the store before any data
+    has_data = os.path.lexists(path / names.data)  # check this first: a writer creates the store before any data
     root = Root.open_to_read(path, timeout)
     if root is None:
         if has_data:
@@ -36,14 +35,14 @@ def ask(path: Path, timeout: float, resource: str, question: Callable[[ResourceS
     with translated(resource), closing(root):
         root.check_place(resource)
         if not root.ours.has(names.lock):
-            # A writer creates the lock file before it changes anything, so the result is valid if there is still none.
+            # Writers create the lock file before any change, so the result is valid if it still does not exist.
             with suppress(OSError, ReceiverError):
                 result = question(state_of(root, resource))
                 if not root.ours.has(names.lock):
                     return result
         with root.locks.share(names.lock, resource) as durable_revision:
             files = state_of(root, resource)
-            if durable_revision != files.revision:  # a commit may be visible without being on the disk yet
+            if durable_revision != files.revision:  # a commit may be visible before it is durable
                 for directory in (root.ours, root.data):
                     with suppress(OSError):  # some read-only file systems have no fsync
                         directory.sync()
@@ -51,7 +50,7 @@ def ask(path: Path, timeout: float, resource: str, question: Callable[[ResourceS
 
 
 def hold_open(resource: str, source: Source, token: Token | None) -> Snapshot:
-    """Retain the current version with a descriptor, since a reader cannot create a link."""
+    """Pin the current version with an open descriptor, since a read-only receiver cannot create a hard link."""
     file = Descriptor()
 
     def read(_: str) -> IO[bytes]:

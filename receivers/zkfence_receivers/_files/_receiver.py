@@ -1,4 +1,4 @@
-"""FileReceiver: resources as plain files of one folder."""
+"""`FileReceiver`, which stores resources as plain files in a local directory."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ class FileReceiver(VersionedReceiver):
 
     @property
     def _root(self) -> Root:
-        """Every change needs this, so a read-only receiver cannot make one."""
+        """The writable store. Raises `UnsafeStore` for a read-only receiver, which blocks all changes."""
         if self._writable is None:
             raise UnsafeStore(
                 "", f"{self._path} is mounted or opened read-only, which allows only snapshot(), size() and mark()"
@@ -166,7 +166,7 @@ class FileReceiver(VersionedReceiver):
         return self._ask(resource, lambda files: files.size())
 
     def snapshot(self, resource: str) -> Snapshot | None:
-        # A dataset is listed after the lock has been released.
+        # List a dataset's files after releasing the lock.
         found = self._ask(resource, self._locate)
         with translated(resource):
             return read_dataset(resource, *found) if isinstance(found, tuple) else found
@@ -193,7 +193,7 @@ class FileReceiver(VersionedReceiver):
         try:
             if not ours.has(names.lock) and not ours.has(names.mark):
                 files = state_of(self._root, resource)
-                # An unknown resource: leave no lock file behind. Check again, in case its first writer just came.
+                # Do not create a lock file for an unknown resource. Recheck, in case its first writer just started.
                 if files.mark is None and not ours.has(names.lock):
                     return question(files)
             with self._locks.hold(names.lock, resource) as lock:
@@ -310,7 +310,7 @@ def _change(lock: HeldLock[ResourceState], files: ResourceFiles, request: Reques
         lock.begin_change()
         files.delete(with_reply(mark, request.stamp, ABSENT if files.data is Data.ABSENT else EXISTED))
     elif files.data is Data.FOREIGN:
-        # A copy: whoever still has the old file open cannot change the new one.
+        # Adopt a copy, so that a process with the old file still open cannot modify the data.
         lock.begin_change()
         files.write(mark, files.source)
     elif mark != files.mark:
@@ -337,7 +337,7 @@ def _check_mark(files: ResourceState) -> None:
 
 
 def _mark_of_orphan(files: ResourceFiles, request: Request) -> Mark | None:
-    """For an adoption, what data without a sidecar still tells; nothing else is done with it."""
+    """Rebuild a lost sidecar's mark from the data file's token. Any request but an adoption raises `MarkCorrupt`."""
     token = files.orphaned_at
     if token is None or request.action is not Action.ADOPT:
         _check_mark(files)

@@ -1,4 +1,4 @@
-"""Recovery: what a request finds of a resource, once interrupted changes are finished or undone."""
+"""Loading a resource's state, and completing or rolling back changes that a crash interrupted."""
 
 from __future__ import annotations
 
@@ -21,8 +21,7 @@ FILES: Final[dict[Keeping, type[ResourceFiles]]] = {Keeping.XATTR: XattrFiles, K
 
 
 def current_state(lock: HeldLock[ResourceState], kind: type[K], root: Root, resource: str) -> K:
-    """Use the cached state if nobody else has changed the resource since. Otherwise read it again, and finish or undo
-    a change that was interrupted."""
+    """Return the cached state if it is still valid. Otherwise reload it and recover from any interrupted change."""
     root.check_place(resource)
     cached = lock.cached
     if isinstance(cached, kind) and cached.is_current():
@@ -44,7 +43,7 @@ def state_of(root: Root, resource: str) -> ResourceState:
 
 
 def kind_of(root: Root, resource: str) -> type[ResourceState]:
-    """What the resource is; where nothing is known of it, what lies in its place, a file if there is nothing."""
+    """Return the state class for the resource's type. Without a mark, infer it from the path, defaulting to a file."""
     file = FILES[root.keeping]
     try:
         file(root, resource)

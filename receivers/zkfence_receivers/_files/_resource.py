@@ -1,4 +1,4 @@
-"""ResourceState: what the files tell of one resource, however they are kept. Record: what is stored beside its mark."""
+"""Base classes for the on-disk state of a resource, and the record format of its mark."""
 
 from __future__ import annotations
 
@@ -16,26 +16,26 @@ from ._root import Root
 
 
 class Data(Enum):
-    """What lies where a resource's data belongs."""
+    """The status of a resource's data file."""
 
     ABSENT = "absent"
     OURS = "ours"
-    FOREIGN = "foreign"  # it did not come through a receiver
+    FOREIGN = "foreign"  # not written through a receiver
 
 
 class ResourceState(ABC):
-    """One resource as its files show it when the object is made, and then as changes through it leave it.
+    """The on-disk state of one resource, loaded on construction and updated by its own changes.
 
-    Without the resource's lock only ``mark`` may be used. With it, `recover` comes first where `needs_recovery` or the
-    header of the lock file says so. The object is of no use after a recovery, nor after a change that failed.
+    Without the resource's lock, only ``mark`` may be used. With it, call `recover` first if `needs_recovery` or the
+    lock file's header requires it. The object is invalid after a recovery or a failed change.
 
-    Changes are durable when they return. An `OSError` means that a change did not happen (the mark's token may be the
-    new one, its op is not), `InDoubt` that it may have.
+    Changes are durable when they return. `OSError` means that a change was not applied (the mark may have the new
+    token, but not the new op), and `InDoubt` that it may have been.
     """
 
     mark: Mark | None
     revision: int
-    """Of the newest record, 0 where there is none. Each change raises it."""
+    """The revision of the newest record, or 0 without one. Every change increases it."""
 
     _mark_identity: FileIdentity | None
 
@@ -45,7 +45,7 @@ class ResourceState(ABC):
         self._names = Names.of(resource)
 
     def is_current(self) -> bool:
-        """Whether the files still are those that the object knows."""
+        """Return whether the files are unchanged since this object last read or wrote them."""
         return self._root.ours.identity(self._names.mark) == self._mark_identity
 
     @final
@@ -61,12 +61,12 @@ class ResourceState(ABC):
 
     @property
     def orphaned_at(self) -> Token | None:
-        """The token of data whose sidecar is gone, so that nothing tells whose token it is."""
+        """The token in the data file if its sidecar, and thus its lock and holder, is missing. Otherwise ``None``."""
         return None
 
     @abstractmethod
     def size(self) -> int | None:
-        """How many bytes of data there are, whoever they are from; ``None`` where there is no data."""
+        """Return the size of the data in bytes, including foreign data, or ``None`` if there is none."""
 
     @property
     @abstractmethod
@@ -75,27 +75,26 @@ class ResourceState(ABC):
 
     @abstractmethod
     def recover(self) -> None:
-        """Finish what was committed, remove what was not, and write what stands once more, so that it is durable for
-        certain. If it fails it has to be called again."""
+        """Complete or roll back an interrupted change, and rewrite the state to make it durable. Retry on failure."""
 
     @abstractmethod
     def claim(self, mark: Mark) -> None:
-        """Raise the mark; the data stays."""
+        """Raise the mark without changing the data."""
 
     @abstractmethod
     def reset(self, mark: Mark, record: str) -> None:
-        """Put a lower mark in the place of the present one, and ``record`` on record, in one step; the data stays."""
+        """Atomically lower the mark and add ``record`` to the reset log, without changing the data."""
 
 
 class ResourceFiles(ResourceState):
-    """A resource that is one file."""
+    """The state of a resource that is a single file."""
 
     data: Data
     _data_identity: FileIdentity | None
 
     @final
     def read(self) -> bytes | None:
-        """The data, whoever it is from."""
+        """Return the data, even if it was not written through a receiver."""
         return None if self.data is Data.ABSENT else self._root.data.read(self._names.data)
 
     @property
@@ -103,7 +102,7 @@ class ResourceFiles(ResourceState):
         return Source(self._root.data, self._names.data)
 
     def committed(self) -> Source | None:
-        """Where the current data is, even before recovery."""
+        """Return the location of the committed data, even before recovery."""
         return None if self.data is Data.ABSENT else self.source
 
     @final
@@ -116,35 +115,34 @@ class ResourceFiles(ResourceState):
 
     @abstractmethod
     def write(self, mark: Mark, payload: bytes | Source) -> None:
-        """Change data and mark in one step."""
+        """Atomically update the data and the mark."""
 
     @abstractmethod
     def delete(self, mark: Mark) -> None:
-        """Delete the data and change the mark in one step."""
+        """Atomically delete the data and update the mark."""
 
 
 FORMAT: Final = 2
-_FILE: Final = "file"  # the form of a record that names none
+_FILE: Final = "file"  # the default for records without a "form" field
 _HOW: Final = {_FILE: "claim()", "folder": "claim_folder()", "dataset": "claim_dataset()"}
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """What is stored beside a mark, or with the data.
+    """A mark and its metadata, as stored in a sidecar or an extended attribute.
 
-    ``resource`` is kept so that a record that got to another resource's place is found out.
-    ``revision`` numbers the resource's records: requests without ``op`` leave equal marks, but not equal revisions.
+    ``resource`` detects records that were copied from another resource.
+    ``revision`` orders the resource's records, because requests without an ``op`` can produce equal marks.
     """
 
     form: ClassVar[str] = _FILE
-    """What the resource is, a file or a folder."""
+    """The resource's type: file, folder or dataset."""
 
     resource: str
     mark: Mark
     revision: int
 
     def __post_init__(self) -> None:
-        """Raises ValueError for a field that cannot be."""
         if not isinstance(self.resource, str):
             raise ValueError("the resource field is not a string")
         check_number(self.revision, "revision", 1)
@@ -161,8 +159,7 @@ def encode_record(record: Record) -> bytes:
 
 
 def decode_record(kind: type[R], raw: bytes, resource: str) -> R:
-    """Raises `MarkCorrupt` for anything that `encode_record` did not make of a ``kind``. Another resource's record is
-    returned as it is."""
+    """Parse a record of class ``kind``, or raise `MarkCorrupt`. The caller must check its ``resource`` field."""
     line, _, mark = raw.partition(b"\n")
     try:
         own = json.loads(line)

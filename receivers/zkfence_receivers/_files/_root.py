@@ -1,4 +1,4 @@
-"""Root: a file store's two folders, and whether the file system can keep the promise."""
+"""Opening a file store's directories, checking its file system, and logging mark resets."""
 
 from __future__ import annotations
 
@@ -32,22 +32,22 @@ from ._names import MAX_COMPONENT, Names
 
 FORMAT: Final = 2
 OURS: Final = ".zkfence"
-_STORE: Final = Names.with_stem("+store")  # no resource has such a name
+_STORE: Final = Names.with_stem("+store")  # cannot collide with an encoded resource name
 _LARGE_TAG: Final = b"x" * 3072
 _FS_GROUP: Final = stat.S_ISGID | stat.S_IWGRP
 _NO_ATTRIBUTES: Final = frozenset({errno.ENOTSUP, errno.E2BIG, errno.ERANGE})
 
 
 class Keeping(StrEnum):
-    """Where the records of writes are kept, for the whole life of a store."""
+    """The location of a store's write records, fixed when the store is created."""
 
-    XATTR = "xattr"  # with the data, as an extended attribute
-    SIDECAR = "sidecar"  # beside it, where the file system has no such attributes
+    XATTR = "xattr"  # in an extended attribute of the data file
+    SIDECAR = "sidecar"  # in a separate file, for file systems without extended attributes
 
 
 @dataclass(frozen=True, slots=True)
 class Root:
-    """``data`` holds the users' bytes and nothing else, ``ours`` everything else."""
+    """An open file store. ``data`` holds only user data, and ``meta`` is its ``.zkfence`` subdirectory."""
 
     data: Directory
     ours: Directory
@@ -59,7 +59,7 @@ class Root:
 
     @classmethod
     def open(cls, path: Path, *, file_mode: int, timeout: float, xattrs: bool) -> Self:
-        """Open a store, or make a new one; raises `UnsafeStore`, and `StoreBusy` where others keep it locked."""
+        """Open or create a store. Raises `UnsafeStore`, or `StoreBusy` if another process keeps it locked."""
         with _opening(path) as opened:
             data = opened.enter_context(closing(_open_data(path, directory_mode(file_mode))))
             ours = opened.enter_context(closing(data.subfolder(OURS)))
@@ -87,8 +87,7 @@ class Root:
         return None
 
     def check_place(self, resource: str) -> None:
-        """Raises `StoreFailed` where other folders lie in the place of those that are open: whoever opens the store
-        now locks other files and reads other marks, so nothing that is done here would be fenced."""
+        """Raise if the data file is a mount point or the store's directory was replaced, since both break fencing."""
         if self.mounted and (name := Names.of(resource).data) in self.mounted:
             raise UnsafeStore(
                 resource,
@@ -104,12 +103,12 @@ class Root:
             )
 
     def check_unencoded(self, resource: str) -> None:
-        """Raises `StoreFailed` where data from before zkfence lies under the name as it is, which nobody would see."""
+        """Raise `StoreFailed` if existing data is stored under the unencoded name, where it would be overlooked."""
         encoded, parts = Names.of(resource).data, resource.split("/")
         if encoded == resource or parts[0] == OURS or not {"", ".", ".."}.isdisjoint(parts):
             return
         if not _is_there(self.data, resource) or _is_there(self.ours, Names.with_stem(parts[0]).mark):
-            return  # nothing, or the data of another resource: of one whose encoded name this is, or a folder's file
+            return  # the path does not exist, or belongs to another resource or folder
         raise StoreFailed(
             resource,
             f"{resource!r}: {self.data.path} contains a file with this name, but the receiver expects the encoded "
@@ -136,7 +135,7 @@ def _opening(path: Path) -> Iterator[ExitStack]:
 
 
 def _keeping_of(ours: Directory, xattrs: bool) -> Keeping | None:
-    """What a store was made with, ``None`` for a new one. Writes nothing: a full store can still be opened."""
+    """Return the store's record location, or ``None`` for a new store. Read-only, so that it works on a full disk."""
     raw = ours.read(_STORE.mark)
     if raw is None:
         return None
@@ -157,7 +156,7 @@ def _keeping_of(ours: Directory, xattrs: bool) -> Keeping | None:
 
 
 def _choose_keeping(ours: Directory, xattrs: bool) -> Keeping:
-    """Make a new store with what its file system has."""
+    """Initialize a new store, using extended attributes if the file system supports them."""
     keeping = Keeping.XATTR if xattrs and _can_have_attributes(ours) else Keeping.SIDECAR
     _write_store(ours, keeping)
     return keeping
@@ -170,7 +169,7 @@ def _write_store(ours: Directory, keeping: Keeping) -> None:
         _STORE.mark,
         content,
         temp=_STORE.temp,
-        attribute=content if keeping is Keeping.XATTR else None,  # goes missing where those of the data go missing
+        attribute=content if keeping is Keeping.XATTR else None,  # detects a copy that dropped attributes
     )
 
 
@@ -180,7 +179,7 @@ def _open_data(path: Path, mode: int) -> Directory:
     try:
         real.mkdir(mode)
         if mode != PRIVATE_FOLDER:
-            real.chmod(mode | real.stat().st_mode)  # not left to the umask; keeps an inherited setgid bit
+            real.chmod(mode | real.stat().st_mode)  # override the umask, but keep an inherited setgid bit
     except FileExistsError:
         made = False
     try:
@@ -189,7 +188,7 @@ def _open_data(path: Path, mode: int) -> Directory:
         if made:
             raise
     else:
-        # Even if it was there already: perhaps another process made it a moment ago and has not come this far.
+        # Sync even if the directory existed: another process may have just created it without syncing yet.
         try:
             _sync(parent)
         finally:
@@ -218,18 +217,18 @@ def _check_folders(data: Directory, ours: Directory, mounted: frozenset[str], fi
 
 
 def _undo_fs_group(data: Directory, ours: Directory, file_mode: int) -> None:
-    """Kubernetes gives a Pod's fsGroup write access to everything in a volume, whenever it mounts it."""
+    """Revoke the write access that Kubernetes grants to a Pod's fsGroup each time it mounts a volume."""
     private_data = not file_mode & stat.S_IWGRP
-    for name in os.listdir(ours.fd):  # noqa: PTH208  # by descriptor
+    for name in os.listdir(ours.fd):  # noqa: PTH208  # takes an fd
         _deny_group_write(ours.fd, name, files=private_data or name.endswith((".mark", ".lock", _RESETS)))
         if name.endswith(".mark"):
             _deny_group_write(data.fd, name.removesuffix(".mark"), files=private_data)
-    # Last, so that the next start repeats an interrupted attempt.
+    # Do this last, so that an interrupted run is repeated on the next start.
     os.fchmod(ours.fd, os.fstat(ours.fd).st_mode & ~0o070 | directory_mode(file_mode) & stat.S_IXGRP)
 
 
 def _deny_group_write(parent: int, name: str, *, files: bool) -> None:
-    """Works on descriptors, because the group can still replace any entry with a symbolic link."""
+    """Recursively remove group write permission. Uses descriptors, because the group could swap in a symbolic link."""
     with closing(Descriptor()) as file:
         try:
             status = os.fstat(file.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent))
@@ -238,7 +237,7 @@ def _deny_group_write(parent: int, name: str, *, files: bool) -> None:
         is_directory = stat.S_ISDIR(status.st_mode)
         if status.st_mode & stat.S_IWGRP and status.st_uid == os.geteuid() and (is_directory or files):
             os.fchmod(file.fd, status.st_mode & ~stat.S_IWGRP)
-        for child in os.listdir(file.fd) if is_directory else ():  # noqa: PTH208  # by descriptor
+        for child in os.listdir(file.fd) if is_directory else ():  # noqa: PTH208  # takes an fd
             _deny_group_write(file.fd, child, files=files)
 
 
@@ -275,7 +274,7 @@ def _can_have_attributes(ours: Directory) -> bool:
     try:
         ours.create(_STORE.temp, b"", attribute=_LARGE_TAG)
     except OSError as error:
-        # ENOSPC: also from a file system that has attributes, but only small ones.
+        # File systems that support only small attributes report ENOSPC.
         if error.errno in _NO_ATTRIBUTES or (error.errno == errno.ENOSPC and os.fstatvfs(ours.fd).f_bavail > 0):
             return False
         raise
@@ -296,7 +295,7 @@ def _has_attribute(ours: Directory, name: str) -> bool:
 def _is_there(directory: Directory, path: str) -> bool:
     try:
         os.stat(path, dir_fd=directory.fd, follow_symlinks=False)
-    except (OSError, ValueError):  # a name that no file can have, too
+    except (OSError, ValueError):  # includes names that are not valid paths
         return False
     return True
 
@@ -305,15 +304,15 @@ def _unsafe(path: Path | str, reason: str) -> UnsafeStore:
     return UnsafeStore("", f"{path} cannot be used as a file store: {reason}")
 
 
-_RESETS: Final = "+resets"  # no resource has a file with such a name
+_RESETS: Final = "+resets"  # cannot collide with an encoded resource name
 _RESETS_LOCK: Final = "+resets.lock"
 
 
 class Resets:
-    """One line of JSON for each reset, for ever: only ever added to.
+    """The append-only audit log of mark resets, with one JSON line per reset.
 
-    A mark is lowered by a sidecar that has the record with it; so the two are one step. Then the record comes here,
-    and out of the sidecar: by the same request, or by whoever comes next.
+    The entry is first committed in the sidecar, atomically with the lowered mark. The same request, or recovery, then
+    appends it to this log and clears it from the sidecar.
     """
 
     def __init__(self, ours: Directory, locks: Locks[object]) -> None:
@@ -321,7 +320,7 @@ class Resets:
         self._locks = locks
 
     def add(self, record: str) -> None:
-        """Have the record in the list, once, durably. Raises OSError."""
+        """Durably append ``record`` unless the log already contains it. Raises `OSError`."""
         try:
             with self._locks.hold(_RESETS_LOCK, _RESETS):
                 self._add(record.encode())

@@ -1,4 +1,4 @@
-"""SidecarFiles: for file systems without extended attributes. The record beside the data is also its journal."""
+"""Single-file resources on file systems without extended attributes, where the sidecar doubles as a journal."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from ._root import Root
 
 
 class SidecarFiles(ResourceFiles):
-    """Every change is committed by renaming the sidecar.
+    """A file whose changes are all committed by replacing the sidecar.
 
-    A write puts the new data on the disk under the name 'next', commits, and moves it into place; a deletion commits,
-    and then removes. Whoever comes next finishes what was committed. Data that was exchanged past the receiver is
-    noticed only where there should be none.
+    A write syncs the new data to ``NAME.next``, commits, and moves it into place. A deletion commits, then unlinks.
+    After a crash, the next request completes the change. A file written outside the receiver is detected only if the
+    resource should have no data.
     """
 
     def __init__(self, root: Root, resource: str) -> None:
@@ -51,7 +51,7 @@ class SidecarFiles(ResourceFiles):
             journal = replace(journal, reset="")
         if journal is not None and journal.content is Content.PRESENT and self._next_is_committed(journal):
             ours.move(names.next, self._root.data, names.data)
-        ours.discard(names.next)  # also after the move: a rename of a file to itself leaves both names
+        ours.discard(names.next)  # needed even after the move: renaming between two links to one file keeps both
         if journal is not None and journal.content is Content.LEAVING:
             self._finish_deletion(journal)
         elif journal is not None:
@@ -92,8 +92,8 @@ class SidecarFiles(ResourceFiles):
 
     def _put_data(self, journal: Journal, payload: bytes | Source) -> None:
         ours, names = self._root.ours, self._names
-        # In one step: what may lie there is the only safe copy of committed data whose move was interrupted.
-        # And durably: a commit must not outlive its data.
+        # Replace atomically, because NAME.next may hold the only durable copy of an interrupted commit's data.
+        # Sync it, because the data must be durable before its commit.
         ours.replace(ours, names.next, payload, temp=names.temp, mode=self._root.file_mode)
         try:
             if isinstance(payload, Source):
@@ -135,10 +135,10 @@ class SidecarFiles(ResourceFiles):
 
 @dataclass(frozen=True, slots=True)
 class Journal(Record):
-    """The record beside the data, and what is still to be done with the data.
+    """A file's sidecar, including the state that its data file must reach.
 
-    ``digest`` is that of the content; it tells the file under the name 'next' that was committed from a later one
-    that was not. ``reset``: the record of a reset of the mark, as long as it may not be in the store's list of them.
+    ``digest`` is the content's hash, which distinguishes a committed ``NAME.next`` from a later, uncommitted one.
+    ``reset`` is a pending reset log entry.
     """
 
     content: Content
@@ -154,8 +154,8 @@ class Journal(Record):
 
 
 class Content(StrEnum):
-    """What the data file has to be."""
+    """The committed state of the data file."""
 
-    ABSENT = "absent"  # not there: what is there is foreign
-    PRESENT = "present"  # there, or still waiting under the name 'next'
-    LEAVING = "leaving"  # deleted; the file may still have to be removed
+    ABSENT = "absent"  # any existing file is foreign
+    PRESENT = "present"  # in place, or still in NAME.next
+    LEAVING = "leaving"  # deleted, but the file may not be unlinked yet

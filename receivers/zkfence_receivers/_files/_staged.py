@@ -1,4 +1,4 @@
-"""Streams and datasets before their commit. Nothing here takes the resource's lock."""
+"""Uncommitted streams and datasets of a file store. Staging does not take the resource's lock."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class FileStream(StagedStream):
             write_all(self._file.fileno(), data)
             self._size += len(data)
             if sys.platform == "linux" and self._size - self._flushed >= _WRITEBACK:
-                # Starts writeback without waiting for it, so that the disk runs while the producer does.
+                # Start asynchronous writeback, so that disk I/O overlaps with producing the data.
                 os.posix_fadvise(self._file.fileno(), self._flushed, 0, os.POSIX_FADV_DONTNEED)
                 self._flushed = self._size
         if self._hash is not None:
@@ -67,7 +67,7 @@ class FileStream(StagedStream):
 
     @contextmanager
     def spool(self, check_grant: Callable[[], None]) -> Iterator[io.FileIO]:
-        del check_grant  # nothing is left to copy
+        del check_grant  # the data is written in place, so there is no copy to interrupt
         yield self._file
         if self._hash is not None:
             with translated(self._resource):
@@ -114,10 +114,10 @@ class FileDataset(StagedDataset):
         sealed, data = self._sealed, self._sealed / DATA
         with translated(self._resource):
             sealed.mkdir(PRIVATE_FOLDER)
-            self._stage.rename(data)  # from here on, a straggler's paths no longer lead into this version
+            self._stage.rename(data)  # after this, a late task's paths no longer point into this version
             if not data.is_dir():
                 raise self._rejected(data, _NOT_REGULAR)
-            for path, status in _walk(data):  # before the manifest records sizes, which are final without a writer
+            for path, status in _walk(data):  # check for open writers first, so that the manifest's sizes are final
                 if stat.S_ISREG(status.st_mode) and _has_writer(path):
                     raise self._rejected(path, _STILL_OPEN)
             manifest = list_files(data)
@@ -157,7 +157,7 @@ def _link(source: str, target: str) -> None:
 
 
 def _is_iceberg_metadata(path: Path, stage: str) -> bool:
-    """Of a table in ``stage``. Other files may mention the stage harmlessly, as logs do."""
+    """Return whether ``path`` is Iceberg metadata that refers to ``stage``. Mentions in other files are harmless."""
     if not path.name.endswith((".metadata.json", ".metadata.json.gz")):
         return False
     content = path.read_bytes()
@@ -167,19 +167,19 @@ def _is_iceberg_metadata(path: Path, stage: str) -> bool:
 
 
 def _has_writer(path: Path) -> bool:
-    """Whether any process has the file open for writing, in which case Linux denies a read lease."""
+    """Return whether any process has the file open for writing, in which case Linux denies a read lease."""
     if sys.platform != "linux":
         return False
     with path.open("rb", 0) as file:
-        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # if the lease is broken, the default SIGIO would kill us
+        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # a lease break sends SIGIO by default, which is fatal
         for _ in range(_WRITER_POLLS):
             try:
                 fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK)
                 fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_UNLCK)
             except BlockingIOError:
-                time.sleep(0.01)  # a child process has copies of our descriptors until its exec
+                time.sleep(0.01)  # a child process holds inherited descriptors until it calls exec
                 continue
-            except OSError:  # no leases here, or another user's hard-linked file: readers detect a later change
+            except OSError:  # leases are unsupported, or another user owns the file; readers detect later changes
                 pass
             return False
     return True
@@ -192,7 +192,7 @@ def list_files(directory: Path) -> Manifest:
 
 
 def _walk(path: Path) -> Iterator[tuple[Path, os.stat_result]]:
-    """Unlike `os.walk`, this does not skip directories that it cannot read."""
+    """Yield all entries bottom-up. Unlike `os.walk`, this raises on an unreadable directory."""
     status = path.lstat()
     if stat.S_ISDIR(status.st_mode):
         for child in path.iterdir():

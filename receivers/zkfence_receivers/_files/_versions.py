@@ -7,11 +7,11 @@
 ``snapshot-…``             a hard link that retains one version of a single file
 =========================  =========================================================================
 
-The last two appear only under the resource's lock. Their ctime is the time of their replacement.
+The last two are created only under the resource's lock. Their ctime is the time at which they were replaced.
 
-A dataset whose name is encoded, or which keeps its path, is staged in ``.zkfence/NAME.plain`` instead. Readers get the
-path ``VERSION`` in there, a tree of hard links to the version's files. A symbolic link would not do in either
-direction: delta-rs resolves it, and 0.2.0 would remove it before the version's retention ends.
+A dataset with an encoded name or ``keep_path`` is staged in ``.zkfence/NAME.plain`` instead. Readers get ``VERSION`` in
+that directory, a tree of hard links to the version's files. A symbolic link would not work in either direction:
+delta-rs resolves it, and 0.2.0 would remove it before the version's retention ends.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def make_versions(root: Root, resource: str, *, plain: bool = False) -> Path:
 
 
 def pin_name(resource: str, status: os.stat_result) -> str:
-    """Ends like the data file, because tools infer format and compression from the extension."""
+    """Return the name of a version's hard link. It keeps the extension, from which tools infer the file format."""
     return f"{_PIN}{status.st_ino}-{status.st_mtime_ns}-{Names.of(resource).data[-100:]}"
 
 
@@ -72,7 +72,7 @@ def pin(root: Root, resource: str, token: Token | None) -> Snapshot:
     path = Path(root.data.path, Names.of(resource).data)
     status = path.stat()
     name = pin_name(resource, status)
-    with suppress(OSError):  # a full disk must not stop readers: they get the data file's own path
+    with suppress(OSError):  # if the disk is full, fall back to the data file's own path
         link = make_versions(root, resource) / name
         with suppress(FileExistsError):
             link.hardlink_to(path)
@@ -87,7 +87,7 @@ def pin(root: Root, resource: str, token: Token | None) -> Snapshot:
 def open_version(resource: str, path: Path, is_intact: Callable[[os.stat_result], bool] = lambda _: True) -> IO[bytes]:
     with translated(resource), suppress(FileNotFoundError):
         raw = io.FileIO(path)
-        del raw.name  # libraries would open a path again, and some fail on a descriptor's number
+        del raw.name  # libraries would reopen a path, and some fail if the name is a descriptor
         file = io.BufferedReader(raw)
         if is_intact(os.fstat(file.fileno())):
             return file
@@ -118,7 +118,7 @@ def stems_with_versions(root: Root) -> list[str]:
 
 
 def resource_at(root: Root, stem: str) -> str:
-    """A name that ends in a hash is stored in full only in its mark file."""
+    """Return the resource name for an encoded stem. A hashed long name must be read from its mark file."""
     try:
         with translated(stem):
             if "+" not in stem:
@@ -140,7 +140,7 @@ class FileVersions(Versions):
             self._directories = [path for path in in_order_of_removal if path.is_dir() and not path.is_symlink()]
 
     def current(self) -> tuple[Mark | None, str]:
-        return self._current() if self._directories else (None, "")  # most plain files have none: spare the lock
+        return self._current() if self._directories else (None, "")  # most files have no versions; skip the lock
 
     def find(self) -> dict[str, float | None]:
         with translated(self._resource):
@@ -162,7 +162,7 @@ class FileVersions(Versions):
             if record is None:
                 return None
             disk = shutil.disk_usage(self._ours.path)
-        return None if disk.free < disk.total / 50 else record  # a crashed holder's stage may have filled it
+        return None if disk.free < disk.total / 50 else record  # a crashed holder's stage may be filling the disk
 
     def record_sweep(self, record: bytes) -> None:
         with translated(self._resource):

@@ -1,4 +1,4 @@
-"""XattrFiles: the record of a write is an extended attribute of the data file, so that one rename brings both."""
+"""Single-file resources whose write record is an extended attribute (the *tag*), so that one rename commits both."""
 
 from __future__ import annotations
 
@@ -15,12 +15,11 @@ from ._root import Root
 
 
 class XattrFiles(ResourceFiles):
-    """Claims and deletions are committed by renaming the sidecar, writes by renaming the tagged data file.
+    """A file whose writes commit by renaming the tagged data file. Claims and deletions replace the sidecar.
 
-    The mark is the newer of the two: the higher token, or the higher revision of one token. The sidecar's token is
-    never below the data file's: it is raised first, so that a data file that loses its tag (or is removed, or restored
-    from a backup) cannot lower the mark. Data without our tag is foreign, and so is data that somebody brings back
-    after it was deleted.
+    The mark is the newer of the two records: the higher token, or the higher revision of the same token. The sidecar's
+    token is raised first, so the mark's token cannot decrease if the data file loses its tag, is removed, or is
+    restored from a backup. Data is foreign if it has no tag for this resource, or if it reappears after its deletion.
     """
 
     def __init__(self, root: Root, resource: str) -> None:
@@ -97,10 +96,10 @@ class XattrFiles(ResourceFiles):
         else:
             self._root.data.sync()
         self._tag, self.data, self._data_identity = None, Data.ABSENT, None
-        self.claim(mark)  # what lies there from now on is somebody else's
+        self.claim(mark)  # completes the deletion: any file that appears later is foreign
 
     def _claimed(self, mark: Mark) -> Mark:
-        """What may be known of ``mark`` before its data is there: the token, but not the op."""
+        """Return the mark to store before the data is written, which has the new token but not the new op."""
         if self.mark is None:
             return Mark(mark.token, None, mark.lock, mark.holder)
         if self.mark.token == mark.token:
@@ -146,11 +145,11 @@ class XattrFiles(ResourceFiles):
 
 @dataclass(frozen=True, slots=True)
 class Sidecar(Record):
-    """The record beside the data.
+    """The sidecar of a file whose write records are extended attributes.
 
-    ``floor``: the revision of the last deletion, 0 before the first one; data with a lower one was deleted.
-    ``base``: that of the last reset of the mark; what data with a lower one says of the mark does not count.
-    ``reset``: the record of that reset, as long as it may not be in the store's list of them.
+    ``floor`` is the revision of the last deletion, or 0. Data with a lower revision counts as deleted.
+    ``base`` is the revision of the last mark reset. The mark in a tag with a lower revision is ignored.
+    ``reset`` is a pending reset log entry.
     """
 
     floor: int
@@ -158,7 +157,7 @@ class Sidecar(Record):
     reset: str = ""
 
     def __post_init__(self) -> None:
-        super(Sidecar, self).__post_init__()  # the short form does not work in a class with slots=True
+        super(Sidecar, self).__post_init__()  # super() without arguments fails in a dataclass with slots=True
         check_number(self.floor, "floor")
         check_number(self.base, "base")
         if not isinstance(self.reset, str):
@@ -166,20 +165,19 @@ class Sidecar(Record):
 
     @property
     def is_deleting(self) -> bool:
-        """Whether the data may still have to be removed: nothing was recorded after the deletion."""
+        """Whether the last record is a deletion, in which case the data file may not be unlinked yet."""
         return self.revision == self.floor
 
 
 _VERSION: Final = 2
 
-# 64 bytes, which fit into an inode of ext4. With a block of its own, the attribute would cost as much as all other
-# fencing.
+# 64 bytes fit in an ext4 inode. A separate block for the attribute would double the cost of fencing.
 _COMPACT: Final = struct.Struct(">BQQQ32s7s")
 
 
 @dataclass(frozen=True, slots=True)
 class Tag:
-    """The record in a data file's attribute, as it was read. ``mark`` is complete only if ``is_complete``."""
+    """A decoded extended attribute. Without a sidecar, a compact tag's ``mark`` is incomplete."""
 
     raw: bytes
     revision: int
@@ -193,17 +191,16 @@ class Tag:
 
 @dataclass(frozen=True, slots=True)
 class FullTag(Record):
-    """The long form, for what the short one cannot tell."""
+    """The JSON form of a tag, for marks that the compact form cannot represent."""
 
 
 class TagCodec:
-    """Writes and reads one resource's tags.
+    """Encoder and decoder for one resource's tags.
 
-    The short form has the token, the last op and its digest, the revision, and a hash of the resource's name. Lock and
-    holder are those of the sidecar that has the same token: the sidecar's token is raised before data with that token
-    comes, and one token has one holder and one lock. The token that wrote is the tag's own. Where that does not give
-    the mark as it has to be (data that was adopted, a deletion's reply that an uncounted write leaves standing), the
-    tag is written in full.
+    The compact form holds the token, the last op and its digest, the revision, and a hash of the resource's name. It
+    implies that this token wrote the data. Lock and holder come from the sidecar, which is raised to the token before
+    the data is written. A mark that this cannot reproduce (adopted data, or a deletion's reply that remains after an
+    unnumbered write) is stored as a `FullTag`.
     """
 
     def __init__(self, resource: str) -> None:
@@ -224,7 +221,7 @@ class TagCodec:
         return encode_record(FullTag(self._resource, mark, revision))
 
     def decode(self, raw: bytes, sidecar: Mark | None) -> Tag | None:
-        """``None`` for the tag of another resource: its data was copied here. Raises `MarkCorrupt`."""
+        """Parse a tag, or return ``None`` if it was copied from another resource. Raises `MarkCorrupt`."""
         if raw[:1] == b"{":
             full = decode_record(FullTag, raw, self._resource)
             return Tag(raw, full.revision, full.mark, True) if full.resource == self._resource else None

@@ -10,11 +10,11 @@ metadata, it would not affect the ETag, which is usually a hash of the content, 
 would still succeed after a claim or a write of identical bytes. Each pointer contains a new random number, so every
 accepted change produces a new ETag.
 
-- ``_s3`` and ``_object_store`` define the public classes, and ``_receiver`` their shared base.
+- ``_s3`` and ``_azure_gcs`` define the public classes, and ``_receiver`` their shared base.
 - ``_resource`` updates a pointer and resolves ambiguous responses. ``_pointer`` defines its format and the keys.
 - ``_objects`` is the storage interface that ``_boto3`` and ``_obstore`` implement. ``_errors`` translates their errors,
   and ``_backoff`` schedules retries.
 - ``_staged`` holds uncommitted streams and datasets, and ``_versions`` retains and removes old versions.
 - ``_multipart`` uploads in parts, ``_reader`` reads with range requests, and ``_threads`` runs requests concurrently.
-- ``_probe`` tests conditional writes, and ``_rules`` checks lifecycle rules.
+- ``_probe`` tests conditional writes, and ``_lifecycle`` checks S3 lifecycle rules.
 """

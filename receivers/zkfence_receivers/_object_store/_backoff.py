@@ -1,4 +1,4 @@
-"""Backoff: how long a request goes on."""
+"""Retry delays and deadlines for object store requests."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ import random
 import time
 from typing import Final
 
-_FIRST_PAUSE: Final = 0.02  # seconds: doubles …
-_LAST_PAUSE: Final = 2.0  # … up to this: some stores take one write of an object in a second
+_FIRST_PAUSE: Final = 0.02  # seconds; doubles after each retry
+_LAST_PAUSE: Final = 2.0  # some stores allow only one write per object per second
 
 
 class Backoff:
-    """One deadline for the whole of a request, and pauses that grow, with jitter."""
+    """Exponential backoff with jitter, and one deadline for the whole request."""
 
     def __init__(self, timeout: float) -> None:
         self.timeout = timeout
@@ -23,7 +23,7 @@ class Backoff:
         return time.monotonic() >= self._deadline
 
     def pause(self) -> None:
-        """Wait a little, not past the deadline."""
+        """Sleep until the next attempt, but not past the deadline."""
         left = max(0.0, self._deadline - time.monotonic())
         time.sleep(min(left, self._pause * random.uniform(0.5, 1.0)))  # noqa: S311
         self._pause = min(2 * self._pause, _LAST_PAUSE)

@@ -1,4 +1,4 @@
-"""BotoObjects: the objects of an S3-style store, by boto3."""
+"""The boto3 implementation of `Objects`, for S3 and compatible stores."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ _ON_OUR_SIDE: Final = (NoCredentialsError, NoRegionError, ParamValidationError, 
 
 
 class BotoObjects(Objects):
-    """See `Objects`. ``put_options``: the user's, for bodies."""
+    """Access to an S3 bucket through boto3. ``put_options`` are the user's ``put_object`` arguments for bodies."""
 
     raises = (BotoCoreError, ClientError, OSError)
     no_etag = '"00000000000000000000000000000000"'
@@ -66,7 +66,7 @@ class BotoObjects(Objects):
         self._client = client
         self._bucket = bucket
         self._for_bodies = put_options
-        # A bucket's policy may ask for it on every object. (Not so the storage class: pointers are read all the time.)
+        # A bucket policy may require encryption on every object. The other options apply only to bodies.
         self._for_all = {name: value for name, value in put_options.items() if name in _ENCRYPTION}
 
     def hasty(self) -> BotoObjects:
@@ -112,7 +112,7 @@ class BotoObjects(Objects):
         return self._first(prefix) is not None
 
     def has(self, key: str) -> bool:
-        return self._first(key) == key  # some stores refuse such a key in a path
+        return self._first(key) == key  # use a listing, because some stores reject unusual keys in a URL
 
     def _first(self, prefix: str) -> str | None:
         listed = self._ask(self._client.list_objects_v2, Prefix=prefix, MaxKeys=1).get("Contents", [])
@@ -162,8 +162,7 @@ class BotoObjects(Objects):
         return [error["Key"] for error in self._ask(self._client.delete_objects, Delete=batch).get("Errors", [])]
 
     def lifecycle(self) -> tuple[list[dict[str, Any]], int]:
-        """The bucket's rules, and up to how many bytes an object is not moved into an archive unless its rule says more
-        of its size."""
+        """Return the bucket's lifecycle rules, and the default size in bytes below which objects are not archived."""
         try:
             answer = self._ask(self._client.get_bucket_lifecycle_configuration)
         except Failed as failed:
@@ -181,7 +180,7 @@ class BotoObjects(Objects):
 
 
 def failed_call(error: Exception, *, repeated: bool = False) -> Failed:
-    """What an error of boto3's says. boto3 sends by itself again, and what it raises is only about the last copy."""
+    """Classify a boto3 error. boto3 retries internally, so the error describes only the last attempt."""
     if isinstance(error, _ON_OUR_SIDE):
         return Failed(error, Kind.REJECTED, type(error).__name__, repeated=repeated)
     if not isinstance(error, ClientError):
@@ -195,20 +194,20 @@ def failed_call(error: Exception, *, repeated: bool = False) -> Failed:
 
 
 def check_client(client: object) -> None:
-    """Raises TypeError for what is no boto3 client for S3."""
+    """Raise `TypeError` unless ``client`` is a boto3 S3 client."""
     if not isinstance(client, BaseClient) or client.meta.service_model.service_name != "s3":
         raise TypeError(f"client must be created with boto3.client('s3'), got {client!r}")
 
 
 def check_bucket(bucket: object) -> str:
-    """Return ``bucket``; raises TypeError for what names none."""
+    """Return ``bucket``, or raise `TypeError` if it is not a non-empty string."""
     if not isinstance(bucket, str) or not bucket:
         raise TypeError(f"bucket must be a non-empty string, got {bucket!r}")
     return bucket
 
 
 def check_put_options(options: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return ``options``; raises TypeError and ValueError."""
+    """Return a validated copy of ``options``. Raises `TypeError` or `ValueError`."""
     if options is None:
         return {}
     if not isinstance(options, Mapping):

@@ -1,4 +1,4 @@
-"""What an object store, or its client, answers instead of success; and the same in a receiver's words."""
+"""Classification of object store errors, and their translation to public errors."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _TOO_OFTEN: Final = "the store throttled every attempt until the request timed o
 _HINTS: Final = {
     "AccessDenied": _NEEDS,
     "AllAccessDisabled": _NEEDS,
-    "403": _NEEDS,  # a HEAD's answer has no body that could say more
+    "403": _NEEDS,  # a HEAD response has no body, and thus no error code
     "AuthorizationHeaderMalformed": "the client's region is wrong; configure the bucket's region",
     "EntityTooLarge": "the data is too large for one PUT (5 GB on most stores); use handle.open()",
     "ExpiredToken": "the client's credentials have expired",
@@ -52,7 +52,7 @@ _WITHOUT_CHECKSUMS: Final = (
 
 
 def translate(resource: str, failed: Failed) -> ReceiverError:
-    """The error to raise where it is certain that nothing was changed."""
+    """Return the public error for a request that certainly changed nothing."""
     where = f"{resource!r}: " if resource else ""
     if failed.code in ("NotImplemented", "InvalidArgument") and "checksum" in str(failed).lower():
         return StoreFailed(
@@ -83,10 +83,10 @@ def translated(resource: str) -> Iterator[None]:
 
 
 class Failed(Exception):
-    """One call that failed; never leaves the receiver.
+    """A failed call to the store. Internal: the receiver translates it to a public error.
 
-    ``unclear``: whether some copy of it may have been carried out all the same; ``repeated``: whether it was sent more
-    than once, by the client or by us. ``busy``: the store is asked too often. ``answered``: it has said something.
+    ``unclear``: an attempt may have been applied despite the error. ``repeated``: the client or the receiver sent the
+    call more than once. ``busy``: the store is throttling requests. ``answered``: the store sent a response.
     """
 
     def __init__(
@@ -110,7 +110,7 @@ class Failed(Exception):
 
 
 class InDoubt(Exception):
-    """A change was sent, and whether it was or will be applied cannot be found out; never leaves the receiver."""
+    """Internal error for a change that was sent, but whose outcome cannot be determined."""
 
 
 def busy(resource: str) -> StoreBusy:
@@ -122,16 +122,16 @@ def busy(resource: str) -> StoreBusy:
 
 
 class Kind(enum.Enum):
-    """What a failure says."""
+    """The category of a failed call."""
 
-    MISSING = "missing"  # no such object
-    CONDITION = "condition"  # the condition was not met, or somebody else was at it
-    REJECTED = "rejected"  # the store will not do it, whoever asks again
-    TROUBLE = "trouble"  # anything else: no answer, or 'something went wrong here'
+    MISSING = "missing"  # the object does not exist
+    CONDITION = "condition"  # the precondition failed, or a concurrent write conflicted
+    REJECTED = "rejected"  # a permanent error, which a retry cannot fix
+    TROUBLE = "trouble"  # any other failure, such as a timeout or a server error
 
 
 def kind_of(status: int) -> Kind:
-    """What an HTTP status says that is no success, but for 404."""
+    """Classify an HTTP error status other than 404."""
     if status in _CONFLICT:
         return Kind.CONDITION
     return Kind.REJECTED if 300 <= status < 500 and status not in _TRY_AGAIN else Kind.TROUBLE

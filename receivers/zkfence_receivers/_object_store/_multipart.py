@@ -1,6 +1,6 @@
 """A multipart upload to S3 with bounded memory.
 
-boto3's managed transfer does not fit: it pulls from a file, and its fixed part size limits a stream to 80 GB.
+boto3's managed transfer is unsuitable: it reads from a file, and its fixed part size limits a stream to 80 GB.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ if TYPE_CHECKING:
     from types_boto3_s3 import S3Client
 
 _IN_FLIGHT: Final = 48 * 2**20  # bytes
-_EQUAL_PARTS: Final = 6400  # 100 GiB, because some services reject parts of different sizes
-_DOUBLE_AFTER: Final = 300  # further parts, which reaches 8 TiB
+_EQUAL_PARTS: Final = 6400  # parts keep one size for the first 100 GiB, because some services reject unequal parts
+_DOUBLE_AFTER: Final = 300  # then the size doubles every this many parts, which allows 8 TiB in total
 _LARGEST_PART: Final = 5 * 2**30
 
 
 class MultipartUpload(Upload):
-    """``send`` makes one request with a method of ``client``."""
+    """An S3 multipart upload. ``send`` performs one request by calling a method of ``client``."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""ObjectStoreReceiver: Azure Blob Storage and Google Cloud Storage, by obstore."""
+"""`ObjectStoreReceiver`, for Azure Blob Storage and Google Cloud Storage through obstore."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class ObjectStoreReceiver(BucketReceiver):
         retention: Duration = RETENTION,
         durability: Literal["verify", "asserted"] = "verify",
     ) -> None:
-        from . import _obstore  # who has such a store has obstore; the name alone can be imported without it
+        from . import _obstore  # deferred, so that this class can be imported without obstore
 
         super().__init__(prefix=prefix, timeout=timeout, retention=retention, durability=durability)
         self._store = _obstore.check_store(store)

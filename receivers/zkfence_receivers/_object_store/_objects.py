@@ -1,4 +1,4 @@
-"""Objects: what the receivers use of an object store, whoever sends the requests."""
+"""The client-independent interface to an object store, with retries after throttling."""
 
 from __future__ import annotations
 
@@ -16,25 +16,25 @@ from ._errors import Failed, Kind
 T = TypeVar("T")
 
 PART: Final = 16 * 2**20
-MAX_PARTS: Final = 10_000  # on S3, R2 and Google
+MAX_PARTS: Final = 10_000  # the limit on S3, R2 and Google Cloud Storage
 
 _log: Final = logging.getLogger("zkfence")
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """An object's bytes, and the ETag that belongs to them (on Google Cloud Storage, the generation)."""
+    """An object's content and ETag (its generation on Google Cloud Storage)."""
 
     data: bytes
     etag: str
-    size: int  # of the whole object
+    size: int  # size of the whole object, even for a range request
 
 
 class Upload(ABC):
     """A multipart upload. Its methods raise `Failed`."""
 
     part_size: int
-    """Of the next part."""
+    """The size of the next part, in bytes."""
 
     max_parts = MAX_PARTS
 
@@ -47,21 +47,20 @@ class Upload(ABC):
 
     @abstractmethod
     def abort(self) -> None:
-        """Release the parts. The object may exist afterwards."""
+        """Discard the uploaded parts. The object may still exist afterwards."""
 
 
 class Objects(ABC):
-    """The objects of one bucket, for one request. Every method raises `Failed`, and nothing else.
+    """Access to one bucket for the duration of one request. Methods raise only `CallFailed`.
 
-    A store that says that it is asked too often is asked again until ``backoff`` is over; everything else is for the
-    client to repeat, as the user has told it.
+    Throttled calls are retried until ``backoff`` expires. Other retries are left to the client's own configuration.
     """
 
     raises: ClassVar[tuple[type[Exception], ...]]
-    """What the client's calls raise."""
+    """The exception types that the client raises."""
 
     no_etag: str
-    """In the form of an ETag, and no object has it."""
+    """A well-formed ETag that matches no object."""
 
     keeps_directory_markers = False
     """Whether the client lists objects whose keys end in a slash, but cannot delete them."""
@@ -72,92 +71,91 @@ class Objects(ABC):
 
     @abstractmethod
     def hasty(self) -> Self:
-        """The same, for who does not ask a busy store again."""
+        """Return a copy that does not retry throttled calls."""
 
     @abstractmethod
     def get(self, key: str, part: range | None = None) -> Found | None:
-        """The object, ``None`` where there is none."""
+        """Return the object or a byte range of it, or ``None`` if it does not exist."""
 
     @abstractmethod
     def replace(self, key: str, data: bytes, etag: str | None) -> None:
-        """Write the object if it still has ``etag``; ``None``: if there is none."""
+        """Write the object if its ETag is still ``etag``. With ``None``, write it only if it does not exist."""
 
     @abstractmethod
     def copy(self, source: str, key: str) -> None:
-        """Copy the object ``source`` as it is."""
+        """Copy the object ``source`` to ``key``."""
 
     @abstractmethod
     def size(self, key: str) -> int | None:
-        """How many bytes an object has, ``None`` where there is none."""
+        """Return the object's size in bytes, or ``None`` if it does not exist."""
 
     @abstractmethod
     def delete(self, key: str) -> None:
-        """Delete an object that may be there."""
+        """Delete an object if it exists."""
 
     @abstractmethod
     def any(self, prefix: str) -> bool:
-        """Whether some object's key begins with ``prefix``, which ends with a slash."""
+        """Return whether any key starts with ``prefix``, which must end with a slash."""
 
     @abstractmethod
     def has(self, key: str) -> bool:
-        """Whether there is the object, also for a key that cannot be asked for (``..``)."""
+        """Return whether the object exists. Accepts keys that are invalid in a URL, such as ``..``."""
 
     @abstractmethod
     def entries(self, prefix: str) -> Iterator[tuple[str, Entry]]:
-        """The objects under ``prefix``, which ends with a slash, in any order. Pages are fetched on demand."""
+        """Yield the objects under ``prefix``, which ends with a slash, in any order. Pages are fetched on demand."""
 
     @abstractmethod
     def children(self, prefix: str) -> list[str]:
-        """The names of the objects and directories directly under ``prefix``."""
+        """Return the names of the objects and directories directly under ``prefix``."""
 
     @abstractmethod
     def url(self, key: str) -> str:
-        """The address that other tools use."""
+        """Return the object's URL, for use by other tools."""
 
     @abstractmethod
     def upload(self, key: str, part_size: int, *, may_grow: bool) -> Upload:
-        """Start writing a large body. ``may_grow``: its size is unknown, so later parts may have to be larger."""
+        """Start a multipart upload. Pass ``may_grow`` if the size is unknown, so that later parts can be larger."""
 
     @abstractmethod
     def _delete_batch(self, keys: list[str]) -> list[str]:
-        """Returns the keys that were not deleted."""
+        """Delete several objects in one request, and return the keys that were not deleted."""
 
     def uploads(self, prefix: str) -> list[tuple[str, str]]:
-        """Key and id of each unfinished multipart upload, if the client can list them."""
+        """Return the key and id of each unfinished multipart upload, if the client can list them."""
         return []
 
     def abort_upload(self, key: str, upload: str) -> None:
-        """Abort one of `uploads`."""
+        """Abort a multipart upload returned by `uploads`."""
         raise NotImplementedError
 
     def delete_batches(self, keys: list[str]) -> Iterator[str]:
-        """Yields the keys that still need a `delete`, which also reports why a batch failed."""
+        """Delete ``keys`` in batches, and yield those that still need an individual `delete`, which reports errors."""
         for start in range(0, len(keys), 1000):
             left = keys[start : start + 1000]
-            with suppress(Failed):  # not every store has batches
+            with suppress(Failed):  # not every store supports batch deletion
                 left = self._delete_batch(left) if len(left) > 1 else left
             yield from left
 
     @abstractmethod
     def _create_body(self, key: str, data: bytes) -> None:
-        """Write a body, with the user's options, if there is no such object."""
+        """Create a body with the user's options, on the condition that the key does not exist."""
 
     @abstractmethod
     def _failed(self, error: Exception, *, repeated: bool) -> Failed:
-        """What an error of the client's says."""
+        """Classify an exception raised by the client."""
 
     def put_body(self, key: str, data: bytes) -> None:
-        """Write a body."""
+        """Create a body. This is idempotent."""
         try:
-            # Nobody else writes this key, but a bucket's policy may want a condition.
+            # The key is unique, but a bucket policy may require conditional writes.
             self._create_body(key, data)
         except Failed as failed:
             if failed.kind is not Kind.CONDITION or self.size(key) != len(data):
-                raise  # otherwise an earlier copy of this very request was carried out
+                raise  # otherwise, an earlier attempt of this request created the object
 
     def discard(self, key: str) -> None:
-        """Delete an object that nobody will look for; what is left is litter, no harm. So who has just waited in vain
-        for the store does not wait for this too."""
+        """Delete an unreferenced object on a best-effort basis. Skipped if the last call got no response."""
         if self._answers:
             try:
                 self.delete(key)
@@ -165,7 +163,7 @@ class Objects(ABC):
                 _log.warning("could not delete the unused object %r: %s", key, failed)
 
     def _find(self, call: Callable[..., T], *positional: Any, **named: Any) -> T | None:
-        """`_ask`, and ``None`` where there is no such object."""
+        """Like `_call`, but return ``None`` if the object does not exist."""
         try:
             return self._ask(call, *positional, **named)
         except Failed as failed:

@@ -1,4 +1,4 @@
-"""ObstoreObjects: the objects of Azure Blob Storage and Google Cloud Storage, by obstore."""
+"""The obstore implementation of `Objects`, for Azure Blob Storage and Google Cloud Storage."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ _KINDS: Final[dict[type[Exception], Kind]] = {
     PermissionDeniedError: Kind.REJECTED,
     PreconditionError: Kind.CONDITION,
     UnauthenticatedError: Kind.REJECTED,
-    ValueError: Kind.REJECTED,  # not sent: obstore refuses the key
+    ValueError: Kind.REJECTED,  # obstore rejected the key without sending a request
 }
-# obstore tells these things in its texts only. Where a new one has other texts, more failures are held to be unclear.
+# obstore reports these details only in its messages. If their wording changes, more failures count as ambiguous.
 _STATUS: Final = re.compile(r"status code: ([0-9]{3})")
 _BATCH_STATUS: Final = re.compile(r"Generic MicrosoftAzure error: Bulk delete request failed .* \(code: ([0-9]{3})\)$")
 _SENT_ONCE: Final = re.compile(r"^\s*retries: 0,$", re.MULTILINE)
@@ -45,14 +45,14 @@ _DETAILS: Final = "\n\nDebug source:"
 
 
 class ObstoreObjects(Objects):
-    """See `Objects`."""
+    """Access to an Azure container or a Google Cloud Storage bucket through obstore."""
 
     raises = (BaseError, OSError, ValueError)
 
     def __init__(self, store: AnyStore, backoff: Backoff) -> None:
         super().__init__(backoff)
         self._store = store
-        # Google has conditions on an object's generation only, a number that rises with each write.
+        # Google Cloud Storage supports conditions only on an object's generation, which increases with each write.
         self._condition: Literal["version", "e_tag"] = "version" if isinstance(store, GCSStore) else "e_tag"
         self.no_etag = "1" if isinstance(store, GCSStore) else '"0x0"'
         self.keeps_directory_markers = isinstance(store, GCSStore)  # obstore strips a key's trailing slash
@@ -75,7 +75,7 @@ class ObstoreObjects(Objects):
         self._ask(obstore.put, self._store, key, data, mode="create")
 
     def copy(self, source: str, key: str) -> None:
-        # Through here: Azure may still be at work on a copy of its own when it answers.
+        # Download and upload, because a server-side copy on Azure may still be running when the call returns.
         found = self._ask(lambda: bytes(obstore.get(self._store, source).bytes()))
         self.put_body(key, found)
 
@@ -94,7 +94,7 @@ class ObstoreObjects(Objects):
             return self.size(key) is not None
         except Failed as failed:
             if isinstance(failed.error, ValueError):
-                return False  # obstore can name no such object
+                return False  # obstore cannot address this key
             raise
 
     def entries(self, prefix: str) -> Iterator[tuple[str, Entry]]:
@@ -103,7 +103,7 @@ class ObstoreObjects(Objects):
 
         def next_page() -> Any:
             nonlocal pages
-            # A listing that failed reports its end next, so a retry has to start a new one.
+            # A failed listing appears exhausted afterwards, so a retry must start a new one.
             listing = pages or obstore.list(self._store, prefix, offset=last, chunk_size=500)
             pages = None
             page, pages = next(listing, None), listing
@@ -130,7 +130,7 @@ class ObstoreObjects(Objects):
         return "/".join(filter(None, (bucket, store.prefix, key)))
 
     def upload(self, key: str, part_size: int, *, may_grow: bool) -> Upload:
-        del may_grow  # obstore's parts are always equal
+        del may_grow  # obstore always uses parts of equal size
         return _Writer(self.hasty()._ask, self._store, key, part_size)  # retrying a write would append it twice
 
     def _delete_batch(self, keys: list[str]) -> list[str]:
@@ -186,11 +186,11 @@ class _Writer(Upload):
             self.complete()
 
 
-_at_work = 0  # the process in which requests have been sent
+_at_work = 0  # the process that sent the first request
 
 
 def _check_process() -> None:
-    """obstore's threads stay with the parent, and in a forked child a request would wait for them for ever."""
+    """Reject calls in a forked child, where they would hang because obstore's threads do not survive a fork."""
     global _at_work
     _at_work = _at_work or os.getpid()
     if _at_work != os.getpid():
@@ -198,7 +198,7 @@ def _check_process() -> None:
 
 
 def check_store(store: object) -> AnyStore:
-    """Return ``store``; raises TypeError for what is none, or one that has a receiver of its own."""
+    """Return ``store``, or raise `TypeError` if it is not a supported obstore store."""
     if isinstance(store, AzureStore | GCSStore | MemoryStore):
         return store
     raise TypeError(

@@ -1,4 +1,4 @@
-"""Pointer: a resource's mark, and which object holds its data."""
+"""The format of a pointer, which holds a resource's mark and current body, and the layout of object keys."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from ..words import InvalidName, Mark, MarkCorrupt, Stamp, Token, encode_compone
 from ..words._encoding import load_object
 
 FORMAT: Final = 1
-_DATASET: Final = {"v": 2, "form": "dataset"}  # earlier releases must not take a manifest for data
-HISTORY: Final = 32  # changes that a pointer remembers
+_DATASET: Final = {"v": 2, "form": "dataset"}  # version 2 stops earlier releases from reading a manifest as data
+HISTORY: Final = 32  # number of change ids that a pointer keeps
 _KEYS: Final = frozenset({"v", "mark", "body", "history"})
 _BODY_KEYS: Final = frozenset({"key", "size", "sha256"})
-_NOTHING: Final = ""  # stands in a history for 'there was no pointer'
+_NOTHING: Final = ""  # history entry for the state before the first pointer
 
 
 @dataclass(frozen=True, slots=True)
 class Pointer:
-    """``history``: the random numbers of this change and of those before it, the last is its own.
+    """A resource's mark and current body. ``history`` holds the random ids of recent changes, ending with this one.
 
-    The numbers make every pointer, and so its ETag, different from all others. And they tell those who got no answer
-    whether their change was accepted, even if others were accepted after it.
+    The ids make every pointer, and thus its ETag, unique. After a lost response, they also show whether a change was
+    applied, even if other changes followed it.
     """
 
     mark: Mark
@@ -37,15 +37,15 @@ class Pointer:
 
     @classmethod
     def after(cls, before: Pointer | None, mark: Mark, body: Body | None, *, is_dataset: bool = False) -> Self:
-        """The pointer that is to replace ``before``. ``is_dataset`` applies only to the first one."""
+        """Return the successor of ``before``. ``is_dataset`` applies only to a resource's first pointer."""
         is_dataset = is_dataset if before is None else before.is_dataset
         history = (_NOTHING,) if before is None else before.history
         return cls(mark, body, (*history[1 - HISTORY :], secrets.token_hex(8)), is_dataset)
 
     def fate(self, current: Pointer | None) -> Fate:
-        """What became of this one, sent to replace the one before it in its history; ``current`` was read later.
+        """Return the outcome of writing this pointer, given the ``current`` pointer that was read afterwards.
 
-        Sound because a conditional write replaces exactly the pointer that it names, and no pointer comes back.
+        This is sound because a conditional write replaces exactly one predecessor, and no pointer value ever recurs.
         """
         before, own = self.history[-2:]
         found = (_NOTHING,) if current is None else current.history
@@ -56,7 +56,7 @@ class Pointer:
         return Fate.NEVER if before in found else Fate.UNKNOWN
 
     def to_json(self) -> bytes:
-        """Versioned JSON."""
+        """Serialize the pointer as versioned JSON."""
         body = self.body and {"key": self.body.key, "size": self.body.size, "sha256": self.body.sha256}
         fields = {"v": FORMAT, "mark": json.loads(self.mark.to_json()), "body": body, "history": self.history}
         if self.is_dataset:
@@ -65,7 +65,7 @@ class Pointer:
 
     @classmethod
     def from_json(cls, text: bytes, resource: str) -> Self:
-        """Read `to_json`'s form; raises `MarkCorrupt` for anything else, a newer format version among it."""
+        """Parse the output of `to_json`. Raises `MarkCorrupt` for invalid input or a newer format version."""
         try:
             fields = load_object(text)
             is_dataset = all(fields.get(name) == value for name, value in _DATASET.items())
@@ -86,7 +86,7 @@ class Pointer:
 
 @dataclass(frozen=True, slots=True)
 class Body:
-    """``key`` of the object, ``size`` in bytes, ``sha256`` in hex (``None`` where the store made the copy)."""
+    """A reference to a data object. ``size`` is in bytes, and ``sha256`` is hex, or ``None`` for an adopted copy."""
 
     key: str
     size: int
@@ -98,12 +98,12 @@ class Body:
 
 
 class Fate(enum.Enum):
-    """What became of a pointer that was sent."""
+    """The outcome of a conditional pointer write."""
 
     APPLIED = "applied"
-    OPEN = "open"  # not applied so far; a copy that is still under way may be
-    NEVER = "never"  # not applied, and no copy of it ever will be
-    UNKNOWN = "unknown"  # too much has happened since
+    OPEN = "open"  # not applied yet, but an attempt in flight still could be
+    NEVER = "never"  # not applied, and another change has replaced its predecessor
+    UNKNOWN = "unknown"  # the history no longer reaches back far enough
 
 
 def _body(fields: object) -> Body | None:
@@ -123,7 +123,7 @@ def _history(numbers: object) -> tuple[str, ...]:
     return tuple(numbers)
 
 
-_MAX_PREFIX: Final = 256  # bytes; a key has at most 1,024
+_MAX_PREFIX: Final = 256  # bytes; a whole key is limited to 1,024
 _MAX_COMPONENT: Final = 240  # bytes; stores that keep objects as files allow 255
 
 
@@ -131,9 +131,9 @@ _MAX_COMPONENT: Final = 240  # bytes; stores that keep objects as files allow 25
 class Keys:
     """The keys of one resource's objects.
 
-    ``plain`` is where an application that knows nothing of zkfence has the data; ``unencoded``, where it may have it
-    under a name that we encode, unless there is a ``namesake``: the pointer of a resource whose encoded name that is.
-    Everything of ours is under ``.zkfence/``; no encoded name begins with a dot.
+    ``plain`` is where an application without zkfence would store the data. ``unencoded`` is the same without
+    percent-encoding; an object there belongs to another resource if that one's pointer, ``namesake``, exists. The
+    receiver's own objects are under ``.zkfence/``, and no encoded name starts with a dot.
     """
 
     plain: str
@@ -152,7 +152,7 @@ class Keys:
 
     @classmethod
     def at(cls, prefix: str, component: str) -> Self:
-        """From the encoded name alone. For a long name, only the keys under ``.zkfence/`` are right."""
+        """Return the keys for an encoded name. For a hashed long name, only those under ``.zkfence/`` are valid."""
         return cls._of(prefix, unquote(component), component)
 
     @classmethod
@@ -174,17 +174,17 @@ class Keys:
         )
 
     def new_body(self, stamp: Stamp) -> str:
-        """A key that no other body has or will have; it tells whose it was."""
+        """Return a unique body key that contains the writer's token."""
         return self.bodies + new_version(stamp)
 
     def token_of(self, body: str) -> Token | None:
-        """Whose body it is; ``None`` where the key is none of ours."""
+        """Return the token in a body key, or ``None`` if the key is not a body of this resource."""
         found = VERSION.fullmatch(body.removeprefix(self.bodies))
         return Token(int(found[1])) if found and body.startswith(self.bodies) else None
 
 
 def probe_key(prefix: str) -> str:
-    """A key for an object that only a look at the store uses."""
+    """Return a unique key for a temporary probe object."""
     return f"{prefix}/.zkfence/.probe/{secrets.token_hex(8)}"
 
 
@@ -200,7 +200,7 @@ def check_prefix(prefix: str) -> str:
 
 
 def _component(resource: str) -> str:
-    # "!" is in no encoded name: no short name looks like a long one.
+    # Encoded names never contain "!", so a short name cannot collide with a hashed one.
     component = encode_component(resource)
     if len(component) <= _MAX_COMPONENT:
         return component

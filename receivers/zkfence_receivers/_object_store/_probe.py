@@ -1,4 +1,4 @@
-"""The probe: whether a store keeps conditions, found out by trying."""
+"""A runtime test of whether a store enforces conditional writes."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from ._objects import Objects
 from ._pointer import probe_key
 from ._threads import in_thread
 
-_AT_ONCE: Final = 5  # writers in a burst; boto3 has ten connections
-_START: Final = 10.0  # seconds that they wait for each other
+_AT_ONCE: Final = 5  # boto3's default pool has ten connections
+_START: Final = 10.0  # seconds that the writers wait for each other at the barrier
 _NOT_READ: Final = "a read did not return the last acknowledged write, or a rejected write was applied"
 _TWO_STEPS: Final = (
     "its conditional writes are not atomic, so two conflicting writes can both succeed, or its ETags do not change "
@@ -23,13 +23,13 @@ _TWO_STEPS: Final = (
 
 
 class Unfit(Exception):
-    """The store does not do what the receiver needs; the message says what."""
+    """The store lacks a guarantee that the receiver needs. The message names it."""
 
 
 def probe(objects: Objects, prefix: str) -> None:
-    """Try conditional writes on objects of its own, and remove them. Raises `Unfit` and `Failed`.
+    """Test conditional writes on temporary objects. Raises `ProbeFailed` or `CallFailed`.
 
-    Some stores take one write of an object in a second, so each object gets few.
+    Each object gets few writes, because some stores allow only one write per object per second.
     """
     with _trial(objects, prefix) as key:
         _accepted(objects, key, b"first", None)
@@ -46,7 +46,7 @@ def probe(objects: Objects, prefix: str) -> None:
 
 
 def _accepted(objects: Objects, key: str, data: bytes, etag: str | None) -> bool:
-    """Raises `Failed` where the answer is neither yes nor no."""
+    """Return whether a conditional write succeeded. Raises `CallFailed` for errors other than a failed condition."""
     try:
         objects.replace(key, data, etag)
     except Failed as failed:
@@ -57,7 +57,7 @@ def _accepted(objects: Objects, key: str, data: bytes, etag: str | None) -> bool
 
 
 def _burst(objects: Objects, key: str, etag: str | None) -> None:
-    """Let several write at once. Raises `Unfit` where two are told that they won, or nothing was written."""
+    """Race several conditional writes. Raises `ProbeFailed` if more than one succeeds or none is applied."""
     start, hasty = threading.Barrier(_AT_ONCE, timeout=_START), objects.hasty()
     datas = [f"{etag} {number}".encode() for number in range(_AT_ONCE)]
 
@@ -75,7 +75,7 @@ def _burst(objects: Objects, key: str, etag: str | None) -> None:
     winners = sum(future.result() for future in writes)
     if winners > 1:
         raise Unfit(_TWO_STEPS)
-    if winners == 0:  # too many for the store, or the winner has sent it twice, and was told of the second time
+    if winners == 0:  # all were throttled, or the client retried the winning write and reported its conflict
         _accepted(objects, key, datas[0], etag)
     found = objects.get(key)
     if found is None or found.data not in datas:

@@ -11,7 +11,7 @@ from .._versions._sweep import version_removed
 from ._errors import translated
 from ._objects import Objects
 
-# Read-ahead doubles while reads are sequential: a Parquet footer is cheap, and a full scan needs few requests.
+# Read-ahead doubles during sequential reads, so a Parquet footer is cheap to read and a full scan needs few requests.
 _FIRST_WINDOW: Final = 2**18
 _LAST_WINDOW: Final = 2**24
 

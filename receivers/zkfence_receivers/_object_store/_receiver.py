@@ -1,4 +1,4 @@
-"""BucketReceiver: the contract on an object store, whichever client it is reached by."""
+"""The client-independent part of the object store receivers."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ Durability = Literal["verified", "unverified", "asserted"]
 
 
 class BucketReceiver(VersionedReceiver):
-    """What the receivers of object stores share: all but the client."""
+    """Base class of `S3Receiver` and `ObjectStoreReceiver`. Subclasses supply the client."""
 
     def __init__(
         self, *, prefix: str, timeout: Duration, retention: Duration, durability: Literal["verify", "asserted"]
@@ -119,7 +119,7 @@ class BucketReceiver(VersionedReceiver):
             if request.action is Action.READ:
                 return _read(stored, request)
             try:
-                retain = is_dataset or self._retention > 0  # only a sweep removes a dataset
+                retain = is_dataset or self._retention > 0  # a dataset's files are removed only by a sweep
                 return Change(stored, request, is_dataset=is_dataset, retain=retain).carry_out()
             except InDoubt as error:
                 raise OutcomeUnknown(resource, request.stamp, str(error), claiming=request.action in CLAIMS) from error
@@ -174,10 +174,10 @@ class BucketReceiver(VersionedReceiver):
 
     @abstractmethod
     def _objects(self, backoff: Backoff) -> Objects:
-        """For one request, which begins."""
+        """Return the store interface for a new request."""
 
     def _doubt(self, objects: Objects, resource: str) -> str:
-        """What else is to be said of a store that keeps conditions. Raises `UnsafeStore` and `Failed`."""
+        """Run store-specific checks and return a warning, or ``""``. Raises `UnsafeStore` or `CallFailed`."""
         del objects, resource
         return ""
 
@@ -228,7 +228,7 @@ def _read(stored: StoredResource, request: Request) -> Reply:
         data = stored.content(body)
         if data is not None:
             return Reply(data=data, existed=True)
-        # A newer write has replaced it in between, or it was deleted past us.
+        # The body was replaced by a concurrent write, or deleted outside the receiver.
         if body == gone:
             raise StoreFailed(
                 resource, f"{resource!r}: {body.key!r} was removed by a client that bypassed the receiver"

@@ -1,4 +1,4 @@
-"""StoredResource: one resource's objects, and the conditional write that changes them."""
+"""Reading a resource's objects, and changing them with a compare-and-swap of the pointer."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ._staged import ObjectDataset, ObjectStream
 
 
 class StoredResource:
-    """The objects of ``resource``. Raises `Failed` for what the store says, and the public errors."""
+    """Operations on one resource's objects. Methods raise `CallFailed` for store errors, as well as public errors."""
 
     def __init__(self, objects: Objects, keys: Keys, resource: str) -> None:
         self._objects = objects
@@ -28,7 +28,7 @@ class StoredResource:
         self.backoff = objects.backoff
 
     def pointer(self) -> State:
-        """The pointer, if there is one; ``plain`` is not looked up. Raises `MarkCorrupt`."""
+        """Read only the pointer, without checking for a plain object. Raises `MarkCorrupt`."""
         found = self._objects.get(self._keys.pointer)
         if found is None:
             return State(None)
@@ -40,7 +40,7 @@ class StoredResource:
         return State(pointer, found.etag)
 
     def state(self) -> State:
-        """All of it. Raises `MarkCorrupt`, also where there are bodies and no pointer: it was removed."""
+        """Read the full state. Raises `MarkCorrupt` if the pointer is invalid, or is missing although bodies exist."""
         state = self.pointer()
         if state.pointer is not None:
             return state
@@ -49,13 +49,13 @@ class StoredResource:
         if not self._objects.any(self._keys.bodies):
             self._check_unencoded()
             return state
-        state = self.pointer()  # the first ones may have come just now
+        state = self.pointer()  # reread it, in case the resource's first write has just happened
         if state.pointer is None:
             raise MarkCorrupt(self.resource, "the pointer was removed, but the data still exists")
         return state
 
     def _check_unencoded(self) -> None:
-        """Data from before zkfence may lie under the name as it is."""
+        """Raise `StoreFailed` if existing data is stored under the unencoded name, where it would be overlooked."""
         objects, unencoded = self._objects, self._keys.unencoded
         if unencoded != self._keys.plain and objects.has(unencoded) and not objects.has(self._keys.namesake):
             raise StoreFailed(
@@ -65,7 +65,7 @@ class StoredResource:
             )
 
     def size(self) -> int | None:
-        """How many bytes of data there are, ``None`` where there are none. Raises what `state` raises."""
+        """Return the size of the data in bytes, or ``None`` if there is none. Raises the same errors as `state`."""
         state = self.state()
         if state.pointer is None or state.body is None:
             return self._objects.size(self._keys.plain)
@@ -78,7 +78,7 @@ class StoredResource:
         return decode_manifest(raw, self.resource)
 
     def content(self, body: Body) -> bytes | None:
-        """The bytes of a body, ``None`` where it is gone. Raises `StoreFailed` where they are not what was written."""
+        """Return a body's content, or ``None`` if it was deleted. Raises `StoreFailed` if it was modified."""
         found = self._objects.get(body.key)
         if found is None:
             return None
@@ -90,7 +90,7 @@ class StoredResource:
         return found.data
 
     def put(self, stamp: Stamp, data: bytes) -> Body:
-        """Write a new body, that no pointer names yet."""
+        """Upload a new body, which no pointer references yet."""
         body = Body(self._keys.new_body(stamp), len(data), hashlib.sha256(data).hexdigest())
         try:
             self._objects.put_body(body.key, data)
@@ -100,7 +100,7 @@ class StoredResource:
         return body
 
     def take_in(self, stamp: Stamp) -> Body | None:
-        """A new body with what the plain object has now; ``None`` where that has just gone."""
+        """Copy the plain object to a new body. Returns ``None`` if the object no longer exists."""
         key = self._keys.new_body(stamp)
         try:
             self._objects.copy(self._keys.plain, key)
@@ -111,25 +111,25 @@ class StoredResource:
                 return None
             if failed.code != "AccessDenied":
                 raise
-            # A bucket's policy may want conditions, which copies lack.
+            # A bucket policy may require conditional writes, which a server-side copy does not use.
             found = self._objects.get(self._keys.plain)
             return None if found is None else self.put(stamp, found.data)
         return None if size is None else Body(key, size, None)
 
     def discard(self, body: Body) -> None:
-        """Delete a body that no pointer names, nor ever will; what is left of it is litter."""
+        """Try to delete a body that no pointer references or can reference later."""
         self._objects.discard(body.key)
 
     def retain(self, body: Body) -> None:
-        """Record that ``body`` is being replaced. Call it before the swap: a sweep takes others for abandoned."""
+        """Record that ``body`` is being replaced. Call this before the swap, or a sweep may treat it as abandoned."""
         try:
             self._objects.replace(f"{self._keys.replaced}{body.version}.{time.time_ns()}", b"{}", None)
         except Failed as failed:
-            if failed.kind is not Kind.CONDITION:  # an earlier attempt of the client's has written it
+            if failed.kind is not Kind.CONDITION:  # a conflict means that an earlier attempt wrote the marker
                 raise
 
     def keep_record(self, record: str) -> str:
-        """Write the record of a reset; returns its key. The keys are in the order of time."""
+        """Store the audit record of a reset and return its key. The keys sort chronologically."""
         key = f"{self._keys.resets}{time.time_ns():020d}-{secrets.token_hex(8)}.json"
         self._objects.replace(key, record.encode(), None)
         return key
@@ -138,12 +138,13 @@ class StoredResource:
         self._objects.discard(key)
 
     def swap(self, state: State, pointer: Pointer) -> bool:
-        """Put ``pointer``, made to follow ``state``'s, in its place. Tells whether it was; if not, it never will be.
+        """Replace ``state``'s pointer with ``pointer``. Returns ``False`` if the write was not and never will be
+        applied.
 
-        Every answer but success is decided by reading again: a refused condition too, for boto3 may have sent the
-        write twice. While the old pointer stands, the very same write is sent again: it is applied once, however many
-        copies of it there are, for all name the same ETag. Raises `InDoubt` where it cannot be found out, and
-        `StoreFailed` or `StoreBusy` where it is certain that nothing was changed.
+        Every failure is resolved by rereading the pointer, even a failed condition, because boto3 may have sent the
+        write twice. While the old pointer is current, the same write is retried; all attempts name the same ETag, so at
+        most one is applied. Raises `InDoubt` if the outcome is unknown, and `StoreFailed` or `StoreBusy` if nothing was
+        changed.
         """
         unclear = False
         while True:
@@ -163,7 +164,7 @@ class StoredResource:
             self.backoff.pause()
 
     def _fate(self, pointer: Pointer, unclear: bool) -> Fate:
-        """What became of a pointer whose write failed; `Fate.UNKNOWN` never comes out."""
+        """Determine the outcome of a failed pointer write. Never returns `WriteOutcome.UNKNOWN`."""
         try:
             fate = pointer.fate(self.pointer().pointer)
         except (Failed, MarkCorrupt) as error:
@@ -174,7 +175,7 @@ class StoredResource:
             return fate
         if unclear:
             raise InDoubt("too many other changes have been accepted since then to determine the outcome")
-        return Fate.NEVER  # every copy of it was refused
+        return Fate.NEVER  # the store rejected every attempt
 
     def _gave_up(self, failure: Failed) -> ReceiverError:
         if failure.kind is Kind.REJECTED:
@@ -184,7 +185,7 @@ class StoredResource:
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """What there is of a resource: a pointer with its ETag, or ``plain`` data without one, or nothing."""
+    """A resource as read from the store: a pointer and its ETag, a ``plain`` object without a pointer, or neither."""
 
     pointer: Pointer | None
     etag: str | None = None
@@ -209,7 +210,7 @@ class State:
 
 
 class Change:
-    """Judges and carries out ``request``, again and again until nobody else is faster."""
+    """One change request, which is checked and applied again whenever it loses a race for the pointer."""
 
     def __init__(self, stored: StoredResource, request: Request, *, is_dataset: bool, retain: bool) -> None:
         self._stored = stored
@@ -217,34 +218,34 @@ class Change:
         self._retain = retain
         self._request = request
         self._backoff = stored.backoff
-        self._body: Body | None = None  # ours, and no pointer names it yet
+        self._body: Body | None = None  # uploaded for this request, but not yet referenced by a pointer
 
     def carry_out(self) -> Reply:
-        """Raises what `StoredResource` raises, and refusals."""
+        """Apply the request. Raises `Refused`, or the errors of `StoredResource`."""
         try:
             while (reply := self._attempt()) is None:
                 if self._backoff.is_over:
                     raise busy(self._request.resource)
                 self._backoff.pause()
         except (Failed, ReceiverError):
-            # Not after InDoubt, or an interruption: a pointer may come to name it.
+            # Keep the body after InDoubt or an interrupt, because the pointer write may still be applied.
             self._drop()
             raise
         self._drop()
         return reply
 
     def _attempt(self) -> Reply | None:
-        """``None`` where it has to be judged anew."""
+        """Make one attempt. Returns ``None`` if the request must be checked again against a new state."""
         request, state = self._request, self._stored.state()
         state.check_form(request.resource, is_dataset=self._is_dataset)
         decision = request.judge(state.mark, data_present=state.present)
         mark = decision.mark
-        assert mark is not None  # reads are not changes
+        assert mark is not None  # only a read can leave a resource without a mark
         if decision.verdict is Verdict.DUPLICATE:
             return Reply(existed=mark.reply == EXISTED, duplicate=True)
         done = Reply(existed=state.present)
         if state.pointer is None and request.action in (Action.WRITE, Action.DELETE):
-            # The claim by itself, first: so there never are bodies without a pointer, but where it was removed.
+            # Create the pointer first, so that bodies without a pointer always mean that it was removed.
             self._swap(state, Mark(mark.token, None, mark.lock, mark.holder), None)
             return None
         match request.action:

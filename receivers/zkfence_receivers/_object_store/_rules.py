@@ -1,4 +1,4 @@
-"""Lifecycle rules of a bucket on S3: whether one would take marks away."""
+"""Detection of S3 lifecycle rules that would delete or archive marks or data."""
 
 from __future__ import annotations
 
@@ -6,14 +6,13 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-ARCHIVES: Final = frozenset({"GLACIER", "DEEP_ARCHIVE"})  # what is there cannot be read at once
+ARCHIVES: Final = frozenset({"GLACIER", "DEEP_ARCHIVE"})  # objects in these classes must be restored before reading
 _LARGER_THAN_MARKS: Final = 2**16  # bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """A lifecycle rule that takes away objects of ours. ``does``: "removes" or "archives"; ``above``: how many bytes;
-    smaller ones stay."""
+    """A lifecycle rule that affects objects larger than ``above`` bytes. ``effect`` is "removes" or "archives"."""
 
     name: str
     does: str
@@ -25,8 +24,10 @@ class Rule:
 
 
 def worst_rule(rules: Iterable[Mapping[str, Any]], spared: int, prefix: str) -> Rule | None:
-    """The one that takes the smallest objects; ``None`` where all of ours stay. ``spared``: up to how many bytes an
-    object is not archived unless its rule says more of its size."""
+    """Return the rule that affects the smallest of the receiver's objects, or ``None`` if no rule applies.
+
+    ``archive_minimum`` is the size in bytes below which a rule without a size filter does not archive objects.
+    """
     ours, found = f"{prefix}/.zkfence/", []
     for rule in rules:
         chosen = rule.get("Filter", rule)
@@ -34,7 +35,7 @@ def worst_rule(rules: Iterable[Mapping[str, Any]], spared: int, prefix: str) -> 
         where = chosen.get("Prefix") or ""
         overlaps = where.startswith(ours) or ours.startswith(where)
         if rule.get("Status") != "Enabled" or not overlaps or "Tag" in chosen or chosen.get("Tags"):
-            continue  # ours have no tags
+            continue  # the receiver's objects have no tags
         name, above = str(rule.get("ID", where)), chosen.get("ObjectSizeGreaterThan")
         if {"Days", "Date"} & rule.get("Expiration", {}).keys():
             found.append(Rule(name, "removes", above or 0))

@@ -1,4 +1,4 @@
-"""S3Receiver: a bucket of an S3-style store, by boto3."""
+"""`S3Receiver`, for Amazon S3 and compatible stores through boto3."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Streams and datasets before their commit. Each becomes a body: the data itself, or a dataset's manifest."""
+"""Uncommitted streams and datasets of an object store. Each becomes a body: the data, or a dataset's manifest."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ._versions import ObjectVersions, list_files
 
 
 class ObjectStream(StagedStream):
-    """``connect`` starts a new retry deadline, because a stream can outlast any timeout."""
+    """A stream that is uploaded to a new body. Each ``connect`` call starts a new retry deadline."""
 
     def __init__(self, connect: Callable[[], Objects], keys: Keys, resource: str, stamp: Stamp) -> None:
         self._connect = connect
@@ -98,12 +98,12 @@ class ObjectDataset(StagedDataset):
         self._directory = keys.datasets + self._version
 
     def create(self, *, keep_path: bool) -> str:
-        del keep_path  # a commit moves no objects
+        del keep_path  # objects are never moved, so the path always stays valid
         return self._connect().url(self._directory)
 
     def seal(self) -> None:
         with translated(self._resource):
-            if self._connect().size(self._directory):  # no listing of the directory would include it
+            if self._connect().size(self._directory):  # an object at the directory's own key is not listed
                 self._connect().delete(self._directory)
                 raise StoreFailed(
                     self._resource,

@@ -15,7 +15,7 @@ from ._errors import Failed, Kind, translated
 from ._objects import Objects
 from ._pointer import Keys, Pointer
 
-_MAX_SERVER_ERRORS: Final = 3  # the client retries each one, which can take minutes
+_MAX_SERVER_ERRORS: Final = 3  # per sweep; the client retries each error, which can take minutes
 _log: Final = logging.getLogger("zkfence")
 
 
@@ -30,7 +30,7 @@ class ObjectVersions(Versions):
         self._directories: set[str] = set()
         self._uploads: dict[str, list[tuple[str, str]]] = defaultdict(list)
         self._markers: dict[str, list[str]] = defaultdict(list)
-        self._failures: dict[str, Failed] = {}  # by version
+        self._failures: dict[str, Failed] = {}  # keyed by version name
         self._server_errors = 0
 
     def current(self) -> tuple[Mark | None, str]:
@@ -49,7 +49,7 @@ class ObjectVersions(Versions):
             self._bodies = {key.removeprefix(keys.bodies) for key, _ in objects.entries(keys.bodies)}
             if self._is_dataset:
                 self._directories = set(objects.children(keys.datasets))
-            if self._staged or len(self._bodies) >= MANY:  # then this sweep postpones those of streaming writers
+            if self._staged or len(self._bodies) >= MANY:  # this sweep may postpone those of streaming writers
                 self._find_uploads(keys.datasets if self._is_dataset else keys.bodies)
             for key, _ in objects.entries(keys.replaced):
                 name, _dot, nanoseconds = key.removeprefix(keys.replaced).partition(".")
@@ -67,7 +67,7 @@ class ObjectVersions(Versions):
         self.remove([name], bounded=False)
 
     def remove(self, names: list[str], *, bounded: bool) -> int:
-        """A version's marker is deleted last, so that the next sweep can finish an interrupted removal."""
+        """Remove versions. Each marker is deleted last, so that the next sweep can finish an interrupted removal."""
         removed = self._bodies.union(self._uploads).intersection(names)
         has_reached_remains = False
         for name in sorted(names, reverse=True):
@@ -77,7 +77,8 @@ class ObjectVersions(Versions):
                 if name in self._directories and (name in removed or not has_reached_remains):
                     if self._remove_files(name):
                         removed.add(name)
-                    # Undeletable directory markers outlast their versions. Abandoned stages are newer than those.
+                    # Names are visited newest first, so a bounded sweep can skip the rest once it finds a directory
+                    # that holds only undeletable markers. Abandoned stages are newer than such directories.
                     has_reached_remains |= bounded and name not in removed
         self._delete({self._keys.bodies + name: name for name in self._bodies.intersection(names)})
         self._delete({key: name for name in names for key in self._markers[name]})
@@ -97,7 +98,7 @@ class ObjectVersions(Versions):
                 self._objects.replace(self._keys.swept, record, None if found is None else found.etag)
 
     def _remove_files(self, name: str) -> bool:
-        """Returns whether the directory had any data."""
+        """Delete a dataset version's files, and return whether any of them contained data."""
         objects, directory = self._objects, self._keys.datasets + name
         if objects.keeps_directory_markers:
             files = {f"{directory}/{file}": entry for file, entry in list_files(objects, directory).items()}
@@ -111,7 +112,7 @@ class ObjectVersions(Versions):
         return has_data
 
     def _remove_directory(self, key: str) -> None:
-        """A hierarchical namespace omits directories from recursive listings, and deletes only empty ones."""
+        """Delete directories recursively, since hierarchical namespaces hide them and delete only empty ones."""
         try:
             self._objects.delete(key)
         except Failed as failed:
@@ -122,7 +123,7 @@ class ObjectVersions(Versions):
             self._objects.delete(key)
 
     def _delete(self, versions: dict[str, str]) -> None:
-        """``versions``: by key. Those with an earlier failure are left for the next sweep."""
+        """Delete the keys of a key-to-version mapping, skipping versions that have already failed in this sweep."""
         for key in self._objects.delete_batches([key for key, name in versions.items() if name not in self._failures]):
             with self._attempt(versions[key]):
                 self._objects.delete(key)
@@ -160,7 +161,7 @@ class ObjectVersions(Versions):
 
 
 def list_files(objects: Objects, directory: str) -> Manifest:
-    """Omits the empty objects that some tools create for directories. (obstore strips their trailing slash.)"""
+    """List a directory's files, omitting empty directory markers, whose trailing slash obstore strips."""
     found = {key[len(directory) + 1 :]: entry for key, entry in objects.entries(f"{directory}/")}
     parents = {""} | {name.rpartition("/")[0] for name in found}
     return {name: entry for name, entry in found.items() if entry.size or not (name in parents or name.endswith("/"))}

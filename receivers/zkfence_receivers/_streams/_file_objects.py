@@ -37,7 +37,7 @@ class OpenOptions:
     def wrap(self, file: IO[bytes]) -> IO[Any]:
         if "b" in self.mode:
             return file
-        # Not the locale's encoding: the reader is usually on another machine.
+        # Default to UTF-8 instead of the locale's encoding, because the reader is usually on another machine.
         encoding = self.encoding or "utf-8"
         if file.seekable():
             return io.TextIOWrapper(file, encoding, self.errors, self.newline)
@@ -83,20 +83,20 @@ def writing(staged: StagedStream, options: OpenOptions, check_grant: Callable[[]
             yield file
             file.close()
         except Exception as error:
-            if isinstance(error, SystemError):  # what becomes of a rejected probe in h5py's callbacks
+            if isinstance(error, SystemError):  # h5py's callbacks turn a rejected seek or read into SystemError
                 sink.failure = sink.failure or sink.rejection
             if sink.failure is None:
                 raise
         finally:
             sink.close()  # after an error, this drops the buffered data
-            # Their tracebacks would keep h5py's objects alive through the file, which crashes the interpreter at exit.
+            # Clear the errors: their tracebacks would keep h5py objects alive, which crashes the interpreter at exit.
             failure, sink.failure, sink.rejection = sink.failure, None, None
         if failure is not None:  # a library may have swallowed it, or converted it to another type
             raise failure
 
 
 class _Sink(io.RawIOBase):
-    """Has neither ``name`` nor ``fileno()``, which pandas and polars would use to bypass `write`."""
+    """A raw file that writes to a stage. It omits ``name`` and ``fileno()``, which pandas and polars would write to."""
 
     mode = "wb"
 
@@ -123,7 +123,7 @@ class _Sink(io.RawIOBase):
 
     @contextmanager
     def _guarded(self) -> Iterator[None]:
-        """Any error in here prevents the commit."""
+        """Check the grant, and record any error in the block so that it prevents the commit."""
         if self.failure is not None:
             raise self.failure
         try:
@@ -171,7 +171,7 @@ class _SeekableSink(_Sink):
 
 
 class _Sequential(io.BufferedWriter):
-    """`io.BufferedWriter` would reject these calls without the sink noticing, and without naming the remedy."""
+    """A buffered writer that reports unsupported calls to the sink, with an error message that suggests a fix."""
 
     raw: _Sink
 
@@ -182,10 +182,10 @@ class _Sequential(io.BufferedWriter):
         self._reject(is_probe=size in (None, self.tell()))
 
     def read(self, size: int | None = -1) -> NoReturn:
-        self._reject(is_probe=True)  # nothing follows the position
+        self._reject(is_probe=True)  # the position is always at the end, so a read would return nothing
 
     def _reject(self, *, is_probe: bool) -> NoReturn:
-        """A call that would change nothing may be ignored: zipfile makes one to choose a format that needs no seeks."""
+        """Reject the call. A no-op does not fail the stream, because zipfile uses one to test for seek support."""
         error = io.UnsupportedOperation("this stream cannot seek, read or truncate: use mode 'w+b', or 'w+' for text")
         self.raw.rejection = error
         if not is_probe:

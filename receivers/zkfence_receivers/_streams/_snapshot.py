@@ -1,4 +1,4 @@
-"""Snapshot: one committed version, for readers that hold no lock."""
+"""`Snapshot`, which reads one committed version without holding a lock."""
 
 from __future__ import annotations
 

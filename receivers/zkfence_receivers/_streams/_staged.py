@@ -30,14 +30,14 @@ class Staged(ABC):
         """Remove the data. Call this only if no request can still publish it."""
 
     def payload(self) -> bytes:
-        """The payload of the write that commits it."""
+        """Return the payload of the write request that commits this data."""
         reference = Reference(self.digest.encode())
         reference.staged = self
         return reference
 
 
 class Reference(bytes):
-    """A payload that stands for staged data, so that a commit is numbered and judged like any other write."""
+    """A payload that refers to staged data, so that a commit is numbered and checked like any other write."""
 
     staged: Staged
 
@@ -48,20 +48,20 @@ def staged_in(payload: bytes) -> Staged | None:
 
 class StagedStream(Staged):
     _resource: str
-    _final_size: int | None = None  # if it is known before the first write
+    _final_size: int | None = None  # set if the size is known before the first write
 
     @abstractmethod
     def write(self, data: memoryview) -> None:
         """Append all of ``data``, which the caller reuses afterwards."""
 
     def check_size(self, size: int) -> None:
-        """Raise `StoreFailed` if the store cannot take this many bytes."""
+        """Raise `StoreFailed` if ``size`` exceeds the store's limit."""
 
     @contextmanager
     def spool(self, check_grant: Callable[[], None]) -> Iterator[io.FileIO]:
-        """Instead of `write`: yield a seekable file whose content becomes the data on a clean exit."""
+        """Yield a seekable file whose content becomes the data on a clean exit. An alternative to `write`."""
         with self.file_errors():
-            file = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115  # the caller's errors are not file errors
+            file = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115  # file_errors() must not cover the yield
         with file:
             yield file
             with self.file_errors():
@@ -85,15 +85,15 @@ class StagedStream(Staged):
 
 class StagedDataset(Staged):
     has_data: bool
-    """Set by `seal`."""
+    """Whether the stage has any files besides job markers. Set by `seal`."""
 
     @abstractmethod
     def create(self, *, keep_path: bool) -> str:
-        """Return the directory or URL that workers write to. With ``keep_path``, it outlasts the commit."""
+        """Return the directory or URL that workers write to. With ``keep_path``, it stays valid after the commit."""
 
 
 class BufferedStream(StagedStream):
-    """For stores that take a value in a single request."""
+    """A stream buffered in memory, for stores that write a value in a single request."""
 
     def __init__(self, resource: str, limit: int) -> None:
         self._resource = resource

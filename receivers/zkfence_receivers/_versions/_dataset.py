@@ -1,4 +1,4 @@
-"""Dataset: a directory tree that any tool writes and one fenced request publishes."""
+"""Datasets: directory trees that any tool can write and that a single fenced request publishes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Manifest: the files that one version of a dataset had when it was committed."""
+"""Manifests, which list the files of a dataset version at the time of its commit."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .._streams._snapshot import Snapshot
 from ..words import StoreFailed, Token
 
 _FORMAT: Final = 1
-# What jobs write even without any rows. Not every hidden name: `_delta_log/` and `.zarray` make up a valid table.
+# Files that jobs write even without any rows. Other hidden names, such as `_delta_log/` and `.zarray`, count as data.
 _MARKER: Final = re.compile(
     r"(^|/)((_temporary|\.spark-staging-[^/]*)/.*|_SUCCESS(\.\w+)?|\.[^/]*\.crc|_(started|committed)_\w+"
     r"|_(common_)?metadata|[^/]*_\$folder\$)$"
@@ -25,7 +25,7 @@ class Entry(NamedTuple):
 
 
 Manifest = dict[str, Entry]
-"""By name, relative to the dataset's directory."""
+"""Entries by file name, relative to the dataset's directory."""
 
 
 def encode_manifest(manifest: Manifest) -> bytes:
@@ -53,13 +53,13 @@ def total_size(manifest: Manifest) -> int:
 def dataset_snapshot(
     resource: str, path: str, token: Token | None, manifest: Manifest, found: Manifest, read: Callable[[str], IO[bytes]]
 ) -> Snapshot:
-    """Compare the manifest with the files ``found`` now: workers write directly, so a straggler can change them."""
+    """Return a snapshot after checking the ``found`` files against the manifest, since a late task can modify them."""
     advice = "Wait for all tasks before leaving the stage() block, and commit a new version"
     if damaged := [name for name, entry in manifest.items() if name not in found or found[name].size != entry.size]:
         raise StoreFailed(
             resource, f"{resource!r}: {_some(damaged)} in {path} changed or disappeared after the commit. {advice}"
         )
-    # Not an error: restoring a backup changes tags too, and so does a retried task that writes the same bytes.
+    # Only warn: restoring a backup also changes tags, as does a retried task that writes the same bytes.
     if late := [name for name, entry in found.items() if manifest.get(name) != entry]:
         message = f"{resource!r}: {_some(late)} in {path} appeared or changed after the commit. {advice}"
         warnings.warn(message, RuntimeWarning, stacklevel=4)

@@ -1,4 +1,4 @@
-"""VersionedReceiver: what files and object stores share beyond `Receiver`: datasets, retention and clean-up."""
+"""Base class of the file and object store receivers, which adds datasets, retention and sweeps."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ._sweep import Versions
 
 RETENTION: Final = 3600.0
 
-_REMEMBERED: Final = 10_000  # sweep times
+_REMEMBERED: Final = 10_000  # entries in _next_sweeps
 _log: Final = logging.getLogger("zkfence")
 
 
@@ -48,7 +48,7 @@ class VersionedReceiver(Receiver):
         return self._versions(check_name(resource, "resource"), staged=True).sweep(time.time(), self._retention)
 
     def _sweep_stored(self, stored_name: str) -> int:
-        """`sweep` for one of `_stored_names`."""
+        """Like `sweep`, for an encoded name from `_stored_names`."""
         return self._versions_at(stored_name).sweep(time.time(), self._retention)
 
     def perform(self, request: Request) -> Reply:
@@ -80,18 +80,18 @@ class VersionedReceiver(Receiver):
 
     @abstractmethod
     def _versions(self, resource: str, *, staged: bool) -> Versions:
-        """``staged``: the caller may use streams or datasets, which need more permissions to clean up."""
+        """Return the resource's versions. ``staged`` includes unfinished uploads, which need more permissions."""
 
     @abstractmethod
     def _stored_names(self) -> list[str]:
-        """The encoded names of all resources that may have versions. A long name cannot be decoded."""
+        """Return the encoded names of all resources that may have versions. A long name cannot be decoded."""
 
     @abstractmethod
     def _versions_at(self, stored_name: str) -> Versions: ...
 
     @property
     def _can_stream(self) -> bool:
-        """A subclass that overrides `perform`, for example to encrypt, must see the real bytes."""
+        """False if a subclass overrides `perform`, for example to encrypt, and therefore needs the actual bytes."""
         return type(self).perform is VersionedReceiver.perform
 
     def _read_stream(self, request: Request) -> IO[bytes] | None:
@@ -100,7 +100,7 @@ class VersionedReceiver(Receiver):
     def _begin_stream(self, resource: str, stamp: Stamp) -> StagedStream:
         if not self._can_stream:
             return super()._begin_stream(resource, stamp)
-        self._sweep_if_due(resource, stamp.token)  # first: a crashed predecessor may have filled the disk
+        self._sweep_if_due(resource, stamp.token)  # sweep first: a crashed holder may have filled the disk
         return self._stage_stream(resource, stamp)
 
     def _begin_dataset(self, resource: str, stamp: Stamp) -> StagedDataset:
@@ -108,7 +108,7 @@ class VersionedReceiver(Receiver):
         return self._stage_dataset(resource, stamp)
 
     def _raise_if_fenced_off(self, resource: str, stamp: Stamp) -> None:
-        with suppress(StoreFailed):  # only advisory: the commit decides
+        with suppress(StoreFailed):  # this check is advisory; the commit enforces fencing
             try:
                 Request(resource, Action.WRITE, stamp, claimed=True).judge(self.mark(resource), data_present=False)
             except Refused:
@@ -126,7 +126,7 @@ class VersionedReceiver(Receiver):
             self._next_sweeps[key] = now + 1
 
     def _try_sweep(self, resource: str, *, staged: bool) -> bool:
-        """Returns whether there may be a backlog. A failure must not make a committed write look failed."""
+        """Sweep if due, and return whether a backlog remains. Errors are only logged, so they cannot fail a write."""
         try:
             versions, now = self._versions(resource, staged=staged), time.time()
             if not versions.is_due(now, self._retention):
@@ -139,7 +139,7 @@ class VersionedReceiver(Receiver):
 
 
 class _Datasets(Receiver):
-    """Sends a handle's requests to the dataset form of a resource."""
+    """An adapter that routes a handle's requests to the receiver's dataset methods."""
 
     def __init__(self, receiver: VersionedReceiver) -> None:
         self._receiver = receiver

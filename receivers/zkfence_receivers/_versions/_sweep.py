@@ -1,7 +1,7 @@
-"""Which versions of a resource may be removed, and when that is worth a listing. Shared by files and object stores.
+"""Garbage collection of expired and abandoned versions, shared by file and object stores.
 
-A sweep lists all versions, because no order of a listing can be relied on. If many remain, it records its time in the
-store, and all writers wait for a tenth of the retention. About a tenth of the next listing has then expired.
+A sweep lists all versions, because listings have no reliable order. If many remain, it records its time in the store,
+and all writers skip sweeps for a tenth of the retention. By then, about a tenth of the versions have expired.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from typing import Final
 from ..words import Mark, ReceiverError, Stamp, StoreFailed
 
 VERSION: Final = re.compile(r"([0-9]{19})-[0-9]{16}-[0-9a-f]{16}", re.ASCII)
-MANY: Final = 10  # fewer versions are cheap enough to list whenever a writer checks
+MANY: Final = 10  # below this count, listing is cheap enough that sweeps are not postponed
 
-_MAX_PAUSE: Final = 3600.0  # abandoned stages must not wait for a long retention
+_MAX_PAUSE: Final = 3600.0  # seconds; abandoned stages must be removed even if the retention is long
 _BATCH: Final = 500
 
 
@@ -42,13 +42,13 @@ class Versions(ABC):
 
     @abstractmethod
     def current(self) -> tuple[Mark | None, str]:
-        """The mark and the name of the current version, read atomically."""
+        """Return the mark and the name of the current version, read atomically."""
 
     @abstractmethod
     def find(self) -> dict[str, float | None]:
-        """All versions, with the time of their replacement.
+        """Return all versions, each with the time at which it was replaced.
 
-        Every replaced version has a time and the current one may have one, but never one that awaits its commit.
+        Every replaced version has a time, the current one may have one, and an uncommitted one has ``None``.
         """
 
     @abstractmethod
@@ -57,7 +57,7 @@ class Versions(ABC):
 
     @abstractmethod
     def last_sweep(self) -> bytes | None:
-        """What `record_sweep` stored."""
+        """Return the value stored by `record_sweep`, if any."""
 
     @abstractmethod
     def record_sweep(self, record: bytes) -> None: ...
@@ -65,11 +65,11 @@ class Versions(ABC):
     def is_due(self, now: float, retention: float) -> bool:
         try:
             return not 0 <= now - float(self.last_sweep() or b"") < min(retention / 10, _MAX_PAUSE)
-        except (ValueError, ReceiverError):  # the record only saves work
+        except (ValueError, ReceiverError):  # the record is only an optimization
             return True
 
     def sweep(self, now: float, retention: float, *, bounded: bool = False) -> int:
-        """Remove abandoned and expired versions. ``bounded``: a writer is waiting, so a large backlog may remain.
+        """Remove abandoned and expired versions. With ``bounded``, leave part of a large backlog for later.
 
         A version can never become current again if its token is below the mark (marks only rise), or if it has been
         committed once. The state is read *before* the listing, so that the listing has the final time of every version
@@ -82,8 +82,8 @@ class Versions(ABC):
         abandoned = [name for name, replaced in found.items() if replaced is None and _is_stale(name, mark)]
         expired = [name for name, replaced in found.items() if replaced is not None and replaced <= now - retention]
         expired = [name for name in expired if name != current]
-        limit = max(_BATCH, len(found) // 5)  # enough to repay the listing
-        if bounded and len(expired) > limit:  # at random, so that undeletable versions cannot block the others
+        limit = max(_BATCH, len(found) // 5)  # large enough to amortize the cost of the listing
+        if bounded and len(expired) > limit:  # sample randomly, so that undeletable versions cannot block the rest
             self.has_backlog, expired = True, secrets.SystemRandom().sample(expired, limit)
         dead = {*abandoned, *expired} - {current}
         if dead:
