@@ -65,13 +65,13 @@ MUTANTS: Final = (
     Mutant(
         "adopts the node of another session",
         {
-            _release._nodes_of: {"owner == session_id and guid in guids": "guid in guids"},
+            _release._find_nodes: {"owner == session_id and guid in guids": "guid in guids"},
             _attempt.Attempt.queued: {"session_id if session_id == owner else owner": "session_id"},
         },
     ),
     Mutant(
         "looks its node up without a sync first",
-        {_release._nodes_of: {"_, answer = yield from read(Sync(counter),": "(answer,) = yield from read("}},
+        {_release._find_nodes: {"_, children = yield from read(Sync(counter),": "(children,) = yield from read("}},
     ),
     Mutant(
         "is granted without watching its own node",
@@ -79,11 +79,11 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a reader waits for the reader in front",
-        {_queue.Queue._blockers_in: {"kind.beside": "frozenset()"}},
+        {_queue.Queue._blockers_in: {"kind.compatible": "frozenset()"}},
     ),
     Mutant(
         "waits for the one in front of its predecessor",
-        {_queue.Queue._blockers_in: {"nearest[-kind.places :]": "nearest[:-1]"}},
+        {_queue.Queue._blockers_in: {"nearest[-kind.capacity :]": "nearest[:-1]"}},
     ),
     Mutant(
         "takes the predecessor's leaving for its turn",
@@ -107,7 +107,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a reader leaves a watermark",
-        {_queue.Queue._grant: {"self._attempt.kind.last and ": ""}},
+        {_queue.Queue._grant: {"self._attempt.kind.is_exclusive and ": ""}},
     ),
     Mutant(
         "trusts a watermark from a deleted namespace",
@@ -115,7 +115,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "takes a lock that is not free",
-        {_acquire.Acquisition._is_first: {"and look.stat.numChildren == 1": ""}},
+        {_acquire.Acquisition._is_first: {"and counter.stat.numChildren == 1": ""}},
     ),
     Mutant(
         "takes the second number for the first",
@@ -133,7 +133,7 @@ MUTANTS: Final = (
         "takes a place in line that it has lost",
         {
             _queue.Queue._blockers_in: {
-                'if not look.line.has(attempt.path.rpartition("/")[2], self._number):': "if False:"
+                'if not look.order.has(attempt.path.rpartition("/")[2], self._number):': "if False:"
             }
         },
     ),
@@ -152,11 +152,11 @@ MUTANTS: Final = (
     ),
     Mutant(
         "computes an epoch without a look at the namespace",
-        {_epochs._behind_others: {"unwrap(namespace).stat.version": "-1"}},
+        {_epochs._predict_epoch: {"unwrap(namespace).stat.version": "-1"}},
     ),
     Mutant(
         "goes on where the counter stands still",
-        {_acquire.Acquisition._once: {"0 <= number < self._ceiling": "0 <= number"}},
+        {_acquire.Acquisition._try_once: {"0 <= number < self._ceiling": "0 <= number"}},
     ),
     Mutant(
         "does not look at older epochs",
@@ -198,11 +198,11 @@ MUTANTS: Final = (
     ),
     Mutant(
         "cache: an only child is taken for the own node without pzxid",
-        {_acquire.Acquisition._is_first: {" and look.stat.pzxid == self._attempt.czxid": ""}},
+        {_acquire.Acquisition._is_first: {" and counter.stat.pzxid == self._attempt.czxid": ""}},
     ),
     Mutant(
         "cache: the seal is not checked after the create",
-        {_acquire.Acquisition._once: {"if facts.is_sealed(session):": "if True:"}},
+        {_acquire.Acquisition._try_once: {"if facts.is_sealed(session):": "if True:"}},
     ),
     Mutant(
         "cache: a listing is trusted after the seal broke",
@@ -378,7 +378,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "an op is used twice",
-        {_numbering.Counter.take: {"offset + 1": "1"}},
+        {_numbering.RequestCounter.take: {"offset + 1": "1"}},
     ),
     Mutant(
         "the mark is in memory only",

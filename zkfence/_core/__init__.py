@@ -6,7 +6,7 @@ Each step is a generator that yields ZooKeeper operations (`Batch`, `WaitChanged
 
 - ``_acquire``: the lock recipe, including lost responses. ``_attempt``: the state of one contender.
 - ``_queue``: which node a contender watches, and when it is granted.
-- ``_kinds``: which contenders block each other. ``_line``: their order.
+- ``_kinds``: which contenders block each other. ``_ordering``: their order.
 - ``_semaphore``: slot assignment. ``_downgrade``: turning a writer into a reader.
 - ``_release``: deleting the contender's node and writing the watermark.
 - ``_epochs``: creating namespaces and locks, and epoch rollover.

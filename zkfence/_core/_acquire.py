@@ -33,8 +33,8 @@ from ._operations import (
     send,
     unwrap,
 )
-from ._queue import Granted, Queue, StartOver, WouldWait, grant, is_proved
-from ._release import delete_surely, guid_of, own_node
+from ._queue import Granted, Queue, StartOver, WouldBlock, grant, is_proved
+from ._release import delete_surely, find_own_node, guid_of
 from ._shared_epoch import opening
 
 
@@ -81,18 +81,18 @@ class Acquisition:
         tries = 0
         while True:
             try:
-                return (yield from self._once())
+                return (yield from self._try_once())
             except SessionLost:
                 self._attempt.session_lost()
             except StartOver:
                 self._attempt.gone()
-            except WouldWait:
+            except WouldBlock:
                 return None
             self._session.cache.forget_lock(self._attempt.lock_path)
             yield Backoff(tries)
             tries += 1
 
-    def _once(self) -> Steps[Granted]:
+    def _try_once(self) -> Steps[Granted]:
         attempt, session = self._attempt, self._session
         facts = session.cache.lock(attempt.lock_path)
         if facts is None and not self._reads_own:  # a new ACL may be inherited, and is then read along with /epoch
@@ -101,7 +101,7 @@ class Acquisition:
         while True:
             if attempt.marker:
                 yield from self._open(facts)
-            look = None if attempt.path else (yield from self._enter(facts))
+            snapshot = None if attempt.path else (yield from self._create_node(facts))
             number = sequence_of(attempt.path) if attempt.path else -1
             if 0 <= number < self._ceiling:
                 break
@@ -119,20 +119,20 @@ class Acquisition:
             facts = LockFacts((yield from find_namespace(attempt.layout, session, self._fresh_id)), facts.epoch)
         facts.prediction.record(number)
         must_read = self._reads_own and attempt.connection is None
-        if not must_read and self._is_first(facts, number, look) and is_proved(session):
+        if not must_read and self._is_first(facts, number, snapshot) and is_proved(session):
             return grant(attempt, session, facts, number)
-        return (yield from Queue(attempt, session, facts, number, wait=self._wait, ceiling=self._ceiling).run(look))
+        return (yield from Queue(attempt, session, facts, number, wait=self._wait, ceiling=self._ceiling).run(snapshot))
 
-    def _is_first(self, facts: LockFacts, number: int, look: Node | None) -> bool:
+    def _is_first(self, facts: LockFacts, number: int, counter: Node | None) -> bool:
         """Return whether the lock was free. A single child is the attempt's node if its creation was the last
         change.
         """
-        is_alone = look is not None and look.stat.numChildren == 1 and look.stat.pzxid == self._attempt.czxid
+        is_alone = counter is not None and counter.stat.numChildren == 1 and counter.stat.pzxid == self._attempt.czxid
         return facts.older_epochs_empty and (is_alone or number == 0)
 
     # --- creating the node ------------------------------------------------------------------------------------------
 
-    def _enter(self, facts: LockFacts) -> Steps[Node | None]:
+    def _create_node(self, facts: LockFacts) -> Steps[Node | None]:
         """Create the attempt's node and read the counter path in one batch. Watch the node if its name is predictable.
 
         Return the counter path's node if it was read. If ``attempt.path`` stays empty, the counter path does not exist.
@@ -149,12 +149,12 @@ class Acquisition:
             attempt.creating(epoch)
             connection = self._session.connection
             replies = yield from send(create, *reads)
-            outcome, look = replies.results[:2]
+            outcome, snapshot = replies.results[:2]
             if isinstance(outcome, NoNode):
                 attempt.gone()
                 return None
             if isinstance(outcome, NodeExists):
-                outcome, look = (yield from self._after_node_exists(epoch, counter)), None
+                outcome, snapshot = (yield from self._after_node_exists(epoch, counter)), None
                 if not outcome:
                     yield Backoff(tries)
                     tries += 1
@@ -164,16 +164,16 @@ class Acquisition:
                 continue
             elif isinstance(outcome, ConnectionLost):
                 attempt.lost_creates = True
-                outcome, look = (yield from own_node(attempt, self._session)), None
+                outcome, snapshot = (yield from find_own_node(attempt, self._session)), None
                 if not outcome:
                     continue
             attempt.queued(unwrap(outcome), self._session.session_id)
-            if look is None or isinstance(look, Failure):
+            if snapshot is None or isinstance(snapshot, Failure):
                 return None
             if reads[-1].path == attempt.path:
                 attempt.path = reads[-1].path  # share the string that kazoo stores with the watch, to save memory
-                self._note_watch(replies.results[-1], connection)
-            return cast(Node, unwrap(look))
+                self._record_watch(replies.results[-1], connection)
+            return cast(Node, unwrap(snapshot))
 
     def _open(self, facts: LockFacts) -> Steps[None]:
         """Open a reserved lock in a shared epoch, as its first contender. Raises `StartOver` if that fails."""
@@ -182,7 +182,7 @@ class Acquisition:
         except (BadVersion, NoNode, NodeExists, ConnectionLost):
             raise StartOver from None
 
-    def _note_watch(self, own: object, connection: int) -> None:
+    def _record_watch(self, own: object, connection: int) -> None:
         """Record that the attempt's node is watched. ``own`` is the result of the read that set the watch."""
         if isinstance(own, NoNode):
             raise StartOver
@@ -195,7 +195,7 @@ class Acquisition:
         The error does not prove that the counter path is closed: the name may belong to this or any other client.
         """
         attempt = self._attempt
-        found = yield from own_node(attempt, self._session)
+        found = yield from find_own_node(attempt, self._session)
         if found:
             return found
         lock, listing = yield from read(Get(attempt.lock_path), Children(counter))
@@ -211,13 +211,13 @@ class Acquisition:
                     if guid_of(unwrap(node).data) is None:
                         raise ForeignNode(f"{counter}/{closing.name}")
                     if not self._wait:
-                        raise WouldWait
+                        raise WouldBlock
                     yield WaitChanged()  # the node's owner will roll the lock or delete the node
                     return None
         for contender in contenders:
             (node,) = yield from read(Get(f"{counter}/{contender.name}"))
             if not isinstance(node, NoNode):
-                ours = unwrap(node).stat.ephemeralOwner and guid_of(unwrap(node).data) is not None
-                if not ours:
+                is_contender = unwrap(node).stat.ephemeralOwner and guid_of(unwrap(node).data) is not None
+                if not is_contender:
                     raise ForeignNode(f"{counter}/{contender.name}")
         return None

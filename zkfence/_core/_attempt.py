@@ -66,16 +66,16 @@ class Attempt:
     def nothing_left(self) -> bool:
         return self.state is State.IDLE and not (self.lost_creates or self.reserved or self.marker)
 
-    def reserve_room(self, epoch: int) -> None:
+    def reserve_quota(self, epoch: int) -> None:
         if self.reserve is not None and not self.reserved:
             self.reserve(self, len(f"{counter_path(self.lock_path, epoch)}/{self.kind.prefix}".encode()) + DIGITS)
 
     def creating(self, epoch: int) -> None:
         self.epoch, self.path = epoch, ""
-        self.reserve_room(epoch)
+        self.reserve_quota(epoch)
         self.state = State.CREATING
 
-    def is_surely_own(self, session: SessionView) -> bool:
+    def owns_path(self, session: SessionView) -> bool:
         """Return whether ``path`` is known not to have been reused for another client's node."""
         return self.connection == session.connection or (self.facts is not None and self.facts.is_sealed(session))
 

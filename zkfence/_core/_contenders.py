@@ -35,79 +35,80 @@ _HELD_SINCE: Final = "held"  # the key in a contender's node data
 
 def list_contenders(layout: Layout, lock_name: str) -> Steps[Sequence[Contender]]:
     """Return the lock's holders and waiters in queue order."""
-    line = yield from read_line([layout.lock(lock_name)])
-    return (yield from _told(layout, {lock_name: line}))[lock_name]
+    queue = yield from read_queue([layout.lock(lock_name)])
+    return (yield from _read_contenders(layout, {lock_name: queue}))[lock_name]
 
 
-def list_holders(layout: Layout, lines: Mapping[str, Sequence[Place]]) -> Steps[Mapping[str, Sequence[Contender]]]:
+def list_holders(layout: Layout, queues: Mapping[str, Sequence[Place]]) -> Steps[Mapping[str, Sequence[Contender]]]:
     """Return the holders of each lock, given its queue. The nodes of waiters are not read."""
-    return (yield from _told(layout, {name: _at_the_head(line) for name, line in lines.items()}))
+    return (yield from _read_contenders(layout, {name: _holders_in(queue) for name, queue in queues.items()}))
 
 
 def find_holder(layout: Layout, lock_name: str) -> Steps[Contender | None]:
     """Return the lock's first holder, or ``None`` if the lock is free. Later contenders are not read."""
-    for place in (yield from read_line([layout.lock(lock_name)])):
-        for holder in (yield from _told(layout, {lock_name: [place]}))[lock_name]:
+    for entry in (yield from read_queue([layout.lock(lock_name)])):
+        for holder in (yield from _read_contenders(layout, {lock_name: [entry]}))[lock_name]:
             return holder
     return None
 
 
-def read_line(lock_paths: Sequence[str]) -> Steps[Sequence[Place]]:
+def read_queue(lock_paths: Sequence[str]) -> Steps[Sequence[Place]]:
     """Return the queue entries of all the given locks."""
     found = yield from read_lock_nodes(lock_paths)
-    return [place for lock in found.values() if not isinstance(lock, NoNode) for place in unwrap(lock).line]
+    return [entry for lock in found.values() if not isinstance(lock, NoNode) for entry in unwrap(lock).line]
 
 
-def slots_of(layout: Layout, lock_name: str, line: Sequence[Place]) -> Sequence[str]:
+def slots_of(layout: Layout, lock_name: str, queue: Sequence[Place]) -> Sequence[str]:
     """Return the paths of a semaphore's slot locks, or an empty list for other lock types."""
-    permits = max((kind_of(place.prefix).permits for place in line), default=0)
+    permits = max((kind_of(entry.prefix).permits for entry in queue), default=0)
     return [layout.lock(slot_name(lock_name, slot)) for slot in range(permits)]
 
 
-def _at_the_head(line: Sequence[Place]) -> Sequence[Place]:
-    holds = _who_holds(place.prefix for place in line)
-    return [place for place, _ in zip(line, takewhile(bool, holds), strict=False)]
+def _holders_in(queue: Sequence[Place]) -> Sequence[Place]:
+    holds = _holder_flags(entry.prefix for entry in queue)
+    return [entry for entry, _ in zip(queue, takewhile(bool, holds), strict=False)]
 
 
-def _who_holds(prefixes: Iterable[str]) -> Iterator[bool]:
+def _holder_flags(prefixes: Iterable[str]) -> Iterator[bool]:
     """Yield whether each contender in a queue holds the lock, given their node name prefixes."""
     ahead: Counter[str] = Counter()  # the number of preceding contenders per prefix
     for prefix in prefixes:
         kind = kind_of(prefix)
-        yield ahead.total() - sum(ahead[beside] for beside in kind.beside) < kind.places
+        yield ahead.total() - sum(ahead[other] for other in kind.compatible) < kind.capacity
         ahead[prefix] += 1
 
 
-def _told(layout: Layout, lines: Mapping[str, Sequence[Place]]) -> Steps[Mapping[str, Sequence[Contender]]]:
+def _read_contenders(layout: Layout, queues: Mapping[str, Sequence[Place]]) -> Steps[Mapping[str, Sequence[Contender]]]:
     """Read the nodes in each queue and return them as `Contender` objects, skipping deleted ones."""
-    nodes = yield from _read_nodes([place.path for line in lines.values() for place in line])
-    slots = [path for lock_name, line in lines.items() for path in slots_of(layout, lock_name, line)]
+    nodes = yield from _read_nodes([entry.path for queue in queues.values() for entry in queue])
+    slots = [path for lock_name, queue in queues.items() for path in slots_of(layout, lock_name, queue)]
     in_slots: dict[str, tuple[Token, dict[str, Any]]] = {}  # keyed by the acquisition's GUID
     if slots:
-        slot_line = yield from read_line(slots)
-        slot_nodes = yield from _read_nodes([place.path for place in slot_line])
-        for place in slot_line:
-            if place.path in slot_nodes:
-                fields = fields_of(slot_nodes[place.path].data)
-                in_slots[_text(fields, "guid")] = place.token, fields
-    told = {}
-    for lock_name, line in lines.items():
-        there = [place for place in line if place.path in nodes]
-        holds = _who_holds(place.prefix for place in there)
-        told[lock_name] = [
-            _contender(place, nodes[place.path], in_slots, holds=each) for place, each in zip(there, holds, strict=True)
+        slot_queue = yield from read_queue(slots)
+        slot_nodes = yield from _read_nodes([entry.path for entry in slot_queue])
+        for entry in slot_queue:
+            if entry.path in slot_nodes:
+                fields = fields_of(slot_nodes[entry.path].data)
+                in_slots[_text(fields, "guid")] = entry.token, fields
+    contenders = {}
+    for lock_name, queue in queues.items():
+        existing = [entry for entry in queue if entry.path in nodes]
+        holds = _holder_flags(entry.prefix for entry in existing)
+        contenders[lock_name] = [
+            _contender(entry, nodes[entry.path], in_slots, holds=each)
+            for entry, each in zip(existing, holds, strict=True)
         ]
-    return told
+    return contenders
 
 
 def _contender(
-    place: Place, node: Node, in_slots: Mapping[str, tuple[Token, dict[str, Any]]], *, holds: bool
+    entry: Place, node: Node, in_slots: Mapping[str, tuple[Token, dict[str, Any]]], *, holds: bool
 ) -> Contender:
-    kind = kind_of(place.prefix)
+    kind = kind_of(entry.prefix)
     fields = fields_of(node.data)
     holder = _text(fields, "guid")
     pid = fields.get("pid")
-    token: Token | None = place.token
+    token: Token | None = entry.token
     held_since = _time(fields, _HELD_SINCE)
     if kind.permits:  # a semaphore's token comes from its slot, which waiters do not have yet
         token, in_slot = in_slots.get(holder, (None, {}))
@@ -122,7 +123,7 @@ def _contender(
         info=_text(fields, "info"),
         since=_time(fields, "since") or 0.0,
         session_id=node.stat.ephemeralOwner,
-        path=place.path,
+        path=entry.path,
         held_since=held_since if holds else None,
     )
 

@@ -49,7 +49,9 @@ from ._shared_epoch import may_share, reserve_name, share_epoch
 
 _log: Final = get_logger()
 _WARN_AT: Final = EPOCHS // 2
-_SPREAD: Final = 2  # start with a longer backoff: all new locks compete for /epoch, at two round trips per attempt
+_BACKOFF_OFFSET: Final = (
+    2  # start with a longer backoff: all new locks compete for /epoch, at two round trips per attempt
+)
 
 
 def find_namespace(layout: Layout, session: SessionView, fresh_id: Callable[[], str]) -> Steps[Namespace]:
@@ -61,7 +63,7 @@ def find_namespace(layout: Layout, session: SessionView, fresh_id: Callable[[], 
         seal = Seal(layout.namespace, session.connection)
         epoch, node = yield from read(Get(layout.epoch), Get(layout.namespace, seal=seal))
         if isinstance(node, NoNode) or isinstance(epoch, NoNode):
-            yield from make_namespace(layout, dump(id=fresh_id()))
+            yield from create_namespace(layout, dump(id=fresh_id()))
             continue
         unwrap(epoch)
         namespace_id = load_namespace_id(layout.namespace, unwrap(node).data)
@@ -125,7 +127,7 @@ def find_epoch(
             attempt.gone()
             closed = None  # without the attempt's node, there is no proof that the path is closed
         if isinstance(found_epoch, NoNode):
-            yield from make_namespace(layout, dump(id=fresh_id()))
+            yield from create_namespace(layout, dump(id=fresh_id()))
             continue
         epoch_node: Node = unwrap(found_epoch)
         issued = load_epoch(layout.epoch, epoch_node.data)
@@ -153,7 +155,7 @@ def find_epoch(
             continue
         version = epoch_node.stat.version
         if lock_node is None and session.epoch_versions.get(layout.epoch, 0) > version:
-            behind = yield from _behind_others(layout, session)
+            behind = yield from _predict_epoch(layout, session)
             if behind is None:
                 continue
             guard, issued, version = behind
@@ -183,7 +185,7 @@ def find_epoch(
                 yield from share_epoch(layout, lock, namespace)
                 if namespace.shared is not None:
                     continue
-            yield Backoff(_SPREAD + tries)
+            yield Backoff(_BACKOFF_OFFSET + tries)
             tries += 1
         except ConnectionLost:
             continue  # the next read shows whether it was applied
@@ -226,7 +228,7 @@ def _check_locks(layout: Layout, epoch_node: Node) -> Steps[None]:
         )
 
 
-def _behind_others(layout: Layout, session: SessionView) -> Steps[tuple[Check, int, int] | None]:
+def _predict_epoch(layout: Layout, session: SessionView) -> Steps[tuple[Check, int, int] | None]:
     """Predict the value and version of ``/epoch`` after this session's pending transactions, and return a guard too.
 
     Otherwise only one of the session's concurrent lock creations would succeed per round. Each increments both value
@@ -255,13 +257,13 @@ def _check_issued(attempt: Attempt, current: int) -> Steps[None]:
         raise NamespaceDamaged(layout.epoch, f"it is lower than epoch {current} of {attempt.lock_path}")
 
 
-def make_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[None]:
+def create_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[None]:
     """Create the namespace in one transaction, unless another client has. Raise `NamespaceDamaged` if it is partial.
 
     ``identity`` is the data of the namespace node, and ``issued`` the initial value of ``/epoch``.
     """
     # Read the namespace node again at the end, to distinguish missing children from a concurrent deletion.
-    found, locks, epoch, still = yield from read(
+    found, locks, epoch, found_again = yield from read(
         Get(layout.namespace), Get(layout.locks), Get(layout.epoch), Get(layout.namespace)
     )
     if isinstance(found, NoNode):
@@ -269,8 +271,8 @@ def make_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[No
         if isinstance(root, NoNode):
             raise MissingChroot
         for ancestor in layout.ancestors:
-            (there,) = yield from read(Get(ancestor))
-            if isinstance(there, NoNode):
+            (existing,) = yield from read(Get(ancestor))
+            if isinstance(existing, NoNode):
                 replies = yield from send(Create(ancestor))
                 # A race or a lost response shows in the transaction below. Only errors such as access denied are
                 # raised.
@@ -281,7 +283,7 @@ def make_namespace(layout: Layout, identity: bytes, issued: int = 0) -> Steps[No
         node: Node = unwrap(found)
         if not isinstance(epoch, NoNode):
             return  # another client has created it
-        if isinstance(still, NoNode) or unwrap(still).stat.czxid != node.stat.czxid:
+        if isinstance(found_again, NoNode) or unwrap(found_again).stat.czxid != node.stat.czxid:
             return
         if node.data or not isinstance(locks, NoNode):
             raise NamespaceDamaged(layout.epoch, "the namespace exists, but its epoch node is missing")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from zkfence_receivers.words import Token
 
-from ._contenders import list_holders, read_line, slots_of
+from ._contenders import list_holders, read_queue, slots_of
 from ._kinds import kind_of
 from ._layout import Layout
 from ._operations import Backoff, ConnectionLost, Delete, Multi, NoNode, Steps, ask
@@ -18,15 +18,15 @@ def evict(layout: Layout, lock_name: str, token: Token) -> Steps[None]:
     """
     tries = 0
     while True:
-        line = yield from read_line([layout.lock(lock_name)])
-        holders = yield from list_holders(layout, {lock_name: line})
-        doomed = [each.path for each in holders[lock_name] if each.token == token]
-        if not doomed:
+        queue = yield from read_queue([layout.lock(lock_name)])
+        holders = yield from list_holders(layout, {lock_name: queue})
+        to_delete = [each.path for each in holders[lock_name] if each.token == token]
+        if not to_delete:
             return
-        in_slots = yield from read_line(slots_of(layout, lock_name, line))
-        doomed += [place.path for place in in_slots if place.token == token]
+        in_slots = yield from read_queue(slots_of(layout, lock_name, queue))
+        to_delete += [entry.path for entry in in_slots if entry.token == token]
         try:
-            yield from ask(Multi(tuple(Delete(path) for path in doomed)))
+            yield from ask(Multi(tuple(Delete(path) for path in to_delete)))
         except ConnectionLost:
             continue  # the next read shows whether it was applied
         except NoNode:  # the holder is releasing the lock concurrently
@@ -36,9 +36,9 @@ def evict(layout: Layout, lock_name: str, token: Token) -> Steps[None]:
 
 def holding_name(layout: Layout, lock_name: str) -> Steps[str]:
     """Return the semaphore's name if ``lock_name`` is one of its slots, as shown in messages, or else ``lock_name``."""
-    semaphore, mark, slot = lock_name.rpartition("#")
-    if mark and semaphore and slot.isascii() and slot.isdecimal():
-        line = yield from read_line([layout.lock(semaphore)])
-        if line and kind_of(line[0].prefix).permits > int(slot):
+    semaphore, separator, slot = lock_name.rpartition("#")
+    if separator and semaphore and slot.isascii() and slot.isdecimal():
+        queue = yield from read_queue([layout.lock(semaphore)])
+        if queue and kind_of(queue[0].prefix).permits > int(slot):
             return semaphore
     return lock_name

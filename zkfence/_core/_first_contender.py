@@ -24,7 +24,7 @@ from ._operations import (
     send,
     unwrap,
 )
-from ._release import guid_of, own_node, remove_marker
+from ._release import find_own_node, guid_of, remove_marker
 
 
 def open_as_first(
@@ -48,7 +48,7 @@ def open_as_first(
     if failure is None and isinstance(own, Node) and guid_of(own.data) == attempt.guid:
         attempt.queued(Created(path, own.stat), session.session_id)
         attempt.connection = connection
-    elif isinstance(failure, ConnectionLost | None) and (found := (yield from own_node(attempt, session))):
+    elif isinstance(failure, ConnectionLost | None) and (found := (yield from find_own_node(attempt, session))):
         attempt.queued(found, session.session_id)
     else:
         attempt.gone()

@@ -19,25 +19,25 @@ class Kind:
     prefix: str  # the name prefix of its contenders' nodes
     mode: Mode  # the access that its grants have at a receiver
     family: frozenset[str]  # the prefixes that may share a lock with this type
-    beside: frozenset[str] = frozenset()  # the prefixes that do not block this type
-    last: bool = False  # a grant implies that all earlier contenders have left
+    compatible: frozenset[str] = frozenset()  # the prefixes that do not block this type
+    is_exclusive: bool = False  # a grant implies that all earlier contenders have left
     permits: int = 0  # 0 unless this is a semaphore
-    places: int = 1
+    capacity: int = 1
 
 
 _WRITER: Final = "x-"
 _READER: Final = "r-"
 _READERS_AND_WRITERS: Final = frozenset({_READER, _WRITER})
 
-EXCLUSIVE: Final = Kind(_WRITER, Mode.WRITE, _READERS_AND_WRITERS, last=True)
-READ: Final = Kind(_READER, Mode.READ, _READERS_AND_WRITERS, beside=frozenset({_READER}))
+EXCLUSIVE: Final = Kind(_WRITER, Mode.WRITE, _READERS_AND_WRITERS, is_exclusive=True)
+READ: Final = Kind(_READER, Mode.READ, _READERS_AND_WRITERS, compatible=frozenset({_READER}))
 
 
 @lru_cache(maxsize=256)
 def semaphore(permits: int) -> Kind:
     """Return the lock type of a semaphore with this number of permits."""
     prefix = f"s{permits}-"
-    return Kind(prefix, Mode.WRITE, frozenset({prefix}), permits=permits, places=permits)
+    return Kind(prefix, Mode.WRITE, frozenset({prefix}), permits=permits, capacity=permits)
 
 
 def kind_of(prefix: str) -> Kind:

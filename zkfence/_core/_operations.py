@@ -6,7 +6,7 @@ from collections.abc import Generator, MutableMapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
 
 from ._cache import Cache
-from ._line import Line
+from ._ordering import ContenderOrder
 from ._seal import Seal as Seal
 
 
@@ -47,19 +47,19 @@ class Listing:
     """The unsorted names of a node's children, and the node's stat. Several waiters may share one instance."""
 
     __match_args__ = ("names", "stat")
-    __slots__ = ("_line", "names", "stat")
+    __slots__ = ("_order", "names", "stat")
 
     def __init__(self, names: Sequence[str], stat: Stat) -> None:
         self.names = names
         self.stat = stat
-        self._line: Line | None = None
+        self._order: ContenderOrder | None = None
 
     @property
-    def line(self) -> Line:
+    def order(self) -> ContenderOrder:
         """The contenders among the children, sorted on first access."""
-        if self._line is None:
-            self._line = Line(self.names)
-        return self._line
+        if self._order is None:
+            self._order = ContenderOrder(self.names)
+        return self._order
 
 
 class Created(NamedTuple):
@@ -288,18 +288,18 @@ def read(*operations: Read) -> Steps[tuple[Any, ...]]:
 
     Other failures are returned in place of their results.
     """
-    answered: tuple[Any, ...] = ()
+    done: tuple[Any, ...] = ()
     while True:
-        replies = yield from send(*operations[len(answered) :])
+        replies = yield from send(*operations[len(done) :])
         for index, result in enumerate(replies.results):
             if isinstance(result, SessionLost):
                 raise SessionLost
             if isinstance(result, ConnectionLost):
                 # Keep partial results if throttled, since a busy server may never complete the whole batch.
-                answered = answered + replies.results[:index] if isinstance(result, Throttled) else ()
+                done = done + replies.results[:index] if isinstance(result, Throttled) else ()
                 break
         else:
-            return answered + replies.results
+            return done + replies.results
 
 
 def read_many(operations: Sequence[Read]) -> Steps[list[Any]]:

@@ -21,9 +21,9 @@ def pipeline(tasks: Sequence[Steps[T]]) -> Steps[list[T | LockError]]:
     results: dict[int, T | LockError] = {}
     pending: deque[tuple[int, Effect]] = deque()
 
-    def resume(index: int, answer: object) -> None:
+    def resume(index: int, result: object) -> None:
         try:
-            pending.append((index, tasks[index].send(answer)))
+            pending.append((index, tasks[index].send(result)))
         except StopIteration as stop:
             results[index] = stop.value
         except LockError as error:
@@ -43,7 +43,7 @@ def pipeline(tasks: Sequence[Steps[T]]) -> Steps[list[T | LockError]]:
                 resume(index, (yield effect))
         if batches:
             replies = yield from send(*(operation for batch in batches.values() for operation in batch.operations))
-            answers = iter(replies.results)
+            remaining = iter(replies.results)
             for index, batch in batches.items():
-                resume(index, replies._replace(results=tuple(islice(answers, len(batch.operations)))))
+                resume(index, replies._replace(results=tuple(islice(remaining, len(batch.operations)))))
     return [results[index] for index in range(len(tasks))]

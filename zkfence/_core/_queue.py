@@ -19,7 +19,6 @@ from ._layout import (
     load_watermark,
     sequence_of,
 )
-from ._line import Line
 from ._operations import (
     Backoff,
     Check,
@@ -43,9 +42,10 @@ from ._operations import (
     send,
     unwrap,
 )
+from ._ordering import ContenderOrder
 from ._release import guid_of
 
-_PROOF_SHARE: Final = 3  # a grant starts with at least this share of the session timeout to live
+_MIN_LEASE_DIVISOR: Final = 3  # a grant starts with at least this share of the session timeout to live
 _CROWD: Final = 16  # a listing of so many contenders costs less than to do without one
 
 
@@ -60,20 +60,20 @@ class StartOver(Exception):
     """The own node is gone, or what was remembered is not true any more: queue anew."""
 
 
-class WouldWait(Exception):
+class WouldBlock(Exception):
     """Somebody else has to leave first, and waiting is not wanted."""
 
 
-class Stretch(NamedTuple):
+class Segment(NamedTuple):
     """A part of the lock's whole line: those of one counter path whose numbers are lower than ``before``."""
 
     counter: str
-    line: Line
+    order: ContenderOrder
     before: int
 
-    def last(self, most: int, beside: Set[str]) -> list[str]:
+    def last(self, limit: int, ignored: Set[str]) -> list[str]:
         """The paths of the last ones, up to so many; those with a prefix of ``beside`` do not count."""
-        return [f"{self.counter}/{each.name}" for each in self.line.ahead(self.before, most, beside)]
+        return [f"{self.counter}/{each.name}" for each in self.order.ahead(self.before, limit, ignored)]
 
 
 class Front(Enum):
@@ -121,7 +121,7 @@ class Queue:
         self._counter = attempt.counter
         self._front = Front.NAMED
         self._front_number = number - 1  # between it and the own number there is nobody
-        self._older: Sequence[Stretch] = ()  # where somebody stands
+        self._older: Sequence[Segment] = ()  # where somebody stands
         self._watched: dict[str, Watched] = {}
         self._watched_on = attempt.connection
         self._length = 0  # of the queue at the last look
@@ -129,7 +129,7 @@ class Queue:
         self._second = ""  # otherwise the one ahead of it, if any: its departure is the time to look again
         self._is_heir = False
         # A predecessor in this session reports its release directly.
-        self._expects_handoff = attempt.kind.places == 1 and not facts.prediction.is_alone
+        self._expects_handoff = attempt.kind.capacity == 1 and not facts.prediction.is_alone
 
     def run(self, first_look: Node | None) -> Steps[Granted]:
         """Wait until no contender blocks, and prove that the session is alive. ``first_look``: the read that followed
@@ -162,7 +162,7 @@ class Queue:
                 if not was_there and not is_listed:
                     self._front = Front.UNKNOWN  # this look's watermark was not enough
             elif isinstance(look, Listing):
-                raise WouldWait
+                raise WouldBlock
             else:
                 self._front = Front.UNKNOWN  # who blocks is a guess
             look = None
@@ -197,7 +197,7 @@ class Queue:
         attempt, facts = self._attempt, self._facts
         self._older = () if facts.older_epochs_empty else (yield from self._in_older_epochs())
         lists = (
-            not attempt.kind.last
+            not attempt.kind.is_exclusive
             or self._length <= _CROWD
             or not facts.older_epochs_empty
             or self._front is Front.UNKNOWN
@@ -222,7 +222,7 @@ class Queue:
             raise StartOver  # gone, or somebody else's in a namespace that was made anew
         self._attempt.connection = connection
 
-    def _in_older_epochs(self) -> Steps[Sequence[Stretch]]:
+    def _in_older_epochs(self) -> Steps[Sequence[Segment]]:
         """Those who still stand in older epochs of the lock, the first one first."""
         lock = self._attempt.lock_path
         (found,) = yield from read(Children(lock))
@@ -232,9 +232,9 @@ class Queue:
         counters = [counter_path(lock, epoch) for epoch in epochs]
         listings = yield from read_many([Children(counter, shared=True) for counter in counters])
         older = [
-            Stretch(counter, unwrap(listing).line, self._ceiling)
+            Segment(counter, unwrap(listing).order, self._ceiling)
             for counter, listing in zip(counters, listings, strict=True)
-            if not isinstance(listing, NoNode) and unwrap(listing).line.ahead(self._ceiling, 1)
+            if not isinstance(listing, NoNode) and unwrap(listing).order.ahead(self._ceiling, 1)
         ]
         self._facts.older_epochs_empty = not older
         return older
@@ -251,7 +251,7 @@ class Queue:
             gone = load_watermark(look.data, look.stat.czxid)
             if self._length == 1 or gone >= self._front_number:
                 return ()
-            if self._front is not Front.NAMED or not kind.last:
+            if self._front is not Front.NAMED or not kind.is_exclusive:
                 return None
             front = self._presumed(self._front_number)
             # The other one of two children is the predecessor only if that is found after this look.
@@ -259,18 +259,18 @@ class Queue:
             self._second = "" if self._is_next else self._presumed(self._front_number - 1)
             return [front]
         self._front = Front.NAMED
-        if not look.line.has(attempt.path.rpartition("/")[2], self._number):
+        if not look.order.has(attempt.path.rpartition("/")[2], self._number):
             raise StartOver
-        for predecessor in look.line.ahead(self._number, 1):
+        for predecessor in look.order.ahead(self._number, 1):
             self._front_number = predecessor.number
-        ahead = (*self._older, Stretch(self._counter, look.line, self._number))
+        ahead = (*self._older, Segment(self._counter, look.order, self._number))
         for stranger in _last(ahead, 1, kind.family):
             raise MixedKinds(attempt.lock_name, stranger)
-        nearest = _last(ahead, kind.places + 1, kind.beside)
-        blockers = nearest[-kind.places :]
+        nearest = _last(ahead, kind.capacity + 1, kind.compatible)
+        blockers = nearest[-kind.capacity :]
         self._is_next = len(nearest) == 1
-        self._second = nearest[0] if kind.last and len(nearest) == 2 else ""
-        return blockers if len(blockers) == kind.places else ()
+        self._second = nearest[0] if kind.is_exclusive and len(nearest) == 2 else ""
+        return blockers if len(blockers) == kind.capacity else ()
 
     def _watch(self, blockers: Sequence[str]) -> Steps[bool]:
         """Watch the own node and those who block. Tells whether they are all still there.
@@ -302,12 +302,12 @@ class Queue:
 
     def _check_runners(self) -> Steps[None]:
         """Raise `WouldDeadlock` if every holder is an enclosing `zkfence run`, which exits only after this program."""
-        attempt, places = self._attempt, self._attempt.kind.places
+        attempt, places = self._attempt, self._attempt.kind.capacity
         older = yield from self._in_older_epochs()
         (listing,) = yield from read(Children(self._counter, shared=True))
         if isinstance(listing, NoNode):
             raise StartOver
-        ahead = (*older, Stretch(self._counter, unwrap(listing).line, self._number))
+        ahead = (*older, Segment(self._counter, unwrap(listing).order, self._number))
         holders = _last(ahead, self._ceiling, frozenset())[:places]
         nodes = yield from read_many([Get(path) for path in holders])
         if sum(isinstance(node, Node) and guid_of(node.data) in attempt.runners for node in nodes) == places:
@@ -340,7 +340,7 @@ class Queue:
     def _grant(self) -> Steps[Granted]:
         yield from self._prove()
         granted = grant(self._attempt, self._session, self._facts, self._number)
-        if self._attempt.kind.last and self._length > _CROWD:
+        if self._attempt.kind.is_exclusive and self._length > _CROWD:
             self._attempt.watermark = self._number
         return granted
 
@@ -372,12 +372,12 @@ def grant(attempt: Attempt, session: SessionView, facts: LockFacts, number: int)
 
 def is_proved(session: SessionView) -> bool:
     """A quorum write of this session is young enough to build a grant on."""
-    return session.remaining() >= session.session_timeout / _PROOF_SHARE
+    return session.remaining() >= session.session_timeout / _MIN_LEASE_DIVISOR
 
 
-def _last(line: Sequence[Stretch], most: int, beside: Set[str]) -> Sequence[str]:
+def _last(order: Sequence[Segment], limit: int, ignored: Set[str]) -> Sequence[str]:
     """The paths of the last ones in all of the line, the first one first: see `Stretch.last`."""
     found: list[str] = []
-    for stretch in reversed(line):
-        found[:0] = stretch.last(most - len(found), beside)
+    for segment in reversed(order):
+        found[:0] = segment.last(limit - len(found), ignored)
     return found

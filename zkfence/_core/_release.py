@@ -35,35 +35,35 @@ from ._operations import (
 )
 
 
-def own_nodes(attempt: Attempt, session: SessionView) -> Steps[list[Created]]:
+def find_own_nodes(attempt: Attempt, session: SessionView) -> Steps[list[Created]]:
     """Return the nodes that have the attempt's GUID *and* belong to the current session, lowest number first.
 
     The search follows a `Sync`, because a lagging server could miss a node that was just created. Nodes of an earlier
     session are ignored, since they are about to be deleted. Raises `SessionLost`.
     """
-    found = yield from _nodes_of({attempt.guid}, attempt.counter, attempt.kind.family, session)
+    found = yield from _find_nodes({attempt.guid}, attempt.counter, attempt.kind.family, session)
     return [created for _, created in found]
 
 
-def own_node(attempt: Attempt, session: SessionView) -> Steps[Created | None]:
+def find_own_node(attempt: Attempt, session: SessionView) -> Steps[Created | None]:
     """Return the node that a create with a lost response produced, if any. Of duplicates, only the lowest is kept."""
-    found = yield from own_nodes(attempt, session)
-    for surplus in found[1:]:
-        yield from delete_surely(surplus.path, surplus.stat.czxid)
+    found = yield from find_own_nodes(attempt, session)
+    for duplicate in found[1:]:
+        yield from delete_surely(duplicate.path, duplicate.stat.czxid)
     return found[0] if found else None
 
 
-def _nodes_of(
+def _find_nodes(
     guids: Collection[str], counter: str, prefixes: Set[str], session: SessionView
 ) -> Steps[list[tuple[str, Created]]]:
     """Like `find_own_nodes`, but for several attempts. Return ``(guid, node)`` pairs."""
     session_id = session.session_id
     if session_id is None:
         raise SessionLost
-    _, answer = yield from read(Sync(counter), Children(counter))
-    if isinstance(answer, NoNode):
+    _, children = yield from read(Sync(counter), Children(counter))
+    if isinstance(children, NoNode):
         return []
-    listing: Listing = unwrap(answer)
+    listing: Listing = unwrap(children)
     # Negative numbers come from a counter overflow, so they sort last.
     contenders = sorted(contenders_in(listing.names), key=lambda each: (each.number < 0, each.number))
     paths = [f"{counter}/{each.name}" for each in contenders if each.prefix in prefixes]
@@ -137,13 +137,13 @@ def leave(attempt: Attempt, session: SessionView) -> Steps[None]:
     """Delete all of the attempt's nodes. Raises `SessionLost` if the session expires first, which also deletes them."""
     yield from remove_marker(attempt)
     if attempt.state is State.QUEUED and attempt.session_id == session.session_id:
-        is_own = attempt.is_surely_own(session)
+        is_own = attempt.owns_path(session)
         leaving = _past_holder(attempt) if is_own and session.is_awaited(attempt.path) else None
         yield from delete_surely(attempt.path, attempt.czxid, is_own=is_own, along=_watermark(attempt), leaving=leaving)
     if attempt.state is State.CREATING or attempt.lost_creates:
-        for created in (yield from own_nodes(attempt, session)):
+        for created in (yield from find_own_nodes(attempt, session)):
             yield from delete_surely(created.path, created.stat.czxid)
-    _has_left(attempt)
+    _mark_deleted(attempt)
 
 
 def leave_all(attempts: Sequence[Attempt], session: SessionView) -> Steps[None]:
@@ -151,21 +151,21 @@ def leave_all(attempts: Sequence[Attempt], session: SessionView) -> Steps[None]:
 
     When many waiters are cancelled or time out together, deleting their nodes one by one would delay the queue.
     """
-    here = [each for each in attempts if each.state is State.QUEUED and each.session_id == session.session_id]
-    doubted = [each for each in here if not each.is_surely_own(session)]
-    stats = yield from read_many([Exists(each.path) for each in doubted])
-    gone = {id(each) for each, stat in zip(doubted, stats, strict=True) if _is_gone(stat, each.czxid)}
-    doomed = [(each, each.path) for each in here if id(each) not in gone]
-    doubtful: defaultdict[tuple[str, Set[str]], dict[str, Attempt]] = defaultdict(dict)
+    queued = [each for each in attempts if each.state is State.QUEUED and each.session_id == session.session_id]
+    unverified = [each for each in queued if not each.owns_path(session)]
+    stats = yield from read_many([Exists(each.path) for each in unverified])
+    gone = {id(each) for each, stat in zip(unverified, stats, strict=True) if _is_gone(stat, each.czxid)}
+    to_delete = [(each, each.path) for each in queued if id(each) not in gone]
+    unconfirmed: defaultdict[tuple[str, Set[str]], dict[str, Attempt]] = defaultdict(dict)
     for each in attempts:
         if each.state is State.CREATING or each.lost_creates:
-            doubtful[each.counter, each.kind.family][each.guid] = each
-    for (counter, prefixes), by_guid in doubtful.items():
-        found = yield from _nodes_of(by_guid, counter, prefixes, session)
-        doomed += [(by_guid[guid], created.path) for guid, created in found if created.path != by_guid[guid].path]
+            unconfirmed[each.counter, each.kind.family][each.guid] = each
+    for (counter, prefixes), by_guid in unconfirmed.items():
+        found = yield from _find_nodes(by_guid, counter, prefixes, session)
+        to_delete += [(by_guid[guid], created.path) for guid, created in found if created.path != by_guid[guid].path]
     failed: set[int] = set()
-    for start in range(0, len(doomed), BATCH):
-        batch = doomed[start : start + BATCH]
+    for start in range(0, len(to_delete), BATCH):
+        batch = to_delete[start : start + BATCH]
         replies = yield from send(
             *(_deletion(path, _watermark(each) if path == each.path else None) for each, path in batch)
         )
@@ -178,10 +178,10 @@ def leave_all(attempts: Sequence[Attempt], session: SessionView) -> Steps[None]:
         if id(each) in failed:
             yield from leave(each, session)
         yield from remove_marker(each)
-        _has_left(each)
+        _mark_deleted(each)
 
 
-def _has_left(attempt: Attempt) -> None:
+def _mark_deleted(attempt: Attempt) -> None:
     attempt.gone()
     attempt.lost_creates = False
 
@@ -192,7 +192,7 @@ def _deletion(path: str, along: SetData | None) -> Delete | Multi:
 
 def _past_holder(attempt: Attempt) -> PastHolder | None:
     """Return the attempt as a `PastHolder`, or ``None`` if it has not held the lock exclusively."""
-    if attempt.facts is not None and attempt.kind.last:
+    if attempt.facts is not None and attempt.kind.is_exclusive:
         return PastHolder(attempt.path, attempt.czxid, attempt.facts.namespace.id)
     return None
 

@@ -32,7 +32,7 @@ from typing import Any, Final, NamedTuple
 
 from .._errors import EpochExhausted, NamespaceDamaged, RepairRefused
 from ._attempt import Attempt
-from ._epochs import make_namespace
+from ._epochs import create_namespace
 from ._layout import EPOCHS, Identity, Layout, contenders_in, load_epoch, load_identity, load_lock_epoch
 from ._operations import (
     BATCH,
@@ -59,9 +59,9 @@ from ._operations import (
 )
 from ._queue import Granted
 
-_MOST_BYTES: Final = 512 * 1024  # ZooKeeper drops a connection that sends more than 1 MB
-_OVERHEAD: Final = 20  # bytes per path in a transaction
-_BEHIND_A_WRITER: Final = ("x-", "r-")  # prefixes of the contenders that an exclusive holder blocks
+_MAX_TRANSACTION_BYTES: Final = 512 * 1024  # ZooKeeper drops a connection that sends more than 1 MB
+_PATH_OVERHEAD: Final = 20  # bytes per path in a transaction
+_BLOCKED_BY_WRITER: Final = ("x-", "r-")  # prefixes of the contenders that an exclusive holder blocks
 _SEMAPHORE: Final = "s"
 
 
@@ -73,18 +73,18 @@ class Situation:
     issued: int
 
 
-class _Seen(NamedTuple):
+class _Snapshot(NamedTuple):
     situation: Situation
     versions: tuple[int, int]  # the versions of the namespace node and of /epoch
 
 
 def survey(layout: Layout) -> Steps[Situation | None]:
     """Return the namespace's state, or ``None`` if it does not exist. Raises `NamespaceDamaged` or `SessionLost`."""
-    seen = yield from _see(layout)
-    return None if seen is None else seen.situation
+    snapshot = yield from _read_snapshot(layout)
+    return None if snapshot is None else snapshot.situation
 
 
-def _see(layout: Layout) -> Steps[_Seen | None]:
+def _read_snapshot(layout: Layout) -> Steps[_Snapshot | None]:
     # Sync first: a stale read would not cause a wrong write, but would be reported to the user.
     _, namespace, epoch, locks = yield from read(
         Sync(layout.namespace), Get(layout.namespace), Get(layout.epoch), Exists(layout.locks)
@@ -95,10 +95,10 @@ def _see(layout: Layout) -> Steps[_Seen | None]:
     for path, node in ((layout.epoch, epoch), (layout.locks, locks)):
         if isinstance(node, NoNode):
             raise NamespaceDamaged(path, "the namespace exists, but this node is missing")
-    named: Node = unwrap(namespace)
-    counted: Node = unwrap(epoch)
-    situation = Situation(load_identity(layout.namespace, named.data), load_epoch(layout.epoch, counted.data))
-    return _Seen(situation, (named.stat.version, counted.stat.version))
+    root: Node = unwrap(namespace)
+    epoch_node: Node = unwrap(epoch)
+    situation = Situation(load_identity(layout.namespace, root.data), load_epoch(layout.epoch, epoch_node.data))
+    return _Snapshot(situation, (root.stat.version, epoch_node.stat.version))
 
 
 def raised(layout: Layout, before: Situation | None, epoch: int, namespace_id: str | None = None) -> Situation:
@@ -158,39 +158,39 @@ def raise_floor(
     tries = 0
     leads = range(1)  # guesses of how far /epoch will have advanced when the transaction arrives
     while True:
-        seen = yield from _see(layout)
-        before = None if seen is None else seen.situation
+        snapshot = yield from _read_snapshot(layout)
+        before = None if snapshot is None else snapshot.situation
         after = raised(layout, before, epoch, namespace_id)
         if after == before:
             return after
-        doubts = objections(before, after)
-        if doubts and not force:
-            raise RepairRefused("; ".join(doubts))
-        if seen is None:
-            yield from make_namespace(layout, after.identity.to_data(), after.issued)
+        reasons = objections(before, after)
+        if reasons and not force:
+            raise RepairRefused("; ".join(reasons))
+        if snapshot is None:
+            yield from create_namespace(layout, after.identity.to_data(), after.issued)
             continue
-        identity, issued = seen.situation.identity, seen.situation.issued
+        identity, issued = snapshot.situation.identity, snapshot.situation.issued
         outcomes = {
             lead: raised(layout, Situation(identity, issued + lead), epoch, namespace_id)
             for lead in leads
             if issued + lead < EPOCHS - 1
         }
-        changes = [_change(layout, seen, lead, outcome) for lead, outcome in outcomes.items()]
+        changes = [_transaction(layout, snapshot, lead, outcome) for lead, outcome in outcomes.items()]
         *results, latest = (yield from send(*changes, Get(layout.epoch))).results
         for outcome, result in zip(outcomes.values(), results, strict=True):
             if not isinstance(result, BadVersion | NoNode | ConnectionLost):
                 unwrap(result)
                 return outcome
         # Another client changed the namespace, or a response was lost. The next read shows which.
-        missed = latest.stat.version - seen.versions[1] if isinstance(latest, Node) else 0
+        missed = latest.stat.version - snapshot.versions[1] if isinstance(latest, Node) else 0
         first = max(0, missed - BATCH // 2)
         leads = range(first, first + BATCH)
         yield Backoff(tries)
         tries += 1
 
 
-def _change(layout: Layout, seen: _Seen, lead: int, after: Situation) -> Multi:
-    name_version, epoch_version = seen.versions
+def _transaction(layout: Layout, snapshot: _Snapshot, lead: int, after: Situation) -> Multi:
+    name_version, epoch_version = snapshot.versions
     epoch_version = (epoch_version + lead + 2**31) % 2**32 - 2**31  # versions wrap around like a Java int
     return Multi(
         (
@@ -230,13 +230,13 @@ def only_contend(acquisition: Steps[Granted | None]) -> Steps[Granted | None]:
     A client without ADMIN permission cannot read the namespace's ACL, so its nodes could lock other clients out. They
     are not needed either: the next client moves a deleted or exhausted lock above the floor.
     """
-    answer: Any = None
+    reply: Any = None
     try:
         while True:
-            effect = acquisition.send(answer)
+            effect = acquisition.send(reply)
             if isinstance(effect, Batch) and creates_persistent(effect):
                 return None
-            answer = yield effect
+            reply = yield effect
     except StopIteration as stop:
         granted: Granted | None = stop.value
         return granted
@@ -272,18 +272,18 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, look_only: bool
         ]
         if inside and all(_is_in_semaphore(path) for path in inside):
             return Finding(Fate.ABOVE)  # a semaphore's queue issues no tokens; its slot locks do
-        obstacle = next((path for path in inside if not _gives_way(path, own)), None)
+        obstacle = next((path for path in inside if not _is_deletable(path, own)), None)
         if obstacle is not None:
             return Finding(Fate.BUSY, obstacle)
         if own is not None and own.path not in inside:
             return Finding(Fate.BUSY, own.path)  # the repair's own node was deleted, so it lost the lock
         if look_only:
             return Finding(Fate.DUE)
-        doomed = [*inside, *counters, lock]
-        if sum(len(path) + _OVERHEAD for path in doomed) > _MOST_BYTES:
+        to_delete = [*inside, *counters, lock]
+        if sum(len(path) + _PATH_OVERHEAD for path in to_delete) > _MAX_TRANSACTION_BYTES:
             return Finding(Fate.BUSY, inside[-1])
         try:
-            yield from ask(Multi(tuple(Delete(path) for path in doomed)))
+            yield from ask(Multi(tuple(Delete(path) for path in to_delete)))
         except (NoNode, NotEmpty):  # a contender joined or left concurrently
             yield Backoff(tries)
             tries += 1
@@ -295,7 +295,7 @@ def retire(lock: str, floor: int, own: Attempt | None = None, *, look_only: bool
             return Finding(Fate.RETIRED)
 
 
-def _gives_way(path: str, own: Attempt | None) -> bool:
+def _is_deletable(path: str, own: Attempt | None) -> bool:
     """Return whether ``path`` may be deleted in one transaction with ``own``, which holds the lock.
 
     All lower numbers had left when it was granted and cannot return, so every other contender is a waiter.
@@ -304,7 +304,7 @@ def _gives_way(path: str, own: Attempt | None) -> bool:
     return (
         own is not None
         and counter == own.counter
-        and name.startswith(_BEHIND_A_WRITER)
+        and name.startswith(_BLOCKED_BY_WRITER)
         and bool(contenders_in((name,)))
     )
 

@@ -30,8 +30,8 @@ from ._operations import (
 from ._queue import Granted, StartOver
 from ._release import leave
 
-_LOOK: Final = 16  # slots to check per round trip; the first batch usually has a free one
-_TRIES: Final = 5  # for a non-blocking acquisition, whose slots other clients may have probed concurrently
+_SLOT_BATCH: Final = 16  # slots to check per round trip; the first batch usually has a free one
+_MAX_RETRIES: Final = 5  # for a non-blocking acquisition, whose slots other clients may have probed concurrently
 
 
 class SlotAcquisition:
@@ -53,12 +53,12 @@ class SlotAcquisition:
         self._slots = slots
         self._enter = enter
         self._wait = wait
-        self._taking: Acquisition | None = None
+        self._slot_acquisition: Acquisition | None = None
 
     @property
     def attempts(self) -> Sequence[Attempt]:
         # Release the slot before the permit, so that the next holder finds a free slot.
-        return (*(self._taking.attempts if self._taking else ()), *self.queue.attempts)
+        return (*(self._slot_acquisition.attempts if self._slot_acquisition else ()), *self.queue.attempts)
 
     def run(self) -> Steps[Granted | None]:
         """Acquire a permit and a slot, retrying with backoff if the permit or the session is lost."""
@@ -68,7 +68,7 @@ class SlotAcquisition:
             if (yield from self.queue.run()) is None:
                 return None
             try:
-                return (yield from self._take_one())
+                return (yield from self._acquire_slot())
             except SessionLost:
                 permit.session_lost()
             except StartOver:
@@ -76,37 +76,37 @@ class SlotAcquisition:
             try:
                 yield from self._leave_slot()
             except SessionLost:
-                self._taking = None
+                self._slot_acquisition = None
             yield Backoff(tries)
             tries += 1
 
-    def _take_one(self) -> Steps[Granted | None]:
+    def _acquire_slot(self) -> Steps[Granted | None]:
         """Acquire a free slot. Raises `SessionLost` or `StartOver` if the permit is lost; a slot may then be held."""
         (permit,) = self.queue.attempts
         for tries in count():
-            for start in range(0, len(self._slots), _LOOK):
-                among = self._slots[start : start + _LOOK]
-                for slot in (yield from self._free_among(among, will_do=tries == 0)):
-                    self._taking = self._enter(slot)
-                    granted = yield from self._taking.run()
+            for start in range(0, len(self._slots), _SLOT_BATCH):
+                batch = self._slots[start : start + _SLOT_BATCH]
+                for slot in (yield from self._find_free(batch, allow_partial=tries == 0)):
+                    self._slot_acquisition = self._enter(slot)
+                    granted = yield from self._slot_acquisition.run()
                     if granted is not None:
                         if granted.attempt.session_id != permit.session_id:
                             raise SessionLost
                         self.slot = slot
                         return granted._replace(slot=slot)
                     yield from self._leave_slot()
-            if not self._wait and tries == _TRIES:
+            if not self._wait and tries == _MAX_RETRIES:
                 break
             # All slots can be busy while a holder is releasing, or if one has lost its permit but not its slot.
             yield Backoff(tries)
         return None
 
     def _leave_slot(self) -> Steps[None]:
-        if self._taking is not None:
-            yield from leave(self._taking.attempts[0], self._session)
-            self._taking = None
+        if self._slot_acquisition is not None:
+            yield from leave(self._slot_acquisition.attempts[0], self._session)
+            self._slot_acquisition = None
 
-    def _free_among(self, slots: Sequence[int], *, will_do: bool) -> Steps[Sequence[int]]:
+    def _find_free(self, slots: Sequence[int], *, allow_partial: bool) -> Steps[Sequence[int]]:
         """Return the slots that appear to be free. With ``allow_partial``, skip uncached ones if a cached one is free.
 
         A slot that appears free may be held in an older epoch for a long time, so a retry must check all of them.
@@ -130,7 +130,7 @@ class SlotAcquisition:
         if isinstance(own, NoNode) or unwrap(own).czxid != permit.czxid:
             raise StartOver  # the permit's node was deleted, or replaced in a recreated namespace
         free = [slot for slot, listing in zip(counters, found, strict=False) if not _is_taken(listing)]
-        if free and will_do:
+        if free and allow_partial:
             return free
         learned: dict[int, str] = {}
         for slot, node in zip(unknown, found[len(counters) :], strict=True):

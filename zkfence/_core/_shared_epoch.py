@@ -72,7 +72,7 @@ def reserve_name(attempt: Attempt, session: SessionView, namespace: Namespace) -
     if shared is None or not may_share(attempt):
         return None
     yield WaitConnected()
-    attempt.reserve_room(shared.epoch)
+    attempt.reserve_quota(shared.epoch)
     attempt.marker = marker_path(attempt.lock_path, attempt.guid)
     lock = Create(attempt.lock_path, PLACEHOLDER, container=attempt.temporary)
     placeholder = Multi((lock, Create(attempt.marker, ephemeral=True)))
@@ -86,9 +86,9 @@ def reserve_name(attempt: Attempt, session: SessionView, namespace: Namespace) -
         issued = load_epoch(layout.epoch, node.data)
         if shared.deletions is None or deletions(locks) != shared.deletions or shared.epoch > issued:
             # Every earlier incarnation was deleted before the placeholder was created, so none is above `issued`.
-            has_rivals = issued > shared.epoch  # without contention, the plain compare-and-set is faster
+            is_contended = issued > shared.epoch  # without contention, the plain compare-and-set is faster
             shared = yield from _issue(layout, locks, node)
-            namespace.shared = shared if has_rivals else None
+            namespace.shared = shared if is_contended else None
         if shared is not None and session.is_unbroken(namespace.seal):
             return LockFacts(namespace, shared.epoch, older_epochs_empty=True)
     namespace.shared = None

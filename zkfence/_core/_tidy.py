@@ -45,9 +45,9 @@ class Dates:
 
     def add(self, lock: LockNodes) -> None:
         for stat in lock.stats:
-            for zxid, moment in ((stat.czxid, stat.ctime), (stat.mzxid, stat.mtime)):
+            for zxid, timestamp in ((stat.czxid, stat.ctime), (stat.mzxid, stat.mtime)):
                 self.newest = max(self.newest, zxid)
-                if moment <= self._milliseconds:
+                if timestamp <= self._milliseconds:
                     self.last_before = max(self.last_before, zxid)
 
 
@@ -71,10 +71,10 @@ def remove_idle(layout: Layout, paths: Sequence[str], last: int) -> Steps[Mappin
     The result maps each lock that no longer exists to ``None``, and each one that could not be deleted to the error.
     Raises `SessionLost` or `NamespaceDamaged`.
     """
-    told: dict[str, LockError | None] = {}
-    left = paths
-    while left:
-        found = yield from read_lock_nodes(left)
+    outcomes: dict[str, LockError | None] = {}
+    remaining = paths
+    while remaining:
+        found = yield from read_lock_nodes(remaining)
         # Read /epoch after the locks, so that a lock that was just recreated is not reported as damage.
         (epoch,) = yield from read(Get(layout.epoch))
         if isinstance(epoch, NoNode):
@@ -83,28 +83,28 @@ def remove_idle(layout: Layout, paths: Sequence[str], last: int) -> Steps[Mappin
         idle = []
         for path, lock in found.items():
             if isinstance(lock, NoNode):
-                told[path] = None
+                outcomes[path] = None
             elif isinstance(lock, LockError):
-                told[path] = lock
+                outcomes[path] = lock
             elif isinstance(lock, LockNodes) and lock.is_empty and lock.last_used <= last:
                 if max(lock.counters) <= issued:
                     idle.append(lock)
                 else:  # recreating the lock would reissue old tokens
-                    told[path] = NamespaceDamaged(layout.epoch, f"it is lower than the epoch of {path}")
+                    outcomes[path] = NamespaceDamaged(layout.epoch, f"it is lower than the epoch of {path}")
         if not idle:
             break
         replies = yield from send(*(_deletion(lock) for lock in idle))
-        left = []
+        remaining = []
         for lock, result in zip(idle, replies.results, strict=True):
             if isinstance(result, SessionLost):
                 raise SessionLost
             if isinstance(result, ConnectionLost):
-                left.append(lock.path)  # the next read shows whether it was applied
+                remaining.append(lock.path)  # the next read shows whether it was applied
             elif isinstance(result, LockError):
-                told[lock.path] = result
+                outcomes[lock.path] = result
             elif not isinstance(result, Failure):  # a Failure means that the lock changed concurrently
-                told[lock.path] = None
-    return told
+                outcomes[lock.path] = None
+    return outcomes
 
 
 def _deletion(lock: LockNodes) -> Multi:

@@ -19,7 +19,7 @@ def _starts_range(stamp: Stamp) -> bool:
     return stamp.op is not None and stamp.op >= _FIRST_RANGE and stamp.op % RANGE == 0
 
 
-def _later(first: Stamp, requests: int) -> Stamp:
+def _advance(first: Stamp, requests: int) -> Stamp:
     if requests >= RANGE and _starts_range(first):
         raise InvalidStamp(
             f"a stamp from grant.stamp() covers {RANGE:,} requests, and this one is used up. Nothing was sent. "
@@ -28,7 +28,7 @@ def _later(first: Stamp, requests: int) -> Stamp:
     return first.later(requests)
 
 
-class Counter:
+class RequestCounter:
     """A request counter that numbers every attempt, so that a delayed failed request cannot overwrite a later one."""
 
     def __init__(self, first: Stamp) -> None:
@@ -40,7 +40,7 @@ class Counter:
         with self._lock:
             offset = self._taken
             self._taken = offset + 1
-        return _later(self._first, offset)
+        return _advance(self._first, offset)
 
     def reserve(self) -> Stamp:
         """Reserve a range of numbers, which this counter then skips, and return its first stamp."""
@@ -50,10 +50,10 @@ class Counter:
             start = max(self._first.op + self._taken, _FIRST_RANGE)
             offset = start + -start % RANGE - self._first.op
             self._taken = offset + RANGE
-        return _later(self._first, offset)
+        return _advance(self._first, offset)
 
 
-class Call:
+class CallCounter:
     """The request counter and request lock of one call to an endpoint.
 
     A number is reused until a change succeeds with it. Every attempt at a change, in this call or in a retry of the
@@ -91,7 +91,7 @@ class Call:
     def take(self) -> Stamp:
         self._is_changing = True
         if self._succeeded == 0 or _starts_range(self._first):
-            return _later(self._first, self._succeeded)
+            return _advance(self._first, self._succeeded)
         # The next number may belong to the client's next call, so only the first change can detect a retry.
         if self.replayed_on is not None:
             raise ReceiverError(

@@ -104,7 +104,7 @@ class TokenRegressed(Refused):
         above = floor if mark is None else mark.token
         assert above is not None
         raising = f"zkfence epoch raise --above {above.dotted}{where and ' '}{where}"
-        self.command = "" if _is_of_etcd(stamp.lock) else raising
+        self.command = "" if _is_etcd_lock(stamp.lock) else raising
         super().__init__(resource, stamp, mark)
 
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
@@ -114,7 +114,7 @@ class TokenRegressed(Refused):
                 f"but ZooKeeper confirms that it still holds lock {stamp.lock!r}. Acquiring again does not help. "
                 f"ZooKeeper was probably restored from a backup: run `{self.command}`"
             )
-        if _is_of_etcd(stamp.lock):
+        if _is_etcd_lock(stamp.lock):
             return (
                 f"{resource!r}: token {stamp.token.dotted} is lower than {mark.token.dotted}, which the store has "
                 f"already seen, but etcd confirms that it still holds lock {stamp.lock!r}. Either etcd was restored "
@@ -135,7 +135,7 @@ class TokenCollision(Refused):
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
         assert mark is not None
         if not stamp.holder or not mark.holder:
-            return _incomplete(resource, "holder", now=stamp.holder, before=mark.holder)
+            return _missing_field_message(resource, "holder", now=stamp.holder, before=mark.holder)
         return (
             f"{resource!r}: token {stamp.token.dotted} was already used by holder {mark.holder!r}, and now comes from "
             f"{stamp.holder!r}. ZooKeeper may have been restored from a backup. Acquire the lock again for a newer "
@@ -181,7 +181,7 @@ class WrongNamespace(WrongLock):
     def __init__(self, resource: str, stamp: Stamp, mark: Mark | None) -> None:
         assert mark is not None
         namespace_id, slash, _ = mark.lock.partition("/")
-        known = namespace_id and slash and stamp.lock and not _is_of_etcd(stamp.lock, mark.lock)
+        known = namespace_id and slash and stamp.lock and not _is_etcd_lock(stamp.lock, mark.lock)
         self.command = (
             f"zkfence namespace adopt --id {shlex.quote(namespace_id)} --above {mark.token.dotted}" if known else ""
         )
@@ -190,8 +190,8 @@ class WrongNamespace(WrongLock):
     def _explain(self, resource: str, stamp: Stamp, mark: Mark | None) -> str:
         assert mark is not None
         if not stamp.lock or not mark.lock:
-            return _incomplete(resource, "lock", now=stamp.lock, before=mark.lock)
-        if _is_of_etcd(stamp.lock, mark.lock):
+            return _missing_field_message(resource, "lock", now=stamp.lock, before=mark.lock)
+        if _is_etcd_lock(stamp.lock, mark.lock):
             return (
                 f"{resource!r} is guarded by lock {mark.lock!r}, but {stamp.lock!r} belongs to another cluster or "
                 "namespace (the id before the slash), so their tokens cannot be compared. Connect to the resource's "
@@ -209,12 +209,12 @@ class WrongNamespace(WrongLock):
         )
 
 
-def _is_of_etcd(*locks: str) -> bool:
+def _is_etcd_lock(*locks: str) -> bool:
     """Return whether any of the locks is an `EtcdLock`, for which the recovery advice differs."""
     return any(lock.startswith("etcd-") for lock in locks)
 
 
-def _incomplete(resource: str, field: str, *, now: str, before: str) -> str:
+def _missing_field_message(resource: str, field: str, *, now: str, before: str) -> str:
     """Return the message for a third-party client that sent a stamp field in some requests and omitted it in others."""
     return (
         f"{resource!r}: the stamp's {field} was {before!r} in the claim and is {now!r} in this request, so one of "

@@ -18,7 +18,7 @@ MAX_OP: Final = 2**53 - 1  # the largest integer that is exact as a double, and 
 
 _KEYS: Final = frozenset({"v", "token", "lock", "holder", "mode", "op"})
 _HEADER: Final = "Fencing-"
-_OTHER_HEADER: Final = "X-Fencing-"  # an alternative prefix that other implementations use
+_ALTERNATIVE_HEADER: Final = "X-Fencing-"  # an alternative prefix that other implementations use
 _MOST_BYTES: Final = 1024  # for the lock and the holder, which are copied into every mark and error
 _OP: Final = re.compile(r"[1-9][0-9]{0,15}", re.ASCII)
 
@@ -143,7 +143,7 @@ class Stamp:
             if not name.isascii():
                 continue
             key = name.lower()
-            if key.startswith(_OTHER_HEADER.lower()):
+            if key.startswith(_ALTERNATIVE_HEADER.lower()):
                 key = key.removeprefix("x-")
             if key.startswith(_HEADER.lower()):
                 if key in found:

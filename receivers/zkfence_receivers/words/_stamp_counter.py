@@ -9,7 +9,7 @@ from contextvars import ContextVar
 from dataclasses import replace
 from typing import Final, NoReturn, Protocol, runtime_checkable
 
-from ._numbering import Call, Counter
+from ._numbering import CallCounter, RequestCounter
 from ._refusals import Refused, StaleToken, TurnHeld
 from ._stamp import Mode, Stamp
 from ._token import Token
@@ -28,8 +28,8 @@ class Stamps:
         and a failed change leaves its number to the next attempt.
         """
         self._first = first
-        self._counter = Counter(first)
-        self._call = Call(first) if of_call else None
+        self._counter = RequestCounter(first)
+        self._call = CallCounter(first) if of_call else None
         # An RLock tracks its owner, which allows detecting a self-deadlock. It is never acquired recursively.
         self._turn = self._call or threading.RLock()
         self._may_collide = False  # another process may be counting from the same stamp
@@ -44,7 +44,7 @@ class Stamps:
         return self._first.token
 
     @property
-    def turn(self) -> threading.RLock | Call:
+    def turn(self) -> threading.RLock | CallCounter:
         """The request lock. Take the stamp and send the request inside ``with stamps.turn:``, so that requests cannot
         be reordered and rejected.
 
@@ -66,22 +66,22 @@ class Stamps:
 
     def check_task(self) -> None:
         """Raise `TurnHeld` if this task, or the task that started this task or thread, holds the request lock."""
-        for turn in _turns_of_tasks.get():
+        for turn in _task_holds.get():
             if turn.stamps is self:
                 raise TurnHeld(self._first.token)
 
     @contextmanager
     def held_by_task(self) -> Iterator[None]:
         """Record for `check_task` that this task holds the request lock."""
-        turn, before = _TaskTurn(self), _turns_of_tasks.get()
-        _turns_of_tasks.set((*before, turn))
+        turn, before = _TaskHold(self), _task_holds.get()
+        _task_holds.set((*before, turn))
         try:
             yield
             if self._call:
                 self._call.succeed()
         finally:
             turn.stamps = None  # tasks started inside the block keep a copy of the context
-            _turns_of_tasks.set(before)
+            _task_holds.set(before)
 
     def take(self) -> Stamp:
         """Check the grant and return the stamp for the next request."""
@@ -111,7 +111,7 @@ class Stamps:
         return replace(self._first, op=None, mode=Mode.READ)
 
 
-class _TaskTurn:
+class _TaskHold:
     """A task's hold on a request lock. ``stamps`` is set to ``None`` when it is released."""
 
     __slots__ = ("stamps",)
@@ -120,7 +120,7 @@ class _TaskTurn:
         self.stamps: Stamps | None = stamps
 
 
-_turns_of_tasks: Final[ContextVar[tuple[_TaskTurn, ...]]] = ContextVar("zkfence_turns", default=())
+_task_holds: Final[ContextVar[tuple[_TaskHold, ...]]] = ContextVar("zkfence_turns", default=())
 
 
 class Claimant(Protocol):

@@ -11,25 +11,25 @@ from ._layout import NodeName, contenders_in
 _number = attrgetter("number")
 
 
-class Line:
+class ContenderOrder:
     """A sorted index of a listing, built once so that all waiters that share the listing can search it in O(log n)."""
 
     def __init__(self, names: Iterable[str]) -> None:
         self._all = sorted(each for each in contenders_in(names) if each.number >= 0)
-        self._without: dict[Set[str], Sequence[NodeName]] = {}
+        self._filtered: dict[Set[str], Sequence[NodeName]] = {}
 
     def has(self, name: str, number: int) -> bool:
-        place = bisect_left(self._all, number, key=_number)
-        return place < len(self._all) and self._all[place].name == name
+        index = bisect_left(self._all, number, key=_number)
+        return index < len(self._all) and self._all[index].name == name
 
-    def ahead(self, number: int, most: int, beside: Set[str] = frozenset()) -> Sequence[NodeName]:
+    def ahead(self, number: int, limit: int, ignored: Set[str] = frozenset()) -> Sequence[NodeName]:
         """Return up to ``limit`` contenders that directly precede ``number``, skipping those with ``ignored``
         prefixes.
         """
-        those: Sequence[NodeName] = self._all
-        if beside:
-            if beside not in self._without:
-                self._without[beside] = [each for each in self._all if each.prefix not in beside]
-            those = self._without[beside]
-        end = bisect_left(those, number, key=_number)
-        return those[max(0, end - most) : end]
+        candidates: Sequence[NodeName] = self._all
+        if ignored:
+            if ignored not in self._filtered:
+                self._filtered[ignored] = [each for each in self._all if each.prefix not in ignored]
+            candidates = self._filtered[ignored]
+        end = bisect_left(candidates, number, key=_number)
+        return candidates[max(0, end - limit) : end]
