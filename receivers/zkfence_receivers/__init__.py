@@ -140,8 +140,8 @@ __all__ = [
     "with_reply",
 ]
 
-# Stores are imported when they are asked for: their client libraries are extras, or may be missing, and everybody's
-# pytest loads zkfence's plugin, which must not wait for them.
+# Stores are imported lazily: their client libraries are optional, and importing them would slow down every pytest run
+# that loads zkfence's plugin.
 _LATER: Final = {
     "FileReceiver": "._files._receiver",
     "Folder": "._files._folder",

@@ -1,4 +1,4 @@
-"""The health check of a store: a real claim, so that it fails for every reason for which a worker's claim would."""
+"""Store health check. It makes a real claim, so it fails whenever a worker's claim would."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ LOCK: Final = "zkfence/health"
 
 
 def check_health(receiver: Receiver) -> None:
-    """Raise what a claim would raise. A receiver for which `trial_claim` is not enough defines ``_check_health``."""
+    """Raise the error that a claim would raise. Receivers can define ``_check_health`` to replace `trial_claim`."""
     getattr(receiver, "_check_health", lambda: trial_claim(receiver))()
 
 
@@ -24,5 +24,5 @@ def trial_claim(receiver: Receiver, resource: str = RESOURCE, *, write: bool = F
     with suppress(StaleToken):  # a concurrent health check has just succeeded
         for action in (Action.CLAIM, Action.WRITE, Action.DELETE) if write else (Action.CLAIM,):
             receiver.perform(Request(resource, action, stamp))
-    # Looking up a resource that has no mark takes other permissions, such as s3:ListBucket.
+    # Reading a resource that has no mark requires additional permissions, such as s3:ListBucket.
     receiver.perform(read_beside_holder(f"{RESOURCE}-unclaimed", None))

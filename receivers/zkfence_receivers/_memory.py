@@ -1,4 +1,4 @@
-"""MemoryReceiver: the contract in its simplest form, for tests."""
+"""An in-memory receiver for tests, and the simplest implementation of the contract."""
 
 from __future__ import annotations
 

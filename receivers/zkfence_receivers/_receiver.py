@@ -1,4 +1,4 @@
-"""Receiver and Handle: the contract that every store implements."""
+"""Base classes for receivers and handles, and the request, reply and reset types."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Receiver(ABC):
     ) -> None:
         self.close()
 
-    def close(self) -> None:  # noqa: B027  # most receivers have nothing of their own
+    def close(self) -> None:  # noqa: B027  # overriding is optional
         """Close the connections and files that the receiver opened. A client that you passed in stays open."""
 
     def claim(self, resource: str, grant: Claimant | Stamp) -> Handle:
@@ -140,7 +140,7 @@ class Receiver(ABC):
             mark, data = self._read_unclaimed(resource)
             if data is None:
                 return None
-            # The holder may have made its first write between the two reads.
+            # Retry if the holder's first write happened between reading the mark and reading the data.
             if mark and (mark.written == mark.token or (self.mark(resource) or mark).written == mark.written):
                 break
         return Snapshot(None, [], mark.written, len(data), lambda _: io.BytesIO(data))
@@ -153,7 +153,7 @@ class Receiver(ABC):
             except Refused:
                 before, mark = mark, self.mark(resource)
                 if mark == before:
-                    raise  # otherwise a newer holder has come in between
+                    raise  # the mark is unchanged, so a retry would fail again
             else:
                 return mark, data
 
@@ -174,26 +174,27 @@ class Receiver(ABC):
         raise ReceiverError(reset.resource, f"{type(self).__name__} cannot reset marks")
 
     def _check_retirement(self, *, all_upgraded: bool) -> None:
-        """Raise `ReceiverError` unless marks can be retired safely. A store that can overrides the next four too.
+        """Raise `ReceiverError` unless marks can be retired safely.
 
-        ``all_upgraded`` is the operator's confirmation that every client of the store checks floors.
+        Stores that support retirement also override the next four methods. ``all_upgraded`` is the operator's
+        confirmation that every client of the store checks floors.
         """
         raise self._cannot_retire()
 
     def _floors(self) -> dict[str, Token]:
-        """The floors by prefix. A prefix is a namespace id, a slash and the start of a lock name."""
+        """Return the floors by prefix. A prefix is a namespace id, a slash and the start of a lock name."""
         return {}
 
     def _raise_floor(self, prefix: str, floor: Token, *, all_upgraded: bool) -> Token:
-        """Durably raise the floor of ``prefix``, unless it is higher already. Returns the floor in force."""
+        """Durably raise the floor of ``prefix``, unless it is already higher, and return the effective floor."""
         raise self._cannot_retire()
 
     def _retire(self, prefix: str) -> Iterator[int]:
-        """Delete the marks without data that are below the stored floor of ``prefix``. Yields each batch's size."""
+        """Delete the marks that have no data and are below the floor of ``prefix``. Yield the size of each batch."""
         raise self._cannot_retire()
 
     def _count_retirable(self, prefix: str, floor: Token) -> int:
-        """How many marks `_retire` would delete under ``floor``. Changes nothing."""
+        """Return the number of marks that `_retire` would delete if the floor were ``floor``."""
         raise self._cannot_retire()
 
     def _cannot_retire(self) -> ReceiverError:
@@ -204,7 +205,7 @@ class Receiver(ABC):
         )
 
     def _stream_limit(self) -> int:
-        """How many bytes a stream may buffer. The default is the limit of PostgreSQL and SQLite."""
+        """Return the maximum size of a buffered stream. The default is the limit of PostgreSQL and SQLite."""
         return 10**9
 
     def _begin_stream(self, resource: str, stamp: Stamp) -> StagedStream:
@@ -214,18 +215,18 @@ class Receiver(ABC):
         data = self.perform(request).data
         return None if data is None else io.BytesIO(data)
 
-    def _raise_if_fenced_off(self, resource: str, stamp: Stamp) -> None:  # noqa: B027  # buffering is cheap
-        """Raise the rejection that a commit would get, in stores where staging is expensive."""
+    def _raise_if_fenced_off(self, resource: str, stamp: Stamp) -> None:  # noqa: B027  # overriding is optional
+        """Raise early if the commit would be rejected. Overridden by stores in which staging is expensive."""
 
     def _perform_told(self, request: Request) -> Reply:
-        """`perform`, of which listeners are told."""
+        """Call `perform` and emit a `Requested` event."""
         if not _listeners.listeners:
             return self.perform(request)
         with telling(self, request.resource, request.action, request.stamp):
             return self.perform(request)
 
     def _take(self, action: Action, resource: str, grant: Claimant | Stamp) -> Stamps:
-        """Claim or adopt; returns what the handle needs."""
+        """Claim or adopt the resource, and return the grant's request counter for it."""
         stamps = stamps_at(self, grant, check_name(resource, "resource"))
         stamps.check()
         if not _listeners.listeners:
@@ -242,7 +243,7 @@ class Receiver(ABC):
 
 @contextmanager
 def diagnosing(grants: Mapping[str, Claimant | Stamp]) -> Iterator[None]:
-    """Let the grant of a resource explain why its claim was rejected."""
+    """Replace a claim's `StaleToken` with a more specific error, if the resource's grant can diagnose the cause."""
     try:
         yield
     except StaleToken as error:
@@ -341,7 +342,7 @@ class Handle:
                     _log.warning("could not remove uncommitted data: %s", error)
 
     def _change(self, action: Action, payload: bytes = b"") -> Reply:
-        self._stamps.check()  # before the turn too: in a forked child it may never come
+        self._stamps.check()  # check before locking too: in a forked child, the lock may never be released
         with self._stamps.turn:
             request = Request(self.resource, action, self._stamps.take(), payload, claimed=True)
             reply = self._receiver._perform_told(request)
@@ -350,7 +351,7 @@ class Handle:
             return reply
 
 
-EXISTED: Final = b"1"  # a deletion's reply, as the mark keeps it
+EXISTED: Final = b"1"  # stored in the mark as the reply to a deletion
 ABSENT: Final = b"0"
 
 
@@ -422,12 +423,12 @@ class Reply:
 
 
 def read_beside_holder(resource: str, mark: Mark | None) -> Request:
-    """A read by somebody who has no grant, under the name of the holder that ``mark`` tells of."""
+    """Build a read request for a caller without a grant, using the identity of the holder recorded in ``mark``."""
     return Request(resource, Action.READ, Stamp(Token(1), mode=Mode.READ) if mark is None else mark.reading())
 
 
 def stamped_request(resource: str, payload: bytes | None, stamp: Stamp) -> Request:
-    """One raw stamped write, ``None`` a deletion. Raises `InvalidName` and TypeError."""
+    """Build a write request, or a deletion if ``payload`` is ``None``. Raises `InvalidName` or TypeError."""
     check_name(resource, "resource")
     if not isinstance(stamp, Stamp):
         raise TypeError(
@@ -439,7 +440,7 @@ def stamped_request(resource: str, payload: bytes | None, stamp: Stamp) -> Reque
 
 
 def check_payload(data: bytes) -> bytes:
-    """``data`` as bytes; raises TypeError for anything that is not bytes-like, text above all."""
+    """Return ``data`` as bytes. Raises TypeError if it is not bytes-like."""
     if type(data) is bytes:
         return data
     if not isinstance(data, bytes | bytearray | memoryview):
@@ -490,7 +491,7 @@ class Reset:
                 "resource",
             )
         written = None if mark.written is None else min(mark.written, to)
-        # No holder: even the grant of that very token has to be a new one.
+        # Clear the holder, so that even requests with the token ``to`` are rejected and a new grant is required.
         after = Mark(to, written, mark.lock)
         return cls(resource, mark, after, reason.strip(), _who(), datetime.now(UTC).isoformat(timespec="seconds"))
 
@@ -511,6 +512,6 @@ class Reset:
 def _who() -> str:
     try:
         user = getpass.getuser()
-    except (OSError, KeyError):  # a container's user without a name
+    except (OSError, KeyError):  # containers may run under a UID that has no name
         user = "?"
     return f"{user}@{socket.gethostname()}"

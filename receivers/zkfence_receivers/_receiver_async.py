@@ -1,4 +1,4 @@
-"""Receiver and Handle for asyncio."""
+"""Base classes for asyncio receivers and handles, and an adapter for blocking receivers."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Receiver(ABC):
     ) -> None:
         await self.aclose()
 
-    async def aclose(self) -> None:  # noqa: B027  # most receivers have nothing of their own
+    async def aclose(self) -> None:  # noqa: B027  # overriding is optional
         """Close the connections and files that the receiver opened. A client that you passed in stays open."""
 
     async def claim(self, resource: str, grant: Claimant | Stamp) -> Handle:
@@ -96,7 +96,7 @@ class Receiver(ABC):
             except Refused:
                 before, mark = mark, await self.mark(resource)
                 if mark == before:
-                    raise  # otherwise a newer holder has come in between
+                    raise  # the mark is unchanged, so a retry would fail again
             else:
                 return mark, data
 
@@ -134,7 +134,7 @@ class Receiver(ABC):
 
 @asynccontextmanager
 async def diagnosing(grants: Mapping[str, Claimant | Stamp]) -> AsyncIterator[None]:
-    """Let the grant of a resource explain why its claim was rejected."""
+    """Replace a claim's `StaleToken` with a more specific error, if the resource's grant can diagnose the cause."""
     try:
         yield
     except StaleToken as error:
@@ -167,7 +167,7 @@ class Handle:
         return (await self._change(Action.DELETE)).existed
 
     async def _change(self, action: Action, payload: bytes = b"") -> Reply:
-        self._stamps.check()  # before the turn too: in a forked child it may never come
+        self._stamps.check()  # check before locking too: in a forked child, the lock may never be released
         async with turn_of(self._stamps):
             request = Request(self.resource, action, self._stamps.take(), payload, claimed=True)
             reply = await self._receiver._perform_told(request)
@@ -176,8 +176,8 @@ class Handle:
             return reply
 
 
-_FIRST_DELAY: Final = 0.001  # seconds between two looks whether a thread or another loop's task is done: doubles …
-_LAST_DELAY: Final = 0.02  # … up to this
+_FIRST_DELAY: Final = 0.001  # seconds; exponential backoff while a thread or another loop holds the lock
+_LAST_DELAY: Final = 0.02
 _queues: Final[WeakKeyDictionary[Stamps, WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Lock]]] = (
     WeakKeyDictionary()
 )
@@ -185,13 +185,13 @@ _queues: Final[WeakKeyDictionary[Stamps, WeakKeyDictionary[asyncio.AbstractEvent
 
 @asynccontextmanager
 async def turn_of(stamps: Stamps) -> AsyncIterator[None]:
-    """Hold ``stamps.turn`` without keeping the event loop waiting for it. Leave it on the loop where it was entered.
+    """Hold the request lock ``stamps.turn`` without blocking the event loop. Must be exited on the same loop.
 
-    Tasks of one loop stand in line. The grant's threads and other loops' tasks, which are rare, are waited for by
-    looking again: a wait in a thread could not be cancelled.
+    Tasks of one loop are queued. If a thread or another loop holds the lock, which is rare, it is polled, because a
+    blocking wait in a thread could not be cancelled.
 
-    Raises `TurnHeld` for a task that has it already or was started by one that still has it, and where this thread is
-    within a blocking handle's turn, which could not end while we wait.
+    Raises `TurnHeld` instead of deadlocking if the lock is held by this task, by the task that created it, or by a
+    blocking handle in this thread.
     """
     stamps.check_task()
     queue = _queues.setdefault(stamps, WeakKeyDictionary()).setdefault(asyncio.get_running_loop(), asyncio.Lock())
@@ -246,14 +246,14 @@ def in_threads(receiver: _blocking.Receiver) -> ThreadedReceiver:
 
 
 async def _in_thread(call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-    undecided = threading.Lock()  # for whoever comes first, the thread or the cancellation
+    undecided = threading.Lock()  # acquired by the thread or by the cancellation, whichever comes first
 
     def begin() -> T:
         if not undecided.acquire(blocking=False):
             raise _NeverBegun
         return call(*args, **kwargs)
 
-    # Not asyncio.to_thread, which needs a task: asyncio.run cancels those at its end, and the thread would go on alone.
+    # Not asyncio.to_thread, which needs a task: asyncio.run cancels all tasks on exit, which would orphan the thread.
     running = asyncio.get_running_loop().run_in_executor(None, contextvars.copy_context().run, begin)
     running.add_done_callback(_seen)
     try:
@@ -268,10 +268,10 @@ async def _in_thread(call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs)
 
 
 class _NeverBegun(Exception):
-    """Nobody waits for it."""
+    """Raised in the worker thread if the call was cancelled before it started."""
 
 
 def _seen(running: asyncio.Future[T]) -> None:
-    """asyncio need not complain that nobody has asked for its error."""
+    """Retrieve the future's exception, so that asyncio does not log it as never retrieved."""
     if not running.cancelled():
         running.exception()

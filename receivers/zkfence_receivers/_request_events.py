@@ -1,4 +1,4 @@
-"""What listeners are told of requests."""
+"""Timing of store requests and emission of their `Requested` events."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ _NOBODY_LISTENS: Final = nullcontext()
 
 
 def telling(store: object, resource: str, action: Action, stamp: Stamp | Stamps) -> AbstractContextManager[object]:
-    """Tell, at the end of the block, what has become of the request in it."""
+    """Return a context manager that emits a `Requested` event with the block's duration and outcome."""
     return _Telling(store, resource, action, stamp) if _listeners.listeners else _NOBODY_LISTENS
 
 
 def _kind_of(store: object) -> str:
-    """One that passes requests on, as to a thread, goes by the name of the other."""
+    """Return the receiver's class name, unwrapping adapters such as `ThreadedReceiver`."""
     while hasattr(store, "_receiver"):
         store = store._receiver
     return type(store).__name__

@@ -1,4 +1,4 @@
-"""Durations, as arguments, flags, environment variables and store URLs accept them."""
+"""Parsing of durations in arguments, flags, environment variables and store URLs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How a package gives out its public names: under the path that users import them by, and the heavy ones when asked."""
+"""Helpers for re-exporting a package's public names and importing them lazily."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ from typing import ForwardRef
 
 
 def publish(package: str, names: Iterable[str]) -> None:
-    """Let the package's classes and functions say that they are of ``package``, where tracebacks, `help` and pickles
-    would have a private module. Names that are not imported yet, and those of the other package, stay as they are."""
+    """Set ``__module__`` of the named classes and functions to ``package``, for tracebacks, `help` and pickles.
+
+    Names that are not imported yet, or that belong to another top-level package, are skipped.
+    """
     for name in names:
         value = vars(sys.modules[package]).get(name)
         if isinstance(value, type | FunctionType) and _root(value.__module__) == _root(package):
@@ -21,7 +23,7 @@ def publish(package: str, names: Iterable[str]) -> None:
 
 
 def _keep_hints(public: type) -> None:
-    """Let `typing.get_type_hints` find the names in a class's annotations: it looks where the class says that it is."""
+    """Bind string annotations to the defining module, so `typing.get_type_hints` works after ``__module__`` changes."""
     annotations = vars(public).get("__annotations__", {})
     for name, hint in annotations.items():
         if isinstance(hint, str):
@@ -29,7 +31,7 @@ def _keep_hints(public: type) -> None:
 
 
 def import_later(package: str, modules: Mapping[str, str], name: str) -> object:
-    """For the package's ``__getattr__``. ``modules``: where the names are that are imported when they are asked for."""
+    """Import ``name`` on first access, from a package's ``__getattr__``. ``modules`` maps names to their modules."""
     if name not in modules:
         raise AttributeError(f"module {package!r} has no attribute {name!r}")
     value = getattr(import_module(modules[name], package), name)

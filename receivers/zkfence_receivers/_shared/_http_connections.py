@@ -1,4 +1,4 @@
-"""urllib3's connections to one server, for a gateway and for etcd."""
+"""urllib3 connection pools for the gateway client and for etcd."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _IDLE_KEPT: Final = 16
 
 
 class _IdleConnections(queue.LifoQueue[Any]):
-    """Without the lock of the original: a Ctrl-C at the wrong moment would leave it locked for good."""
+    """A lock-free queue of idle connections. A KeyboardInterrupt could leave the base class's lock held."""
 
     def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
         if len(self.queue) < _IDLE_KEPT:
@@ -30,7 +30,7 @@ class _IdleConnections(queue.LifoQueue[Any]):
 
 
 class _SecureConnection(HTTPSConnection):
-    """Tells a handshake that failed, when nothing was sent, from a connection that breaks later."""
+    """Reports a failed TLS handshake as `NewConnectionError`, so that callers know that no request was sent."""
 
     def connect(self) -> None:
         try:
@@ -51,5 +51,5 @@ class _SecurePool(urllib3.HTTPSConnectionPool):
 
 
 def open_connections(host: str, port: int | None, tls: ssl.SSLContext | None) -> urllib3.HTTPConnectionPool:
-    """Connects when it is used. ``tls``: ``None`` for none."""
+    """Return a pool that connects lazily. If ``tls`` is ``None``, it uses plain HTTP."""
     return _PlainPool(host, port) if tls is None else _SecurePool(host, port, ssl_context=tls)

@@ -1,5 +1,4 @@
-"""Who hears of events, and how they are brought there: each listener has a thread of its own, so that none can harm a
-lock, an event loop or another listener."""
+"""Event delivery. Each listener has a dedicated thread, so it cannot block a lock, event loop or other listener."""
 
 from __future__ import annotations
 
@@ -15,9 +14,9 @@ from dataclasses import dataclass
 from typing import Final
 
 _log: Final = logging.getLogger("zkfence")
-_MOST: Final = 10_000  # events that wait for a listener; those behind are dropped
-_PAUSE: Final = 0.02  # seconds to gather more: to be woken for each event would cost more than the event
-_PATIENCE: Final = 1.0  # seconds for a listener to hear the last events, when it is stopped or the process ends
+_MOST: Final = 10_000  # per listener; further events are dropped
+_PAUSE: Final = 0.02  # seconds; waking the thread for every event would cost more than the event itself
+_PATIENCE: Final = 1.0  # seconds to deliver queued events on unsubscribe or at exit
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +26,7 @@ class Event:
     at: float
 
 
-listeners: tuple[Listener, ...] = ()  # to be looked at before an event is made
+listeners: tuple[Listener, ...] = ()  # callers skip creating events if this is empty
 
 
 def listen(listener: Callable[[Event], object]) -> Callable[[], None]:
@@ -58,13 +57,13 @@ def attach(heard: Listener) -> Callable[[], None]:
 
 
 def tell(event: Event) -> None:
-    """Does not wait, and takes no lock: on any thread, and in a signal handler."""
+    """Queue ``event`` for every listener. Never blocks or locks, so it is safe in any thread and in signal handlers."""
     for listener in listeners:
         listener.put(event)
 
 
 class Listener:
-    """A function, and the thread that calls it."""
+    """An event callback with its queue and delivery thread."""
 
     def __init__(self, call: Callable[[Event], object]) -> None:
         self._call = call

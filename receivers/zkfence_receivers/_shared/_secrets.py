@@ -1,4 +1,4 @@
-"""Secrets from the environment, or from files as Docker and Kubernetes mount and renew them."""
+"""Secrets from environment variables or from files, such as those that Docker and Kubernetes mount and rotate."""
 
 from __future__ import annotations
 
@@ -30,7 +30,9 @@ def secret(name: str) -> Secret | None:
 
 
 def secret_file(path: str, what: str) -> Secret:
-    """``what`` names the setting in errors. A pipe is read only once."""
+    """Return a callable that rereads the secret file. A pipe is read only once. ``what`` names the setting in
+    errors.
+    """
     file = input_file(path, what)
     value = _read(file, what)
     return partial(_read, file, what) if file.is_file() else lambda: value
@@ -38,7 +40,7 @@ def secret_file(path: str, what: str) -> Secret:
 
 def input_file(path: str, what: str) -> Path:
     """Return a path that survives a change of directory. Symbolic links are kept, because a renewal replaces them."""
-    file = Path(os.path.expanduser(path)).absolute()  # noqa: PTH111  # pathlib would quote an unknown user
+    file = Path(os.path.expanduser(path)).absolute()  # noqa: PTH111  # pathlib raises for an unknown user
     if not os.path.exists(file):  # noqa: PTH110  # also false for a name that is too long
         check_text(path, what)
     return file

@@ -1,8 +1,8 @@
-"""The one rule for settings that arrive as text: variables, secret files, flags and URLs.
+"""Validation of text settings from environment variables, secret files, flags and URLs.
 
-Variables and files lose what an editor adds: a byte order mark and final line ends. The rest of a secret is literal. In
-any other setting, quotes, comments and surrounding whitespace are rejected rather than removed, because a worker of an
-earlier release treats them as part of the name.
+A byte order mark and trailing newlines are stripped from variables and files. Secrets are otherwise used verbatim. In
+any other setting, quotes, comments and surrounding whitespace are rejected rather than removed, because workers running
+an earlier release treat them as part of the name.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ def trimmed(text: str) -> str:
 
 
 def variable(name: str) -> str | None:
-    """Return an environment variable, or ``None`` if it is empty. Raises `ValueError` if its name is damaged."""
+    """Return an environment variable, or ``None`` if it is empty. Raises `ValueError` if its name is malformed."""
     if name not in os.environ and any(each.strip("\ufeff \t") == name for each in os.environ):
         raise ValueError(f"the name of {name} has a byte order mark or a space: remove it from the environment file")
     return trimmed(os.environ.get(name, "")) or None
 
 
 def check_text(text: str, what: str, advice: str = "") -> str:
-    """Return a setting that is not a secret, or raise `ValueError` without quoting it."""
+    """Return a non-secret setting, or raise `ValueError` if it has stray characters. The message omits the value."""
     for stray, pattern in _STRAY.items():
         if pattern.search(text):
             raise ValueError(f"{what} contains {stray}, which would be part of the value: remove that{advice}")

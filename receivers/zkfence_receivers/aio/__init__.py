@@ -3,7 +3,7 @@
 PostgreSQL and Redis have native implementations. Wrap any other receiver, including a custom one, with `in_threads`.
 """
 
-# The modules are beside their blocking twins: _receiver_async.py, and one in each store's folder.
+# The implementations are the *_async.py modules next to their blocking counterparts.
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ __all__ = [
     "in_threads",
 ]
 
-# Stores whose client library is an extra are imported when they are asked for.
+# These stores are imported lazily, because their client libraries are optional.
 _LATER: Final = {
     "PostgresHandle": ".._postgres._receiver_async",
     "PostgresReceiver": ".._postgres._receiver_async",

@@ -40,10 +40,6 @@ Source layout, for maintainers:
 load, and ``_child`` runs ``_process`` as a client that can be killed. ``_blocking`` adapts asyncio receivers.
 """
 
-# `_checks` has the tests. `_harness` is what a store has to offer them, `_grant` and `_vectors` what they try;
-# `_interleaving`, `_load`, `_child` and its program `_process` let many clients at a store; `_blocking` lets an asyncio
-# receiver run through the same tests.
-
 from __future__ import annotations
 
 try:

@@ -1,4 +1,4 @@
-"""A receiver for asyncio, used as a blocking one, so that both run through the same tests."""
+"""Blocking adapters for asyncio receivers, so that both kinds run the same tests."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class LoopThread:
-    """An event loop in a thread of its own."""
+    """An event loop running in a dedicated thread."""
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
@@ -37,7 +37,7 @@ class LoopThread:
 
 
 class BlockingReceiver(Receiver):
-    """``receiver``, each call of which runs on ``loop``. `close` ends both."""
+    """Runs each call to an asyncio receiver on ``loop``. `close` closes both the receiver and the loop."""
 
     def __init__(self, receiver: aio.Receiver, loop: LoopThread) -> None:
         self.receiver = receiver
@@ -75,7 +75,7 @@ class BlockingReceiver(Receiver):
 
 
 class BlockingHandle(Handle):
-    """A handle for asyncio, likewise."""
+    """Runs each call to an asyncio handle on ``loop``."""
 
     def __init__(self, handle: aio.Handle, loop: LoopThread) -> None:
         self._handle = handle
@@ -93,7 +93,7 @@ class BlockingHandle(Handle):
 
 
 def opened(open_one: Callable[[], Opened]) -> Receiver:
-    """Call ``open_one``; what is for asyncio, or a coroutine, gets a loop of its own and becomes blocking."""
+    """Call ``open_one`` and return a blocking receiver. An asyncio receiver is wrapped and gets a dedicated loop."""
     found = open_one()
     if isinstance(found, Receiver):
         return found
@@ -110,5 +110,5 @@ def opened(open_one: Callable[[], Opened]) -> Receiver:
 
 
 def behind(receiver: Receiver) -> AnyReceiver:
-    """What the harness has opened."""
+    """Return the receiver that the harness opened, without its blocking adapter."""
     return receiver.receiver if isinstance(receiver, BlockingReceiver) else receiver

@@ -1,4 +1,4 @@
-"""Child: a client in a process of its own, seen from the test."""
+"""Control of a receiver client that runs in a subprocess."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from ._harness import Opened
 
 
 class Child:
-    """A process that has opened a receiver of its own, and begins its task (see ``_process``) when it is told to `go`.
+    """A subprocess that opens a receiver and runs a task from ``_child_main`` once `start_task` is called.
 
-    A context manager: leaving it kills the process.
+    Leaving the ``with`` block kills the process.
     """
 
     def __init__(self, opener: Callable[[], Opened], task: str, *arguments: object) -> None:
@@ -33,7 +33,7 @@ class Child:
         assert self._process.stdout is not None
         self._orders, self._answers = self._process.stdin, self._process.stdout
         pickle.dump(_modules(opener), self._orders)
-        # By itself: it can only be read once its modules are there.
+        # Pickled twice, because the child must import those modules before it can unpickle the opener.
         pickle.dump(pickle.dumps((opener, task, arguments)), self._orders)
         self._orders.flush()
 
@@ -47,28 +47,26 @@ class Child:
             self._orders.close()
 
     def wait_until_ready(self) -> None:
-        """Return when it has opened its receiver."""
+        """Wait until the child has opened its receiver."""
         if self._answers.readline() != b'"ready"\n':
             raise AssertionError("a child process could not open a receiver; see its standard error for the cause")
 
     def go(self) -> None:
-        """Let it begin."""
         self._orders.write(b"go\n")
         self._orders.flush()
 
     def answers(self) -> Iterator[Any]:
-        """What it tells, until it ends; of one that was killed, a last line may be cut off and is left out."""
+        """Yield the child's JSON results until it exits, skipping a last line that was truncated by a kill."""
         return (json.loads(line) for line in self._answers if line.endswith(b"\n"))
 
     def kill(self) -> None:
-        """End it with SIGKILL."""
+        """Kill the child with SIGKILL and wait for it to exit."""
         self._process.kill()
         self._process.wait()
 
 
 def _modules(opener: Callable[[], Opened]) -> dict[str, str]:
-    """The files of the modules that ``opener`` comes from: pytest imports test modules under names that others may not
-    find."""
+    """Map the modules that ``opener`` needs to their files, since pytest's module names may not be importable."""
     parts: list[object] = [opener]
     for part in parts:
         if isinstance(part, partial):

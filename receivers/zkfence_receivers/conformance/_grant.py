@@ -1,4 +1,4 @@
-"""Grant: a stand-in for a worker's grant, with a token of one's choice."""
+"""Fake grants and stamps with arbitrary tokens."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Harness: how the kit reaches a store."""
+"""The interface through which the conformance tests access a store."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ..words import Mark, Stamp
 AnyReceiver = _blocking.Receiver | aio.Receiver
 Opened = AnyReceiver | Coroutine[Any, Any, AnyReceiver]
 
-# What is not proven without a hook.
+# The optional hooks, each with the property that remains unproven if it is missing.
 HOOKS: Final[Mapping[str, str]] = {
     "change": "that native transactions and pipelines are fenced like writes",
     "corrupt_mark": "that an unreadable mark blocks all requests",

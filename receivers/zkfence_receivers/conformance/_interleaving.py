@@ -1,7 +1,7 @@
-"""Interleaving: stop one client's request at a chosen line of Python, and let another client's run meanwhile.
+"""Deterministic races: pause one client's request at a chosen line of Python while another client's request runs.
 
-A receiver that checks and writes in two steps is open between them, and this comes there by counting rather than by
-luck. What is compared and changed in one step in the server, or under a lock, is not open.
+This exposes receivers that check and write in two separate steps, without relying on timing. Receivers that do both
+atomically in the server, or under a lock, are unaffected.
 """
 
 from __future__ import annotations
@@ -23,55 +23,54 @@ S = TypeVar("S")
 
 _OWN: Final = str(Path(__file__).parent)
 _PYTHONS: Final = (sysconfig.get_path("stdlib"), sysconfig.get_path("platstdlib"))
-_PACKAGES: Final = (sysconfig.get_path("purelib"), sysconfig.get_path("platlib"))  # may lie within the former
-# What of Python's own can reach a store: files, sockets, databases.
+_PACKAGES: Final = (sysconfig.get_path("purelib"), sysconfig.get_path("platlib"))  # may be inside the stdlib path
+# Standard library modules that can access a store through files, sockets or databases.
 _WAYS_OUT: Final = frozenset({"_io", "_socket", "_sqlite3", "_ssl", "fcntl", "mmap", "posix", "select", "sqlite3"})
-_PATIENCE: Final = (0.01, 0.25)  # seconds that the other client is waited for: it may be waiting itself, for a lock
-_LAST_PATIENCE: Final = 5.0  # where it is not, but the machine is too busy to let it go on
+_PATIENCE: Final = (0.01, 0.25)  # minimum and maximum seconds to wait for the other client, which may be blocked
+_LAST_PATIENCE: Final = 5.0  # upper limit if the other client is runnable but the machine is overloaded
 _THREADS: Final = Path("/proc/self/task")
 
 
 @cache
 def _is_of_receiver(file: str) -> bool:
-    """Whether it may be the receiver's code: neither Python's own, nor ours, nor made up."""
+    """Return whether ``file`` may be receiver code, rather than the standard library, this suite or generated code."""
     if file.startswith(("<", _OWN)):
         return False
     return file.startswith(_PACKAGES) or not file.startswith(_PYTHONS)
 
 
 def _may_reach_a_store(function: Any) -> bool:
-    """Whether a function that is not written in Python may be the one that speaks to the store."""
+    """Return whether a C function may perform I/O on the store."""
     module = getattr(function, "__module__", None) or type(getattr(function, "__self__", None)).__module__
     root = module.partition(".")[0]
     return root in _WAYS_OUT or root not in sys.stdlib_module_names
 
 
 def _evenly(steps: Sequence[int], most: int) -> list[int]:
-    """Some of them, first and last among them; all where there are not more."""
+    """Return up to ``most`` evenly spaced items of ``steps``, including the first and the last."""
     count = min(len(steps), most)
     return [steps[number * (len(steps) - 1) // max(1, count - 1)] for number in range(count)]
 
 
 def _others_are_at_work() -> bool:
-    """Whether another thread of this process runs or is in line for a processor, and does not wait for anything. Only
-    Linux tells."""
+    """Return whether another thread of this process is running or runnable. Always false outside Linux."""
     me = str(threading.get_native_id())
     for thread in _THREADS.iterdir() if _THREADS.is_dir() else ():
-        with suppress(OSError):  # it has just ended
+        with suppress(OSError):  # the thread has just exited
             if thread.name != me and (thread / "stat").read_text().rpartition(") ")[2].startswith("R"):
                 return True
     return False
 
 
 class Stepper:
-    """Two threads: in the ``slow`` one the lines of Python are counted, outside the standard library and the kit.
+    """Runs a slow and a fast client in two threads, and counts the lines of receiver code that the slow one executes.
 
-    What the slow client uses has to be made in `watching`, so that its own threads are watched as well.
+    Create the slow client inside `watching`, so that any threads that it starts are traced too.
     """
 
     def __init__(self) -> None:
         self._fast = ThreadPoolExecutor(1)
-        self._fast.submit(int).result()  # its thread is not watched
+        self._fast.submit(int).result()  # start the thread now, so that it is not traced
         self._patience = _PATIENCE[1]
         self._counting = False
         self._steps = 0
@@ -88,7 +87,7 @@ class Stepper:
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Threads that start meanwhile are watched."""
+        """Trace the threads that are started inside the block."""
         before = threading.gettrace(), threading.getprofile()
         threading.settrace(self._trace)
         threading.setprofile(self._profile)
@@ -99,30 +98,30 @@ class Stepper:
             threading.setprofile(before[1])
 
     def prepare(self, work: Callable[[], T]) -> T:
-        """Do something in the slow thread, uncounted."""
+        """Run ``work`` in the slow thread without counting its lines."""
         return self._slow.submit(work).result()
 
     def measure(self, fast: Callable[[], object]) -> None:
-        """Find out how long to wait for the fast one: several times as long as it takes where nobody is in its way."""
+        """Set the timeout for the fast client to a multiple of its uncontended run time."""
         started = time.monotonic()
         self._fast.submit(fast).result()
         shortest, longest = _PATIENCE
         self._patience = min(max(shortest, 5 * (time.monotonic() - started)), longest)
 
     def stops(self, slow: Callable[[], object], most: int) -> list[int]:
-        """At which of its steps to stop ``slow``, ``most`` of them at most.
+        """Return up to ``most`` steps at which to pause ``slow``.
 
-        Half of them are where it has just come back from what may have been the store: a gap between two steps of a
-        receiver begins there, and may be a single line among hundreds. The others are spread evenly.
+        Half of them directly follow a possible call to the store, because a race window starts there and may be one
+        line among hundreds. The others are evenly spaced.
         """
         self._run(slow, 0)
         after_calls = _evenly(sorted(step for step in self._after_calls if step <= self._steps), most // 2)
         return sorted({*after_calls, *_evenly(range(1, self._steps + 1), most - len(after_calls))})
 
     def interleave(self, slow: Callable[[], S], fast: Callable[[], T], step: int) -> tuple[S, T]:
-        """Run ``slow``, stop it before its line ``step`` until ``fast`` is done (or seems to wait for it), and go on.
+        """Run ``slow``, pausing it before line ``step`` until ``fast`` finishes or appears to be blocked.
 
-        ``fast`` runs afterwards where ``slow`` does not get that far.
+        If ``slow`` never reaches that line, ``fast`` runs after it.
         """
         running: list[Future[T]] = []
 

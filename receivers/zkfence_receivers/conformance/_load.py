@@ -1,4 +1,4 @@
-"""Load: what many clients do to one resource, and what of it has to be so afterwards."""
+"""Concurrent workloads on a single resource, and the invariants to check afterwards."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from .._receiver import Receiver
 from ..words import Mark, OutcomeUnknown, StaleToken, Stamp, StoreBusy, StoreFailed, Token, TokenCollision
 from ._grant import LOCK
 
-LOWEST: Final = 2**53 - 1000  # doubles cannot tell the tokens above 2**53 apart
-_RISE: Final = 3000  # over the whole of a race
+LOWEST: Final = 2**53 - 1000  # doubles cannot distinguish adjacent tokens above 2**53
+_RISE: Final = 3000  # total increase in tokens during one race
 _WINDOW: Final = 60
 _PATIENCE: Final = 30.0  # seconds
 
@@ -23,7 +23,7 @@ Answer = Literal["accepted", "refused", "unknown", "nothing"]
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One request: a write, or a claim. Times are of the machine's monotonic clock, the same in every process."""
+    """The record of one write or claim. Times come from the monotonic clock, which all processes share."""
 
     token: int
     holder: str
@@ -31,7 +31,7 @@ class Event:
     invoked: float
     returned: float
     answer: Answer
-    refused_for: int | None = None  # the mark's token in a refusal
+    refused_for: int | None = None  # the mark's token, if the request was rejected
 
     @property
     def data(self) -> bytes:
@@ -39,11 +39,11 @@ class Event:
 
 
 def race(store: Receiver, resource: str, seed: int, seconds: float) -> list[Event]:
-    """Send requests with tokens from a window that moves up with time, in any order, each of a holder of its own.
+    """Send requests with random tokens from a window that rises over time, each from a different holder.
 
-    On a busy machine, it takes until the first write is accepted.
+    On a busy machine, continue past ``seconds`` until the first write is accepted.
     """
-    chance = random.Random(seed)  # noqa: S311  # to be repeated
+    chance = random.Random(seed)  # noqa: S311  # seeded for reproducibility
     events = []
     started, writes = time.monotonic(), 0
     while (invoked := time.monotonic()) < started + (seconds if writes else _PATIENCE):
@@ -70,7 +70,7 @@ def race(store: Receiver, resource: str, seed: int, seconds: float) -> list[Even
 
 
 def late_ones(accepted: Iterable[Event]) -> list[Event]:
-    """The events that were accepted although one with a higher token had been accepted before they were invoked."""
+    """Return the requests that were accepted although they started after one with a higher token had succeeded."""
     late = []
     highest = 0
     returns = iter(sorted(accepted, key=lambda event: event.returned))
@@ -85,7 +85,7 @@ def late_ones(accepted: Iterable[Event]) -> list[Event]:
 
 
 def unjustified(events: Iterable[Event]) -> list[Event]:
-    """The refusals for a mark that was not above (or equal, of another holder) or was not yet sent by anybody."""
+    """Return the rejections whose mark was missing, below the request's token, or not yet sent by any client."""
     sent: dict[int, float] = {}
     for event in events:
         sent[event.token] = min(event.invoked, sent.get(event.token, event.invoked))
@@ -100,7 +100,7 @@ def unjustified(events: Iterable[Event]) -> list[Event]:
 
 
 def check_race(events: list[Event], mark: Mark | None, data: bytes | None) -> None:
-    """What has to be so when it is over."""
+    """Assert that the recorded requests, the final mark and the final data are consistent with fencing."""
     accepted = [event for event in events if event.answer == "accepted"]
     maybe = [event for event in events if event.answer == "unknown"]
     writes = [event for event in accepted if event.write]
@@ -116,7 +116,7 @@ def check_race(events: list[Event], mark: Mark | None, data: bytes | None) -> No
 
 
 class Acknowledged:
-    """What a store has acknowledged: the highest claim, and the last write as token and op, which is what it wrote."""
+    """The highest claim and the last write, as (token, op), that a store has acknowledged."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -125,7 +125,7 @@ class Acknowledged:
         self.count = 0
 
     def __call__(self, token: int, op: int) -> None:
-        """``op`` is 1 for a claim."""
+        """Record an acknowledged request. ``op`` is 1 for a claim."""
         with self._lock:
             self.count += 1
             self.claimed = max(self.claimed, token)
@@ -144,7 +144,7 @@ def work(
     acknowledged: Callable[[int, int], object],
     stop: threading.Event,
 ) -> None:
-    """Claim with a token of one's own, write a few times, and begin again; whatever happens to the store."""
+    """Repeatedly claim with a new token and write a few times until ``stop`` is set, ignoring store failures."""
     while not stop.is_set():
         token = take_token()
         try:
@@ -160,7 +160,7 @@ def work(
 
 
 def check_kept(claimed: int, written: tuple[int, int], mark: Mark | None, data: bytes | None) -> None:
-    """What was acknowledged before ``mark`` and ``data`` were read (the mark last) is in them, or was overtaken."""
+    """Assert that no acknowledged claim or write was lost. ``mark`` must have been read after ``data``."""
     assert mark is not None, "an acknowledged mark was lost"
     assert mark.token >= claimed, "an acknowledged claim was lost"
     if written == (0, 0):
@@ -173,5 +173,5 @@ def check_kept(claimed: int, written: tuple[int, int], mark: Mark | None, data: 
 
 
 def rising_token(index: int) -> Callable[[], int]:
-    """Tokens that rise with time over all processes of the machine; ``index`` (0-15) is one's own."""
+    """Return a source of tokens that increase with time across processes. ``index`` (0-15) identifies the client."""
     return lambda: time.monotonic_ns() * 16 + index

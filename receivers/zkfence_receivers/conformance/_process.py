@@ -1,4 +1,4 @@
-"""The program of `Child`: it is told by its standard input what to do, and tells what it did in lines of JSON."""
+"""Entry point of `Child` processes. Reads a task from standard input and prints its results as JSON lines."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from ._load import race, rising_token, work
 
 
 def main() -> None:
-    """Open a receiver, say so, wait for a line, do the task."""
+    """Open a receiver, report readiness, wait for the start signal and run the task."""
     orders = sys.stdin.buffer
-    _import(pickle.load(orders))  # noqa: S301  # our own parent's
+    _import(pickle.load(orders))  # noqa: S301  # sent by the parent process
     opener, task, arguments = pickle.loads(pickle.load(orders))  # noqa: S301
     with opened(opener) as store:
         _tell("ready")
@@ -32,7 +32,7 @@ def main() -> None:
 
 
 def _tell(answer: object) -> None:
-    # One write each, so that a kill cuts off the last line at most, and threads do not mix theirs.
+    # Use a single write, so that threads do not interleave and a kill truncates at most the last line.
     os.write(sys.stdout.fileno(), f"{json.dumps(answer)}\n".encode())
 
 

@@ -1,4 +1,4 @@
-"""The shared table of the rule, ``admit_vectors.json``, and how its marks are reached by requests."""
+"""The test vectors in ``admit_vectors.json``, and request sequences that produce their initial states."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ INVALID_TOKENS: Final[list[str]] = _TABLE["invalid_tokens"]
 
 @dataclass(frozen=True, slots=True)
 class Vector:
-    """One line of the table."""
+    """One test case for the admission rule."""
 
     name: str
     mark: Mark | None
@@ -56,13 +56,13 @@ _PAYLOADS: Final = sorted({vector.payload for vector in VECTORS})
 
 @dataclass(slots=True)
 class Oracle:
-    """One resource as the rule, and nothing else, says that it is."""
+    """A reference model of one resource, based only on the admission rule."""
 
     mark: Mark | None = None
     data: bytes | None = None
 
     def perform(self, request: Request) -> tuple[bytes | None, bool, bool]:
-        """What the reply says: data, existed, duplicate. Raises what a receiver raises."""
+        """Apply ``request`` and return ``(data, existed, duplicate)``, or raise the error that a receiver would."""
         before = self.data
         decision = request.judge(self.mark, data_present=before is not None)
         if decision.verdict is Verdict.DUPLICATE:
@@ -80,13 +80,13 @@ class Oracle:
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """How a new resource gets to where a vector begins: data that is there before, then requests."""
+    """The setup for a test vector: optional preexisting data, followed by requests."""
 
     planted: bytes | None
     requests: list[Request]
 
     def end(self) -> Oracle:
-        """Where it leads."""
+        """Replay the history and return the resulting state."""
         oracle = Oracle(data=self.planted)
         for request in self.requests:
             oracle.perform(request)
@@ -95,10 +95,10 @@ class History:
 
 @cache
 def history(vector: Vector, resource: str) -> History:
-    """One that leads to the vector's mark, and to data or none as it says.
+    """Return a history that produces the vector's initial mark and data.
 
-    Some of the table's marks are not left by any requests (a write's digest beside an older token's write). Then
-    another digest or reply will do, where the rule's answer is the same.
+    Some marks are unreachable, such as a write's digest combined with an older written token. For those, a different
+    digest or reply is accepted if it yields the same verdict.
     """
     if vector.mark is None:
         return History(b"data" if vector.data_present else None, [])
@@ -119,7 +119,7 @@ def _verdict(vector: Vector, start: Oracle) -> Verdict:
 
 
 def _histories(mark: Mark, resource: str) -> Iterator[History]:
-    """Short ones that may do: what an older holder left, the last request of the mark's holder, and one not counted."""
+    """Yield candidate histories: an older holder's changes, the current holder's last request, an unnumbered write."""
     first = Stamp(mark.written or Token(1), mark.lock, "guid-of-an-older-one")
     own = Stamp(mark.token, mark.lock, mark.holder, op=mark.op or None)
     uncounted = replace(own, op=None)

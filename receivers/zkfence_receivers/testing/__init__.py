@@ -11,9 +11,6 @@ Source layout, for maintainers:
 - ``_wait``: polls a condition with a timeout.
 """
 
-# `_redis`, `_postgres`, `_mariadb` and `_s3` are the servers; `_server` has what they share, `_process` what any server
-# process needs, `_signals` pauses and ends it, `_wait` waits for a condition.
-
 from .._shared import _exports
 from ._mariadb import LocalMariaDB
 from ._postgres import LocalPgBouncer, LocalPostgres

@@ -19,7 +19,7 @@ EXECUTABLE_VARIABLE: Final = "ZKFENCE_MARIADB_BIN"
 USER: Final = "root"
 DATABASE: Final = "test"
 
-# Where Debian and Homebrew keep the server.
+# Install locations on Debian and with Homebrew.
 _FOLDERS: Final = (Path("/usr/sbin"), Path("/usr/libexec"), Path("/opt/homebrew/bin"), Path("/usr/local/bin"))
 _ADVICE: Final = (
     "Install it (Debian, Ubuntu: `apt install mariadb-server-core mariadb-client-core`, which start no service), "
@@ -27,11 +27,11 @@ _ADVICE: Final = (
 )
 
 _CONFIG: Final[Mapping[str, str | int]] = {
-    # What a MySQLReceiver asks of a server that it can trust.
+    # The durability settings that MySQLReceiver requires.
     "innodb_flush_log_at_trx_commit": 1,
     "innodb_doublewrite": 1,
     "sync_binlog": 1,
-    # Reachable from here alone, and small.
+    # Listen on loopback only, and use little memory.
     "bind_address": LOOPBACK,
     "skip_name_resolve": 1,
     "innodb_buffer_pool_size": "32M",
@@ -135,7 +135,7 @@ class LocalMariaDB(UnprivilegedServer):
         return self.folder / "data"
 
     def _answers(self, pid: int) -> bool:
-        """Its greeting begins with the length of the message, a zero, and the protocol's version; an error has 255."""
+        """Check the greeting: a 3-byte length, sequence number 0, then protocol version 10 (255 for an error)."""
         try:
             with socket.create_connection((LOOPBACK, self.port), 1.0) as connection:
                 return connection.recv(5)[3:] == b"\x00\x0a"

@@ -1,4 +1,4 @@
-"""A real PostgreSQL server of one's own, and a PgBouncer before it."""
+"""Local PostgreSQL and PgBouncer servers."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ PGBOUNCER_VARIABLE: Final = "ZKFENCE_PGBOUNCER"
 USER: Final = "postgres"
 DATABASE: Final = "postgres"
 
-# Where Debian, Red Hat and Homebrew keep the server, which is not on the PATH there.
+# Debian, Red Hat and Homebrew install the server in these directories, which are not on the PATH.
 _FOLDERS: Final = ("/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/opt/homebrew/opt/postgresql@*/bin")
 _ADVICE: Final = (
     "Install one (Debian, Ubuntu: `apt install postgresql`), "
@@ -37,11 +37,11 @@ _PGBOUNCER_ADVICE: Final = (
 )
 
 _CONFIG: Final[Mapping[str, str | int]] = {
-    # What a PostgresReceiver asks of a server that it can trust.
+    # The durability settings that PostgresReceiver requires.
     "fsync": "on",
     "full_page_writes": "on",
     "synchronous_commit": "on",
-    # Reachable from here alone, small, and with nothing outside of its folder.
+    # Listen on loopback only, use few resources, and create no files outside the data directory.
     "listen_addresses": "127.0.0.1",
     "unix_socket_directories": "",
     "dynamic_shared_memory_type": "mmap",
@@ -119,7 +119,7 @@ class LocalPostgres(UnprivilegedServer):
         return find_postgres(self._binaries)
 
     def _make_process(self, workspace: Workspace) -> ServerProcess:
-        # A killed one leaves a segment of shared memory behind, of 56 bytes; its restart removes it.
+        # Avoid SIGKILL, which leaks a 56-byte shared memory segment until the server is restarted.
         return self._process_in(workspace, stop_signal=signal.SIGINT, discard_signal=signal.SIGQUIT)
 
     def _prepare(self, binary: str) -> list[str]:
@@ -132,7 +132,7 @@ class LocalPostgres(UnprivilegedServer):
 
     def _make_cluster(self, initdb: Path) -> None:
         password = self._private("password", self._password)
-        # Nobody misses a cluster that was lost while it was made; what the server does is durable.
+        # --no-sync speeds up initdb and does not affect the durability of the running server.
         options = ["-A", "scram-sha-256", f"--pwfile={password}", "-U", USER, "-E", "UTF8", "--no-locale", "--no-sync"]
         self._run([initdb, "-D", self._data, *options])
         password.unlink()
@@ -142,7 +142,7 @@ class LocalPostgres(UnprivilegedServer):
         return self.folder / "data"
 
     def _answers(self, pid: int) -> bool:
-        """The server keeps its process id and its state in a file of its data; a killed one's is still there."""
+        """Check the state in ``postmaster.pid``, and also its PID, because a killed server leaves a stale file."""
         try:
             lines = (self._data / "postmaster.pid").read_text().splitlines()
         except FileNotFoundError:
@@ -214,7 +214,7 @@ class LocalPgBouncer(UnprivilegedServer):
 
 
 def find_postgres(folder_of_binaries: str | os.PathLike[str] | None = None) -> str:
-    """The path of the server's binary, of the newest version. Raises `ServerNotFound`, which says what to install."""
+    """Return the path of the ``postgres`` binary, preferring the newest version. Raises `ServerNotFound`."""
     folder = folder_of_binaries or variable(EXECUTABLE_VARIABLE)
     asked = Path(folder) / "postgres" if folder else None
     found = [path for pattern in _FOLDERS for path in Path("/").glob(pattern.removeprefix("/"))]

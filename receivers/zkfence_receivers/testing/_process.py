@@ -1,11 +1,11 @@
-"""One local server process, and the temporary folder that goes with it, however the interpreter ends.
+"""Server processes and their temporary directories, which are cleaned up even if the interpreter is killed.
 
-What can go wrong::
+Exceptions::
 
     ZkfenceError
     └── LocalServerError
-        ├── ServerNotFound   the machine has no such server; the message says what to install
-        └── ServerFailed     it did not start, ended by itself or did not answer in time; has the log's tail
+        ├── ServerNotFound   the server is not installed
+        └── ServerFailed     the server failed to start, exited unexpectedly or timed out
 """
 
 from __future__ import annotations
@@ -30,19 +30,18 @@ from zkfence_receivers.words import ZkfenceError
 from ._signals import children_of, freeze, has_ended, thaw
 from ._wait import wait_until
 
-# The process registers itself before it becomes the server: there is no moment at which it runs and the guard of the
-# workspace does not know of it. Where the guard was faster, the folder is gone and nothing is started.
+# Write the PID file before exec, so that the server never runs without the watchdog knowing its PID. If the watchdog
+# has already removed the directory, the write fails and the server is not started.
 _REGISTER_AND_RUN: Final = 'echo $$ >"$0" && exec "$@"'
 _TAIL_LINES: Final = 25
-_PATIENCE: Final = 5.0  # seconds, for what was killed to be gone
-_HARMLESS: Final = ("postgres", "nobody")  # the first that the machine has
+_PATIENCE: Final = 5.0  # seconds to wait for a killed process to exit
+_HARMLESS: Final = ("postgres", "nobody")  # the first one that exists is used
 
-# Waits on a pipe whose other end only our process holds. A line: dismissed. End of file: our process is gone.
-# The servers are killed by the pids that they have written themselves, and a dying one may still write a file. Some are
-# several processes: the first one is stopped, so that it starts no further one, and the others go before it.
-# A killed PostgreSQL leaves a segment of shared memory behind, outside of its folder; a file of it has the number.
-# (Linux's PR_SET_PDEATHSIG is no substitute: it fires when the *thread* that started a server ends, and leaves the
-# folder behind.)
+# The watchdog reads from a pipe that only this process holds open. A line means exit; EOF means this process died. It
+# then kills the servers listed in the PID files. Each is stopped first, so that it cannot fork while its children are
+# killed. A killed PostgreSQL leaks a shared memory segment, whose ID is in postmaster.pid. Removing the directory is
+# retried, because a dying server may still write a file. (Linux's PR_SET_PDEATHSIG is not a substitute: it fires when
+# the parent *thread* exits, and leaves the directory behind.)
 _GUARD: Final = """
 read -r _ && exit
 for file in "$1"/*/pid; do
@@ -66,7 +65,7 @@ done
 
 
 class State(enum.Enum):
-    """What a process is doing."""
+    """The state of a server process."""
 
     RUNNING = "running"
     PAUSED = "paused"
@@ -74,16 +73,15 @@ class State(enum.Enum):
 
 
 class ServerProcess:
-    """A server process with a folder of its own inside a workspace: where it runs, and where its log goes.
+    """A server process with a dedicated directory in a workspace, used as its working directory and for its log.
 
-    It runs in its own session, so that a terminal's Ctrl-C reaches us and not it: we clean up. It may be started
-    again after it has ended; folder and log stay. Not to be shared by threads, and not controlled by a fork of ours.
+    It runs in a separate session, so Ctrl-C interrupts only the parent, which then cleans up. It can be restarted with
+    the same directory and log. Its child processes are paused, resumed and killed with it. Instances are not
+    thread-safe and cannot be used after a fork.
 
-    The processes that it has started itself are paused, resumed and killed with it.
-
-    :param user: whose process it is, where it must not be ours; the folder is that user's then.
-    :param stop_signal: what makes it end in an orderly way.
-    :param discard_signal: what makes it end at once when nobody needs its data any more.
+    :param user: The user that runs the process and owns its directory. Defaults to the current user.
+    :param stop_signal: The signal for a graceful shutdown.
+    :param discard_signal: The signal for an immediate shutdown, when the data is no longer needed.
     """
 
     def __init__(
@@ -102,7 +100,7 @@ class ServerProcess:
         self._stop_signal = stop_signal
         self._discard_signal = discard_signal
         if user is not None:
-            workspace.path.chmod(0o711)  # on the way to its own folder
+            workspace.path.chmod(0o711)  # let the user reach the server's directory
             os.chown(self.folder, user.uid, user.gid)
         self.log = self.folder / "log"
         self._pid_file = self.folder / "pid"
@@ -114,9 +112,9 @@ class ServerProcess:
 
     @property
     def state(self) -> State:
-        """What it is doing now; a process that ended by itself is noticed here."""
+        """The current state. Polls the process to detect an unexpected exit."""
         if os.getpid() != self._owner:
-            # To a fork, which is not its parent, it looks as if it had ended: its pid would be forgotten.
+            # A fork is not the server's parent, so poll() would report an exit and the PID file would be removed.
             raise ServerFailed(f"{self.name} belongs to process {self._owner}: a forked child cannot control it")
         if self._popen is not None and self._popen.poll() is not None:
             self._ended()
@@ -124,16 +122,16 @@ class ServerProcess:
 
     @property
     def running(self) -> bool:
-        """Whether there is a process, paused or not."""
+        """Whether the process exists, even if it is paused."""
         return self.state is not State.ENDED
 
     @property
     def pid(self) -> int:
-        """Its process id. Raises `ServerFailed` where it is not running."""
+        """The process ID. Raises `ServerFailed` if the process is not running."""
         return self._running_popen().pid
 
     def start(self, command: Sequence[str | Path]) -> None:
-        """Start it; it is not ready yet. Raises `ServerFailed` where it is already running."""
+        """Start the process without waiting until it is ready. Raises `ServerFailed` if it is already running."""
         if self.running:
             raise ServerFailed(f"{self.name} is already running")
         with self.log.open("ab") as log:
@@ -150,9 +148,7 @@ class ServerProcess:
         self._state = State.RUNNING
 
     def wait_until_ready(self, ready: Callable[[int], bool], timeout: float) -> None:
-        """Wait until ``ready``, which is given the pid, says so. Raises `ServerFailed` where the process ends before,
-        or time is up.
-        """
+        """Wait until ``ready(pid)`` is true. Raises `ServerFailed` if the process exits first or the wait times out."""
         popen = self._popen
         if popen is None:
             raise ServerFailed(f"{self.name} was not started")
@@ -163,22 +159,22 @@ class ServerProcess:
             raise ServerFailed(f"{self.name} was not ready within {timeout:g} s", self.log_tail())
 
     def pause(self) -> None:
-        """Stop it in its tracks (SIGSTOP): connections stay open and nobody answers. Returns when it stands still."""
+        """Send SIGSTOP and wait until the process has stopped. Connections stay open but get no response."""
         self._put(State.PAUSED, freeze)
-        for child in children_of(self.pid):  # it starts no further one now
+        for child in children_of(self.pid):  # the stopped parent cannot fork any more
             with contextlib.suppress(ProcessLookupError):
                 freeze(child)
 
     def resume(self) -> None:
-        """Let a paused one go on (SIGCONT); one that is not paused does not mind."""
+        """Resume the process with SIGCONT. Has no effect if it is not paused."""
         self._thaw_children()
         self._put(State.RUNNING, thaw)
 
     def kill(self) -> None:
-        """End it without warning (SIGKILL), paused or not, and wait for its end. One that has ended is left alone."""
+        """Send SIGKILL, even if the process is paused, and wait for it to exit. Does nothing if it has exited."""
         if self.running:
             popen = self._running_popen()
-            popen.send_signal(signal.SIGSTOP)  # it starts no further child
+            popen.send_signal(signal.SIGSTOP)  # prevent new forks while its children are killed
             children = children_of(popen.pid)
             for child in children:
                 with contextlib.suppress(ProcessLookupError):
@@ -189,7 +185,7 @@ class ServerProcess:
             self._ended()
 
     def discard(self) -> None:
-        """End it for good: nothing is left to be saved, but perhaps something outside of its folder to be removed."""
+        """Terminate the process without saving its data, but let it release resources outside its directory."""
         if self.running and self._discard_signal is not signal.SIGKILL:
             popen = self._running_popen()
             self._thaw_children()
@@ -200,13 +196,13 @@ class ServerProcess:
         self.kill()
 
     def stop(self, timeout: float = 10.0) -> None:
-        """End it in an orderly way, after ``timeout`` seconds by force. A paused one is resumed first."""
+        """Shut down the process gracefully, even if it is paused. Kill it after ``timeout`` seconds."""
         if not self.running:
             return
         popen = self._running_popen()
         self._thaw_children()
         popen.send_signal(self._stop_signal)
-        popen.send_signal(signal.SIGCONT)  # the second, so that it wakes to its end
+        popen.send_signal(signal.SIGCONT)  # sent last, so that a paused process exits as soon as it resumes
         try:
             popen.wait(timeout)
         except subprocess.TimeoutExpired:
@@ -214,7 +210,7 @@ class ServerProcess:
         self._ended()
 
     def log_tail(self) -> str:
-        """The last lines that it has logged since its last start."""
+        """Return the last lines logged since the most recent start."""
         with self.log.open("rb") as log:
             log.seek(self._log_start)
             return b"\n".join(log.read().splitlines()[-_TAIL_LINES:]).decode(errors="replace")
@@ -238,27 +234,26 @@ class ServerProcess:
         return self._popen
 
     def _ended(self) -> None:
-        # Its pid may belong to another process from now on.
+        # The PID may now be reused, so the watchdog must not kill it.
         self._pid_file.unlink(missing_ok=True)
         self._state = State.ENDED
 
 
 class Workspace:
-    """A temporary folder, and the server processes that live in it.
+    """A temporary directory and the server processes that run in it.
 
-    `close` kills the processes and removes the folder. An interpreter that ends without it does the same at its exit,
-    before it is gone. Where there is no orderly exit (SIGKILL, SIGTERM, ``os._exit``) a guard does it a moment later: a
-    small shell that waits for the end of our process. Only if that is killed together with us something is left.
+    `close` kills the processes and removes the directory, and is also called at interpreter exit. After SIGKILL,
+    SIGTERM or ``os._exit``, a watchdog shell process cleans up instead, unless it was killed too.
 
-    A server that leaves files outside of the folder has them listed in a file ``litter`` of its own folder, one a line:
-    they are removed too.
+    To have files outside the workspace removed as well, list them, one per line, in a file named ``litter`` in the
+    server's directory.
 
-    It belongs to the process that made it: a fork of that process neither closes it nor keeps it open.
+    A workspace belongs to the process that created it. A forked child neither closes it nor keeps it alive.
     """
 
     def __init__(self, kind: str) -> None:
         self._processes: list[ServerProcess] = []
-        # Resolved, because a server names its folder without symbolic links.
+        # Resolve symbolic links, to match the paths that servers report.
         self.path = Path(tempfile.mkdtemp(prefix=f"zkfence-{kind}-")).resolve()
         try:
             self._guard = subprocess.Popen(
@@ -268,7 +263,7 @@ class Workspace:
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
                 cwd="/",
-                env={"PATH": os.defpath},  # whatever PATH a test has set
+                env={"PATH": os.defpath},  # a test may have changed PATH
                 start_new_session=True,
             )
         except BaseException:
@@ -278,14 +273,14 @@ class Workspace:
         _open_workspaces.add(self)
 
     def add(self, process: ServerProcess) -> None:
-        """Let ``process`` end with this folder."""
+        """Register ``process`` to be killed when the workspace is closed."""
         self._processes.append(process)
 
     def close(self) -> None:
-        """Kill the processes and remove the folder. A second call, or one in a fork of our process, does nothing."""
+        """Kill the processes and remove the directory. Does nothing if already closed, or in a forked child."""
         if self not in _open_workspaces:
             return
-        # Nothing is left to be saved, so there is no point in a slow, orderly end.
+        # The data is about to be deleted, so skip the slow graceful shutdown.
         for process in self._processes:
             process.discard()
         for listed in self.path.glob("*/litter"):
@@ -303,7 +298,7 @@ class Workspace:
         self._guard.wait()
 
     def _leave_to_parent(self) -> None:
-        # A fork that held the pipe open would keep the guard waiting after our end.
+        # If a forked child kept the pipe open, the watchdog would not see EOF when the parent dies.
         assert self._guard.stdin is not None
         self._guard.stdin.close()
 
@@ -322,21 +317,21 @@ os.register_at_fork(after_in_child=_after_fork_in_child)
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """Somebody else than us."""
+    """An operating system user to run a server as."""
 
     name: str
     uid: int
     gid: int
 
     def popen_options(self) -> dict[str, Any]:
-        """What makes `subprocess` run something as this user, with nothing of our own groups."""
+        """Return the `subprocess` arguments that run a command as this user, without supplementary groups."""
         return {"user": self.uid, "group": self.gid, "extra_groups": []}
 
 
 def unprivileged_user(asked: str | None) -> User | None:
-    """For a server that refuses to run as root: ``None`` where we are not root, so that it can be ours.
+    """Return the user for a server that cannot run as root, or ``None`` if the current user is not root.
 
-    ``asked`` is the name to be used where we are root. Raises `ServerFailed` where there is nobody.
+    ``requested`` overrides the default user names. Raises `ServerFailed` if the user does not exist.
     """
     if os.geteuid() != 0:
         return None

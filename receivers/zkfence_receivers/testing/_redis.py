@@ -1,4 +1,4 @@
-"""Real Redis servers of one's own: one, a cluster, or a master with its replica and a Sentinel."""
+"""Local Redis servers: standalone, cluster, and master with replica and Sentinel."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 
 EXECUTABLE_VARIABLE: Final = "ZKFENCE_REDIS_SERVER"
 _PROBE_TIMEOUT: Final = 1.0
-_PATIENCE: Final = 20.0  # seconds for each step: nodes that find one another, a failover
-_SLOTS: Final = 16384  # of a cluster
+_PATIENCE: Final = 20.0  # seconds for each step, such as forming a cluster or failing over
+_SLOTS: Final = 16384  # hash slots in a Redis Cluster
 
-# What a RedisReceiver asks of a server that it can trust.
+# The durability settings that RedisReceiver requires.
 _SAFE: Final[Mapping[str, str]] = {
     "appendonly": "yes",
     "appendfsync": "always",
@@ -98,10 +98,10 @@ class LocalRedis(LocalServer):
         return None if password is None else str(password)
 
     def _answers(self, pid: int) -> bool:
-        """Whether what listens on the port is this process, and it has loaded its data."""
+        """Return whether process ``pid`` is listening on the port and has finished loading its data."""
         authenticate = f"AUTH {self._password}\r\n" if self._password else ""
         answer = ask(self.port, f"{authenticate}INFO\r\n")
-        return f"process_id:{pid}\r\n" in answer and "\nloading:0\r\n" in answer  # not async_loading
+        return f"process_id:{pid}\r\n" in answer and "\nloading:0\r\n" in answer  # the \n excludes async_loading
 
 
 class LocalRedisCluster:
@@ -249,7 +249,7 @@ class LocalRedisSentinel:
         """Promote the replica, and wait until Sentinel reports it and the old master replicates from it."""
         ask(self.port, f"SENTINEL FAILOVER {self.name}\r\n")
         self._wait("the failover did not complete", lambda: "role:master" in self._info(self.replica))
-        # The Sentinel tells it too, after 8 s.
+        # Sentinel would reconfigure the old master too, but only after 8 seconds.
         ask(self.master.port, f"REPLICAOF {LOOPBACK} {self.replica.port}\r\n")
         self._wait("the Sentinel did not see the failover", self._says_replica)
         self._wait(
@@ -285,7 +285,7 @@ class LocalRedisSentinel:
 
 
 def find_redis_server(executable: str | os.PathLike[str] | None = None) -> str:
-    """The path of the server's binary. Raises `ServerNotFound`, which says what to install."""
+    """Return the path of the Redis or Valkey binary. Raises `ServerNotFound`."""
     asked = executable or variable(EXECUTABLE_VARIABLE)
     for name in [asked] if asked else ["redis-server", "valkey-server"]:
         if path := shutil.which(name):
@@ -302,8 +302,7 @@ def _quoted(value: str | int) -> str:
 
 
 def ask(port: int, request: str) -> str:
-    """One exchange in Redis's inline protocol: it works without redis-py, which is an extra. Lines of commands, of
-    which the last is QUIT or is added."""
+    """Send inline commands followed by QUIT and return the raw response. Does not need the optional redis-py."""
     if not request.endswith("QUIT\r\n"):
         request += "QUIT\r\n"
     answer = b""

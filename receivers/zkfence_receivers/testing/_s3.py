@@ -1,4 +1,4 @@
-"""Object stores of one's own: a real SeaweedFS, and moto, which answers as Amazon does."""
+"""Local S3 servers: SeaweedFS and the moto emulator."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 EXECUTABLE_VARIABLE: Final = "ZKFENCE_WEED"
 BUCKET: Final = "zkfence-test"
 _PROBE_TIMEOUT: Final = 5.0
-_PARTS: Final = ["s3", "master", "volume", "filer"]  # each has two ports; the first part's first is the one for S3
+_PARTS: Final = ["s3", "master", "volume", "filer"]  # each has an HTTP and a gRPC port; S3 must be first
 
-# One request after another: with threads, as in its own command, moto checks a condition and writes in two steps.
+# Run moto single-threaded. Its own command uses threads, which makes conditional writes non-atomic.
 _SERVE: Final = """
 import sys
 from moto.moto_server.werkzeug_app import DomainDispatcherApplication, MotoRequestHandler, create_backend_app
@@ -62,17 +62,17 @@ class LocalObjectStore(LocalServer):
             "s3",
             endpoint_url=self.url,
             aws_access_key_id="local",
-            aws_secret_access_key="local",  # noqa: S106  # the server asks for none
+            aws_secret_access_key="local",  # noqa: S106  # the server does not check credentials
             region_name="us-east-1",
             config=Config(**{"s3": {"addressing_style": "path"}, **config}),
         )
         return client
 
     def _answers(self, pid: int) -> bool:
-        """Whether it takes objects."""
+        """Return whether the server can store and read an object."""
         del pid
-        # Not an empty object, and read again: SeaweedFS keeps empty ones before it has found its volumes again.
-        # moto lets the anonymous create an object, and neither replace nor read it.
+        # Write a non-empty object and read it back: SeaweedFS accepts empty objects before it has loaded its volumes.
+        # moto lets anonymous clients create an object, but responds with 403 if they replace or read it.
         bucket, ready = f"/{BUCKET}", f"/{BUCKET}/.ready"
         return (
             self._ask("PUT", bucket) in (200, 409)
@@ -81,8 +81,8 @@ class LocalObjectStore(LocalServer):
         )
 
     def _ask(self, method: str, path: str, body: bytes = b"") -> int:
-        """Without boto3, which is an extra, and with one attempt."""
-        import http.client  # loads ssl: not for everybody whose pytest loads our plugin
+        """Send one request without the optional boto3, and return its status, or 0 if it failed."""
+        import http.client  # imported lazily: it loads ssl, which would slow down the pytest plugin
 
         connection = http.client.HTTPConnection(LOOPBACK, self.port, timeout=_PROBE_TIMEOUT)
         with contextlib.closing(connection), contextlib.suppress(OSError, http.client.HTTPException):
@@ -124,7 +124,7 @@ class LocalS3(LocalObjectStore):
     def _prepare(self, binary: str) -> list[str]:
         ports = zip(_PARTS, self._ports[::2], self._ports[1::2], strict=True)
         parts = {part: (http, grpc) for part, http, grpc in ports}
-        # These sockets lie where the program wants them, whatever it is told.
+        # SeaweedFS creates these sockets at fixed paths, so list them for cleanup.
         sockets = [f"/tmp/seaweedfs-{part}-grpc-{grpc}.sock\n" for part, (_, grpc) in parts.items()]  # noqa: S108
         (self.folder / "litter").write_text("".join(sockets))
         return [
@@ -140,7 +140,7 @@ class LocalS3(LocalObjectStore):
             "-master.telemetry=false",
             "-master.electionTimeout=1s",
             "-master.volumeSizeLimitMB=64",
-            "-volume.max=1000",  # each bucket takes several
+            "-volume.max=1000",  # each bucket uses several volumes
             "-volume.preStopSeconds=0",
             "-filer.localSocket=filer.sock",
             "-s3.localSocket=s3.sock",
@@ -180,7 +180,7 @@ class LocalMoto(LocalObjectStore):
 
 
 def find_weed(executable: str | os.PathLike[str] | None = None) -> str:
-    """The path of the server's binary. Raises `ServerNotFound`, which says what to install."""
+    """Return the path of the SeaweedFS binary. Raises `ServerNotFound`."""
     asked = executable or variable(EXECUTABLE_VARIABLE)
     if path := shutil.which(asked or "weed"):
         return path

@@ -1,4 +1,4 @@
-"""What local servers have in common: starting, pausing, killing, restarting one; its binary and its free ports."""
+"""Base classes for local servers, binary lookup and port allocation."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ class LocalServer(ABC):
     cleaned up if the interpreter exits or is killed. Instances are not thread-safe.
     """
 
-    _kind: ClassVar[str]  # in messages, and of the folder
+    _kind: ClassVar[str]  # used in messages and directory names
     _ports_needed: ClassVar[int] = 1
-    _patience: ClassVar[float] = 20.0  # seconds until it has to answer
+    _patience: ClassVar[float] = 20.0  # seconds
 
     def __init__(self) -> None:
         self._workspace: Workspace | None = None
@@ -131,18 +131,18 @@ class LocalServer(ABC):
 
     @abstractmethod
     def _find(self) -> str:
-        """The server's binary. Raises `ServerNotFound`."""
+        """Return the path of the server's binary. Raises `ServerNotFound`."""
 
     def _make_process(self, workspace: Workspace) -> ServerProcess:
         return ServerProcess(workspace, self._kind.lower())
 
     @abstractmethod
     def _prepare(self, binary: str) -> list[str]:
-        """Fill the folder; returns the command. The ports are chosen already."""
+        """Set up the server's directory and return its command line. The ports are already allocated."""
 
     @abstractmethod
     def _answers(self, pid: int) -> bool:
-        """Whether the process answers at its port."""
+        """Return whether process ``pid`` responds on its port."""
 
     def _started(self) -> ServerProcess:
         if self._process is None:
@@ -152,7 +152,7 @@ class LocalServer(ABC):
 
 
 class UnprivilegedServer(LocalServer):
-    """One that does not run as root: where we are, it is the process of ``user``, or of ``postgres`` or ``nobody``."""
+    """A server that cannot run as root. For root, it runs as ``user``, by default ``postgres`` or ``nobody``."""
 
     def __init__(self, user: str | None) -> None:
         super().__init__()
@@ -167,7 +167,7 @@ class UnprivilegedServer(LocalServer):
         return ServerProcess(workspace, self._kind.lower(), user=self._user, **signals)
 
     def _private(self, name: str, text: str) -> Path:
-        """A file in the server's folder that only the server can read."""
+        """Write a file that only the server's user can read into the server's directory."""
         file = self.folder / name
         file.touch(0o600)
         file.write_text(text)
@@ -176,7 +176,7 @@ class UnprivilegedServer(LocalServer):
         return file
 
     def _run(self, command: Sequence[str | Path]) -> str:
-        """Run a tool as the server's user, in its folder, and return its output. Raises `ServerFailed`."""
+        """Run a command as the server's user, in its directory, and return the output. Raises `ServerFailed`."""
         options = {} if self._user is None else self._user.popen_options()
         done = subprocess.run(command, cwd=self.folder, capture_output=True, check=False, text=True, **options)
         if done.returncode:
@@ -185,7 +185,7 @@ class UnprivilegedServer(LocalServer):
 
 
 def find_binary(name: str, asked: str | os.PathLike[str] | None, folders: list[Path], advice: str) -> str:
-    """The path of the binary ``name``: ``asked``, or on the ``PATH``, or in ``folders``. Raises `ServerNotFound`."""
+    """Return the path of ``requested``, or of ``name`` on the ``PATH`` or in ``folders``. Raises `ServerNotFound`."""
     if path := shutil.which(asked or name):
         return path
     if not asked:
@@ -196,18 +196,17 @@ def find_binary(name: str, asked: str | os.PathLike[str] | None, folders: list[P
 
 
 def free_ports(count: int) -> list[int]:
-    """Different ports on 127.0.0.1 that nobody had a moment ago. Whoever binds one has to expect that it is gone.
+    """Return distinct free ports on 127.0.0.1. Another process may take one before the caller binds it.
 
-    They lie below the range that the system takes for outgoing connections, where there is room. A server that is
-    down must get its port back at its restart, and a client that keeps trying a port of that range sooner or later
-    is given the very same one as its own end: it connects to itself, and the port is taken.
+    If possible, the ports are below the ephemeral range. A client that keeps reconnecting to a stopped server on an
+    ephemeral port eventually gets that port as its source port, connects to itself, and prevents the server's restart.
     """
     with contextlib.ExitStack() as probes:
         return [probes.enter_context(_bound_socket()).getsockname()[1] for _ in range(count)]
 
 
 def with_free_ports(start: Callable[[], T]) -> T:
-    """Call ``start``, which takes ports from `free_ports`; call it again when one of them was taken meanwhile."""
+    """Call ``start``, which uses `free_ports`, and retry if one of its ports was already in use."""
     for _ in range(_ATTEMPTS - 1):
         try:
             return start()
@@ -239,4 +238,4 @@ def _first_ephemeral() -> int:
     try:
         return int(_EPHEMERAL.read_text().split()[0])
     except OSError:
-        return 32768  # macOS begins at 49152
+        return 32768  # Linux's default; macOS starts at 49152

@@ -1,4 +1,4 @@
-"""Stopping a process for certain, be it ours or not."""
+"""Pausing, resuming and inspecting arbitrary processes."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from typing import Final
 from ._wait import wait_until
 
 _STOPPED: Final = frozenset("Tt")
-_ENDED: Final = frozenset("ZX")  # dead, though perhaps not yet waited for
-_PATIENCE: Final = 5.0  # a thread in the middle of a write to a slow disk stops when that is done
+_ENDED: Final = frozenset("ZX")  # zombie or dead
+_PATIENCE: Final = 5.0  # seconds; a thread that is writing to a slow disk stops only after the write
 
 
 def freeze(pid: int) -> None:
-    """Send SIGSTOP, and return when the process stands still: every thread of it, not only the first.
+    """Send SIGSTOP and wait until every thread of the process has stopped.
 
-    Raises ProcessLookupError where there is no such process, or it has ended.
+    Raises ProcessLookupError if the process does not exist or has exited.
     """
     os.kill(pid, signal.SIGSTOP)
     wait_until(lambda: _thread_states(pid) <= _STOPPED | _ENDED, _PATIENCE, every=0.001)
@@ -28,15 +28,15 @@ def freeze(pid: int) -> None:
 
 
 def thaw(pid: int) -> None:
-    """Send SIGCONT. Raises ProcessLookupError where there is no such process, or it has ended."""
+    """Send SIGCONT. Raises ProcessLookupError if the process does not exist or has exited."""
     os.kill(pid, signal.SIGCONT)
     if has_ended(pid):
         raise ProcessLookupError(f"process {pid} has exited")
 
 
 def children_of(pid: int) -> list[int]:
-    """The processes that it has started and that are still there."""
-    with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # another system, or it has just ended
+    """Return the PIDs of the process's direct children."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # no /proc, or the process has just exited
         tasks = list(Path(f"/proc/{pid}/task").iterdir())
         return [int(child) for task in tasks for child in (task / "children").read_text().split()]
     shown = subprocess.run(["ps", "-A", "-o", "pid=,ppid="], capture_output=True, check=False, text=True).stdout
@@ -45,12 +45,12 @@ def children_of(pid: int) -> list[int]:
 
 
 def has_ended(pid: int) -> bool:
-    """Whether there is no such process, or only its exit status is left of it."""
+    """Return whether the process no longer exists or is a zombie."""
     return _thread_states(pid) <= _ENDED
 
 
 def _thread_states(pid: int) -> set[str]:
-    """The letters that ``ps`` shows for its threads; on systems without ``/proc`` one for the whole process."""
+    """Return the ``ps`` state codes of the process's threads, or of the whole process if there is no ``/proc``."""
     if not Path("/proc/self/task").exists():
         shown = subprocess.run(["ps", "-o", "state=", "-p", str(pid)], capture_output=True, check=False, text=True)
         return set(shown.stdout.strip()[:1])
@@ -62,9 +62,9 @@ def _thread_states(pid: int) -> set[str]:
 
 
 def _state(task: Path) -> str | None:
-    """The state of one thread; ``None`` where it has ended while we looked."""
+    """Return the state code of one thread, or ``None`` if it has exited."""
     try:
-        # "id (name) state …", and the name may hold anything.
+        # The format is "pid (name) state ...", and the name may contain parentheses.
         return (task / "stat").read_text(errors="replace").rpartition(")")[2].split()[0]
     except (FileNotFoundError, ProcessLookupError):
         return None

@@ -1,4 +1,4 @@
-"""Waiting for a condition, with a deadline."""
+"""Polling with a timeout."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ T = TypeVar("T")
 
 
 def wait_until(condition: Callable[[], T], timeout: float, *, every: float = 0.02) -> T:
-    """Ask ``condition`` until it says something true or ``timeout`` seconds have passed; return its last answer.
+    """Poll ``condition`` until it returns a true value or ``timeout`` seconds have passed. Return its last result.
 
-    It is asked at least once, and once more after the deadline: a slow machine is no reason for a wrong answer.
+    The condition is always checked once after the deadline, so that a slow machine does not cause a false timeout.
     """
     deadline = time.monotonic() + timeout
     while True:

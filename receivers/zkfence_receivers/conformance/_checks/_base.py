@@ -1,4 +1,4 @@
-"""Checks: what every group of tests has."""
+"""The base class and fixtures of the test groups."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from ._bench import Bench
 
 
 class Checks:
-    """A group of tests; each uses a ``bench``, made for it from the ``harness`` of the subclass."""
+    """Base class for a group of tests. Each test gets a ``bench`` built from the subclass's ``harness``."""
 
     required: ClassVar[Collection[str]] = ()
 
     @pytest.fixture
     def harness(self) -> Harness:
-        """The store under test."""
+        """Return the harness for the store under test. Subclasses must override this fixture."""
         raise NotImplementedError(f"{type(self).__name__} needs a fixture 'harness' that returns a Harness")
 
     @pytest.fixture

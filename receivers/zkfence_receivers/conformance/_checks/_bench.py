@@ -1,4 +1,4 @@
-"""Bench: a store under test, the receivers that were opened for it, and what is asked of every refusal."""
+"""The ``bench`` fixture's class, which opens receivers and provides common assertions."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .._harness import HOOKS, Harness
 
 Attempt = Callable[[], object]
 
-# Classes whose errors retry helpers and connection pools repeat; looked up where their module is in use.
+# Exceptions that retry helpers and connection pools catch. Only modules that are already imported are checked.
 _RETRIED: Final = (
     ("redis.exceptions", "RedisError"),
     ("psycopg", "Error"),
@@ -32,7 +32,7 @@ _RETRIED: Final = (
 
 
 class Bench:
-    """``store`` is the receiver that most tests use; `open` makes others of the same store."""
+    """The store under test. ``store`` is the default receiver, and `open` creates additional ones."""
 
     def __init__(self, harness: Harness, required: Collection[str]) -> None:
         self.harness = harness
@@ -41,18 +41,20 @@ class Bench:
         self.store = self.open()
 
     def open(self) -> Receiver:
-        """Another client's receiver; closed with the bench."""
+        """Open another receiver for the same store. It is closed with the bench."""
         return self._receivers.enter_context(opened(self.harness.open))
 
     def renew(self) -> None:
-        """Use a new receiver from now on, as after a restart: that of a store within the process is gone with it."""
+        """Replace ``store`` with a new receiver. Needed after a restart, which invalidates an in-process store's
+        receiver.
+        """
         self.store = self.open()
 
     def close(self) -> None:
         self._receivers.close()
 
     def need(self, *hooks: str) -> None:
-        """Skip the test where a hook is missing, loudly; fail where it is required."""
+        """Skip the test if one of ``hooks`` is missing, or fail if that hook is required."""
         for hook in hooks:
             reason = self.harness.missing(hook)
             if reason is None:
@@ -65,25 +67,27 @@ class Bench:
         return self.harness.data(resource)
 
     def state(self, resource: str = "r") -> tuple[Mark | None, bytes | None]:
-        """Mark and data; the mark is read last, since a killed client's last request may still be under way."""
+        """Return the mark and data. The mark is read last, because a killed client's request may still be in flight."""
         data = self.harness.data(resource)
         return self.store.mark(resource), data
 
     def mark(self, resource: str = "r") -> Mark:
-        """The mark, which is there."""
+        """Return the mark, asserting that it exists."""
         mark = self.store.mark(resource)
         assert mark is not None
         return mark
 
     def perform(self, receiver: Receiver, request: Request) -> Reply:
-        """Send ``request`` in the way of its kind; a block of the store's own operations through the hook."""
+        """Send ``request`` to ``receiver``, using the harness's ``change`` hook for native transactions."""
         if request.action is not Action.CHANGE:
             return receiver.perform(request)
         change = self.harness.change
         return change(behind(receiver), request.resource, request.stamp, request.payload) or Reply()
 
     def refused(self, attempts: Sequence[Attempt], error: type[Exception], resource: str = "r") -> None:
-        """Each attempt raises exactly ``error``, with its values, and leaves mark and data as they were."""
+        """Assert that each attempt raises exactly ``error``, with the right attributes, and leaves the store
+        unchanged.
+        """
         for number, attempt in enumerate(attempts):
             before = self.state(resource)
             with pytest.raises(error) as caught:
@@ -95,7 +99,7 @@ class Bench:
                 assert (caught.value.resource, caught.value.mark) == (resource, before[0])
 
     def every_request(self, grant: Grant, late: Stamp) -> list[Attempt]:
-        """Each kind of request on ``r``; ``late`` is the stamp of the raw ones."""
+        """Return a claim and an adoption by ``grant``, and a write and a deletion stamped ``late``, all on ``r``."""
         return [
             lambda: self.store.claim("r", grant),
             lambda: self.store.adopt("r", grant),
@@ -105,7 +109,7 @@ class Bench:
 
 
 def check_error(error: BaseException) -> None:
-    """A receiver's error is one that nobody's retry helper repeats."""
+    """Assert that a zkfence error does not subclass an exception that common libraries retry."""
     if not isinstance(error, ZkfenceError):
         return
     assert not isinstance(error, OSError), "errors must not subclass OSError, which callers retry"

@@ -1,4 +1,4 @@
-"""Claim, read, write, delete, adopt."""
+"""Conformance tests for claiming, reading, writing, deleting and adopting."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _NAMES: Final = [
 
 
 class ClaimChecks(Checks):
-    """What a single holder finds."""
+    """Basic operations of a single holder."""
 
     def test_a_claimed_resource_is_read_written_and_deleted(self, bench: Bench) -> None:
         handle = bench.store.claim("r", Grant(7))

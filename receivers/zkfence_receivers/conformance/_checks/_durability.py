@@ -1,4 +1,4 @@
-"""What stays: through kill -9, through other format versions, and what a reset of a mark does."""
+"""Conformance tests for crash recovery, mark format versions and resets."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from ._bench import Attempt, Bench
 
 
 class DurabilityChecks(Checks):
-    """Marks are for ever."""
+    """Marks must survive crashes and format changes, and only a reset may lower them."""
 
     @pytest.mark.parametrize("last", ["claim", "write", "delete"])
     def test_a_token_below_the_mark_is_refused_after_a_restart(self, bench: Bench, last: str) -> None:
@@ -94,7 +94,7 @@ class DurabilityChecks(Checks):
         data = bench.data()
         for store in (bench.store, bench.open()):
             attempts: list[Attempt] = [
-                partial(handle.write, b"wrong"),  # first: what the receiver remembers of it is still fresh
+                partial(handle.write, b"wrong"),  # try this first, while the receiver's cached mark is still fresh
                 handle.read,
                 handle.delete,
                 partial(store.mark, "r"),

@@ -1,4 +1,4 @@
-"""Older and newer holders, other locks, and the exactness of the comparison."""
+"""Conformance tests for stale holders, token comparison and lock pinning."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from .._grant import Grant, stamp
 from ._base import Checks
 from ._bench import Bench
 
-# Where numbers get more digits, and where text, 32 bits, 64 bits and doubles stop telling them apart.
+# Values at which comparing tokens as strings, 32-bit or 64-bit integers, or doubles can go wrong.
 BOUNDARIES: Final = [1, 2, 9, 10, 99, 100, 2**31, 2**32, 10**14, 2**53, 2**53 + 1, 10**18, 2**62, 2**63 - 2, 2**63 - 1]
 
 
 class HolderChecks(Checks):
-    """Who was there first, and who comes late."""
+    """Requests from holders that compete for one resource."""
 
     def test_a_holder_that_wakes_up_late_is_refused(self, bench: Bench) -> None:
         zombie = bench.store.claim("r", Grant(7))

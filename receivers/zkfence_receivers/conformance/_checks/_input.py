@@ -1,4 +1,4 @@
-"""What is no token, no stamp, no payload: refused before anything changes."""
+"""Conformance tests for invalid tokens, stamps, payloads and names."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _NO_TOKENS: Final[list[Any]] = [
 
 
 class InputChecks(Checks):
-    """Nonsense."""
+    """Invalid input must be rejected without changing the store."""
 
     @pytest.mark.parametrize("marked", [False, True], ids=["without a mark", "with a mark"])
     def test_what_is_no_token_is_refused_before_anything_changes(self, bench: Bench, marked: bool) -> None:

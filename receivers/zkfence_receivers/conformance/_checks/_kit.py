@@ -1,4 +1,4 @@
-"""ReceiverConformance: all groups of tests."""
+"""The public test class, which combines all test groups."""
 
 from __future__ import annotations
 

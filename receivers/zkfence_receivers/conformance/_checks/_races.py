@@ -1,4 +1,4 @@
-"""Many clients at once: interleaved line by line, in threads, in processes, and killed."""
+"""Conformance tests for concurrent clients: line-by-line interleaving, threads, processes and crashes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from ._bench import Bench
 
 _PATIENCE: Final = 30.0
 
-# What a request is answered that lost a race, or that waited too long for a lock.
+# The errors of a request that lost a race or timed out waiting for a lock.
 _LOST: Final = (StaleToken, OutOfOrder, StoreBusy, OutcomeUnknown)
 
 _OLD: Final[dict[str, Callable[[Receiver, Handle], object]]] = {
@@ -38,7 +38,7 @@ _OLD: Final[dict[str, Callable[[Receiver, Handle], object]]] = {
 
 
 class RaceChecks(Checks):
-    """Checking and changing is one step, whoever else is there."""
+    """Checking a token and applying the change must be atomic under concurrency."""
 
     stops: ClassVar[int] = 24
     """The number of lines at which a request is paused so that another one can run."""
@@ -91,7 +91,7 @@ class RaceChecks(Checks):
     def test_of_two_first_requests_the_newer_one_stays_at_whatever_line_the_older_was_stopped(
         self, bench: Bench, stepper: Stepper
     ) -> None:
-        """There is no mark yet to be compared, or to be locked."""
+        """The resource has no mark yet, so the store has nothing to compare or lock."""
         with stepper.watching():
             slow_store = bench.open()
 
@@ -239,7 +239,7 @@ class RaceChecks(Checks):
                     claimed, written = acknowledged.look()
                     bench.harness.restart()
                     bench.renew()
-                    data = bench.data()  # before the mark: the others go on
+                    data = bench.data()  # read before the mark, because the workers are still writing
                     check_kept(claimed, written, bench.store.mark("r"), data)
                     _refuses_older_ones(bench.store, claimed)
             finally:
@@ -249,7 +249,7 @@ class RaceChecks(Checks):
 
 
 def _is_over(workers: list[Future[None]], acknowledged: Acknowledged, enough: int) -> bool:
-    """Whether there is no more to wait for; raises what has ended one of the workers."""
+    """Return whether ``enough`` requests were acknowledged. Re-raise the exception of a worker that failed."""
     for worker in workers:
         if worker.done():
             worker.result()
@@ -265,7 +265,7 @@ def _refuses_older_ones(store: Receiver, claimed: int) -> None:
 
 @contextlib.contextmanager
 def _hasty_threads() -> Iterator[None]:
-    """Python changes from one thread to another as often as it can."""
+    """Make the interpreter switch threads as often as possible."""
     before = sys.getswitchinterval()
     sys.setswitchinterval(1e-6)
     try:

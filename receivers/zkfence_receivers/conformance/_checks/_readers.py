@@ -1,4 +1,4 @@
-"""Readers: they stop older writers, not each other, and change nothing."""
+"""Conformance tests for read locks and for ``size``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ._bench import Bench
 
 
 class ReaderChecks(Checks):
-    """Grants of read locks."""
+    """Readers fence off older writers but not each other, and cannot change data."""
 
     def test_a_reader_stops_older_writers_and_not_other_readers(self, bench: Bench) -> None:
         writer = bench.store.claim("r", Grant(5))

@@ -1,4 +1,4 @@
-"""Requests that come twice, late, or not at all."""
+"""Conformance tests for duplicate, delayed and failed requests."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LARGE, LARGER, OTHER = b"o" * 200_000, b"n" * 300_000, b"m" * 300_000
 
 
 class RequestChecks(Checks):
-    """The order of one grant's requests."""
+    """Ordering and deduplication of one grant's requests."""
 
     def test_the_same_request_delivered_twice_is_applied_once(self, bench: Bench) -> None:
         assert not bench.store.apply_stamped("r", b"one", stamp(7, 1)).duplicate
@@ -53,9 +53,9 @@ class RequestChecks(Checks):
         bench.store.apply_stamped("r", b"two", stamp(7, 2))
         bench.refused(
             [
-                lambda: bench.store.apply_stamped("r", b"one", stamp(7, 1)),  # a late copy
+                lambda: bench.store.apply_stamped("r", b"one", stamp(7, 1)),  # a delayed duplicate
                 lambda: bench.store.apply_stamped("r", None, stamp(7, 1)),
-                lambda: bench.store.apply_stamped("r", b"other", stamp(7, 2)),  # the number of another request
+                lambda: bench.store.apply_stamped("r", b"other", stamp(7, 2)),  # reuses another request's number
                 lambda: bench.store.apply_stamped("r", None, stamp(7, 2)),
                 lambda: bench.store.claim("r", stamp(7, 2)),
             ],
@@ -65,7 +65,7 @@ class RequestChecks(Checks):
     def test_a_claim_stops_the_own_late_writes(self, bench: Bench) -> None:
         grant = Grant(7)
         handle = bench.store.claim("r", grant)
-        late = grant.stamps("r").take()  # a request that is still on its way
+        late = grant.stamps("r").take()  # simulates a request that is still in flight
         bench.store.claim("r", grant)
         bench.refused([lambda: bench.store.apply_stamped("r", b"late", late)], OutOfOrder)
         handle.write(b"in time")
@@ -88,7 +88,7 @@ class RequestChecks(Checks):
             bench.refused([lambda: send(bench.store, late, b"late")], error, resource)
 
         overtaken("order", stamp(7, 3), stamp(7, 2), OutOfOrder, forget=False)
-        # Foreign clients may have no holder: then only the token tells them apart.
+        # Third-party clients may omit the holder, so that only the token distinguishes them.
         overtaken("token", stamp(8, 1, holder=""), stamp(7, 2, holder=""), StaleToken, forget=False)
         if bench.harness.missing("forget") is None:
             overtaken("holder", stamp(7, 1, holder="guid-of-another"), stamp(7, 2), TokenCollision, forget=True)

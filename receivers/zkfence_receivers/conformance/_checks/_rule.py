@@ -1,4 +1,4 @@
-"""The rule: the shared table, and random requests against the rule itself."""
+"""Conformance tests that compare a receiver with the admission rule, using test vectors and random requests."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _LIKELY: Final = [Action.WRITE] * 4 + [Action.CLAIM] * 3 + [Action.READ, Action.
 
 
 class RuleChecks(Checks):
-    """Each request is judged as `admit` judges it."""
+    """A receiver must reach the same verdict as `admit` for every request."""
 
     seeds: ClassVar[range] = range(8)
     """The number of random histories to test, each with 60 requests."""
@@ -55,7 +55,7 @@ class RuleChecks(Checks):
     def test_random_requests_of_several_holders_are_judged_by_the_rule(self, bench: Bench) -> None:
         receivers = [bench.store, bench.open()]
         for seed in self.seeds:
-            chance = random.Random(seed)  # noqa: S311  # to be repeated
+            chance = random.Random(seed)  # noqa: S311  # seeded for reproducibility
             resource, oracle = f"random-{seed}", Oracle()
             sent: list[Request] = []
             for _ in range(60):
@@ -80,7 +80,7 @@ def _random(chance: random.Random, resource: str) -> Request:
 
 
 def _repeated(chance: random.Random, sent: list[Request]) -> Request:
-    """A copy of a request, of the last one above all, or another one under its number."""
+    """Return a duplicate of an earlier request, usually the last one, sometimes with a different payload."""
     request = sent[-1] if chance.random() < 0.7 else chance.choice(sent)
     return request if chance.random() < 0.8 else replace(request, payload=request.payload and b"another")
 
@@ -88,8 +88,10 @@ def _repeated(chance: random.Random, sent: list[Request]) -> Request:
 def _differs(
     bench: Bench, oracle: Oracle, request: Request, receiver: Receiver | None = None, *, blocks: bool = False
 ) -> str:
-    """What the store does otherwise than the rule; empty where nothing. ``blocks``: of its own operations are among the
-    requests."""
+    """Send ``request`` to the store and the oracle, and describe any difference. Return ``""`` if they agree.
+
+    ``native`` indicates that the history includes native transactions.
+    """
     try:
         data, existed, duplicate = oracle.perform(request)
         expected = _told(Reply(data, existed, duplicate), request)
@@ -108,7 +110,7 @@ def _differs(
 
 
 def _comparable(mark: Mark | None, blocks: bool) -> Mark | None:
-    """A store makes the digest and the reply of its own blocks in its own way."""
+    """Clear the digest and reply if ``native`` is set, because they are store-specific for native transactions."""
     return replace(mark, digest="", reply=b"") if mark is not None and blocks else mark
 
 

@@ -1,4 +1,4 @@
-"""Streams, snapshots and datasets."""
+"""Conformance tests for streams, snapshots and datasets."""
 
 from __future__ import annotations
 
