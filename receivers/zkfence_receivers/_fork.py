@@ -7,22 +7,22 @@ import weakref
 from typing import Final, Protocol
 
 
-class Inherited(Protocol):
+class ForkAware(Protocol):
     def leave_to_parent(self) -> None:
         """Drop inherited state in the single-threaded child. Closing connections would end the parent's sessions."""
 
 
-_every: Final[weakref.WeakSet[Inherited]] = weakref.WeakSet()
+_instances: Final[weakref.WeakSet[ForkAware]] = weakref.WeakSet()
 
 
-def tell_of_forks(thing: Inherited) -> None:
+def tell_of_forks(instance: ForkAware) -> None:
     """Call ``instance.reset_after_fork()`` in every forked child. Only a weak reference is kept."""
-    _every.add(thing)
+    _instances.add(instance)
 
 
 def _after_fork_in_child() -> None:
-    for thing in list(_every):
-        thing.leave_to_parent()
+    for instance in list(_instances):
+        instance.leave_to_parent()
 
 
 os.register_at_fork(after_in_child=_after_fork_in_child)

@@ -11,7 +11,7 @@ from ._receiver import Request
 from .words import Mark, Verdict, admit
 from .words._stamp import is_numbered
 
-_MOST_CACHED: Final = 1024
+_MAX_ENTRIES: Final = 1024
 
 
 class MarkCache:
@@ -43,7 +43,7 @@ class MarkCache:
         with self._lock:
             self._marks[resource] = mark
             self._marks.move_to_end(resource)
-            if len(self._marks) > _MOST_CACHED:
+            if len(self._marks) > _MAX_ENTRIES:
                 self._marks.popitem(last=False)
 
     def forget(self, resource: str) -> None:

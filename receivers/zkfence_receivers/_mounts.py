@@ -25,7 +25,7 @@ OVERLAYS: Final = ("overlay", "fuse.fuse-overlayfs")
 class Mount(NamedTuple):
     id: str
     parent: str
-    place: str
+    path: str
     kind: str
     options: list[str]
 
@@ -82,11 +82,11 @@ def is_read_only(path: str, requested: bool) -> bool:
 
 def mount_of(path: str) -> Mount:
     """Return the mount that contains ``path``. Its fields are empty if it is unknown."""
-    above = [mount for mount in _table() if f"{path}/".startswith(f"{mount.place.rstrip('/')}/")]
+    above = [mount for mount in _table() if f"{path}/".startswith(f"{mount.path.rstrip('/')}/")]
     found, hidden = Mount("", "", "", "", []), set[str]()
-    for mount in sorted(above, key=lambda each: len(each.place)):
+    for mount in sorted(above, key=lambda each: len(each.path)):
         # The table still lists a mount that is hidden by a later mount on one of its parent directories.
-        covered = any(other.parent == mount.parent and 1 < len(other.place) < len(mount.place) for other in above)
+        covered = any(other.parent == mount.parent and 1 < len(other.path) < len(mount.path) for other in above)
         if covered or mount.parent in hidden:
             hidden.add(mount.id)
         else:
@@ -96,9 +96,9 @@ def mount_of(path: str) -> Mount:
 
 def mounted_in(directory: str) -> frozenset[str]:
     """Return the names of the directory's entries that are mount points."""
-    own = mount_of(directory).id
-    places = (os.path.split(mount.place) for mount in _table() if mount.parent == own)
-    return frozenset(name for parent, name in places if parent == directory and name)
+    mount_id = mount_of(directory).id
+    paths = (os.path.split(mount.path) for mount in _table() if mount.parent == mount_id)
+    return frozenset(name for parent, name in paths if parent == directory and name)
 
 
 def _table() -> list[Mount]:
@@ -109,9 +109,9 @@ def _table() -> list[Mount]:
     table = []
     for line in filter(None, lines):
         before, _, after = line.partition(b" - ")
-        own, parent, _, _, place, *_ = map(_unescaped, before.split(b" "))
+        mount_id, parent, _, _, path, *_ = map(_unescaped, before.split(b" "))
         kind, *_, options = map(_unescaped, after.split(b" "))
-        table.append(Mount(own, parent, place, kind, options.split(",")))
+        table.append(Mount(mount_id, parent, path, kind, options.split(",")))
     return table
 
 

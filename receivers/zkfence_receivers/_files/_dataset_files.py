@@ -13,11 +13,11 @@ from .._versions._manifest import Manifest, dataset_snapshot, decode_manifest, t
 from .._versions._sweep import VERSION
 from ..words import Mark, Token
 from ._directory import sync_path
-from ._errors import Misplaced, after_commit
-from ._names import Names
-from ._resource import Record, ResourceState, encode_record
+from ._errors import UnsafeEntry, after_commit
+from ._names import FileNames
 from ._root import Root
 from ._staged import list_files
+from ._state import Record, ResourceState, encode_record
 from ._versions import DATA, MANIFEST, SEALED, open_version, versions_path
 
 
@@ -37,7 +37,7 @@ class DatasetFiles(ResourceState):
     def check_link(self) -> None:
         """Raise `UnsafeEntry` if switching the link would overwrite an unrelated file."""
         if os.path.lexists(self._link) and not (self.version and self._link.is_symlink()):
-            raise Misplaced(
+            raise UnsafeEntry(
                 f"{self._link} exists and is not a dataset of this store. Move it away; to import its files, move "
                 "them into a stage"
             )
@@ -131,7 +131,8 @@ class DatasetRecord(Record):
 
 def read_dataset(resource: str, version: Path, token: Token | None) -> Snapshot:
     """Return a snapshot of a committed version. No lock is needed, because the version is immutable."""
-    manifest, links = _manifest(resource, version), version.parent.with_name(Names.of(resource).plain) / version.name
+    manifest = _manifest(resource, version)
+    links = version.parent.with_name(FileNames.of(resource).plain) / version.name
     data = links if links.is_dir() else version / DATA
 
     def read(name: str) -> IO[bytes]:

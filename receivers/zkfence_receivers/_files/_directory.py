@@ -15,19 +15,19 @@ from typing import Final, Self
 
 from ..words import Action
 from ..words._admit import begin_digest
-from ._errors import InDoubt, Misplaced
+from ._errors import InDoubt, UnsafeEntry
 
 PRIVATE_FILE: Final = 0o600
-PRIVATE_FOLDER: Final = 0o700
+PRIVATE_DIRECTORY: Final = 0o700
 _CHUNK: Final = 2**20
 ATTRIBUTE: Final = "user.zkfence"
 
 # O_NONBLOCK prevents open() from hanging if the file was replaced by a FIFO.
-_SAFE: Final = os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
-_FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-_NEW: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | _SAFE
+_SAFE_FLAGS: Final = os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
+_OPEN_DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_CREATE_NEW: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | _SAFE_FLAGS
 _NOT_A_FILE: Final = frozenset({errno.ELOOP, errno.ENXIO, errno.EISDIR})
-_NOT_A_FOLDER: Final = frozenset({errno.ELOOP, errno.ENOTDIR})
+_NOT_A_DIRECTORY: Final = frozenset({errno.ELOOP, errno.ENOTDIR})
 
 
 class Directory:
@@ -46,31 +46,31 @@ class Directory:
     @classmethod
     def open(cls, path: str) -> Self:
         file = Descriptor()
-        file.open(path, _FOLDER)
+        file.open(path, _OPEN_DIRECTORY)
         return cls(file, path)
 
-    def subfolder(self, name: str) -> Self:
+    def subdirectory(self, name: str) -> Self:
         """Open the subdirectory ``name``, creating it if necessary."""
-        self.make_subfolder(name)
+        self.make_subdirectory(name)
         file = Descriptor()
-        file.open(name, _FOLDER, dir_fd=self.fd)
+        file.open(name, _OPEN_DIRECTORY, dir_fd=self.fd)
         return type(self)(file, f"{self.path}/{name}")
 
-    def open_subfolder(self, name: str, file: Descriptor) -> Directory | None:
+    def open_subdirectory(self, name: str, file: Descriptor) -> Directory | None:
         """Open a subdirectory into ``file``, which the caller must always close. Returns ``None`` if it is missing."""
         try:
-            file.open(name, _FOLDER, dir_fd=self.fd)
+            file.open(name, _OPEN_DIRECTORY, dir_fd=self.fd)
         except FileNotFoundError:
             return None
         except OSError as error:
-            if error.errno in _NOT_A_FOLDER:
-                raise Misplaced(
+            if error.errno in _NOT_A_DIRECTORY:
+                raise UnsafeEntry(
                     f"{self.path}/{name} is not a directory; check what created it, then move it out of the store"
                 ) from error
             raise
         return Directory(file, f"{self.path}/{name}")
 
-    def lies_at(self, path: str, within: Directory | None = None) -> bool:
+    def is_at(self, path: str, within: Directory | None = None) -> bool:
         """Return whether ``path``, relative to ``within``, still refers to this directory."""
         try:
             status = os.stat(path, dir_fd=None if within is None else within.fd, follow_symlinks=False)
@@ -78,11 +78,11 @@ class Directory:
             return False
         return (status.st_dev, status.st_ino) == self._identity
 
-    def make_subfolder(self, name: str, mode: int = PRIVATE_FOLDER) -> None:
+    def make_subdirectory(self, name: str, mode: int = PRIVATE_DIRECTORY) -> None:
         """Create the subdirectory ``name`` unless that name already exists."""
         with suppress(FileExistsError):
             os.mkdir(name, mode, dir_fd=self.fd)
-            if mode != PRIVATE_FOLDER:
+            if mode != PRIVATE_DIRECTORY:
                 os.chmod(name, mode | os.stat(name, dir_fd=self.fd).st_mode, dir_fd=self.fd)  # override the umask
 
     def names(self) -> list[str]:
@@ -97,14 +97,14 @@ class Directory:
     def open_into(self, file: Descriptor, name: str, flags: int) -> os.stat_result:
         """Open a regular file into ``file``, which the caller must always close. Other types raise `UnsafeEntry`."""
         try:
-            fd = file.open(name, flags | _SAFE, PRIVATE_FILE, dir_fd=self.fd)
+            fd = file.open(name, flags | _SAFE_FLAGS, PRIVATE_FILE, dir_fd=self.fd)
         except OSError as error:
             if error.errno in _NOT_A_FILE:
-                raise self._misplaced(name) from error
+                raise self._not_a_file(name) from error
             raise
         status = os.fstat(fd)
         if not stat.S_ISREG(status.st_mode):
-            raise self._misplaced(name)
+            raise self._not_a_file(name)
         return status
 
     def status(self, name: str) -> os.stat_result | None:
@@ -127,7 +127,7 @@ class Directory:
         if status is None:
             return None
         if not stat.S_ISREG(status.st_mode):
-            raise self._misplaced(name)
+            raise self._not_a_file(name)
         return identity_of(status)
 
     def has(self, name: str) -> bool:
@@ -144,7 +144,7 @@ class Directory:
         found = self.find(name)
         return None if found is None else found.content
 
-    def find(self, name: str) -> Found | None:
+    def find(self, name: str) -> FileContent | None:
         """Return the file's content and identity, or ``None`` if it does not exist."""
         file = Descriptor()
         try:
@@ -152,22 +152,22 @@ class Directory:
             parts = []
             while part := os.read(file.fd, max(status.st_size, 4096)):
                 parts.append(part)
-            return Found(b"".join(parts), identity_of(status))
+            return FileContent(b"".join(parts), identity_of(status))
         except FileNotFoundError:
             return None
         finally:
             file.close()
 
-    def find_attribute(self, name: str) -> Found | None:
+    def find_attribute(self, name: str) -> FileContent | None:
         """Return the file's extended attribute and identity, or ``None`` if the file does not exist."""
         file = Descriptor()
         try:
             status = self.open_into(file, name, os.O_RDONLY)
             try:
-                return Found(os.getxattr(file.fd, ATTRIBUTE), identity_of(status))
+                return FileContent(os.getxattr(file.fd, ATTRIBUTE), identity_of(status))
             except OSError as error:
                 if error.errno == errno.ENODATA:
-                    return Found(None, identity_of(status))
+                    return FileContent(None, identity_of(status))
                 raise
         except FileNotFoundError:
             return None
@@ -214,7 +214,7 @@ class Directory:
             try:
                 return identity_of(os.fstat(new.fd))  # read it after the rename, which updates the ctime
             except OSError:
-                return NO_FILE
+                return UNKNOWN_IDENTITY
         finally:
             try:  # noqa: SIM105  # a signal could arrive while suppress() is being set up
                 new.close()
@@ -223,19 +223,19 @@ class Directory:
 
     def _create(self, new: Descriptor, name: str, content: bytes | Source, mode: int, attribute: bytes | None) -> None:
         """Create and fsync a file, leaving it open in ``new``. The caller must close it, even after an error."""
-        is_ours = False
+        created = False
         try:
             if isinstance(content, Source) and content.staged_digest:
                 os.rename(content.name, name, src_dir_fd=content.directory.fd, dst_dir_fd=self.fd)
-                is_ours = True
-                fd = new.open(name, os.O_WRONLY | _SAFE, dir_fd=self.fd)
+                created = True
+                fd = new.open(name, os.O_WRONLY | _SAFE_FLAGS, dir_fd=self.fd)
             else:
                 try:
-                    fd = new.open(name, _NEW, PRIVATE_FILE, dir_fd=self.fd)
+                    fd = new.open(name, _CREATE_NEW, PRIVATE_FILE, dir_fd=self.fd)
                 except FileExistsError:
                     self.discard(name)
-                    fd = new.open(name, _NEW, PRIVATE_FILE, dir_fd=self.fd)
-                is_ours = True
+                    fd = new.open(name, _CREATE_NEW, PRIVATE_FILE, dir_fd=self.fd)
+                created = True
                 if isinstance(content, Source):
                     content.feed(partial(write_all, fd))
                 else:
@@ -245,7 +245,7 @@ class Directory:
             os.fchmod(fd, mode)  # override the umask
             sync_file(fd)
         except BaseException:
-            if is_ours:
+            if created:
                 with suppress(OSError):
                     os.unlink(name, dir_fd=self.fd)
             raise
@@ -255,7 +255,7 @@ class Directory:
         try:
             os.rename(name, new_name, src_dir_fd=self.fd, dst_dir_fd=to.fd)
         except OSError as error:
-            if self._is_certainly_there(name):
+            if self._certainly_exists(name):
                 raise
             raise InDoubt(f"rename: {error}") from error
         try:
@@ -279,17 +279,17 @@ class Directory:
         """Make the directory's entries durable."""
         sync_file(self.fd)
 
-    def _is_certainly_there(self, name: str) -> bool:
+    def _certainly_exists(self, name: str) -> bool:
         try:
             return self.status(name) is not None
         except OSError:
             return False
 
-    def _misplaced(self, name: str) -> Misplaced:
+    def _not_a_file(self, name: str) -> UnsafeEntry:
         status = self.status(name)
         folder = status is not None and stat.S_ISDIR(status.st_mode)
         hint = " (to adopt a directory, use adopt_folder())" if folder else ""
-        return Misplaced(
+        return UnsafeEntry(
             f"{self.path}/{name} is not a regular file; check what created it, then move it out of the store{hint}"
         )
 
@@ -319,7 +319,7 @@ class Source:
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class FileContent:
     """A file's content or extended attribute, together with the file's identity."""
 
     content: bytes | None
@@ -328,14 +328,14 @@ class Found:
 
 FileIdentity = tuple[int, int, int, int]
 """Device, inode, ctime and size. Detects replacement or modification of a file, except within the same clock tick."""
-NO_FILE: Final[FileIdentity] = (0, 0, 0, 0)  # never matches a real file
+UNKNOWN_IDENTITY: Final[FileIdentity] = (0, 0, 0, 0)  # never matches a real file
 
 
 def identity_of(status: os.stat_result) -> FileIdentity:
     return status.st_dev, status.st_ino, status.st_ctime_ns, status.st_size
 
 
-_END: Final = None  # sentinel at the bottom of Descriptor._fds
+_SENTINEL: Final = None  # the first item of Descriptor._fds, at which close() stops
 
 
 class Descriptor:
@@ -349,8 +349,8 @@ class Descriptor:
     __slots__ = ("_fds", "close")
 
     def __init__(self) -> None:
-        self._fds: list[int | None] = [_END]
-        self.close: Callable[[], object] = partial(deque, map(os.close, iter(self._fds.pop, _END)), 0)
+        self._fds: list[int | None] = [_SENTINEL]
+        self.close: Callable[[], object] = partial(deque, map(os.close, iter(self._fds.pop, _SENTINEL)), 0)
         """Close the file if it is open, even if this raises `OSError`. The object cannot be reused."""
 
     def open(self, name: str, flags: int, mode: int = 0o600, *, dir_fd: int | None = None) -> int:
@@ -373,13 +373,13 @@ def write_all(fd: int, content: bytes | memoryview) -> None:
 def directory_mode(file_mode: int) -> int:
     """Return a directory mode that lets readers of ``file_mode`` list and enter the directory, but not write to it."""
     readers = file_mode & 0o044
-    return PRIVATE_FOLDER | readers | readers >> 2
+    return PRIVATE_DIRECTORY | readers | readers >> 2
 
 
 def sync_path(path: os.PathLike[str]) -> None:
     file = Descriptor()
     try:
-        sync_file(file.open(os.fspath(path), os.O_RDONLY | _SAFE))
+        sync_file(file.open(os.fspath(path), os.O_RDONLY | _SAFE_FLAGS))
     finally:
         file.close()
 

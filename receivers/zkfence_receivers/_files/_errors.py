@@ -9,7 +9,7 @@ from typing import Final
 from ..words import ReceiverError, StoreFailed, UnsafeStore
 
 
-class Misplaced(OSError):
+class UnsafeEntry(OSError):
     """A path in the store is not the expected kind of entry, such as a symbolic link in place of a regular file."""
 
 
@@ -35,11 +35,11 @@ FAILURES: Final = (OSError, InDoubt)
 
 def translate(resource: str, error: OSError | InDoubt) -> ReceiverError:
     """Return the public error for a request that failed without being applied."""
-    if isinstance(error, Misplaced):
-        return UnsafeStore(resource, f"{resource!r}: {error}. {_NOTHING}")
+    if isinstance(error, UnsafeEntry):
+        return UnsafeStore(resource, f"{resource!r}: {error}. {_NOT_APPLIED}")
     if isinstance(error, PermissionError):
-        return UnsafeStore(resource, f"{resource!r}: {error}. {_NOTHING}. {ONE_USER}")
-    return StoreFailed(resource, f"{resource!r}: file system error ({error}). {_NOTHING}")
+        return UnsafeStore(resource, f"{resource!r}: {error}. {_NOT_APPLIED}. {SAME_USER}")
+    return StoreFailed(resource, f"{resource!r}: file system error ({error}). {_NOT_APPLIED}")
 
 
 @contextmanager
@@ -50,8 +50,8 @@ def translated(resource: str) -> Iterator[None]:
         raise translate(resource, error) from error
 
 
-ONE_USER: Final = (
+SAME_USER: Final = (
     "All processes that use a store must run as one user, because its files are private. If another user created it "
     "(such as root or a container's user), run as that user or change the directory's owner (chown -R)"
 )
-_NOTHING: Final = "The request was not applied"
+_NOT_APPLIED: Final = "The request was not applied"

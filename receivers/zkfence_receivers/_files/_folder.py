@@ -24,10 +24,10 @@ from ..words import (
 from ._errors import FAILURES, InDoubt, translate
 from ._folder_files import Changes, FolderFiles, component_of, decode_changes, encode_changes
 from ._lock import HeldLock, Locks
-from ._names import Names
+from ._names import FileNames
 from ._recovery import current_state
-from ._resource import ResourceState
 from ._root import Root
+from ._state import ResourceState
 
 
 class Folder:
@@ -150,10 +150,10 @@ class FolderReceiver(Receiver):
     def perform(self, request: Request) -> Reply:
         resource, stamp = request.resource, request.stamp
         try:
-            with self._locks.hold(Names.of(resource).lock, resource) as lock:
+            with self._locks.hold(FileNames.of(resource).lock, resource) as lock:
                 files = current_state(lock, FolderFiles, self._root, resource)
                 if files.mark is None:
-                    _check_for_strangers(files, self._root, request)
+                    _check_existing_files(files, self._root, request)
                 decision = request.judge(files.mark, data_present=files.is_foreign)
                 mark = decision.mark
                 if decision.verdict is Verdict.DUPLICATE:
@@ -171,16 +171,16 @@ class FolderReceiver(Receiver):
             raise translate(resource, error) from error
 
 
-def _check_for_strangers(files: FolderFiles, root: Root, request: Request) -> None:
+def _check_existing_files(files: FolderFiles, root: Root, request: Request) -> None:
     """Raise `StoreFailed` if the receiver would overlook existing files because of their names or types."""
     if not files.is_foreign:
         root.check_unencoded(request.resource)
-    strangers = files.strangers() if request.action is Action.ADOPT else []
-    if strangers:
+    invalid = files.unsupported_entries() if request.action is Action.ADOPT else []
+    if invalid:
         raise StoreFailed(
             request.resource,
             f"{request.resource!r}: the directory contains unsupported entries: "
-            f"{', '.join(map(repr, strangers[:5]))}{' …' if len(strangers) > 5 else ''}. Names must be "
+            f"{', '.join(map(repr, invalid[:5]))}{' …' if len(invalid) > 5 else ''}. Names must be "
             "percent-encoded ('report 1.csv' becomes 'report%201.csv'), and hidden files, subdirectories and links "
             "are not allowed. Rename or move them, then adopt again. Nothing was changed",
         )
@@ -195,8 +195,8 @@ def _change(lock: HeldLock[ResourceState], files: FolderFiles, request: Request,
     if request.action is Action.CHANGE:
         changes = decode_changes(request.payload)
         deletions = [name for name, content in changes.items() if content is None]
-        files.holds_any(list(changes))  # raises if a target exists but is not a regular file
-        existed = files.holds_any(deletions)
+        files.contains_any(list(changes))  # raises if a target exists but is not a regular file
+        existed = files.contains_any(deletions)
         if deletions:
             mark = with_reply(mark, request.stamp, EXISTED if existed else ABSENT)
         lock.begin_change()

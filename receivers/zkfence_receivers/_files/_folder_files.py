@@ -11,10 +11,10 @@ from typing import ClassVar, Final
 
 from ..words import InvalidName, Mark, check_name, decode_component, encode_component
 from ._directory import Descriptor, Directory, directory_mode
-from ._errors import Misplaced, after_commit
+from ._errors import UnsafeEntry, after_commit
 from ._names import MAX_COMPONENT
-from ._resource import Record, ResourceState, encode_record
 from ._root import Root
+from ._state import Record, ResourceState, encode_record
 
 
 class FolderFiles(ResourceState):
@@ -59,7 +59,7 @@ class FolderFiles(ResourceState):
             sizes = [place.size(name) or 0 for name, place in places.items() if name not in removes]
         return sum(sizes) if sizes else None
 
-    def strangers(self) -> list[str]:
+    def unsupported_entries(self) -> list[str]:
         """Return the entries that are not regular files with validly encoded names."""
         with self._data() as data:
             if data is None:
@@ -67,7 +67,7 @@ class FolderFiles(ResourceState):
             seen = {name for name in data.names() if _is_component(name)}
             return sorted(set(os.listdir(data.fd)) - seen)  # noqa: PTH208  # takes an fd
 
-    def holds_any(self, names: list[str]) -> bool:
+    def contains_any(self, names: list[str]) -> bool:
         """Return whether any of the files exists. Raises `UnsafeEntry` if one is not a regular file."""
         with self._data() as data:
             found = [data is not None and data.has(component_of(name)) for name in names]
@@ -85,16 +85,16 @@ class FolderFiles(ResourceState):
         if journal.reset:
             self._root.resets.add(journal.reset)
         self._commit(replace(journal, reset=""))  # rewrite it even if unchanged, to make it durable
-        self._make_folders()
+        self._make_directories()
         if journal.is_pending:
-            self._finish(journal, again=True)
+            self._finish(journal, resumed=True)
 
     def claim(self, mark: Mark) -> None:
         is_first = self._journal is None
         self._commit(self._next_journal(mark))
         if is_first:  # create the directories only after the sidecar records the resource's type
             with after_commit():
-                self._make_folders()
+                self._make_directories()
 
     def change(self, mark: Mark, changes: Changes) -> None:
         """Atomically update the files and the mark."""
@@ -135,13 +135,13 @@ class FolderFiles(ResourceState):
         self._mark_identity = ours.replace(ours, names.mark, encode_record(journal), temp=names.temp)
         self._journal, self.mark, self.revision = journal, journal.mark, journal.revision
 
-    def _finish(self, journal: FolderJournal, *, again: bool = False) -> None:
+    def _finish(self, journal: FolderJournal, *, resumed: bool = False) -> None:
         """Apply a committed journal. Pass ``resumed`` during recovery, when earlier moves may not be durable."""
         with self._data() as found, self._next() as found_next:
             data = _existing(found, self._root.data, self._names.data)
             staging = _existing(found_next, self._root.ours, self._names.next)
             for component in journal.moves:
-                if again and not staging.has(component) and (content := data.read(component)) is not None:
+                if resumed and not staging.has(component) and (content := data.read(component)) is not None:
                     # Copy through a temporary file, so that the staging directory never holds a partial file.
                     mode = self._root.file_mode
                     self._root.ours.replace(staging, component, content, temp=self._names.temp, mode=mode)
@@ -153,10 +153,10 @@ class FolderFiles(ResourceState):
             data.sync()
         self.claim(journal.mark)  # clears the journal
 
-    def _make_folders(self) -> None:
+    def _make_directories(self) -> None:
         """Create the data and staging directories. Sync even if they exist, since their creator may have crashed."""
         for parent, name in ((self._root.data, self._names.data), (self._root.ours, self._names.next)):
-            parent.make_subfolder(name, directory_mode(self._root.file_mode))
+            parent.make_subdirectory(name, directory_mode(self._root.file_mode))
             parent.sync()
 
     def _data(self) -> AbstractContextManager[Directory | None]:
@@ -243,7 +243,7 @@ def _opened(parent: Directory, name: str) -> Iterator[Directory | None]:
     """Yield the open subdirectory ``name``, or ``None`` if it does not exist."""
     file = Descriptor()
     try:
-        yield parent.open_subfolder(name, file)
+        yield parent.open_subdirectory(name, file)
     finally:
         try:  # noqa: SIM105  # a signal could arrive while suppress() is being set up
             file.close()
@@ -253,7 +253,7 @@ def _opened(parent: Directory, name: str) -> Iterator[Directory | None]:
 
 def _existing(folder: Directory | None, parent: Directory, name: str) -> Directory:
     if folder is None:
-        raise Misplaced(f"the directory {parent.path}/{name} is missing; restore it, or create an empty one")
+        raise UnsafeEntry(f"the directory {parent.path}/{name} is missing; restore it, or create an empty one")
     return folder
 
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 from ..words import StoreBusy, StoreFailed
 from ._directory import Descriptor, Directory
-from ._errors import Misplaced
+from ._errors import UnsafeEntry
 
 if TYPE_CHECKING:
     from threading import RLock
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 MAX_OPEN: Final = 256  # open lock files per receiver
-_SHARE: Final = 4  # all receivers together keep at most 1/4 of RLIMIT_NOFILE open
+_FD_LIMIT_DIVISOR: Final = 4  # all receivers together keep at most 1/4 of RLIMIT_NOFILE open
 
-_FIRST_DELAY: Final = 0.0005  # seconds between flock attempts; doubles after each one
-_LAST_DELAY: Final = 0.002  # kept short, because a contended lock is free only briefly
+_INITIAL_DELAY: Final = 0.0005  # seconds between flock attempts; doubles after each one
+_MAX_DELAY: Final = 0.002  # kept short, because a contended lock is free only briefly
 
 
 class Locks(Generic[T]):
@@ -42,19 +42,19 @@ class Locks(Generic[T]):
         self._directory = directory
         self._timeout = timeout
         self._closed = False
-        self._forget_all()
+        self._reset()
         with _guard:
-            _every.add(self)
+            _instances.add(self)
 
-    def _forget_all(self) -> None:
+    def _reset(self) -> None:
         self._writer = Writer()
         self._files: dict[str, LockFile[T]] = {}
 
-    def leave_to_parent(self) -> None:
+    def reset_after_fork(self) -> None:
         """Close the inherited lock files in a forked child, and drop the mutexes that parent threads may hold."""
         for file in list(self._files.values()):
             file.close()
-        self._forget_all()
+        self._reset()
 
     def close(self) -> None:
         self._closed = True
@@ -73,47 +73,47 @@ class Locks(Generic[T]):
         The lock is always released on exit. A signal handler can raise before an acquisition is recorded, so the
         cleanup does not rely on flags alone.
         """
-        file, mine = self._files.get(name) or self._new_file(name, resource), False
+        file, acquired = self._files.get(name) or self._new_file(name, resource), False
         try:
-            deadline = None if file.mutex.acquire(blocking=False) else self._queue(file, resource)
+            deadline = None if file.mutex.acquire(blocking=False) else self._wait_for_mutex(file, resource)
             if file.held:  # reentrant call from a signal handler or finalizer during a request
                 raise self._busy(name, resource)
-            mine = file.held = True
+            acquired = file.held = True
             yield HeldLock(file, self._writer, self._lock(file, resource, deadline))
         finally:
             try:
-                if mine:
+                if acquired:
                     try:
                         # Unlock first and in a single call, so that a signal cannot interrupt it halfway. Closing is
                         # not enough, because a child forked in the meantime shares the lock. An unlock error does not
                         # affect the request's result.
                         fcntl.flock(file.fd, fcntl.LOCK_UN)
-                        mine = file.held = False
+                        acquired = file.held = False
                     except (OSError, ValueError):
                         file.close()
                     finally:
-                        if mine or file.is_forgotten:
+                        if acquired or file.is_evicted:
                             file.held = False
                             file.close()
             finally:
                 try:
                     file.mutex.release()
                 except RuntimeError:  # this thread never acquired the mutex
-                    mine = False
+                    acquired = False
 
     @contextmanager
     def share(self, name: str, resource: str) -> Iterator[int]:
         """Take a shared lock without writing anything, if the lock file exists, and yield the durable revision."""
         with closing(Descriptor()) as file:
             if not self._directory.has(name):
-                yield UNKNOWN
+                yield UNKNOWN_REVISION
                 return
             self._directory.open_into(file, name, os.O_RDONLY)
             try:
                 deadline = time.monotonic() + self._timeout
-                if not (_try(file.fd, fcntl.LOCK_SH) or _wait_for(file.fd, deadline, fcntl.LOCK_SH)):
+                if not (_try_flock(file.fd, fcntl.LOCK_SH) or _poll_flock(file.fd, deadline, fcntl.LOCK_SH)):
                     raise self._busy(name, resource)
-                yield Header.decode(os.pread(file.fd, HEADER_SIZE, 0)).revision
+                yield LockHeader.decode(os.pread(file.fd, HEADER_SIZE, 0)).revision
             finally:
                 fcntl.flock(file.fd, fcntl.LOCK_UN)  # closing would not unlock it if a child has been forked
 
@@ -121,12 +121,12 @@ class Locks(Generic[T]):
         self.check_open(resource)
         with _guard:
             if len(self._files) >= MAX_OPEN:
-                self._close_one()
-            elif _are_many():
-                any(locks._close_one() for locks in (self, *_every))
+                self._evict_one()
+            elif _fd_budget_exhausted():
+                any(locks._evict_one() for locks in (self, *_instances))
             return self._files.setdefault(name, LockFile(name))
 
-    def _queue(self, file: LockFile[T], resource: str) -> float:
+    def _wait_for_mutex(self, file: LockFile[T], resource: str) -> float:
         """Wait for the in-process mutex, and return the deadline for the remaining wait."""
         deadline = time.monotonic() + self._timeout
         if not file.mutex.acquire(timeout=self._timeout):
@@ -138,35 +138,35 @@ class Locks(Generic[T]):
         while True:
             if file.fd < 0:
                 file.open(self._directory)
-            if not _try(file.fd):
+            if not _try_flock(file.fd):
                 deadline = time.monotonic() + self._timeout if deadline is None else deadline
-                if not _wait_for(file.fd, deadline):
+                if not _poll_flock(file.fd, deadline):
                     raise self._busy(file.name, resource)
             status = self._directory.status(file.name)
             if status is not None and (status.st_dev, status.st_ino) == file.inode:
                 if status.st_nlink > 1:  # writing the header would corrupt the linked file
-                    raise Misplaced(f"{self._directory.path}/{file.name} has another hard link; remove that link")
+                    raise UnsafeEntry(f"{self._directory.path}/{file.name} has another hard link; remove that link")
                 return os.pread(file.fd, HEADER_SIZE, 0)
             file.close()  # the lock file was deleted or moved, and other processes will lock its replacement
 
     def _busy(self, name: str, resource: str) -> StoreBusy:
-        header = Header()
+        header = LockHeader()
         with suppress(OSError):
-            header = Header.decode(self._directory.read(name) or b"")
+            header = LockHeader.decode(self._directory.read(name) or b"")
         return StoreBusy(
             resource,
             f"{resource!r}: still locked after {self._timeout:g} s"
-            f"{f' (last writer: {header.who})' if header.who else ''}; nothing was changed. "
+            f"{f' (last writer: {header.writer_name})' if header.writer_name else ''}; nothing was changed. "
             "Retry, or resume or terminate the process that is holding it",
         )
 
-    def _close_one(self) -> bool:
+    def _evict_one(self) -> bool:
         """Close the oldest idle lock file, and return whether one was found."""
         for file in list(self._files.values()):  # copy, because a finalizer may call close() at any time
             if file.mutex.acquire(blocking=False):
                 try:
                     if not file.held:
-                        file.is_forgotten = True  # a thread that still references it will close it after use
+                        file.is_evicted = True  # a thread that still references it will close it after use
                         file.close()
                         self._files.pop(file.name, None)
                         return True
@@ -194,12 +194,12 @@ class HeldLock(Generic[T]):
     @property
     def durable_revision(self) -> int:
         """The latest revision that is known to be durable."""
-        return Header.decode(self._header).revision
+        return LockHeader.decode(self._header).revision
 
     def cache(self, state: T) -> None:
         """Cache ``state``, unless another receiver has started a change since this one last wrote."""
         file = self._file
-        if Header.decode(self._header).writer == self._writer.id:
+        if LockHeader.decode(self._header).writer == self._writer.id:
             file.header, file.cached = self._header, state
 
     def begin_change(self) -> None:
@@ -207,7 +207,7 @@ class HeldLock(Generic[T]):
         file, writer = self._file, self._writer
         file.cached = None
         if self._header != file.header:
-            header = Header.decode(self._header)
+            header = LockHeader.decode(self._header)
             if header.writer != writer.id:
                 self._header = writer.sign(file.fd, header.revision)
 
@@ -227,13 +227,13 @@ class LockFile(Generic[T]):
     The cache is valid while the file's header equals ``header`` and the resource's files are unchanged.
     """
 
-    __slots__ = ("_file", "cached", "fd", "header", "held", "inode", "is_forgotten", "mutex", "name")
+    __slots__ = ("_file", "cached", "fd", "header", "held", "inode", "is_evicted", "mutex", "name")
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.mutex: RLock = threading.RLock()
         self.held = False
-        self.is_forgotten = False
+        self.is_evicted = False
         self.fd = -1
         self.inode = (0, 0)
         self.header: bytes | None = None
@@ -255,15 +255,15 @@ class LockFile(Generic[T]):
 
 
 _HEADER: Final = struct.Struct(">c8sQ")  # followed by a human-readable writer name, padded to _SIZE
-_KIND: Final = b"="
+_MAGIC: Final = b"="
 _SIZE: Final = 64
 
 HEADER_SIZE: Final = _HEADER.size
-UNKNOWN: Final = 2**64 - 1  # never matches a real revision
+UNKNOWN_REVISION: Final = 2**64 - 1  # never matches a real revision
 
 
 @dataclass(frozen=True, slots=True)
-class Header:
+class LockHeader:
     """The content of a lock file, which records who started the last change and whether it completed.
 
     ``writer`` is the id of the last receiver, in any process, that started a change; it is initially empty.
@@ -280,14 +280,14 @@ class Header:
 
     writer: bytes = b""
     revision: int = 0
-    who: str = ""
+    writer_name: str = ""
 
     @classmethod
     def decode(cls, raw: bytes) -> Self:
         if not raw:
             return cls()
-        if raw[:1] != _KIND or len(raw) < HEADER_SIZE:  # a truncated or unrecognized header forces recovery
-            return cls(revision=UNKNOWN)
+        if raw[:1] != _MAGIC or len(raw) < HEADER_SIZE:  # a truncated or unrecognized header forces recovery
+            return cls(revision=UNKNOWN_REVISION)
         _, writer, revision = _HEADER.unpack_from(raw)
         return cls(writer, revision, raw[HEADER_SIZE:].decode(errors="replace").strip())
 
@@ -297,24 +297,24 @@ class Writer:
 
     def __init__(self) -> None:
         self.id = os.urandom(8)
-        who = f"process {os.getpid()} on {socket.gethostname()}".encode(errors="replace")
+        writer_name = f"process {os.getpid()} on {socket.gethostname()}".encode(errors="replace")
         # Fixed size, so that overwriting it in place succeeds even on a full disk.
-        self._who = who[: _SIZE - HEADER_SIZE].ljust(_SIZE - HEADER_SIZE)
+        self._name = writer_name[: _SIZE - HEADER_SIZE].ljust(_SIZE - HEADER_SIZE)
 
     def sign(self, fd: int, revision: int) -> bytes:
         """Write this writer's id and name to the lock file, and return the new header."""
-        header = _HEADER.pack(_KIND, self.id, revision)
-        os.pwrite(fd, header + self._who, 0)
+        header = _HEADER.pack(_MAGIC, self.id, revision)
+        os.pwrite(fd, header + self._name, 0)
         return header
 
     def confirm(self, fd: int, revision: int) -> bytes:
         """Update the revision in a lock file that this writer has signed, and return the new header."""
-        header = _HEADER.pack(_KIND, self.id, revision)
+        header = _HEADER.pack(_MAGIC, self.id, revision)
         os.pwrite(fd, header, 0)
         return header
 
 
-def _try(fd: int, mode: int = fcntl.LOCK_EX) -> bool:
+def _try_flock(fd: int, mode: int = fcntl.LOCK_EX) -> bool:
     try:
         fcntl.flock(fd, mode | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -322,33 +322,33 @@ def _try(fd: int, mode: int = fcntl.LOCK_EX) -> bool:
     return True
 
 
-def _wait_for(fd: int, deadline: float, mode: int = fcntl.LOCK_EX) -> bool:
-    delay = _FIRST_DELAY
-    while (rest := deadline - time.monotonic()) > 0:
-        time.sleep(min(delay, rest))
-        if _try(fd, mode):
+def _poll_flock(fd: int, deadline: float, mode: int = fcntl.LOCK_EX) -> bool:
+    delay = _INITIAL_DELAY
+    while (remaining := deadline - time.monotonic()) > 0:
+        time.sleep(min(delay, remaining))
+        if _try_flock(fd, mode):
             return True
-        delay = min(2 * delay, _LAST_DELAY)
+        delay = min(2 * delay, _MAX_DELAY)
     return False
 
 
 # Guards the tables of open lock files. Reentrant, because a finalizer may close a store while it is held.
 _guard = threading.RLock()
-_every: weakref.WeakSet[Locks[Any]] = weakref.WeakSet()
+_instances: weakref.WeakSet[Locks[Any]] = weakref.WeakSet()
 
 
-def _are_many() -> bool:
+def _fd_budget_exhausted() -> bool:
     """Return whether the lock files of all stores have used up their share of the file descriptor limit."""
-    most, _ = getrlimit(RLIMIT_NOFILE)
-    return most != RLIM_INFINITY and sum(len(locks._files) for locks in _every) >= most // _SHARE
+    limit, _ = getrlimit(RLIMIT_NOFILE)
+    return limit != RLIM_INFINITY and sum(len(locks._files) for locks in _instances) >= limit // _FD_LIMIT_DIVISOR
 
 
-def _leave_to_parent() -> None:
+def _after_fork_in_child() -> None:
     """Close inherited lock files. Otherwise the child would keep its parent's locks if the parent were killed."""
     global _guard
     _guard = threading.RLock()
-    for locks in list(_every):
-        locks.leave_to_parent()
+    for locks in list(_instances):
+        locks.reset_after_fork()
 
 
-os.register_at_fork(after_in_child=_leave_to_parent)
+os.register_at_fork(after_in_child=_after_fork_in_child)

@@ -15,7 +15,7 @@ _MAX_STEM: Final = 240  # leaves room for the suffixes
 
 
 @dataclass(frozen=True, slots=True)
-class Names:
+class FileNames:
     """The names of one resource's files. ``data`` is in the store's root, and all others are in ``.zkfence``.
 
     Names cannot collide on a case-sensitive file system: the encoding is reversible, each metadata file has exactly one

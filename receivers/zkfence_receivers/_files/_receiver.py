@@ -34,17 +34,17 @@ from ..words import (
     check_name,
     with_reply,
 )
-from . import _reader
+from . import _read_only
 from ._dataset_files import DatasetFiles, read_dataset
 from ._directory import PRIVATE_FILE
 from ._errors import FAILURES, InDoubt, OtherForm, translate, translated
 from ._folder import Folder, FolderReceiver
 from ._lock import HeldLock, Locks
-from ._names import Names
+from ._names import FileNames
 from ._recovery import FILES, current_state, kind_of, state_of
-from ._resource import Data, ResourceFiles, ResourceState
 from ._root import Root
 from ._staged import FileDataset, FileStream
+from ._state import DataStatus, ResourceFiles, ResourceState
 from ._versions import FileVersions, open_version, pin, pin_name, resource_at, stems_with_versions, versions_path
 
 T = TypeVar("T")
@@ -159,15 +159,15 @@ class FileReceiver(VersionedReceiver):
         return self._folders.apply(resource, changes, stamp)
 
     def mark(self, resource: str) -> Mark | None:
-        return self._ask(resource, _mark_of)
+        return self._inspect(resource, _mark_of)
 
     def size(self, resource: str) -> int | None:
         """Like `Receiver.size`. For a folder or dataset, return the total size of its files."""
-        return self._ask(resource, lambda files: files.size())
+        return self._inspect(resource, lambda files: files.size())
 
     def snapshot(self, resource: str) -> Snapshot | None:
         # List a dataset's files after releasing the lock.
-        found = self._ask(resource, self._locate)
+        found = self._inspect(resource, self._locate)
         with translated(resource):
             return read_dataset(resource, *found) if isinstance(found, tuple) else found
 
@@ -181,32 +181,32 @@ class FileReceiver(VersionedReceiver):
         source = files.committed()
         if source is None:
             return None
-        return pin(self._root, resource, token) if self._writable else _reader.hold_open(resource, source, token)
+        return pin(self._root, resource, token) if self._writable else _read_only.pin(resource, source, token)
 
-    def _ask(self, resource: str, question: Callable[[ResourceState], T]) -> T | None:
-        names = Names.of(check_name(resource, "resource"))
+    def _inspect(self, resource: str, query: Callable[[ResourceState], T]) -> T | None:
+        names = FileNames.of(check_name(resource, "resource"))
         if not self._close.alive:
             raise StoreFailed(resource, f"{resource!r}: this receiver was closed; nothing was changed")
         if self._writable is None:
-            return _reader.ask(self._path, self._lock_timeout, resource, question)
+            return _read_only.inspect(self._path, self._lock_timeout, resource, query)
         ours = self._root.ours
         try:
             if not ours.has(names.lock) and not ours.has(names.mark):
                 files = state_of(self._root, resource)
                 # Do not create a lock file for an unknown resource. Recheck, in case its first writer just started.
                 if files.mark is None and not ours.has(names.lock):
-                    return question(files)
+                    return query(files)
             with self._locks.hold(names.lock, resource) as lock:
-                return question(current_state(lock, kind_of(self._root, resource), self._root, resource))
+                return query(current_state(lock, kind_of(self._root, resource), self._root, resource))
         except FAILURES as error:
             raise translate(resource, error) from error
 
     def _perform_single(self, request: Request) -> Reply:
         resource, action = request.resource, request.action
         try:
-            with self._locks.hold(Names.of(resource).lock, resource) as lock:
+            with self._locks.hold(FileNames.of(resource).lock, resource) as lock:
                 files = current_state(lock, self._files, self._root, resource)
-                existed = files.data is not Data.ABSENT
+                existed = files.data is not DataStatus.ABSENT
                 decision = self._judge(files, request)
                 mark = decision.mark
                 if decision.verdict is Verdict.DUPLICATE:
@@ -224,18 +224,18 @@ class FileReceiver(VersionedReceiver):
             raise translate(resource, error) from error
 
     def _judge(self, files: ResourceFiles, request: Request) -> Decision:
-        existed = files.data is not Data.ABSENT
+        existed = files.data is not DataStatus.ABSENT
         if files.mark is None and not existed:
             files._root.check_unencoded(request.resource)
         before = files.mark if files.orphaned_at is None else _mark_of_orphan(files, request)
         decision = request.judge(before, data_present=existed)
-        if files.data is Data.FOREIGN and request.action is not Action.ADOPT:
+        if files.data is DataStatus.FOREIGN and request.action is not Action.ADOPT:
             raise Unfenced(request.resource, request.stamp, files.mark)
         return decision
 
     def _perform_dataset(self, request: Request) -> Reply:
         resource, staged = request.resource, staged_in(request.payload)
-        with translated(resource), self._locks.hold(Names.of(resource).lock, resource) as lock:
+        with translated(resource), self._locks.hold(FileNames.of(resource).lock, resource) as lock:
             files = current_state(lock, DatasetFiles, self._root, resource)
             files.check_link()
             mark = request.judge(files.mark, data_present=False).mark
@@ -252,11 +252,12 @@ class FileReceiver(VersionedReceiver):
             return Reply()
 
     def _open_current(self, request: Request) -> IO[bytes] | None:
-        resource, names = request.resource, Names.of(request.resource)
+        resource, names = request.resource, FileNames.of(request.resource)
         with translated(resource), self._locks.hold(names.lock, resource) as lock:
             files = current_state(lock, self._files, self._root, resource)
             self._judge(files, request)
-            return None if files.data is Data.ABSENT else open_version(resource, Path(self._root.data.path, names.data))
+            path = Path(self._root.data.path, names.data)
+            return None if files.data is DataStatus.ABSENT else open_version(resource, path)
 
     def _stage_stream(self, resource: str, stamp: Stamp) -> FileStream:
         return FileStream(self._root, resource, stamp)
@@ -272,18 +273,18 @@ class FileReceiver(VersionedReceiver):
 
     def _versions(self, resource: str, *, staged: bool) -> FileVersions:
         def current(files: ResourceState) -> tuple[Mark | None, str]:
-            names = Names.of(resource)
+            names = FileNames.of(resource)
             if isinstance(files, DatasetFiles):
                 return files.mark, files.version
             status = self._root.data.status(names.data)
             return files.mark, "" if status is None else pin_name(resource, status)
 
-        return FileVersions(self._root, resource, lambda: self._ask(resource, current) or (None, ""))
+        return FileVersions(self._root, resource, lambda: self._inspect(resource, current) or (None, ""))
 
     def put_reset(self, reset: Reset) -> None:
         resource = reset.resource
         try:
-            with self._locks.hold(Names.of(resource).lock, resource) as lock:
+            with self._locks.hold(FileNames.of(resource).lock, resource) as lock:
                 files = current_state(lock, kind_of(self._root, resource), self._root, resource)
                 if files.mark != reset.before:
                     raise ReceiverError(resource, f"{resource!r}: the mark was changed concurrently; read it again")
@@ -308,8 +309,8 @@ def _change(lock: HeldLock[ResourceState], files: ResourceFiles, request: Reques
         files.write(mark, staged.source if isinstance(staged, FileStream) else request.payload)
     elif action is Action.DELETE:
         lock.begin_change()
-        files.delete(with_reply(mark, request.stamp, ABSENT if files.data is Data.ABSENT else EXISTED))
-    elif files.data is Data.FOREIGN:
+        files.delete(with_reply(mark, request.stamp, ABSENT if files.data is DataStatus.ABSENT else EXISTED))
+    elif files.data is DataStatus.FOREIGN:
         # Adopt a copy, so that a process with the old file still open cannot modify the data.
         lock.begin_change()
         files.write(mark, files.source)

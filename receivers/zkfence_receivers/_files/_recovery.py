@@ -6,13 +6,13 @@ import stat
 from typing import Final, TypeVar
 
 from ._dataset_files import DatasetFiles
-from ._errors import Misplaced, OtherForm
+from ._errors import OtherForm, UnsafeEntry
 from ._folder_files import FolderFiles
 from ._lock import HeldLock
-from ._names import Names
-from ._resource import ResourceFiles, ResourceState
+from ._names import FileNames
 from ._root import Keeping, Root
 from ._sidecar_files import SidecarFiles
+from ._state import ResourceFiles, ResourceState
 from ._xattr_files import XattrFiles
 
 K = TypeVar("K", bound=ResourceState)
@@ -22,7 +22,7 @@ FILES: Final[dict[Keeping, type[ResourceFiles]]] = {Keeping.XATTR: XattrFiles, K
 
 def current_state(lock: HeldLock[ResourceState], kind: type[K], root: Root, resource: str) -> K:
     """Return the cached state if it is still valid. Otherwise reload it and recover from any interrupted change."""
-    root.check_place(resource)
+    root.check_location(resource)
     cached = lock.cached
     if isinstance(cached, kind) and cached.is_current():
         return cached
@@ -53,8 +53,8 @@ def kind_of(root: Root, resource: str) -> type[ResourceState]:
         except OtherForm:
             return DatasetFiles
         return FolderFiles
-    except Misplaced:
-        names = Names.of(resource)
+    except UnsafeEntry:
+        names = FileNames.of(resource)
         status = root.data.status(names.data)
         if status is not None and stat.S_ISDIR(status.st_mode) and not root.ours.has(names.mark):
             return FolderFiles

@@ -18,21 +18,21 @@ from .._mounts import mounted_in
 from ..words import StoreBusy, StoreFailed, UnsafeStore
 from ._directory import (
     ATTRIBUTE,
+    PRIVATE_DIRECTORY,
     PRIVATE_FILE,
-    PRIVATE_FOLDER,
     Descriptor,
     Directory,
     directory_mode,
     sync_file,
     write_all,
 )
-from ._errors import ONE_USER
+from ._errors import SAME_USER
 from ._lock import Locks
-from ._names import MAX_COMPONENT, Names
+from ._names import MAX_COMPONENT, FileNames
 
 FORMAT: Final = 2
-OURS: Final = ".zkfence"
-_STORE: Final = Names.with_stem("+store")  # cannot collide with an encoded resource name
+META: Final = ".zkfence"
+_STORE: Final = FileNames.with_stem("+store")  # cannot collide with an encoded resource name
 _LARGE_TAG: Final = b"x" * 3072
 _FS_GROUP: Final = stat.S_ISGID | stat.S_IWGRP
 _NO_ATTRIBUTES: Final = frozenset({errno.ENOTSUP, errno.E2BIG, errno.ERANGE})
@@ -52,7 +52,7 @@ class Root:
     data: Directory
     ours: Directory
     locks: Locks[Any]
-    resets: Resets
+    resets: ResetLog
     keeping: Keeping
     file_mode: int
     mounted: frozenset[str]  # the entries of `data` that are mount points
@@ -62,52 +62,52 @@ class Root:
         """Open or create a store. Raises `UnsafeStore`, or `StoreBusy` if another process keeps it locked."""
         with _opening(path) as opened:
             data = opened.enter_context(closing(_open_data(path, directory_mode(file_mode))))
-            ours = opened.enter_context(closing(data.subfolder(OURS)))
+            ours = opened.enter_context(closing(data.subdirectory(META)))
             mounted = mounted_in(data.path)
-            _check_folders(data, ours, mounted, file_mode)
+            _check_directories(data, ours, mounted, file_mode)
             locks = Locks[Any](ours, timeout)
             with locks.hold(_STORE.lock, str(path)):
                 _check_locks(ours)
-                for directory, name in ((data, OURS), (ours, _STORE.lock)):
+                for directory, name in ((data, META), (ours, _STORE.lock)):
                     _check_case(directory, name)
-                keeping = _keeping_of(ours, xattrs) or _choose_keeping(ours, xattrs)
+                keeping = _read_keeping(ours, xattrs) or _initialize_store(ours, xattrs)
             opened.pop_all()
-            return cls(data, ours, locks, Resets(ours, locks), keeping, file_mode, mounted)
+            return cls(data, ours, locks, ResetLog(ours, locks), keeping, file_mode, mounted)
 
     @classmethod
     def open_to_read(cls, path: Path, timeout: float) -> Self | None:
         """Open a store without changing anything. Returns ``None`` if no writer has created it yet."""
         with _opening(path) as opened, suppress(FileNotFoundError):
             data = opened.enter_context(closing(Directory.open(str(path))))
-            ours = data.open_subfolder(OURS, opened.enter_context(closing(Descriptor())))
-            if ours is not None and (keeping := _keeping_of(ours, xattrs=True)):
+            ours = data.open_subdirectory(META, opened.enter_context(closing(Descriptor())))
+            if ours is not None and (keeping := _read_keeping(ours, xattrs=True)):
                 locks, mounted = Locks[Any](ours, timeout), mounted_in(data.path)
                 opened.pop_all()
-                return cls(data, ours, locks, Resets(ours, locks), keeping, PRIVATE_FILE, mounted)
+                return cls(data, ours, locks, ResetLog(ours, locks), keeping, PRIVATE_FILE, mounted)
         return None
 
-    def check_place(self, resource: str) -> None:
+    def check_location(self, resource: str) -> None:
         """Raise if the data file is a mount point or the store's directory was replaced, since both break fencing."""
-        if self.mounted and (name := Names.of(resource).data) in self.mounted:
+        if self.mounted and (name := FileNames.of(resource).data) in self.mounted:
             raise UnsafeStore(
                 resource,
                 f"{resource!r}: {self.data.path}/{name} is a mount point, so it cannot be replaced and its mark is "
                 "not shared. Mount the store's whole directory instead. Nothing was changed",
             )
-        if not (self.ours.lies_at(OURS, self.data) and self.data.lies_at(self.data.path)):
+        if not (self.ours.is_at(META, self.data) and self.data.is_at(self.data.path)):
             raise StoreFailed(
                 resource,
-                f"{resource!r}: the store's directory {self.data.path} or its {OURS} subdirectory was moved, removed "
+                f"{resource!r}: the store's directory {self.data.path} or its {META} subdirectory was moved, removed "
                 "or replaced while in use. Nothing was changed. Stop all processes that use a store before you move "
                 "or replace it, and restart them afterwards",
             )
 
     def check_unencoded(self, resource: str) -> None:
         """Raise `StoreFailed` if existing data is stored under the unencoded name, where it would be overlooked."""
-        encoded, parts = Names.of(resource).data, resource.split("/")
-        if encoded == resource or parts[0] == OURS or not {"", ".", ".."}.isdisjoint(parts):
+        encoded, parts = FileNames.of(resource).data, resource.split("/")
+        if encoded == resource or parts[0] == META or not {"", ".", ".."}.isdisjoint(parts):
             return
-        if not _is_there(self.data, resource) or _is_there(self.ours, Names.with_stem(parts[0]).mark):
+        if not _exists(self.data, resource) or _exists(self.ours, FileNames.with_stem(parts[0]).mark):
             return  # the path does not exist, or belongs to another resource or folder
         raise StoreFailed(
             resource,
@@ -123,7 +123,7 @@ class Root:
 
 @contextmanager
 def _opening(path: Path) -> Iterator[ExitStack]:
-    if path.resolve().name == OURS:
+    if path.resolve().name == META:
         raise _unsafe(path, "it holds the marks of another store; use its parent directory")
     if not path.resolve().parent.exists():
         raise _unsafe(path, f"the directory {path.resolve().parent} does not exist; create it first")
@@ -131,10 +131,10 @@ def _opening(path: Path) -> Iterator[ExitStack]:
         with ExitStack() as opened:
             yield opened
     except OSError as error:
-        raise _unsafe(path, f"{error}. {ONE_USER}" if isinstance(error, PermissionError) else str(error)) from error
+        raise _unsafe(path, f"{error}. {SAME_USER}" if isinstance(error, PermissionError) else str(error)) from error
 
 
-def _keeping_of(ours: Directory, xattrs: bool) -> Keeping | None:
+def _read_keeping(ours: Directory, xattrs: bool) -> Keeping | None:
     """Return the store's record location, or ``None`` for a new store. Read-only, so that it works on a full disk."""
     raw = ours.read(_STORE.mark)
     if raw is None:
@@ -155,9 +155,9 @@ def _keeping_of(ours: Directory, xattrs: bool) -> Keeping | None:
     return keeping
 
 
-def _choose_keeping(ours: Directory, xattrs: bool) -> Keeping:
+def _initialize_store(ours: Directory, xattrs: bool) -> Keeping:
     """Initialize a new store, using extended attributes if the file system supports them."""
-    keeping = Keeping.XATTR if xattrs and _can_have_attributes(ours) else Keeping.SIDECAR
+    keeping = Keeping.XATTR if xattrs and _supports_xattrs(ours) else Keeping.SIDECAR
     _write_store(ours, keeping)
     return keeping
 
@@ -175,17 +175,17 @@ def _write_store(ours: Directory, keeping: Keeping) -> None:
 
 def _open_data(path: Path, mode: int) -> Directory:
     real = path.resolve()
-    made = True
+    created = True
     try:
         real.mkdir(mode)
-        if mode != PRIVATE_FOLDER:
+        if mode != PRIVATE_DIRECTORY:
             real.chmod(mode | real.stat().st_mode)  # override the umask, but keep an inherited setgid bit
     except FileExistsError:
-        made = False
+        created = False
     try:
         parent = Directory.open(str(real.parent))
     except PermissionError:
-        if made:
+        if created:
             raise
     else:
         # Sync even if the directory existed: another process may have just created it without syncing yet.
@@ -196,18 +196,18 @@ def _open_data(path: Path, mode: int) -> Directory:
     return Directory.open(str(real))
 
 
-def _check_folders(data: Directory, ours: Directory, mounted: frozenset[str], file_mode: int) -> None:
+def _check_directories(data: Directory, ours: Directory, mounted: frozenset[str], file_mode: int) -> None:
     status = os.fstat(ours.fd)
-    if status.st_dev != os.fstat(data.fd).st_dev or OURS in mounted:
-        raise _unsafe(data.path, f"{OURS} is on another file system or mount, so files cannot be renamed into place")
+    if status.st_dev != os.fstat(data.fd).st_dev or META in mounted:
+        raise _unsafe(data.path, f"{META} is on another file system or mount, so files cannot be renamed into place")
     if status.st_uid != os.geteuid():
         raise _unsafe(
-            data.path, f"{OURS} belongs to user {status.st_uid}, but this process runs as {os.geteuid()}. {ONE_USER}"
+            data.path, f"{META} belongs to user {status.st_uid}, but this process runs as {os.geteuid()}. {SAME_USER}"
         )
     if status.st_mode & (_FS_GROUP | stat.S_IWOTH) == _FS_GROUP:
         _undo_fs_group(data, ours, file_mode)
     elif status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
-        raise _unsafe(data.path, f"{OURS} is writable by other users; remove their write permission")
+        raise _unsafe(data.path, f"{META} is writable by other users; remove their write permission")
     if os.fpathconf(data.fd, "PC_NAME_MAX") < MAX_COMPONENT:
         raise _unsafe(data.path, f"its file system does not support file names of {MAX_COMPONENT} bytes")
     if not os.access(".", os.W_OK | os.X_OK, dir_fd=data.fd):
@@ -268,7 +268,7 @@ def _sync(directory: Directory) -> None:
         raise _unsafe(directory.path, f"its file system cannot fsync a directory ({error})") from error
 
 
-def _can_have_attributes(ours: Directory) -> bool:
+def _supports_xattrs(ours: Directory) -> bool:
     if not hasattr(os, "setxattr"):
         return False
     try:
@@ -292,7 +292,7 @@ def _has_attribute(ours: Directory, name: str) -> bool:
     return found is not None and found.content is not None
 
 
-def _is_there(directory: Directory, path: str) -> bool:
+def _exists(directory: Directory, path: str) -> bool:
     try:
         os.stat(path, dir_fd=directory.fd, follow_symlinks=False)
     except (OSError, ValueError):  # includes names that are not valid paths
@@ -308,7 +308,7 @@ _RESETS: Final = "+resets"  # cannot collide with an encoded resource name
 _RESETS_LOCK: Final = "+resets.lock"
 
 
-class Resets:
+class ResetLog:
     """The append-only audit log of mark resets, with one JSON line per reset.
 
     The entry is first committed in the sidecar, atomically with the lowered mark. The same request, or recovery, then

@@ -9,8 +9,8 @@ from enum import StrEnum
 from ..words import Action, Mark, digest_of
 from ._directory import Source
 from ._errors import after_commit
-from ._resource import Data, Record, ResourceFiles, encode_record
 from ._root import Root
+from ._state import DataStatus, Record, ResourceFiles, encode_record
 
 
 class SidecarFiles(ResourceFiles):
@@ -23,25 +23,25 @@ class SidecarFiles(ResourceFiles):
 
     def __init__(self, root: Root, resource: str) -> None:
         super().__init__(root, resource)
-        self._journal = self._read_sidecar(Journal)
+        self._journal = self._read_sidecar(FileJournal)
         self.mark = None if self._journal is None else self._journal.mark
         self.revision = 0 if self._journal is None else self._journal.revision
-        self._look_at_data()
+        self._refresh_data_status()
 
     def is_current(self) -> bool:
         return super().is_current() and self._root.ours.identity(self._names.next) is None
 
     @property
     def needs_recovery(self) -> bool:
-        if self._journal is not None and (self._journal.content is Content.LEAVING or self._journal.reset):
+        if self._journal is not None and (self._journal.content is CommittedState.DELETING or self._journal.reset):
             return True
         return self._root.ours.has(self._names.next)
 
     def committed(self) -> Source | None:
         journal = self._journal
-        if journal is not None and journal.content is Content.PRESENT and self._next_is_committed(journal):
+        if journal is not None and journal.content is CommittedState.PRESENT and self._next_is_committed(journal):
             return Source(self._root.ours, self._names.next)
-        return None if journal is not None and journal.content is Content.LEAVING else super().committed()
+        return None if journal is not None and journal.content is CommittedState.DELETING else super().committed()
 
     def recover(self) -> None:
         journal, ours, names = self._journal, self._root.ours, self._names
@@ -49,14 +49,14 @@ class SidecarFiles(ResourceFiles):
         if journal is not None and journal.reset:
             self._root.resets.add(journal.reset)
             journal = replace(journal, reset="")
-        if journal is not None and journal.content is Content.PRESENT and self._next_is_committed(journal):
+        if journal is not None and journal.content is CommittedState.PRESENT and self._next_is_committed(journal):
             ours.move(names.next, self._root.data, names.data)
         ours.discard(names.next)  # needed even after the move: renaming between two links to one file keeps both
-        if journal is not None and journal.content is Content.LEAVING:
+        if journal is not None and journal.content is CommittedState.DELETING:
             self._finish_deletion(journal)
         elif journal is not None:
-            self._look_at_data()
-            if self.data is Data.OURS:
+            self._refresh_data_status()
+            if self.data is DataStatus.MANAGED:
                 self._put_data(journal, self.source)
             else:
                 self._commit(journal)
@@ -65,13 +65,13 @@ class SidecarFiles(ResourceFiles):
         self._commit(self._changed(mark))
 
     def write(self, mark: Mark, payload: bytes | Source) -> None:
-        self._put_data(self._changed(mark, Content.PRESENT), payload)
+        self._put_data(self._changed(mark, CommittedState.PRESENT), payload)
 
     def delete(self, mark: Mark) -> None:
-        if self.data is Data.ABSENT:
-            self._commit(self._changed(mark, Content.ABSENT))
+        if self.data is DataStatus.ABSENT:
+            self._commit(self._changed(mark, CommittedState.ABSENT))
             return
-        journal = self._changed(mark, Content.LEAVING)
+        journal = self._changed(mark, CommittedState.DELETING)
         self._commit(journal)
         with after_commit():
             self._finish_deletion(journal)
@@ -82,15 +82,15 @@ class SidecarFiles(ResourceFiles):
             self._root.resets.add(record)
             self.claim(mark)
 
-    def _changed(self, mark: Mark, content: Content | None = None) -> Journal:
+    def _changed(self, mark: Mark, content: CommittedState | None = None) -> FileJournal:
         revision = self.revision + 1
         if content is not None:
-            return Journal(self.resource, mark, revision, content)
+            return FileJournal(self.resource, mark, revision, content)
         if self._journal is None:
-            return Journal(self.resource, mark, revision, Content.ABSENT)
+            return FileJournal(self.resource, mark, revision, CommittedState.ABSENT)
         return replace(self._journal, mark=mark, revision=revision, reset="")
 
-    def _put_data(self, journal: Journal, payload: bytes | Source) -> None:
+    def _put_data(self, journal: FileJournal, payload: bytes | Source) -> None:
         ours, names = self._root.ours, self._names
         # Replace atomically, because NAME.next may hold the only durable copy of an interrupted commit's data.
         # Sync it, because the data must be durable before its commit.
@@ -107,55 +107,55 @@ class SidecarFiles(ResourceFiles):
             raise
         with after_commit():
             ours.move(names.next, self._root.data, names.data)
-            self._look_at_data()
+            self._refresh_data_status()
 
-    def _finish_deletion(self, journal: Journal) -> None:
+    def _finish_deletion(self, journal: FileJournal) -> None:
         self._root.data.remove(self._names.data)
-        self._commit(replace(journal, content=Content.ABSENT, revision=journal.revision + 1))
-        self._look_at_data()
+        self._commit(replace(journal, content=CommittedState.ABSENT, revision=journal.revision + 1))
+        self._refresh_data_status()
 
-    def _commit(self, journal: Journal) -> None:
+    def _commit(self, journal: FileJournal) -> None:
         ours, names = self._root.ours, self._names
         self._mark_identity = ours.replace(ours, names.mark, encode_record(journal), temp=names.temp)
         self._journal, self.mark, self.revision = journal, journal.mark, journal.revision
 
-    def _look_at_data(self) -> None:
+    def _refresh_data_status(self) -> None:
         self._data_identity = self._root.data.plain_identity(self._names.data)
         if self._data_identity is None:
-            self.data = Data.ABSENT
-        elif self._journal is None or self._journal.content is Content.ABSENT:
-            self.data = Data.FOREIGN
+            self.data = DataStatus.ABSENT
+        elif self._journal is None or self._journal.content is CommittedState.ABSENT:
+            self.data = DataStatus.FOREIGN
         else:
-            self.data = Data.OURS
+            self.data = DataStatus.MANAGED
 
-    def _next_is_committed(self, journal: Journal) -> bool:
+    def _next_is_committed(self, journal: FileJournal) -> bool:
         ours, name = self._root.ours, self._names.next
         return ours.has(name) and Source(ours, name).digest() == journal.digest
 
 
 @dataclass(frozen=True, slots=True)
-class Journal(Record):
+class FileJournal(Record):
     """A file's sidecar, including the state that its data file must reach.
 
     ``digest`` is the content's hash, which distinguishes a committed ``NAME.next`` from a later, uncommitted one.
     ``reset`` is a pending reset log entry.
     """
 
-    content: Content
+    content: CommittedState
     digest: str = ""
     reset: str = ""
 
     def __post_init__(self) -> None:
-        super(Journal, self).__post_init__()
-        object.__setattr__(self, "content", Content(self.content))
+        super(FileJournal, self).__post_init__()
+        object.__setattr__(self, "content", CommittedState(self.content))
         for text in (self.digest, self.reset):
             if not isinstance(text, str):
                 raise ValueError(f"{text!r} is not a string")
 
 
-class Content(StrEnum):
+class CommittedState(StrEnum):
     """The committed state of the data file."""
 
     ABSENT = "absent"  # any existing file is foreign
     PRESENT = "present"  # in place, or still in NAME.next
-    LEAVING = "leaving"  # deleted, but the file may not be unlinked yet
+    DELETING = "leaving"  # deleted, but the file may not be unlinked yet

@@ -22,9 +22,9 @@ from .._versions._manifest import Entry, Manifest, encode_manifest, has_data
 from .._versions._sweep import new_version
 from ..words import Action, Stamp, StoreFailed
 from ..words._admit import begin_digest
-from ._directory import PRIVATE_FILE, PRIVATE_FOLDER, Source, directory_mode, sync_file, sync_path, write_all
+from ._directory import PRIVATE_DIRECTORY, PRIVATE_FILE, Source, directory_mode, sync_file, sync_path, write_all
 from ._errors import translated
-from ._names import Names
+from ._names import FileNames
 from ._root import Keeping, Root
 from ._versions import DATA, MANIFEST, SEALED, STAGE, make_versions, plain_path, remove_all
 
@@ -102,18 +102,18 @@ class FileDataset(StagedDataset):
         self._links = plain_path(root, resource) / self.version
 
     def create(self, *, keep_path: bool) -> str:
-        self._has_links = keep_path or Names.of(self._resource).is_encoded
+        self._has_links = keep_path or FileNames.of(self._resource).is_encoded
         with translated(self._resource):
             if self._has_links:
                 make_versions(self._root, self._resource, plain=True)
                 self._stage = self._links if keep_path else self._links.with_suffix(STAGE)
-            self._stage.mkdir(PRIVATE_FOLDER)
+            self._stage.mkdir(PRIVATE_DIRECTORY)
         return str(self._stage)
 
     def seal(self) -> None:
         sealed, data = self._sealed, self._sealed / DATA
         with translated(self._resource):
-            sealed.mkdir(PRIVATE_FOLDER)
+            sealed.mkdir(PRIVATE_DIRECTORY)
             self._stage.rename(data)  # after this, a late task's paths no longer point into this version
             if not data.is_dir():
                 raise self._rejected(data, _NOT_REGULAR)

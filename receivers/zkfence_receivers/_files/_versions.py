@@ -30,7 +30,7 @@ from .._versions._sweep import Versions, version_removed
 from ..words import Mark, MarkCorrupt, StoreFailed, Token, decode_component
 from ._directory import directory_mode
 from ._errors import translated
-from ._names import Names
+from ._names import FileNames
 from ._root import Root
 
 STAGE: Final = ".stage"
@@ -41,19 +41,19 @@ _PIN: Final = "snapshot-"
 
 
 def versions_path(root: Root, resource: str) -> Path:
-    return Path(root.ours.path, Names.of(resource).versions)
+    return Path(root.ours.path, FileNames.of(resource).versions)
 
 
 def plain_path(root: Root, resource: str) -> Path:
-    return Path(root.ours.path, Names.of(resource).plain)
+    return Path(root.ours.path, FileNames.of(resource).plain)
 
 
 def make_versions(root: Root, resource: str, *, plain: bool = False) -> Path:
     """Create the directory, and let everyone who may read data files traverse it."""
     root.locks.check_open(resource)
-    root.check_place(resource)
+    root.check_location(resource)
     path = (plain_path if plain else versions_path)(root, resource)
-    root.ours.subfolder(path.name).close()
+    root.ours.subdirectory(path.name).close()
     traverse = directory_mode(root.file_mode) & 0o111
     for directory in (path.parent, path):
         mode = directory.stat().st_mode
@@ -64,12 +64,12 @@ def make_versions(root: Root, resource: str, *, plain: bool = False) -> Path:
 
 def pin_name(resource: str, status: os.stat_result) -> str:
     """Return the name of a version's hard link. It keeps the extension, from which tools infer the file format."""
-    return f"{_PIN}{status.st_ino}-{status.st_mtime_ns}-{Names.of(resource).data[-100:]}"
+    return f"{_PIN}{status.st_ino}-{status.st_mtime_ns}-{FileNames.of(resource).data[-100:]}"
 
 
 def pin(root: Root, resource: str, token: Token | None) -> Snapshot:
     """Retain the current version of a single file. Requires the resource's lock."""
-    path = Path(root.data.path, Names.of(resource).data)
+    path = Path(root.data.path, FileNames.of(resource).data)
     status = path.stat()
     name = pin_name(resource, status)
     with suppress(OSError):  # if the disk is full, fall back to the data file's own path
@@ -113,7 +113,7 @@ def remove_all(resource: str, paths: list[Path]) -> None:
 
 def stems_with_versions(root: Root) -> list[str]:
     with translated(""):
-        root.check_place("")
+        root.check_location("")
         return [path.stem for path in Path(root.ours.path).iterdir() if path.suffix == ".versions"]
 
 
@@ -123,7 +123,7 @@ def resource_at(root: Root, stem: str) -> str:
         with translated(stem):
             if "+" not in stem:
                 return decode_component(stem)
-            record = root.ours.read(Names.with_stem(stem).mark) or b""
+            record = root.ours.read(FileNames.with_stem(stem).mark) or b""
             return str(json.loads(record.partition(b"\n")[0])["resource"])
     except (ValueError, TypeError, KeyError) as error:
         raise MarkCorrupt(stem, f"cannot determine which resource owns {root.ours.path}/{stem}.versions") from error
@@ -158,7 +158,7 @@ class FileVersions(Versions):
 
     def last_sweep(self) -> bytes | None:
         with translated(self._resource):
-            record = self._ours.read(Names.of(self._resource).swept)
+            record = self._ours.read(FileNames.of(self._resource).swept)
             if record is None:
                 return None
             disk = shutil.disk_usage(self._ours.path)
@@ -166,4 +166,4 @@ class FileVersions(Versions):
 
     def record_sweep(self, record: bytes) -> None:
         with translated(self._resource):
-            self._ours.create(Names.of(self._resource).swept, record)
+            self._ours.create(FileNames.of(self._resource).swept, record)

@@ -10,8 +10,8 @@ from typing import Final
 from ..words import Mark, MarkCorrupt, Token
 from ._directory import FileIdentity, Source
 from ._errors import after_commit
-from ._resource import Data, Record, ResourceFiles, check_number, decode_record, encode_record
 from ._root import Root
+from ._state import DataStatus, Record, ResourceFiles, check_number, decode_record, encode_record
 
 
 class XattrFiles(ResourceFiles):
@@ -25,7 +25,7 @@ class XattrFiles(ResourceFiles):
     def __init__(self, root: Root, resource: str) -> None:
         super().__init__(root, resource)
         self._codec = TagCodec(resource)
-        self._sidecar = self._read_sidecar(Sidecar)
+        self._sidecar = self._read_sidecar(SidecarRecord)
         self._tag, self.data = self._read_tag()
         sidecar, tag = self._sidecar, self._tag
         self.mark = None if sidecar is None else sidecar.mark
@@ -55,12 +55,12 @@ class XattrFiles(ResourceFiles):
             self._finish_deletion(sidecar.mark)
         elif sidecar is not None:
             self._put_sidecar(sidecar)
-        if self.data is Data.OURS and self._tag is not None:
+        if self.data is DataStatus.MANAGED and self._tag is not None:
             self._put_data(self._tag, self.source)
 
     def claim(self, mark: Mark) -> None:
         floor, base = (0, 0) if self._sidecar is None else (self._sidecar.floor, self._sidecar.base)
-        self._put_sidecar(Sidecar(self.resource, mark, self.revision + 1, floor, base))
+        self._put_sidecar(SidecarRecord(self.resource, mark, self.revision + 1, floor, base))
         self.mark = mark
 
     def write(self, mark: Mark, payload: bytes | Source) -> None:
@@ -73,19 +73,19 @@ class XattrFiles(ResourceFiles):
         self.mark, self.revision = mark, revision
 
     def delete(self, mark: Mark) -> None:
-        if self.data is Data.ABSENT:
+        if self.data is DataStatus.ABSENT:
             self.claim(mark)
             return
         base = 0 if self._sidecar is None else self._sidecar.base
         revision = self.revision + 1
-        self._put_sidecar(Sidecar(self.resource, mark, revision, floor=revision, base=base))
+        self._put_sidecar(SidecarRecord(self.resource, mark, revision, floor=revision, base=base))
         with after_commit():
             self._finish_deletion(mark)
 
     def reset(self, mark: Mark, record: str) -> None:
         floor = 0 if self._sidecar is None else self._sidecar.floor
         revision = self.revision + 1
-        self._put_sidecar(Sidecar(self.resource, mark, revision, floor, base=revision, reset=record))
+        self._put_sidecar(SidecarRecord(self.resource, mark, revision, floor, base=revision, reset=record))
         with after_commit():
             self._root.resets.add(record)
             self.claim(mark)
@@ -95,7 +95,7 @@ class XattrFiles(ResourceFiles):
             self._root.data.remove(self._names.data)
         else:
             self._root.data.sync()
-        self._tag, self.data, self._data_identity = None, Data.ABSENT, None
+        self._tag, self.data, self._data_identity = None, DataStatus.ABSENT, None
         self.claim(mark)  # completes the deletion: any file that appears later is foreign
 
     def _claimed(self, mark: Mark) -> Mark:
@@ -112,7 +112,7 @@ class XattrFiles(ResourceFiles):
             return False
         return tag.token <= sidecar.mark.token or tag.revision < sidecar.base
 
-    def _put_sidecar(self, sidecar: Sidecar) -> None:
+    def _put_sidecar(self, sidecar: SidecarRecord) -> None:
         ours, names = self._root.ours, self._names
         self._mark_identity = ours.replace(ours, names.mark, encode_record(sidecar), temp=names.temp)
         self._sidecar, self.revision = sidecar, max(self.revision, sidecar.revision)
@@ -126,25 +126,25 @@ class XattrFiles(ResourceFiles):
             mode=self._root.file_mode,
             attribute=tag.raw,
         )
-        self._tag, self.data = tag, Data.OURS
+        self._tag, self.data = tag, DataStatus.MANAGED
 
-    def _read_tag(self) -> tuple[Tag | None, Data]:
+    def _read_tag(self) -> tuple[Tag | None, DataStatus]:
         found = self._root.data.find_attribute(self._names.data)
         self._data_identity: FileIdentity | None = None if found is None else found.identity
         if found is None:
-            return None, Data.ABSENT
+            return None, DataStatus.ABSENT
         sidecar = None if self._sidecar is None else self._sidecar.mark
         tag = None if found.content is None else self._codec.decode(found.content, sidecar)
         if tag is None:
-            return None, Data.FOREIGN
+            return None, DataStatus.FOREIGN
         if self._is_deleted(tag):
             assert self._sidecar is not None
-            return tag, Data.ABSENT if self._sidecar.is_deleting else Data.FOREIGN
-        return tag, Data.OURS
+            return tag, DataStatus.ABSENT if self._sidecar.is_deleting else DataStatus.FOREIGN
+        return tag, DataStatus.MANAGED
 
 
 @dataclass(frozen=True, slots=True)
-class Sidecar(Record):
+class SidecarRecord(Record):
     """The sidecar of a file whose write records are extended attributes.
 
     ``floor`` is the revision of the last deletion, or 0. Data with a lower revision counts as deleted.
@@ -157,7 +157,7 @@ class Sidecar(Record):
     reset: str = ""
 
     def __post_init__(self) -> None:
-        super(Sidecar, self).__post_init__()  # super() without arguments fails in a dataclass with slots=True
+        super(SidecarRecord, self).__post_init__()  # super() without arguments fails in a dataclass with slots=True
         check_number(self.floor, "floor")
         check_number(self.base, "base")
         if not isinstance(self.reset, str):

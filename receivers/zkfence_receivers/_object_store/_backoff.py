@@ -6,8 +6,8 @@ import random
 import time
 from typing import Final
 
-_FIRST_PAUSE: Final = 0.02  # seconds; doubles after each retry
-_LAST_PAUSE: Final = 2.0  # some stores allow only one write per object per second
+_INITIAL_DELAY: Final = 0.02  # seconds; doubles after each retry
+_MAX_DELAY: Final = 2.0  # some stores allow only one write per object per second
 
 
 class Backoff:
@@ -16,14 +16,14 @@ class Backoff:
     def __init__(self, timeout: float) -> None:
         self.timeout = timeout
         self._deadline = time.monotonic() + timeout
-        self._pause = _FIRST_PAUSE
+        self._delay = _INITIAL_DELAY
 
     @property
-    def is_over(self) -> bool:
+    def expired(self) -> bool:
         return time.monotonic() >= self._deadline
 
     def pause(self) -> None:
         """Sleep until the next attempt, but not past the deadline."""
-        left = max(0.0, self._deadline - time.monotonic())
-        time.sleep(min(left, self._pause * random.uniform(0.5, 1.0)))  # noqa: S311
-        self._pause = min(2 * self._pause, _LAST_PAUSE)
+        remaining = max(0.0, self._deadline - time.monotonic())
+        time.sleep(min(remaining, self._delay * random.uniform(0.5, 1.0)))  # noqa: S311
+        self._delay = min(2 * self._delay, _MAX_DELAY)

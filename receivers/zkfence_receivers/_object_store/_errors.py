@@ -9,15 +9,15 @@ from typing import Final
 
 from ..words import ReceiverError, StoreBusy, StoreFailed, UnsafeStore
 
-_NEEDS: Final = (
+_ACCESS_DENIED: Final = (
     "access denied. The client needs s3:GetObject, s3:PutObject and s3:DeleteObject on the objects under the prefix, "
     "and s3:ListBucket and preferably s3:GetLifecycleConfiguration on the bucket"
 )
-_TOO_OFTEN: Final = "the store throttled every attempt until the request timed out"
+_THROTTLED: Final = "the store throttled every attempt until the request timed out"
 _HINTS: Final = {
-    "AccessDenied": _NEEDS,
-    "AllAccessDisabled": _NEEDS,
-    "403": _NEEDS,  # a HEAD response has no body, and thus no error code
+    "AccessDenied": _ACCESS_DENIED,
+    "AllAccessDisabled": _ACCESS_DENIED,
+    "403": _ACCESS_DENIED,  # a HEAD response has no body, and thus no error code
     "AuthorizationHeaderMalformed": "the client's region is wrong; configure the bucket's region",
     "EntityTooLarge": "the data is too large for one PUT (5 GB on most stores); use handle.open()",
     "ExpiredToken": "the client's credentials have expired",
@@ -36,13 +36,13 @@ _HINTS: Final = {
     "QuotaExceeded": "the store is full or the user's quota is exceeded",
     "RequestTimeTooSkewed": "this machine's clock is wrong",
     "SignatureDoesNotMatch": "the client's secret key is wrong",
-    "SlowDown": _TOO_OFTEN,
-    "TooManyRequests": _TOO_OFTEN,
+    "SlowDown": _THROTTLED,
+    "TooManyRequests": _THROTTLED,
     "UnauthenticatedError": "the store's credentials are wrong or have expired",
 }
 _CONFLICT: Final = frozenset({409, 412})
 _BUSY: Final = frozenset({429, 503})
-_TRY_AGAIN: Final = frozenset({408, 429})
+_RETRYABLE: Final = frozenset({408, 429})
 
 
 _WITHOUT_CHECKSUMS: Final = (
@@ -68,7 +68,7 @@ def translate(resource: str, failed: Failed) -> ReceiverError:
             "persists, use another store",
         )
     hint = _HINTS.get(
-        failed.code, "the store rejected the request" if failed.kind is Kind.REJECTED else "the request failed"
+        failed.code, "the store rejected the request" if failed.kind is FailureKind.REJECTED else "the request failed"
     )
     return StoreFailed(resource, f"{where}{hint}; nothing was changed ({failed})")
 
@@ -92,7 +92,7 @@ class Failed(Exception):
     def __init__(
         self,
         error: Exception,
-        kind: Kind,
+        kind: FailureKind,
         code: str,
         *,
         text: str = "",
@@ -104,7 +104,7 @@ class Failed(Exception):
         self.error = error
         self.kind = kind
         self.code = code
-        self.unclear = kind is Kind.TROUBLE or repeated
+        self.unclear = kind is FailureKind.TRANSIENT or repeated
         self.busy = status in _BUSY
         self.answered = answered
 
@@ -121,17 +121,17 @@ def busy(resource: str) -> StoreBusy:
     )
 
 
-class Kind(enum.Enum):
+class FailureKind(enum.Enum):
     """The category of a failed call."""
 
     MISSING = "missing"  # the object does not exist
     CONDITION = "condition"  # the precondition failed, or a concurrent write conflicted
     REJECTED = "rejected"  # a permanent error, which a retry cannot fix
-    TROUBLE = "trouble"  # any other failure, such as a timeout or a server error
+    TRANSIENT = "transient"  # any other failure, such as a timeout or a server error
 
 
-def kind_of(status: int) -> Kind:
+def kind_of(status: int) -> FailureKind:
     """Classify an HTTP error status other than 404."""
     if status in _CONFLICT:
-        return Kind.CONDITION
-    return Kind.REJECTED if 300 <= status < 500 and status not in _TRY_AGAIN else Kind.TROUBLE
+        return FailureKind.CONDITION
+    return FailureKind.REJECTED if 300 <= status < 500 and status not in _RETRYABLE else FailureKind.TRANSIENT

@@ -54,7 +54,7 @@ class ObjectStoreReceiver(BucketReceiver):
 
         super().__init__(prefix=prefix, timeout=timeout, retention=retention, durability=durability)
         self._store = _obstore.check_store(store)
-        self._make = _obstore.ObstoreObjects
+        self._objects_class = _obstore.ObstoreObjects
 
     def _objects(self, backoff: Backoff) -> Objects:
-        return self._make(self._store, backoff)
+        return self._objects_class(self._store, backoff)

@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Final, Self, TypeVar
 
 from .._versions._manifest import Entry
 from ._backoff import Backoff
-from ._errors import Failed, Kind
+from ._errors import Failed, FailureKind
 
 T = TypeVar("T")
 
@@ -56,10 +56,10 @@ class Objects(ABC):
     Throttled calls are retried until ``backoff`` expires. Other retries are left to the client's own configuration.
     """
 
-    raises: ClassVar[tuple[type[Exception], ...]]
+    client_errors: ClassVar[tuple[type[Exception], ...]]
     """The exception types that the client raises."""
 
-    no_etag: str
+    unmatched_etag: str
     """A well-formed ETag that matches no object."""
 
     keeps_directory_markers = False
@@ -67,10 +67,10 @@ class Objects(ABC):
 
     def __init__(self, backoff: Backoff) -> None:
         self.backoff = backoff
-        self._answers = True
+        self._is_reachable = True
 
     @abstractmethod
-    def hasty(self) -> Self:
+    def without_retries(self) -> Self:
         """Return a copy that does not retry throttled calls."""
 
     @abstractmethod
@@ -142,7 +142,7 @@ class Objects(ABC):
         """Create a body with the user's options, on the condition that the key does not exist."""
 
     @abstractmethod
-    def _failed(self, error: Exception, *, repeated: bool) -> Failed:
+    def _classify(self, error: Exception, *, repeated: bool) -> Failed:
         """Classify an exception raised by the client."""
 
     def put_body(self, key: str, data: bytes) -> None:
@@ -151,12 +151,12 @@ class Objects(ABC):
             # The key is unique, but a bucket policy may require conditional writes.
             self._create_body(key, data)
         except Failed as failed:
-            if failed.kind is not Kind.CONDITION or self.size(key) != len(data):
+            if failed.kind is not FailureKind.CONDITION or self.size(key) != len(data):
                 raise  # otherwise, an earlier attempt of this request created the object
 
     def discard(self, key: str) -> None:
         """Delete an unreferenced object on a best-effort basis. Skipped if the last call got no response."""
-        if self._answers:
+        if self._is_reachable:
             try:
                 self.delete(key)
             except Failed as failed:
@@ -165,24 +165,24 @@ class Objects(ABC):
     def _find(self, call: Callable[..., T], *positional: Any, **named: Any) -> T | None:
         """Like `_call`, but return ``None`` if the object does not exist."""
         try:
-            return self._ask(call, *positional, **named)
+            return self._call(call, *positional, **named)
         except Failed as failed:
-            if failed.kind is Kind.MISSING:
+            if failed.kind is FailureKind.MISSING:
                 return None
             raise
 
-    def _ask(self, call: Callable[..., T], *positional: Any, **named: Any) -> T:
+    def _call(self, call: Callable[..., T], *positional: Any, **named: Any) -> T:
         repeated = False
         while True:
             try:
-                answer = call(*positional, **named)
-            except self.raises as error:
-                failed = self._failed(error, repeated=repeated)
-                self._answers = failed.answered
-                if not failed.busy or self.backoff.is_over:
+                result = call(*positional, **named)
+            except self.client_errors as error:
+                failed = self._classify(error, repeated=repeated)
+                self._is_reachable = failed.answered
+                if not failed.busy or self.backoff.expired:
                     raise failed from error
             else:
-                self._answers = True
-                return answer
+                self._is_reachable = True
+                return result
             repeated = True
             self.backoff.pause()

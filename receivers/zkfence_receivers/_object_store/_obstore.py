@@ -22,19 +22,19 @@ from obstore.store import AzureStore, GCSStore, MemoryStore
 
 from .._versions._manifest import Entry
 from ._backoff import Backoff
-from ._errors import Failed, Kind, kind_of
+from ._errors import Failed, FailureKind, kind_of
 from ._objects import Found, Objects, Upload
 
 T = TypeVar("T")
 AnyStore: TypeAlias = AzureStore | GCSStore | MemoryStore
 
-_KINDS: Final[dict[type[Exception], Kind]] = {
-    AlreadyExistsError: Kind.CONDITION,
-    FileNotFoundError: Kind.MISSING,
-    PermissionDeniedError: Kind.REJECTED,
-    PreconditionError: Kind.CONDITION,
-    UnauthenticatedError: Kind.REJECTED,
-    ValueError: Kind.REJECTED,  # obstore rejected the key without sending a request
+_KINDS: Final[dict[type[Exception], FailureKind]] = {
+    AlreadyExistsError: FailureKind.CONDITION,
+    FileNotFoundError: FailureKind.MISSING,
+    PermissionDeniedError: FailureKind.REJECTED,
+    PreconditionError: FailureKind.CONDITION,
+    UnauthenticatedError: FailureKind.REJECTED,
+    ValueError: FailureKind.REJECTED,  # obstore rejected the key without sending a request
 }
 # obstore reports these details only in its messages. If their wording changes, more failures count as ambiguous.
 _STATUS: Final = re.compile(r"status code: ([0-9]{3})")
@@ -47,36 +47,36 @@ _DETAILS: Final = "\n\nDebug source:"
 class ObstoreObjects(Objects):
     """Access to an Azure container or a Google Cloud Storage bucket through obstore."""
 
-    raises = (BaseError, OSError, ValueError)
+    client_errors = (BaseError, OSError, ValueError)
 
     def __init__(self, store: AnyStore, backoff: Backoff) -> None:
         super().__init__(backoff)
         self._store = store
         # Google Cloud Storage supports conditions only on an object's generation, which increases with each write.
         self._condition: Literal["version", "e_tag"] = "version" if isinstance(store, GCSStore) else "e_tag"
-        self.no_etag = "1" if isinstance(store, GCSStore) else '"0x0"'
+        self.unmatched_etag = "1" if isinstance(store, GCSStore) else '"0x0"'
         self.keeps_directory_markers = isinstance(store, GCSStore)  # obstore strips a key's trailing slash
 
-    def hasty(self) -> ObstoreObjects:
+    def without_retries(self) -> ObstoreObjects:
         return ObstoreObjects(self._store, Backoff(0))
 
     def get(self, key: str, part: range | None = None) -> Found | None:
         def load() -> Found:
-            answer = obstore.get(self._store, key, options={"range": (part.start, part.stop)} if part else None)
-            return Found(bytes(answer.bytes()), str(answer.meta[self._condition]), answer.meta["size"])
+            result = obstore.get(self._store, key, options={"range": (part.start, part.stop)} if part else None)
+            return Found(bytes(result.bytes()), str(result.meta[self._condition]), result.meta["size"])
 
         return self._find(load)
 
     def replace(self, key: str, data: bytes, etag: str | None) -> None:
         mode: Any = "create" if etag is None else {self._condition: etag}
-        self._ask(obstore.put, self._store, key, data, mode=mode, attributes={"Content-Type": "application/json"})
+        self._call(obstore.put, self._store, key, data, mode=mode, attributes={"Content-Type": "application/json"})
 
     def _create_body(self, key: str, data: bytes) -> None:
-        self._ask(obstore.put, self._store, key, data, mode="create")
+        self._call(obstore.put, self._store, key, data, mode="create")
 
     def copy(self, source: str, key: str) -> None:
         # Download and upload, because a server-side copy on Azure may still be running when the call returns.
-        found = self._ask(lambda: bytes(obstore.get(self._store, source).bytes()))
+        found = self._call(lambda: bytes(obstore.get(self._store, source).bytes()))
         self.put_body(key, found)
 
     def size(self, key: str) -> int | None:
@@ -87,7 +87,7 @@ class ObstoreObjects(Objects):
         self._find(obstore.delete, self._store, key)
 
     def any(self, prefix: str) -> bool:
-        return self._ask(lambda: any(obstore.list(self._store, prefix, chunk_size=1)))
+        return self._call(lambda: any(obstore.list(self._store, prefix, chunk_size=1)))
 
     def has(self, key: str) -> bool:
         try:
@@ -109,12 +109,12 @@ class ObstoreObjects(Objects):
             page, pages = next(listing, None), listing
             return page
 
-        while page := self._ask(next_page):
+        while page := self._call(next_page):
             last = page[-1]["path"]
             yield from ((found["path"], Entry(found["size"], found["e_tag"] or "")) for found in page)
 
     def children(self, prefix: str) -> list[str]:
-        listed = self._ask(lambda: obstore.list_with_delimiter(self._store, prefix))
+        listed = self._call(lambda: obstore.list_with_delimiter(self._store, prefix))
         keys = [*listed["common_prefixes"], *(found["path"] for found in listed["objects"])]
         return [key[len(prefix) :] for key in keys]  # empty for the directory's own marker
 
@@ -131,17 +131,17 @@ class ObstoreObjects(Objects):
 
     def upload(self, key: str, part_size: int, *, may_grow: bool) -> Upload:
         del may_grow  # obstore always uses parts of equal size
-        return _Writer(self.hasty()._ask, self._store, key, part_size)  # retrying a write would append it twice
+        return _Writer(self.without_retries()._call, self._store, key, part_size)  # a retry would append a part twice
 
     def _delete_batch(self, keys: list[str]) -> list[str]:
-        self._ask(obstore.delete, self._store, keys)
+        self._call(obstore.delete, self._store, keys)
         return []
 
-    def _ask(self, call: Callable[..., T], *positional: Any, **named: Any) -> T:
+    def _call(self, call: Callable[..., T], *positional: Any, **named: Any) -> T:
         _check_process()
-        return super()._ask(call, *positional, **named)
+        return super()._call(call, *positional, **named)
 
-    def _failed(self, error: Exception, *, repeated: bool) -> Failed:
+    def _classify(self, error: Exception, *, repeated: bool) -> Failed:
         text = str(error)
         # Only an HTTP error has a status and a response body. Its text starts with the key, which can contain anything.
         _, is_http, response = text.partition(_DETAILS)[0].rpartition("Server returned non-2xx ")
@@ -150,8 +150,8 @@ class ObstoreObjects(Objects):
         status = int(found[1]) if found else 0
         kind = next((kind for raised, kind in _KINDS.items() if isinstance(error, raised)), kind_of(status))
         code = type(error).__name__
-        if any(said in response for said in _NO_BUCKET):
-            kind, code = Kind.REJECTED, "NoSuchBucket"
+        if any(marker in response for marker in _NO_BUCKET):
+            kind, code = FailureKind.REJECTED, "NoSuchBucket"
         return Failed(
             error,
             kind,
@@ -186,15 +186,15 @@ class _Writer(Upload):
             self.complete()
 
 
-_at_work = 0  # the process that sent the first request
+_owner_pid = 0  # the process that sent the first request
 
 
 def _check_process() -> None:
     """Reject calls in a forked child, where they would hang because obstore's threads do not survive a fork."""
-    global _at_work
-    _at_work = _at_work or os.getpid()
-    if _at_work != os.getpid():
-        raise Failed(RuntimeError("nothing was sent"), Kind.REJECTED, "ForkedProcess")
+    global _owner_pid
+    _owner_pid = _owner_pid or os.getpid()
+    if _owner_pid != os.getpid():
+        raise Failed(RuntimeError("nothing was sent"), FailureKind.REJECTED, "ForkedProcess")
 
 
 def check_store(store: object) -> AnyStore:

@@ -19,7 +19,7 @@ _DATASET: Final = {"v": 2, "form": "dataset"}  # version 2 stops earlier release
 HISTORY: Final = 32  # number of change ids that a pointer keeps
 _KEYS: Final = frozenset({"v", "mark", "body", "history"})
 _BODY_KEYS: Final = frozenset({"key", "size", "sha256"})
-_NOTHING: Final = ""  # history entry for the state before the first pointer
+_NO_POINTER: Final = ""  # history entry for the state before the first pointer
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class Pointer:
     def after(cls, before: Pointer | None, mark: Mark, body: Body | None, *, is_dataset: bool = False) -> Self:
         """Return the successor of ``before``. ``is_dataset`` applies only to a resource's first pointer."""
         is_dataset = is_dataset if before is None else before.is_dataset
-        history = (_NOTHING,) if before is None else before.history
+        history = (_NO_POINTER,) if before is None else before.history
         return cls(mark, body, (*history[1 - HISTORY :], secrets.token_hex(8)), is_dataset)
 
     def fate(self, current: Pointer | None) -> Fate:
@@ -48,7 +48,7 @@ class Pointer:
         This is sound because a conditional write replaces exactly one predecessor, and no pointer value ever recurs.
         """
         before, own = self.history[-2:]
-        found = (_NOTHING,) if current is None else current.history
+        found = (_NO_POINTER,) if current is None else current.history
         if own in found:
             return Fate.APPLIED
         if found[-1] == before:
@@ -157,7 +157,7 @@ class Keys:
 
     @classmethod
     def _of(cls, prefix: str, resource: str, component: str) -> Self:
-        ours = f"{prefix}/.zkfence/{component}/"
+        base = f"{prefix}/.zkfence/{component}/"
         # Tools disagree on whether to decode percent signs in a URL, so a dataset's path has none.
         digest = component.partition("!")[2] or hashlib.sha256(resource.encode()).hexdigest()
         in_urls = f".{digest}" if "%" in component or "!" in component else component
@@ -165,12 +165,12 @@ class Keys:
             plain=f"{prefix}/{component}",
             unencoded=f"{prefix}/{resource}",
             namesake=f"{prefix}/.zkfence/{resource}/pointer.json",
-            pointer=f"{ours}pointer.json",
-            bodies=f"{ours}body/",
-            resets=f"{ours}reset/",
-            replaced=f"{ours}replaced/",
+            pointer=f"{base}pointer.json",
+            bodies=f"{base}body/",
+            resets=f"{base}reset/",
+            replaced=f"{base}replaced/",
             datasets=f"{prefix}/.zkfence/{in_urls}/data/",
-            swept=f"{ours}swept.json",
+            swept=f"{base}swept.json",
         )
 
     def new_body(self, stamp: Stamp) -> str:

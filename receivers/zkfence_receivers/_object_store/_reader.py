@@ -12,8 +12,8 @@ from ._errors import translated
 from ._objects import Objects
 
 # Read-ahead doubles during sequential reads, so a Parquet footer is cheap to read and a full scan needs few requests.
-_FIRST_WINDOW: Final = 2**18
-_LAST_WINDOW: Final = 2**24
+_MIN_WINDOW: Final = 2**18
+_MAX_WINDOW: Final = 2**24
 
 
 def open_object(connect: Callable[[], Objects], resource: str, key: str, size: int) -> IO[bytes]:
@@ -50,7 +50,7 @@ class _RangeReader(io.RawIOBase):
             return 0
         if not 0 <= self._position - self._start < len(self._window):
             ahead = 2 * len(self._window) if self._position == self._start + len(self._window) else 0
-            self._fetch(min(max(ahead, len(buffer), _FIRST_WINDOW), _LAST_WINDOW, self._size - self._position))
+            self._fetch(min(max(ahead, len(buffer), _MIN_WINDOW), _MAX_WINDOW, self._size - self._position))
         data = self._window[self._position - self._start :][: len(buffer)]
         buffer[: len(data)] = data
         self._position += len(data)

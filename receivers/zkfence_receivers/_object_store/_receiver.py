@@ -29,7 +29,7 @@ from ._backoff import Backoff
 from ._errors import Failed, InDoubt, busy, translated
 from ._objects import Objects
 from ._pointer import Body, Keys, Pointer, check_prefix
-from ._probe import Unfit, probe
+from ._probe import ProbeFailed, probe
 from ._reader import open_object
 from ._resource import Change, StoredResource
 from ._staged import ObjectDataset, ObjectStream
@@ -120,7 +120,7 @@ class BucketReceiver(VersionedReceiver):
                 return _read(stored, request)
             try:
                 retain = is_dataset or self._retention > 0  # a dataset's files are removed only by a sweep
-                return Change(stored, request, is_dataset=is_dataset, retain=retain).carry_out()
+                return Change(stored, request, is_dataset=is_dataset, retain=retain).run()
             except InDoubt as error:
                 raise OutcomeUnknown(resource, request.stamp, str(error), claiming=request.action in CLAIMS) from error
 
@@ -133,7 +133,7 @@ class BucketReceiver(VersionedReceiver):
             state = stored.pointer()
             if state.pointer is None or state.pointer.mark != reset.before:
                 raise changed
-            record = stored.keep_record(reset.to_json())
+            record = stored.put_reset_record(reset.to_json())
             try:
                 pointer = Pointer.after(state.pointer, reset.after, state.pointer.body)
                 if not stored.swap(state, pointer):
@@ -143,7 +143,7 @@ class BucketReceiver(VersionedReceiver):
                     resource, f"{resource!r}: the outcome of the reset is unknown ({error}); check the mark"
                 ) from error
             except (Failed, ReceiverError):
-                stored.drop_record(record)
+                stored.discard_reset_record(record)
                 raise
 
     def _open_current(self, request: Request) -> IO[bytes] | None:
@@ -176,7 +176,7 @@ class BucketReceiver(VersionedReceiver):
     def _objects(self, backoff: Backoff) -> Objects:
         """Return the store interface for a new request."""
 
-    def _doubt(self, objects: Objects, resource: str) -> str:
+    def _check_configuration(self, objects: Objects, resource: str) -> str:
         """Run store-specific checks and return a warning, or ``""``. Raises `UnsafeStore` or `CallFailed`."""
         del objects, resource
         return ""
@@ -202,13 +202,13 @@ class BucketReceiver(VersionedReceiver):
         objects = self._connect()
         try:
             probe(objects, self._prefix)
-        except Unfit as error:
+        except ProbeFailed as error:
             raise UnsafeStore(resource, f"this store cannot enforce fencing: {error}. Use another store") from error
-        doubt = self._doubt(objects, resource)
-        if doubt:
+        warning = self._check_configuration(objects, resource)
+        if warning:
             advice = f'If you have verified that this is safe, use {type(self).__name__}(…, durability="asserted")'
-            warnings.warn(f"{doubt}. {advice}", UnverifiedStore, stacklevel=2)
-        self._durability = "unverified" if doubt else "verified"
+            warnings.warn(f"{warning}. {advice}", UnverifiedStore, stacklevel=2)
+        self._durability = "unverified" if warning else "verified"
         self._checked = True
 
 
@@ -220,7 +220,7 @@ def _body_to_read(stored: StoredResource, request: Request) -> Body | None:
 
 
 def _read(stored: StoredResource, request: Request) -> Reply:
-    resource, gone = request.resource, None
+    resource, missing = request.resource, None
     while True:
         body = _body_to_read(stored, request)
         if body is None:
@@ -229,10 +229,10 @@ def _read(stored: StoredResource, request: Request) -> Reply:
         if data is not None:
             return Reply(data=data, existed=True)
         # The body was replaced by a concurrent write, or deleted outside the receiver.
-        if body == gone:
+        if body == missing:
             raise StoreFailed(
                 resource, f"{resource!r}: {body.key!r} was removed by a client that bypassed the receiver"
             )
-        if stored.backoff.is_over:
+        if stored.backoff.expired:
             raise busy(resource)
-        gone = body
+        missing = body

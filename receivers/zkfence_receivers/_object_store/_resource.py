@@ -12,7 +12,7 @@ from .._streams._staged import staged_in
 from .._versions._manifest import Manifest, decode_manifest, total_size
 from .._versions._sweep import version_removed
 from ..words import Action, Mark, MarkCorrupt, ReceiverError, Stamp, StoreFailed, Verdict, with_reply
-from ._errors import Failed, InDoubt, Kind, busy, translate
+from ._errors import Failed, FailureKind, InDoubt, busy, translate
 from ._objects import Objects
 from ._pointer import Body, Fate, Keys, Pointer
 from ._staged import ObjectDataset, ObjectStream
@@ -99,7 +99,7 @@ class StoredResource:
             raise
         return body
 
-    def take_in(self, stamp: Stamp) -> Body | None:
+    def copy_plain(self, stamp: Stamp) -> Body | None:
         """Copy the plain object to a new body. Returns ``None`` if the object no longer exists."""
         key = self._keys.new_body(stamp)
         try:
@@ -107,7 +107,7 @@ class StoredResource:
             size = self._objects.size(key)
         except Failed as failed:
             self._objects.discard(key)
-            if failed.kind is Kind.MISSING:
+            if failed.kind is FailureKind.MISSING:
                 return None
             if failed.code != "AccessDenied":
                 raise
@@ -125,16 +125,16 @@ class StoredResource:
         try:
             self._objects.replace(f"{self._keys.replaced}{body.version}.{time.time_ns()}", b"{}", None)
         except Failed as failed:
-            if failed.kind is not Kind.CONDITION:  # a conflict means that an earlier attempt wrote the marker
+            if failed.kind is not FailureKind.CONDITION:  # a conflict means that an earlier attempt wrote the marker
                 raise
 
-    def keep_record(self, record: str) -> str:
+    def put_reset_record(self, record: str) -> str:
         """Store the audit record of a reset and return its key. The keys sort chronologically."""
         key = f"{self._keys.resets}{time.time_ns():020d}-{secrets.token_hex(8)}.json"
         self._objects.replace(key, record.encode(), None)
         return key
 
-    def drop_record(self, key: str) -> None:
+    def discard_reset_record(self, key: str) -> None:
         self._objects.discard(key)
 
     def swap(self, state: State, pointer: Pointer) -> bool:
@@ -157,10 +157,10 @@ class StoredResource:
                 return True
             if fate is not Fate.OPEN:
                 return fate is Fate.APPLIED
-            if failure.kind is Kind.REJECTED or self.backoff.is_over:
+            if failure.kind is FailureKind.REJECTED or self.backoff.expired:
                 if unclear:
                     raise InDoubt(str(failure)) from failure.error
-                raise self._gave_up(failure) from failure.error
+                raise self._final_error(failure) from failure.error
             self.backoff.pause()
 
     def _fate(self, pointer: Pointer, unclear: bool) -> Fate:
@@ -177,8 +177,8 @@ class StoredResource:
             raise InDoubt("too many other changes have been accepted since then to determine the outcome")
         return Fate.NEVER  # the store rejected every attempt
 
-    def _gave_up(self, failure: Failed) -> ReceiverError:
-        if failure.kind is Kind.REJECTED:
+    def _final_error(self, failure: Failed) -> ReceiverError:
+        if failure.kind is FailureKind.REJECTED:
             return translate(self.resource, failure)
         return busy(self.resource)
 
@@ -220,18 +220,18 @@ class Change:
         self._backoff = stored.backoff
         self._body: Body | None = None  # uploaded for this request, but not yet referenced by a pointer
 
-    def carry_out(self) -> Reply:
+    def run(self) -> Reply:
         """Apply the request. Raises `Refused`, or the errors of `StoredResource`."""
         try:
             while (reply := self._attempt()) is None:
-                if self._backoff.is_over:
+                if self._backoff.expired:
                     raise busy(self._request.resource)
                 self._backoff.pause()
         except (Failed, ReceiverError):
             # Keep the body after InDoubt or an interrupt, because the pointer write may still be applied.
-            self._drop()
+            self._discard_unused_body()
             raise
-        self._drop()
+        self._discard_unused_body()
         return reply
 
     def _attempt(self) -> Reply | None:
@@ -258,7 +258,7 @@ class Change:
                 reply = EXISTED if state.present else ABSENT
                 applied = self._swap(state, with_reply(mark, request.stamp, reply), None)
             case Action.ADOPT if state.plain:
-                self._body = self._stored.take_in(request.stamp)
+                self._body = self._stored.copy_plain(request.stamp)
                 applied = self._body is not None and self._swap(state, mark, self._body)
             case Action.CLAIM | Action.ADOPT:
                 applied = mark == state.mark or self._swap(state, mark, state.body)
@@ -280,6 +280,6 @@ class Change:
             self._stored.discard(replaced)
         return True
 
-    def _drop(self) -> None:
+    def _discard_unused_body(self) -> None:
         if self._body is not None:
             self._stored.discard(self._body)

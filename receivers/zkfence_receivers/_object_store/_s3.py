@@ -10,10 +10,10 @@ from .._versions._receiver import RETENTION
 from ..words import UnsafeStore
 from ._backoff import Backoff
 from ._boto3 import BotoObjects, check_bucket, check_client, check_put_options
-from ._errors import Failed, Kind
+from ._errors import Failed, FailureKind
+from ._lifecycle import worst_rule
 from ._objects import Objects
 from ._receiver import BucketReceiver
-from ._rules import worst_rule
 
 if TYPE_CHECKING:
     from types_boto3_s3 import S3Client
@@ -82,12 +82,12 @@ class S3Receiver(BucketReceiver):
     def _objects(self, backoff: Backoff) -> BotoObjects:
         return BotoObjects(self._client, self._bucket, self._put_options, backoff)
 
-    def _doubt(self, objects: Objects, resource: str) -> str:
+    def _check_configuration(self, objects: Objects, resource: str) -> str:
         assert isinstance(objects, BotoObjects)
         try:
             rule = worst_rule(*objects.lifecycle(), self._prefix)
         except Failed as failed:
-            if failed.kind is Kind.TROUBLE and failed.code != "NotImplemented":
+            if failed.kind is FailureKind.TRANSIENT and failed.code != "NotImplemented":
                 raise
             return (
                 f"the lifecycle rules of the bucket {self._bucket!r} cannot be read ({failed}), so a rule that "
@@ -95,8 +95,8 @@ class S3Receiver(BucketReceiver):
             )
         if rule is None:
             return ""
-        doubt = f"the bucket {self._bucket!r} has a lifecycle rule, {rule.name!r}, that {rule.does}"
-        if rule.takes_marks:
+        warning = f"the bucket {self._bucket!r} has a lifecycle rule, {rule.name!r}, that {rule.effect}"
+        if rule.affects_marks:
             where = f"{self._prefix}/.zkfence/"
-            raise UnsafeStore(resource, f"{doubt} marks. Restrict the rule to prefixes outside {where!r}")
-        return f"{doubt} data of more than {rule.above:,} bytes, but not marks"
+            raise UnsafeStore(resource, f"{warning} marks. Restrict the rule to prefixes outside {where!r}")
+        return f"{warning} data of more than {rule.above:,} bytes, but not marks"

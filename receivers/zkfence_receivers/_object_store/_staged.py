@@ -10,7 +10,7 @@ from .._streams._staged import StagedDataset, StagedStream
 from .._versions._manifest import encode_manifest, has_data
 from .._versions._sweep import new_version
 from ..words import Stamp, StoreFailed
-from ._errors import Failed, Kind, translated
+from ._errors import Failed, FailureKind, translated
 from ._objects import MAX_PARTS, PART, Objects, Upload
 from ._pointer import Body, Keys
 from ._versions import ObjectVersions, list_files
@@ -83,7 +83,7 @@ class ObjectStream(StagedStream):
                 if self._upload is not None:
                     self._upload.abort()
             except Failed as failed:
-                if failed.kind is not Kind.MISSING:
+                if failed.kind is not FailureKind.MISSING:
                     raise
             self._connect().delete(self._key)
 

@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from typing import Final
 
 from .._versions._manifest import Manifest
-from .._versions._sweep import MANY, VERSION, Versions
+from .._versions._sweep import MANY_VERSIONS, VERSION, Versions
 from ..words import Mark, StoreFailed
-from ._errors import Failed, Kind, translated
+from ._errors import Failed, FailureKind, translated
 from ._objects import Objects
 from ._pointer import Keys, Pointer
 
@@ -49,7 +49,7 @@ class ObjectVersions(Versions):
             self._bodies = {key.removeprefix(keys.bodies) for key, _ in objects.entries(keys.bodies)}
             if self._is_dataset:
                 self._directories = set(objects.children(keys.datasets))
-            if self._staged or len(self._bodies) >= MANY:  # this sweep may postpone those of streaming writers
+            if self._staged or len(self._bodies) >= MANY_VERSIONS:  # this sweep may postpone those of streaming writers
                 self._find_uploads(keys.datasets if self._is_dataset else keys.bodies)
             for key, _ in objects.entries(keys.replaced):
                 name, _dot, nanoseconds = key.removeprefix(keys.replaced).partition(".")
@@ -69,17 +69,17 @@ class ObjectVersions(Versions):
     def remove(self, names: list[str], *, bounded: bool) -> int:
         """Remove versions. Each marker is deleted last, so that the next sweep can finish an interrupted removal."""
         removed = self._bodies.union(self._uploads).intersection(names)
-        has_reached_remains = False
+        reached_leftovers = False
         for name in sorted(names, reverse=True):
             with self._attempt(name):
                 for key, upload in self._uploads[name]:
                     self._objects.abort_upload(key, upload)
-                if name in self._directories and (name in removed or not has_reached_remains):
+                if name in self._directories and (name in removed or not reached_leftovers):
                     if self._remove_files(name):
                         removed.add(name)
                     # Names are visited newest first, so a bounded sweep can skip the rest once it finds a directory
                     # that holds only undeletable markers. Abandoned stages are newer than such directories.
-                    has_reached_remains |= bounded and name not in removed
+                    reached_leftovers |= bounded and name not in removed
         self._delete({self._keys.bodies + name: name for name in self._bodies.intersection(names)})
         self._delete({key: name for name in names for key in self._markers[name]})
         if self._failures:
@@ -116,7 +116,7 @@ class ObjectVersions(Versions):
         try:
             self._objects.delete(key)
         except Failed as failed:
-            if failed.kind is not Kind.CONDITION:
+            if failed.kind is not FailureKind.CONDITION:
                 raise
             for child in filter(None, self._objects.children(f"{key}/")):
                 self._remove_directory(f"{key}/{child}")
@@ -135,14 +135,14 @@ class ObjectVersions(Versions):
             yield
         except Failed as failed:
             self._failures[name] = failed
-            if failed.kind is Kind.TROUBLE:
+            if failed.kind is FailureKind.TRANSIENT:
                 self._server_errors += 1
                 if not failed.answered or self._server_errors >= _MAX_SERVER_ERRORS:
                     raise self._failure() from failed.error
 
     def _failure(self) -> StoreFailed:
         name, failed = next(reversed(self._failures.items()))
-        advice = "retry later" if failed.kind is Kind.TROUBLE else "check the permission to delete objects"
+        advice = "retry later" if failed.kind is FailureKind.TRANSIENT else "check the permission to delete objects"
         error = StoreFailed(
             self._resource, f"{self._resource!r}: a deletion failed; {advice} (version {name}: {failed})"
         )
@@ -154,7 +154,7 @@ class ObjectVersions(Versions):
             for key, upload in self._objects.uploads(prefix):
                 self._uploads[key.removeprefix(prefix).partition("/")[0]].append((key, upload))
         except Failed as failed:
-            if failed.kind is not Kind.REJECTED:
+            if failed.kind is not FailureKind.REJECTED:
                 raise
             if self._staged:
                 _log.warning("cannot find abandoned uploads; grant s3:ListBucketMultipartUploads (%s)", failed)

@@ -57,15 +57,15 @@ def dataset_snapshot(
     advice = "Wait for all tasks before leaving the stage() block, and commit a new version"
     if damaged := [name for name, entry in manifest.items() if name not in found or found[name].size != entry.size]:
         raise StoreFailed(
-            resource, f"{resource!r}: {_some(damaged)} in {path} changed or disappeared after the commit. {advice}"
+            resource, f"{resource!r}: {_summarize(damaged)} in {path} changed or disappeared after the commit. {advice}"
         )
     # Only warn: restoring a backup also changes tags, as does a retried task that writes the same bytes.
     if late := [name for name, entry in found.items() if manifest.get(name) != entry]:
-        message = f"{resource!r}: {_some(late)} in {path} appeared or changed after the commit. {advice}"
+        message = f"{resource!r}: {_summarize(late)} in {path} appeared or changed after the commit. {advice}"
         warnings.warn(message, RuntimeWarning, stacklevel=4)
     files = [f"{path}/{name}" for name in sorted(manifest)]
     return Snapshot(path, files, token, total_size(manifest), read, frozenset(manifest))
 
 
-def _some(names: list[str]) -> str:
+def _summarize(names: list[str]) -> str:
     return repr(min(names)) + (f" and {len(names) - 1} more" if len(names) > 1 else "")

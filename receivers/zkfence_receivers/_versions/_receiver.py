@@ -19,7 +19,7 @@ from ._sweep import Versions
 
 RETENTION: Final = 3600.0
 
-_REMEMBERED: Final = 10_000  # entries in _next_sweeps
+_MAX_SCHEDULED_SWEEPS: Final = 10_000  # entries in _next_sweeps
 _log: Final = logging.getLogger("zkfence")
 
 
@@ -119,7 +119,7 @@ class VersionedReceiver(Receiver):
         key, now = (resource, stager), time.monotonic()
         if now < self._next_sweeps.get(key, now):
             return
-        if len(self._next_sweeps) >= _REMEMBERED:
+        if len(self._next_sweeps) >= _MAX_SCHEDULED_SWEEPS:
             self._next_sweeps.clear()
         self._next_sweeps[key] = now + min(max(self._retention, 1), 60)
         if self._try_sweep(resource, staged=stager is not None):

@@ -15,9 +15,9 @@ from typing import Final
 from ..words import Mark, ReceiverError, Stamp, StoreFailed
 
 VERSION: Final = re.compile(r"([0-9]{19})-[0-9]{16}-[0-9a-f]{16}", re.ASCII)
-MANY: Final = 10  # below this count, listing is cheap enough that sweeps are not postponed
+MANY_VERSIONS: Final = 10  # below this count, listing is cheap enough that sweeps are not postponed
 
-_MAX_PAUSE: Final = 3600.0  # seconds; abandoned stages must be removed even if the retention is long
+_MAX_POSTPONEMENT: Final = 3600.0  # seconds; abandoned stages must be removed even if the retention is long
 _BATCH: Final = 500
 
 
@@ -64,7 +64,7 @@ class Versions(ABC):
 
     def is_due(self, now: float, retention: float) -> bool:
         try:
-            return not 0 <= now - float(self.last_sweep() or b"") < min(retention / 10, _MAX_PAUSE)
+            return not 0 <= now - float(self.last_sweep() or b"") < min(retention / 10, _MAX_POSTPONEMENT)
         except (ValueError, ReceiverError):  # the record is only an optimization
             return True
 
@@ -98,7 +98,7 @@ class Versions(ABC):
         return removed
 
     def _postpone(self, now: float, retention: float, remaining: int) -> None:
-        if retention and remaining >= MANY:
+        if retention and remaining >= MANY_VERSIONS:
             with suppress(ReceiverError):
                 self.record_sweep(repr(now).encode())
 

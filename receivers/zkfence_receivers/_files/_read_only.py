@@ -14,18 +14,18 @@ from .._streams._snapshot import Snapshot
 from ..words import ReceiverError, Token, Unfenced
 from ._directory import Descriptor, Source
 from ._errors import translated
-from ._names import Names
+from ._names import FileNames
 from ._recovery import state_of
-from ._resource import ResourceState
 from ._root import Root
+from ._state import ResourceState
 from ._versions import open_version, pin_name
 
 T = TypeVar("T")
 
 
-def ask(path: Path, timeout: float, resource: str, question: Callable[[ResourceState], T]) -> T | None:
+def inspect(path: Path, timeout: float, resource: str, query: Callable[[ResourceState], T]) -> T | None:
     """Open the store and return ``query`` applied to the resource, or ``None`` if the store does not exist yet."""
-    names = Names.of(resource)
+    names = FileNames.of(resource)
     has_data = os.path.lexists(path / names.data)  # check this first: a writer creates the store before any data
     root = Root.open_to_read(path, timeout)
     if root is None:
@@ -33,11 +33,11 @@ def ask(path: Path, timeout: float, resource: str, question: Callable[[ResourceS
             raise Unfenced(resource, read_beside_holder(resource, None).stamp, None)
         return None
     with translated(resource), closing(root):
-        root.check_place(resource)
+        root.check_location(resource)
         if not root.ours.has(names.lock):
             # Writers create the lock file before any change, so the result is valid if it still does not exist.
             with suppress(OSError, ReceiverError):
-                result = question(state_of(root, resource))
+                result = query(state_of(root, resource))
                 if not root.ours.has(names.lock):
                     return result
         with root.locks.share(names.lock, resource) as durable_revision:
@@ -46,10 +46,10 @@ def ask(path: Path, timeout: float, resource: str, question: Callable[[ResourceS
                 for directory in (root.ours, root.data):
                     with suppress(OSError):  # some read-only file systems have no fsync
                         directory.sync()
-            return question(files)
+            return query(files)
 
 
-def hold_open(resource: str, source: Source, token: Token | None) -> Snapshot:
+def pin(resource: str, source: Source, token: Token | None) -> Snapshot:
     """Pin the current version with an open descriptor, since a read-only receiver cannot create a hard link."""
     file = Descriptor()
 

@@ -11,15 +11,15 @@ from typing import ClassVar, Final, TypeVar, final
 from ..words import Mark, MarkCorrupt, Token
 from ._directory import FileIdentity, Source
 from ._errors import OtherForm
-from ._names import Names
+from ._names import FileNames
 from ._root import Root
 
 
-class Data(Enum):
+class DataStatus(Enum):
     """The status of a resource's data file."""
 
     ABSENT = "absent"
-    OURS = "ours"
+    MANAGED = "managed"
     FOREIGN = "foreign"  # not written through a receiver
 
 
@@ -42,7 +42,7 @@ class ResourceState(ABC):
     def __init__(self, root: Root, resource: str) -> None:
         self._root = root
         self.resource = resource
-        self._names = Names.of(resource)
+        self._names = FileNames.of(resource)
 
     def is_current(self) -> bool:
         """Return whether the files are unchanged since this object last read or wrote them."""
@@ -89,13 +89,13 @@ class ResourceState(ABC):
 class ResourceFiles(ResourceState):
     """The state of a resource that is a single file."""
 
-    data: Data
+    data: DataStatus
     _data_identity: FileIdentity | None
 
     @final
     def read(self) -> bytes | None:
         """Return the data, even if it was not written through a receiver."""
-        return None if self.data is Data.ABSENT else self._root.data.read(self._names.data)
+        return None if self.data is DataStatus.ABSENT else self._root.data.read(self._names.data)
 
     @property
     def source(self) -> Source:
@@ -103,7 +103,7 @@ class ResourceFiles(ResourceState):
 
     def committed(self) -> Source | None:
         """Return the location of the committed data, even before recovery."""
-        return None if self.data is Data.ABSENT else self.source
+        return None if self.data is DataStatus.ABSENT else self.source
 
     @final
     def size(self) -> int | None:
@@ -124,7 +124,7 @@ class ResourceFiles(ResourceState):
 
 FORMAT: Final = 2
 _FILE: Final = "file"  # the default for records without a "form" field
-_HOW: Final = {_FILE: "claim()", "folder": "claim_folder()", "dataset": "claim_dataset()"}
+_CLAIM_METHODS: Final = {_FILE: "claim()", "folder": "claim_folder()", "dataset": "claim_dataset()"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,9 +152,9 @@ R = TypeVar("R", bound=Record)
 
 
 def encode_record(record: Record) -> bytes:
-    own = {field.name: getattr(record, field.name) for field in fields(record) if field.name != "mark"}
+    values = {field.name: getattr(record, field.name) for field in fields(record) if field.name != "mark"}
     form = {} if record.form == _FILE else {"form": record.form}
-    line = json.dumps({"v": FORMAT, **form, **own}, ensure_ascii=False, separators=(",", ":"))
+    line = json.dumps({"v": FORMAT, **form, **values}, ensure_ascii=False, separators=(",", ":"))
     return f"{line}\n{record.mark.to_json()}\n".encode()
 
 
@@ -162,15 +162,15 @@ def decode_record(kind: type[R], raw: bytes, resource: str) -> R:
     """Parse a record of class ``kind``, or raise `MarkCorrupt`. The caller must check its ``resource`` field."""
     line, _, mark = raw.partition(b"\n")
     try:
-        own = json.loads(line)
-        version, form = own.pop("v"), own.pop("form", _FILE)
+        values = json.loads(line)
+        version, form = values.pop("v"), values.pop("form", _FILE)
         if type(version) is not int or version != FORMAT:
             raise MarkCorrupt(resource, f"unsupported format {version!r}; this version reads format {FORMAT}")
-        if form not in _HOW:
+        if form not in _CLAIM_METHODS:
             raise ValueError(f"unknown resource type {form!r}")
         if form != kind.form:
-            raise OtherForm(resource, f"{resource!r} is a {form}, not a {kind.form}; use {_HOW[form]}")
-        return kind(mark=Mark.from_json(mark, resource), **own)
+            raise OtherForm(resource, f"{resource!r} is a {form}, not a {kind.form}; use {_CLAIM_METHODS[form]}")
+        return kind(mark=Mark.from_json(mark, resource), **values)
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
         raise MarkCorrupt(resource, f"invalid file store record: {error}") from error
 
