@@ -1,4 +1,4 @@
-"""What the endpoints of a web service need: who calls, and the answer to a refused call."""
+"""Helpers for web services: stamp parsing, lease validation and error responses."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ def caller(headers: Mapping[str, str], *, is_current: Callable[[Stamp], bool] | 
 
 
 def check_lease(is_current: Callable[[Stamp], bool] | None, stamp: Stamp, resource: str = "") -> None:
-    """Raise `LeaseOver` where the sender of ``stamp`` has lost its lock, and `StoreFailed` where nobody can tell."""
+    """Raise `LeaseOver` if the sender of ``stamp`` has lost its lock, or `StoreFailed` if the check fails."""
     if is_current is None:
         return
     try:
         current = is_current(stamp)
-        if not isinstance(current, bool):  # a coroutine would let everybody through
+        if not isinstance(current, bool):  # a coroutine object is truthy and would admit every client
             raise TypeError(f"is_current must be synchronous and return a bool, got {current!r}")
     except InvalidStamp:
         raise
@@ -79,7 +79,7 @@ class RefusalMiddleware:
 
         self._get_response = get_response
         if iscoroutinefunction(get_response):
-            markcoroutinefunction(self)  # then Django awaits what it returns
+            markcoroutinefunction(self)  # makes Django await the result
 
     def __call__(self, request: HttpRequest) -> Any:
         return self._get_response(request)

@@ -1,4 +1,4 @@
-"""urllib3's errors in our words, and what it means when no gateway answers."""
+"""Translation of urllib3's exceptions and unexpected responses into receiver errors."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ from ..words import CLAIMS, Action, OutcomeUnknown, ReceiverError, StoreFailed
 
 
 class Lost(Exception):
-    """No answer, or none of the gateway's, so the request may have been carried out. ``again``: the connection broke,
-    and another one may do better."""
+    """The gateway did not respond, so the request may have been applied. ``retryable`` means the connection broke."""
 
     def __init__(self, reason: str, *, again: bool = False) -> None:
         super().__init__(reason)
@@ -19,7 +18,7 @@ class Lost(Exception):
 
 
 def translate(resource: str, error: HTTPError) -> StoreFailed | Lost:
-    """The error to raise where it is certain that nothing was sent; `Lost` where it is not."""
+    """Return `StoreFailed` if the request was certainly not sent, and `NoResponse` otherwise."""
     if isinstance(error, ClosedPoolError):
         return StoreFailed(resource, f"{resource!r}: the receiver is closed")
     if isinstance(error, NewConnectionError | ConnectTimeoutError):
@@ -28,7 +27,7 @@ def translate(resource: str, error: HTTPError) -> StoreFailed | Lost:
 
 
 def no_gateway(resource: str, answer: BaseHTTPResponse) -> StoreFailed | Lost:
-    """For an answer that no gateway gives: of a proxy before it, or of another service."""
+    """Return the error for a response that came from a proxy or another service instead of the gateway."""
     what = f"{answer.status} {answer.reason}, which is not a gateway's response"
     if 400 <= answer.status < 500 and answer.status != 408:
         return StoreFailed(resource, f"{resource!r}: {what}. Check the URL and any proxy. Nothing was changed")
@@ -36,13 +35,13 @@ def no_gateway(resource: str, answer: BaseHTTPResponse) -> StoreFailed | Lost:
 
 
 def unanswered(request: Request, lost: Lost) -> ReceiverError:
-    """What to raise for ``request`` in the end."""
+    """Return the error to raise when ``request`` got no response and will not be retried."""
     if request.action is Action.READ:
         return read_failed(request.resource, lost)
     return OutcomeUnknown(request.resource, request.stamp, str(lost), claiming=request.action in CLAIMS)
 
 
 def read_failed(resource: str, lost: Lost) -> StoreFailed:
-    """A read that was not answered is no unknown outcome: it has changed nothing."""
+    """Return the error for a failed read, which cannot have changed anything."""
     hint = ". If this persists, it may require TLS (https://) or a client certificate" if lost.again else ""
     return StoreFailed(resource, f"{resource!r}: the gateway did not respond; nothing was changed ({lost}){hint}")

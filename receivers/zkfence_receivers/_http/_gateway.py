@@ -1,4 +1,4 @@
-"""gateway: a receiver as a web service, for workers that must not have the store's credentials, in any language."""
+"""The HTTP gateway, which serves a receiver to workers in any language without sharing the store's credentials."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ try:
 except ImportError as error:
     raise ImportError("gateway needs Starlette and an ASGI server: pip install 'zkfence[gateway]'") from error
 
-# A part of the data, conditions, and data that is to be unpacked: to ignore them would store something else.
+# Ignoring a range, encoding or precondition header would store data that the client did not intend.
 _NOT_KEPT: Final = ("Content-Range", "Content-Encoding", "If-Match", "If-None-Match", "If-Unmodified-Since")
 _HEALTH_TTL: Final = 1.0  # seconds; limits the writes that clients without a key can cause
 _log: Final = logging.getLogger("zkfence.gateway")
@@ -87,7 +87,7 @@ def gateway(
     routes = [Route(path, partial(endpoints.perform, by), methods=list(by)) for path, by in actions.items()]
     routes += [Route(MARK, endpoints.mark), Route(HEALTH, endpoints.health)]
     application = Starlette(routes=routes, exception_handlers={ZkfenceError: _refuse, HTTPException: _reject})
-    application.router.redirect_slashes = False  # curl would take a redirection for a success
+    application.router.redirect_slashes = False  # curl would treat a redirect as success
     return application
 
 
@@ -123,12 +123,12 @@ class _Endpoints:
 
     def _carry_out(self, request: Request) -> Reply:
         with telling(self._receiver, request.resource, request.action, request.stamp):
-            if request.action is not Action.READ:  # which harms nobody, and some readers have no lock
+            if request.action is not Action.READ:  # reads are harmless, and some readers hold no lock
                 check_lease(self._is_current, request.stamp, request.resource)
             return self._receiver.perform(request)
 
     def _head(self, read: Request) -> Response:
-        """What ``read`` would be answered with, but for the data, which may be large: the store knows its size."""
+        """Respond to a HEAD request from the mark and the data's size, without loading the data."""
         size = self._receiver.size(read.resource)
         mark = self._receiver.mark(read.resource)
         floor = floor_of(self._receiver._floors(), read.stamp.lock) if mark is None else None
@@ -139,7 +139,7 @@ class _Endpoints:
         return Response(media_type="application/octet-stream", headers=headers | {"Content-Length": str(size)})
 
     async def mark(self, asked: requests.Request) -> Response:
-        """What the store remembers of a resource, as ``Mark.to_json`` gives it."""
+        """Return the resource's mark as JSON."""
         self._authorize(asked)
         mark = await run_in_threadpool(self._receiver.mark, resource_in(asked.scope["query_string"]))
         if mark is None:
@@ -147,8 +147,8 @@ class _Endpoints:
         return Response(mark.to_json(), media_type="application/json", headers={EXISTED: YES} | FRESH)
 
     async def health(self, _: requests.Request) -> Response:
-        """Whether a claim would succeed. Load balancers call it, so it requires no key."""
-        # Not behind requests that wait for a busy resource.
+        """Report whether a claim would succeed. Load balancers call this endpoint, so it requires no key."""
+        # Bypass Starlette's thread pool, which may be full of requests waiting for a busy resource.
         if failure := await asyncio.to_thread(self._health_failure, time.monotonic()):
             raise StoreFailed(RESOURCE, failure)
         return Response(status_code=204, headers=FRESH)
@@ -167,7 +167,8 @@ class _Endpoints:
 
     def _lease_check_works(self, stamp: Stamp) -> bool:
         if self._is_current is not None:
-            with suppress(InvalidStamp, LookupError, ValueError):  # rejecting a made-up stamp is a response too
+            # rejecting the dummy stamp shows that the check works
+            with suppress(InvalidStamp, LookupError, ValueError):
                 self._is_current(stamp)
         return True
 
@@ -177,7 +178,7 @@ class _Endpoints:
             raise HTTPException(401, "the gateway key is missing or wrong", {"WWW-Authenticate": "Bearer"})
 
     async def _body(self, asked: requests.Request) -> bytes:
-        """All of it, or none."""
+        """Read the complete request body, or raise `HTTPException`."""
         if "Content-Length" not in asked.headers and "Transfer-Encoding" not in asked.headers:
             raise HTTPException(411, "a write requires a body; send Content-Length: 0 for an empty one")
         for header in _NOT_KEPT:
@@ -205,13 +206,13 @@ _problem: Final = partial(JSONResponse, media_type=PROBLEM)
 
 
 def refusal(error: ZkfenceError, **headers: str) -> Response:
-    """The answer that tells a client of ``error``."""
+    """Return the HTTP response for ``error``."""
     status = status_of(error)
     return _problem(problem(error), status, headers | refusal_headers(status))
 
 
 async def _refuse(asked: requests.Request, error: Exception) -> Response:
-    """Its operator sees in the log what else only the client is told."""
+    """Log the error for the operator, and return its HTTP response."""
     assert isinstance(error, ZkfenceError)
     client = asked.client.host if asked.client else "a client"
     _log.warning("%s %s from %s: %s: %s", asked.method, asked.url.path, client, type(error).__name__, error)

@@ -1,4 +1,4 @@
-"""HttpReceiver: a store behind a gateway."""
+"""HttpReceiver, the client for an HTTP gateway."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ class HttpReceiver(Receiver):
             return None
         if EXISTED in answer.headers and answer.status == 200 and "Content-Length" in answer.headers:
             return int(answer.headers["Content-Length"])
-        return super().size(resource)  # an answer to HEAD has no body that says what is the matter
+        return super().size(resource)  # fall back to GET, because a HEAD response has no error details
 
     def perform(self, request: Request) -> Reply:
         if request.action not in METHODS:
@@ -125,12 +125,12 @@ class HttpReceiver(Receiver):
                     raise
                 if isinstance(error, Refused) and request.action in CLAIMS:
                     raise
-                # The first copy may have been applied, and the mark or the store have changed since.
+                # The first attempt may have been applied before the mark or the store changed.
                 second = Lost(f"the request was sent twice, and the second attempt failed: {error}")
                 raise unanswered(request, second) from error
 
     def _check_health(self) -> None:
-        """The gateway makes the test claim: with lease validation, it would reject ours."""
+        """Call the gateway's health endpoint. A test claim from this client would fail lease validation."""
         self.mark(RESOURCE)  # verifies the key, which /health does not require
         try:
             answer = self._send("GET", HEALTH, RESOURCE, {})
@@ -146,7 +146,7 @@ class HttpReceiver(Receiver):
         return Mark.from_json(answer.data, resource) if answer.headers[EXISTED] == YES else None
 
     def _ask(self, request: Request) -> Reply:
-        """Send it once. Raises `Lost`, and what the gateway's receiver raises."""
+        """Send the request once. Raises `NoResponse`, or the error of the gateway's receiver."""
         headers = request.stamp.to_headers()
         if request.claimed:
             headers[CLAIMED] = YES
@@ -163,7 +163,7 @@ class HttpReceiver(Receiver):
         self, method: str, path: str, resource: str, headers: dict[str, str], body: bytes | None = None
     ) -> urllib3.BaseHTTPResponse:
         if self._owner != os.getpid():
-            self._connect()  # a forked child: both would read each other's answers
+            self._connect()  # a forked child must not share its parent's sockets
         target = f"{self._path}{path}?{query_for(resource)}"
         if self._authorization:
             headers = headers | {"Authorization": self._authorization()}
@@ -174,19 +174,19 @@ class HttpReceiver(Receiver):
                 body=body,
                 headers=headers,
                 timeout=self._timeout,
-                retries=False,  # nor redirections
+                retries=False,  # also disables redirects
             )
         except HTTPError as error:
             raise translate(resource, error) from error
 
 
 def _parts(url: str) -> tuple[str, str, int | None, str]:
-    """Scheme, host, port and path."""
+    """Split a gateway URL into scheme, host, port and path."""
     try:
         parts = urlsplit(url)
         if parts.scheme in ("http", "https") and parts.hostname and not (parts.query or parts.fragment):
             return parts.scheme, parts.hostname, parts.port, parts.path.rstrip("/")
     except ValueError:
-        pass  # a port that is none
-    given = "" if "@" in url or "?" in url else f", got {url!r}"  # it may have a secret
+        pass  # invalid port
+    given = "" if "@" in url or "?" in url else f", got {url!r}"  # do not echo a URL that may contain a secret
     raise ValueError(f"a gateway's URL must be http(s)://host:port with an optional path{given}")

@@ -1,4 +1,4 @@
-"""Wire: how requests, replies and errors look in HTTP, for both sides."""
+"""The HTTP encoding of requests, replies and errors, shared by the gateway and its client."""
 
 from __future__ import annotations
 
@@ -45,18 +45,18 @@ METHODS: Final = {
     Action.CLAIM: ("POST", "/claim"),
     Action.ADOPT: ("POST", "/adopt"),
 }
-MAX_BYTES: Final = 64 * 2**20  # of data, unless a gateway is told otherwise
+MAX_BYTES: Final = 64 * 2**20  # default limit for a request body
 MARK: Final = "/mark"
 HEALTH: Final = "/health"
 
-CLAIMED: Final = "Fencing-Claimed"  # the handle's request: its token has claimed the resource
-EXISTED: Final = "Fencing-Existed"  # in every reply: whether there was data
+CLAIMED: Final = "Fencing-Claimed"  # request header: the token has already claimed the resource
+EXISTED: Final = "Fencing-Existed"  # response header: whether the resource had data
 LIMIT: Final = "Fencing-Max-Bytes"  # lets a client reject an oversized stream early
 DUPLICATE: Final = "Fencing-Duplicate"
 YES, NO = "yes", "no"
 FRESH: Final = {"Cache-Control": "no-store"}
 PROBLEM: Final = "application/problem+json"  # RFC 9457
-REJECTED: Final = "Rejected"  # the title of what the gateway itself refuses, before its receiver is asked
+REJECTED: Final = "Rejected"  # problem title for requests that are rejected before they reach the receiver
 
 _TOKEN: Final = {"fencing-token", "x-fencing-token"}
 _PARAMETER: Final = "resource="
@@ -79,19 +79,18 @@ _STATUS: Final[dict[type[ZkfenceError], int]] = {
     StoreFailed: 503,
     UnsafeStore: 503,
     OutcomeUnknown: 504,
-    AlreadyApplied: 409,  # a service's own transaction; a gateway keeps the replies
+    AlreadyApplied: 409,  # raised only by a service's own transactions; gateways store the reply
     ZkfenceError: 500,
 }
 
 
 def refusal_headers(status: int) -> dict[str, str]:
-    """What goes with a problem. A 503 has changed nothing and may pass: clients that repeat by themselves, such as
-    curl's ``--retry``, are told when."""
+    """Return the headers for an error response. A 503 is safe to retry, so it includes ``Retry-After``."""
     return FRESH | ({"Retry-After": "1"} if status == 503 else {})
 
 
 def authorization(key: str | Secret) -> Secret:
-    """The value of the header. Raises ValueError for a key that no header can carry; it is not in the message."""
+    """Return a provider of the ``Authorization`` header. An invalid key raises `ValueError` without revealing it."""
     return Renewable(lambda: _bearer(key() if callable(key) else key))
 
 
@@ -102,13 +101,12 @@ def _bearer(key: str) -> str:
 
 
 def query_for(resource: str) -> str:
-    """The resource stands in the query, not in the path: proxies and clients tidy paths up, and ``a//b`` would become
-    ``a/b``, another resource."""
+    """Return the query string for ``resource``. In the path, proxies could normalize ``a//b`` to ``a/b``."""
     return _PARAMETER + quote(resource, safe="")
 
 
 def resource_in(query: bytes) -> str:
-    """Undo `query_for`, written by anybody. Raises `InvalidName` for what could mean two names."""
+    """Return the resource name in a query string. Raises `InvalidName` if it is malformed or ambiguous."""
     name = query.removeprefix(_PARAMETER.encode())
     if name == query or b"&" in name:
         raise InvalidName("the query must have exactly one parameter: ?resource=report-7")
@@ -125,7 +123,7 @@ def reply_headers(reply: Reply) -> dict[str, str]:
 
 
 def read_reply(action: Action, status: int, headers: Mapping[str, str], body: bytes) -> Reply | None:
-    """``None`` where it is no reply of a gateway."""
+    """Parse a successful gateway response. Return ``None`` for any other response."""
     existed = headers.get(EXISTED)
     if existed is None or status not in (200, 204, 404):
         return None
@@ -138,14 +136,14 @@ def status_of(error: ZkfenceError) -> int:
 
 
 def problem(error: ZkfenceError) -> dict[str, Any]:
-    """The error as a problem of RFC 9457, with what a client needs to raise it anew."""
+    """Return ``error`` as RFC 9457 problem details, with the fields that a client needs to reconstruct it."""
     fields: dict[str, Any] = {"title": type(error).__name__, "status": status_of(error), "detail": str(error)}
     if isinstance(error, ReceiverError):
         fields["resource"] = error.resource
     if isinstance(error, Refused):
         fields["mark"] = None if error.mark is None else json.loads(error.mark.to_json())
     if type(error) is StaleToken and error.mark is None:
-        # Clients from before floors need a mark with this error. One at the floor leads them to the same conclusions.
+        # Clients that predate floors require a mark with this error. A mark at the floor is equivalent for them.
         stand_in = Mark(error.floor or error.stamp.token, lock=error.stamp.lock)
         fields |= {"mark": json.loads(stand_in.to_json()), "floor": error.floor and str(error.floor)}
     if isinstance(error, MarkCorrupt | OutcomeUnknown):
@@ -156,8 +154,7 @@ def problem(error: ZkfenceError) -> dict[str, Any]:
 
 
 def refusal_problem(error: Exception, headers: Iterable[str]) -> dict[str, Any] | None:
-    """The problem with which a service answers a request that had these ``headers``; ``None`` for an error that is
-    neither a receiver's nor a stamp's."""
+    """Return the problem details for a request with these ``headers``, or ``None`` for an unrelated error."""
     if isinstance(error, InvalidToken) and not _TOKEN & {name.lower() for name in headers}:
         detail = "the Fencing-Token header is missing: send the grant's stamp (`zkfence docs gateway`)"
         return {"title": REJECTED, "status": 428, "detail": detail}
@@ -165,8 +162,7 @@ def refusal_problem(error: Exception, headers: Iterable[str]) -> dict[str, Any] 
 
 
 def read_problem(body: bytes, resource: str, request: Request | None = None) -> ZkfenceError | None:
-    """The error that the gateway has answered with; ``None`` where ``body`` is no such problem. ``request``: what was
-    asked, if it had a stamp."""
+    """Return the error that ``body`` describes, or ``None`` if unrecognized. Pass ``request`` if it had a stamp."""
     try:
         fields = json.loads(body)
         title, detail = fields["title"], fields["detail"]

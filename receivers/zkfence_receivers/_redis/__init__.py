@@ -2,12 +2,12 @@
 
 - ``_receiver``, ``_receiver_async``: the public receivers and their handles.
 - ``_pipelines``: fenced pipelines of redis-py commands. ``_scripts``: users' Lua scripts.
-- ``_protocol``: one request, its wait for replicas, and what its failure means.
+- ``_protocol``: the commands for each kind of request, waiting for replicas, and the outcome after a failure.
 - ``_keys``: key names. ``_wire``: the encoding of requests, responses and marks.
 - ``_connections``, ``_connections_async``: sending, retries and cluster redirections.
 - ``_event_loops``: reuse of an asyncio client across event loops.
 - ``_server``: calls a server's functions, or scripts if it has none.
-- ``_settings``: the durability check. ``_errors``: translation of redis-py's exceptions.
+- ``_durability``: the check of persistence settings. ``_errors``: translation of redis-py's exceptions.
 - ``_admin``: the ``check`` and ``deploy`` commands.
 - ``_retirement``, ``retire.lua``: floors, and the retirement of marks.
 - ``_library``: assembles and loads the Lua code. ``core.lua`` is the admission rule, ``calls.lua`` has the basic calls,

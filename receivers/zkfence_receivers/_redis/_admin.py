@@ -1,4 +1,4 @@
-"""What the command line does with servers: a look at everything, and bringing them the functions."""
+"""Server inspection and deployment of the function library, for the ``check`` and ``deploy`` commands."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from ._server import Server
 from ._settings import DurabilityOptions, Findings, Info, ask_info, ask_settings, failover_risk
 from ._wire import Ask, Steps, pack
 
-# What removes marks past the receiver; a worker's user needs none of it.
+# Commands that can destroy marks. Workers should not be permitted to run them.
 _DANGEROUS: tuple[tuple[bytes, ...], ...] = ((b"FLUSHALL",), (b"CONFIG", b"SET", b"appendonly", b"no"), (b"SHUTDOWN",))
 
 
 class Deployed(StrEnum):
-    """What has become of the library."""
+    """The result of deploying the library to one server."""
 
     LOADED = "loaded"
     REPLACED = "replaced an older one"
@@ -36,7 +36,7 @@ class Deployed(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """``library``: its revision; 0 where it is not there; ``None`` where there are no functions."""
+    """A server's configuration. ``library`` is the revision: 0 if not loaded, ``None`` if functions are unavailable."""
 
     info: Info
     findings: Findings
@@ -44,7 +44,7 @@ class Survey:
     hints: Sequence[str]
 
     def warnings(self, replicas: int) -> Iterator[str]:
-        """Risks that depend on how clients use the server."""
+        """Yield the risks that depend on how clients use the server."""
         if risk := failover_risk(self.info, replicas):
             yield risk
         if self.library and self.library < REVISION:
@@ -52,29 +52,29 @@ class Survey:
 
 
 def deploy(client: Redis | RedisCluster) -> Iterator[tuple[str, Deployed]]:
-    """Bring the functions to the server, or to each master of a cluster; a newer library stays. Each by its name.
+    """Load the library on each master unless it is up to date, and yield the master's name and the result.
 
-    Raises redis-py's errors, and `StoreFailed` where one cannot have them.
+    Raises redis-py's errors, and `StoreFailed` if a server does not support functions.
     """
     for name, master in _masters(client):
         yield name, master.carry_out(_Deploy("", b""))
 
 
 def survey(client: Redis | RedisCluster) -> Iterator[tuple[str, Survey]]:
-    """All that an operator may want to know of the server, or of each master of a cluster. Each by its name."""
+    """Yield the name and configuration of the server, or of each master in a cluster."""
     for name, master in _masters(client):
         yield name, master.carry_out(_LookAround("", b""))
 
 
 def health_resources(client: Redis | RedisCluster, prefix: str) -> Iterable[str]:
-    """A reserved resource on each master: cluster nodes have separate ACLs and replicas."""
+    """Return one health-check resource per master, because cluster nodes have separate ACLs and replicas."""
     if not isinstance(client, RedisCluster):
         return [RESOURCE]
     cluster = cast(ClusterClient, client)
     names = [f"{RESOURCE}-{number}" for number in range(20 * len(list(cluster.get_primaries())), 0, -1)]
     try:
         return {id(cluster.get_node_from_key(Keys.of(prefix, name).mark)): name for name in names}.values()
-    except RedisClusterException:  # a slot has no master, which the claim reports
+    except RedisClusterException:  # a slot has no master; the test claim will report that
         return names
 
 
@@ -87,7 +87,7 @@ def _masters(client: Redis | RedisCluster) -> Iterator[tuple[str, Connections]]:
     )
     for master in connections.masters():
         address = master.pool.connection_kwargs
-        name = getattr(master.pool, "service_name", None) or address.get("path")  # behind Sentinel, or a Unix socket
+        name = getattr(master.pool, "service_name", None) or address.get("path")  # Sentinel service or Unix socket
         yield str(name or f"{address.get('host', 'localhost')}:{address.get('port', 6379)}"), master
 
 

@@ -1,4 +1,4 @@
-"""Carries exchanges out over a client's connections: a single server's, or those of a cluster."""
+"""Request execution on a Redis server or cluster, with retries and redirections."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ T = TypeVar("T")
 
 ASKING: Final = pack(b"ASKING")
 _MOST_TARGETS: Final = 8
-# Seconds between two tries while a cluster moves a slot or chooses a new master: 2 in all, most moves are shorter.
+# Retry delays during slot migration or failover, in seconds. They total about 2, more than most migrations take.
 PAUSES: Final = (0.01, 0.02, 0.04, 0.08, 0.15, 0.3, 0.3, 0.3, 0.3, 0.3, 0.2)
 
 
 class Connection(Protocol):
-    """What is used of redis-py's connections, most of which have no types."""
+    """A typed subset of redis-py's connection interface."""
 
     retry: Retry
 
@@ -56,8 +56,7 @@ class Connection(Protocol):
 
 
 class NotConnected(Exception):
-    """There is no connection, after all the tries that the client's retry policy allows. It is no error of redis-py's,
-    so that the policy does not repeat them all for each try of the request."""
+    """Connecting failed after all retries. Not a `RedisError`, so that the request's retry loop does not catch it."""
 
     def __init__(self, reason: RedisError) -> None:
         super().__init__(reason)
@@ -65,23 +64,23 @@ class NotConnected(Exception):
 
 
 class Connections:
-    """Sends requests over one pool's connections, as often as that client's retry policy says.
+    """Sends requests over a connection pool, following the client's retry policy.
 
-    ``client.execute_command`` does the same, but does not tell whether it sent a command twice. That matters: a
-    refusal of the second copy says nothing about the first one. Answers are bytes, whatever the client decodes.
+    Unlike ``client.execute_command``, this tracks whether a command was sent twice: a rejected retry does not mean that
+    the first attempt was not applied. Responses are always bytes, regardless of ``decode_responses``.
     """
 
     def __init__(self, pool: ConnectionPool, options: DurabilityOptions) -> None:
         self.pool = pool
         self._server = Server(options)
-        self._checked: WeakSet[Connection] = WeakSet()  # those whose server was checked since they were made
+        self._checked: WeakSet[Connection] = WeakSet()  # server checked since the last connect
 
     def masters(self) -> list[Connections]:
-        """The servers that take writes, each by itself."""
+        """Return the connections of each master."""
         return [self]
 
     def carry_out(self, exchange: Exchange[T], *, asking: bool = False) -> T:
-        """Raises redis-py's errors, and what the exchange raises. ``asking``: as a cluster's ASK demands."""
+        """Run ``exchange``, propagating its errors and redis-py's. Set ``asking`` after a cluster's ASK redirection."""
         pooled = self.pool.get_connection()
         connection = cast(Connection, pooled)
         try:
@@ -91,10 +90,10 @@ class Connections:
                 lambda: self._attempt(connection, exchange, asking), lambda _: connection.disconnect()
             )
         except ReceiverError:
-            raise  # after the last answer
+            raise  # all responses were read, so the connection is reusable
         except BaseException as error:
-            # An answer that is still on its way must not meet the next request; and after some errors, a server hangs
-            # up, which the next request must not be blamed for.
+            # The next request must not read a pending response, or fail because the server closed the connection after
+            # this error.
             connection.disconnect()
             if isinstance(error, NotConnected):
                 raise error.reason from None
@@ -106,15 +105,15 @@ class Connections:
         try:
             return self._once(connection, exchange, asking)
         except UnsafeStore:
-            # Behind a Sentinel, a new connection leads away from a master that has become a replica.
+            # With Sentinel, reconnecting finds the new master if this one was demoted to a replica.
             connection.disconnect()
             if exchange.unclear:
                 raise
         return self._once(connection, exchange, asking)
 
     def _once(self, connection: Connection, exchange: Exchange[T], asking: bool) -> T:
-        # Both here, and not as a part of sending: a failure proves that nothing was sent, and a health check that fails
-        # makes the connection anew, perhaps to another server.
+        # Connect before sending, so that a failure proves that nothing was sent. A failed health check also reconnects,
+        # possibly to a different server.
         try:
             connection.connect()
             connection.check_health()
@@ -140,7 +139,7 @@ class Connections:
             return result
 
     def _forget(self, connection: object) -> None:
-        """Called by a connection that was made anew. A wrapped one calls in its own name: then forget all."""
+        """Invalidate the server check on reconnect. A wrapped connection is not in the set, so invalidate all."""
         if connection in self._checked:
             self._checked.discard(cast(Connection, connection))
         else:
@@ -164,7 +163,7 @@ def _answers(connection: Connection, ask: Ask, asking: bool) -> list[object]:
 
 
 class ClusterClient(Protocol):
-    """What is used of redis-py's client for clusters, most of which has no types."""
+    """A typed subset of redis-py's cluster client interface."""
 
     nodes_manager: NodesManager
 
@@ -175,7 +174,7 @@ class ClusterClient(Protocol):
 
 
 class ClusterConnections:
-    """Sends each request to the master of its slot, and follows the cluster where that has moved."""
+    """Routes each request to the master of its hash slot and follows redirections."""
 
     def __init__(self, client: RedisCluster, options: DurabilityOptions) -> None:
         self._client = cast(ClusterClient, client)
@@ -183,11 +182,11 @@ class ClusterConnections:
         self._nodes: dict[str, Connections] = {}
 
     def masters(self) -> list[Connections]:
-        """The servers that take writes, each by itself."""
+        """Return the connections of each master."""
         return [self._connections_to(node) for node in self._client.get_primaries()]
 
     def carry_out(self, exchange: Exchange[T]) -> T:
-        """Raises redis-py's errors, and what the exchange raises."""
+        """Run ``exchange``, propagating its errors and redis-py's."""
         redirects = Redirects(resend=exchange.resend)
         target = Target()
         while True:
@@ -225,10 +224,10 @@ class ClusterConnections:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Where a request goes: to the node of its key, as the client knows it.
+    """The destination of a request, by default the node that serves its key.
 
-    ``refresh``: after a new look at the cluster. ``asked``: to this host and port instead, which an ASK has named.
-    ``pause``: seconds to wait before.
+    ``refresh`` reloads the cluster topology first. ``ask_address`` is the host and port from an ASK redirection.
+    ``pause`` is a delay in seconds before sending.
     """
 
     refresh: bool = False
@@ -237,7 +236,7 @@ class Target:
 
 
 class Redirects:
-    """Where one request goes next, after each error."""
+    """The redirection and retry state of one cluster request."""
 
     def __init__(self, *, resend: bool) -> None:
         self._resend = resend
@@ -246,7 +245,7 @@ class Redirects:
         self._lost = False
 
     def after(self, error: RedisError) -> Target:
-        """Raises ``error`` where it is the end of it."""
+        """Return the next target, or raise ``error`` if the request must not be retried."""
         if isinstance(error, TryAgainError | ClusterDownError):
             pause = next(self._pauses, None)
             if pause is None:
@@ -260,6 +259,6 @@ class Redirects:
             if isinstance(error, MovedError):
                 return Target(refresh=True)
             if isinstance(error, ConnectionError | TimeoutError) and self._resend and not self._lost:
-                self._lost = True  # once: the client's retry policy has been followed for the node itself
+                self._lost = True  # only once: the retry policy was already applied to this node
                 return Target(refresh=True)
         raise error

@@ -1,4 +1,4 @@
-"""Carries exchanges out over a client's connections, for asyncio: a single server's, or those of a cluster."""
+"""Request execution on a Redis server or cluster, for asyncio."""
 
 from __future__ import annotations
 
@@ -29,19 +29,19 @@ _CANCEL_EVERY: Final = 0.05  # seconds
 
 
 class Connections:
-    """Sends requests over one pool's connections: see `_connections.Connections`."""
+    """The asyncio version of `_connections.Connections`."""
 
     def __init__(self, pool: Pool, options: DurabilityOptions) -> None:
         self.pool = pool
         self._server = Server(options)
-        self._checked: WeakSet[Connection] = WeakSet()  # those whose server was checked since they were made
+        self._checked: WeakSet[Connection] = WeakSet()  # server checked since the last connect
 
     async def masters(self) -> list[Connections]:
-        """The servers that take writes, each by itself."""
+        """Return the connections of each master."""
         return [self]
 
     async def carry_out(self, exchange: Exchange[T], *, asking: bool = False) -> T:
-        """Raises redis-py's errors, and what the exchange raises. ``asking``: as a cluster's ASK demands."""
+        """Run ``exchange``, propagating its errors and redis-py's. Set ``asking`` after a cluster's ASK redirection."""
         try:
             return await cancellable(self._carry_out(exchange, asking))
         except RuntimeError as error:
@@ -56,10 +56,10 @@ class Connections:
                 lambda: self._attempt(connection, exchange, asking), lambda _: connection.disconnect()
             )
         except ReceiverError:
-            raise  # after the last answer
+            raise  # all responses were read, so the connection is reusable
         except BaseException as error:
-            # An answer that is still on its way must not meet the next request; and after some errors, a server hangs
-            # up, which the next request must not be blamed for.
+            # The next request must not read a pending response, or fail because the server closed the connection after
+            # this error.
             await connection.disconnect()
             if isinstance(error, NotConnected):
                 raise error.reason from None
@@ -71,15 +71,15 @@ class Connections:
         try:
             return await self._once(connection, exchange, asking)
         except UnsafeStore:
-            # Behind a Sentinel, a new connection leads away from a master that has become a replica.
+            # With Sentinel, reconnecting finds the new master if this one was demoted to a replica.
             await connection.disconnect()
             if exchange.unclear:
                 raise
         return await self._once(connection, exchange, asking)
 
     async def _once(self, connection: Connection, exchange: Exchange[T], asking: bool) -> T:
-        # Both here, and not as a part of sending: a failure proves that nothing was sent, and a health check that fails
-        # makes the connection anew, perhaps to another server.
+        # Connect before sending, so that a failure proves that nothing was sent. A failed health check also reconnects,
+        # possibly to a different server.
         try:
             await connection.connect()
             await connection.check_health()
@@ -105,7 +105,7 @@ class Connections:
             return result
 
     def _forget(self, connection: object) -> None:
-        """Called by a connection that was made anew. A wrapped one calls in its own name: then forget all."""
+        """Invalidate the server check on reconnect. A wrapped connection is not in the set, so invalidate all."""
         if connection in self._checked:
             self._checked.discard(cast(Connection, connection))
         else:
@@ -129,11 +129,10 @@ async def _answers(connection: Connection, ask: Ask, asking: bool) -> list[objec
 
 
 async def cancellable(steps: Coroutine[Any, Any, T]) -> T:
-    """Await ``steps`` in a task of its own. When we are cancelled, it is cancelled again and again until it has ended.
+    """Await ``steps`` in a separate task. On cancellation, cancel that task repeatedly until it finishes.
 
-    redis-py can lose a cancellation: it enters an ``asyncio.timeout`` of zero seconds for every connection that it
-    takes from its pool, and that takes a cancellation which was asked for just before for its own. Then it would go on,
-    and perhaps wait for ever.
+    redis-py enters ``asyncio.timeout(0)`` whenever it takes a connection from its pool. That timeout can swallow a
+    pending cancellation, after which the request could block indefinitely.
     """
     task = asyncio.ensure_future(steps)
     try:
@@ -144,12 +143,12 @@ async def cancellable(steps: Coroutine[Any, Any, T]) -> T:
             with suppress(asyncio.CancelledError):
                 await asyncio.wait([task], timeout=_CANCEL_EVERY)
         if not task.cancelled():
-            task.exception()  # seen: asyncio need not complain of it
+            task.exception()  # avoids asyncio's "exception was never retrieved" warning
         raise
 
 
 class ClusterConnections:
-    """Sends each request to the master of its slot, and follows the cluster where that has moved."""
+    """Routes each request to the master of its hash slot and follows redirections."""
 
     def __init__(self, client: RedisCluster, options: DurabilityOptions) -> None:
         self._client = client
@@ -157,12 +156,12 @@ class ClusterConnections:
         self._nodes: dict[str, Connections] = {}
 
     async def masters(self) -> list[Connections]:
-        """The servers that take writes, each by itself."""
+        """Return the connections of each master."""
         await self._client.initialize()
         return [self._connections_to(node) for node in self._client.get_primaries()]
 
     async def carry_out(self, exchange: Exchange[T]) -> T:
-        """Raises redis-py's errors, and what the exchange raises."""
+        """Run ``exchange``, propagating its errors and redis-py's."""
         redirects = Redirects(resend=exchange.resend)
         target = Target()
         while True:
@@ -175,7 +174,7 @@ class ClusterConnections:
 
     async def _find(self, target: Target, key: bytes) -> Connections:
         try:
-            await self._client.initialize()  # does nothing where it has been done
+            await self._client.initialize()  # no-op if already initialized
             if target.refresh:
                 await self._client.nodes_manager.initialize()
             if target.asked is not None:

@@ -1,4 +1,4 @@
-"""redis-py's errors in our words."""
+"""Translation of redis-py's exceptions into receiver errors."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from redis.exceptions import (
 
 from ..words import ReceiverError, StoreFailed, UnsafeStore
 
-# What a server answers instead of a result. To redis-py the last three are connection errors too, but the server has
-# answered, and did nothing.
+# Error responses. redis-py classifies the last three as connection errors, but the server responded and did not run the
+# command.
 ANSWERS: Final = (ResponseError, AuthenticationError, AuthorizationError, BusyLoadingError)
 
 _CLUSTER: Final = "the server is a cluster node; use a redis.cluster.RedisCluster, or ?cluster=true in a store URL"
 _MOVING: Final = "the cluster is moving the resource to another node; retry later"
 
-# The server's error codes with which it says that it has done nothing.
+# Error codes that guarantee that nothing was changed, with their explanations.
 _DID_NOTHING: Final = {
     "ASK": _MOVING,
     "BUSY": "the server is busy with another script; SCRIPT KILL stops it",
@@ -52,8 +52,7 @@ _DID_NOTHING: Final = {
     "WRONGPASS": "the server rejected the user name or password",
     "WRONGTYPE": "a key has a different type than the receiver expects",
 }
-# Some servers put the code into the middle of a script's message, or have words of their own for it, and redis-py cuts
-# some codes off.
+# Some servers embed the code in a script's error message or use different wording, and redis-py strips some codes.
 _CODE: Final = re.compile(r"\b(" + "|".join(_DID_NOTHING) + r")\b")
 _PHRASES: Final = {
     "invalid bulk length": "BULKLEN",
@@ -87,14 +86,14 @@ _HALF_DONE: Final = "HALFDONE"
 
 
 def is_last(answer: RedisError) -> bool:
-    """Whether no other comes after it: the server could not read the request and hangs up, or redis-py does."""
+    """Return whether the server or redis-py closes the connection after this error response."""
     return isinstance(answer, ConnectionError) or "Protocol error" in str(answer)
 
 
 def translate(resource: str, error: RedisError, *, unclear: bool) -> ReceiverError | None:
-    """The error to raise where it is certain that nothing was changed; ``None`` where it is not certain.
+    """Return the error to raise if nothing was changed, or ``None`` if the outcome is unknown.
 
-    ``unclear``: whether some copy of the request was sent and not answered.
+    ``in_doubt`` means that an attempt was sent but got no response.
     """
     error = refusing_master(error) or error
     text = str(error)
@@ -109,9 +108,9 @@ def translate(resource: str, error: RedisError, *, unclear: bool) -> ReceiverErr
 
 
 def explain(error: Exception) -> str:
-    """The likely cause of an error, followed by redis-py's message."""
+    """Return the likely cause of an error, followed by redis-py's message."""
     text = str(error)
-    if type(error) is RedisError:  # a Sentinel lookup, which is explained already
+    if type(error) is RedisError:  # a failed Sentinel lookup already includes its cause
         return text
     if code := _code(error, text):
         return f"{_DID_NOTHING[code]} ({text})"
@@ -121,13 +120,13 @@ def explain(error: Exception) -> str:
 
 
 def refusing_master(error: BaseException) -> ReadOnlyError | None:
-    """The server's answer that it has become a replica, where redis-py has made a connection error of it."""
+    """Return the READONLY error that redis-py wrapped in a connection error, if any."""
     found = error.__context__
     return found if isinstance(found, ReadOnlyError) else None
 
 
 def may_not_ask(error: Exception) -> bool:
-    """Whether the server does not know or permit the question itself. Managed services have many words for it."""
+    """Return whether the command is unknown or denied. Managed services report this with various messages."""
     return isinstance(error, ResponseError) and _code(error, str(error)) in (None, "NOPERM")
 
 

@@ -1,7 +1,7 @@
-"""redis-py's connections for asyncio, for whichever event loop asks.
+"""Reuse of redis-py's asyncio connection pools across event loops.
 
-Each belongs to the loop in which it was made: in another one it sends, and never hears the answer. A program with one
-client and an `asyncio.run` for each job has many loops, one after another. redis-py does not look.
+A connection is bound to the loop that created it. In another loop it can send but never receives the response, and
+redis-py does not check for this. It affects programs that share a client between `asyncio.run` calls.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Connection(Protocol):
-    """What is used of redis-py's connections, most of which have no types."""
+    """A typed subset of redis-py's asyncio connection interface."""
 
     retry: Retry
 
@@ -33,14 +33,14 @@ class Connection(Protocol):
 
 
 class Pool(Protocol):
-    """Where connections come from. Those that it gives may have to be connected."""
+    """A connection pool. The connections it returns may not be connected yet."""
 
     async def get_connection(self) -> Connection: ...
     async def release(self, connection: Connection) -> None: ...
 
 
 class ClientPool:
-    """A client's own pool."""
+    """Wraps a client's pool and discards connections that belong to earlier event loops."""
 
     def __init__(self, pool: ConnectionPool) -> None:
         self._pool = pool
@@ -50,7 +50,7 @@ class ClientPool:
         loop = asyncio.get_running_loop()
         if self._loop is not loop:
             if self._loop is not None and self._loop.is_running():
-                raise RuntimeError("another one is using these")  # their locks can keep one loop waiting for ever
+                raise RuntimeError("another one is using these")  # its locks could block a loop indefinitely
             self._loop = loop
             _forget_ended_loops(self._pool)
         connection = await cast(Pool, self._pool).get_connection()
@@ -59,14 +59,14 @@ class ClientPool:
         return connection
 
     async def release(self, connection: Connection) -> None:
-        try:  # noqa: SIM105  # each request comes here, and this is faster
+        try:  # noqa: SIM105  # faster than suppress() on this hot path
             await cast(Pool, self._pool).release(connection)
         except RuntimeError:
-            pass  # a lock of another loop's; the request is over, and nothing may say otherwise
+            pass  # a lock from another loop; this must not mask the request's outcome
 
 
 class NodePool:
-    """The connections to a node of a cluster."""
+    """The connection pool of one cluster node."""
 
     def __init__(self, node: ClusterNode) -> None:
         self.node = node
@@ -79,7 +79,7 @@ class NodePool:
 
     async def release(self, connection: Connection) -> None:
         node = cast(Any, self.node)
-        give = getattr(node, "release", node._free.append)  # redis-py 6.2 was the first to have a method for it
+        give = getattr(node, "release", node._free.append)  # release() was added in redis-py 6.2
         give(connection)
 
 
@@ -89,14 +89,13 @@ def _belongs_elsewhere(connection: Connection) -> bool:
 
 
 async def _hang_up(connection: Connection) -> None:
-    """So that it is connected anew, in this loop."""
-    with suppress(RuntimeError):  # the other loop has ended; redis-py forgets the connection all the same
+    """Disconnect, so that the connection is reopened in the current loop."""
+    with suppress(RuntimeError):  # the old loop is closed, but redis-py still resets the connection
         await connection.disconnect()
 
 
 def _forget_ended_loops(pool: ConnectionPool) -> None:
-    """Leave behind what is idle and theirs: connections, and locks that somebody has waited for, which fail in every
-    other loop. What somebody uses in this one stays as it is."""
+    """Drop the idle connections and replace the locks that are bound to closed event loops."""
     inside = cast(Any, pool)
     idle = inside._available_connections
     idle[:] = [connection for connection in idle if not _has_ended(connection._writer)]
@@ -111,6 +110,6 @@ def _forget_ended_loops(pool: ConnectionPool) -> None:
 
 
 def _has_ended(owner: object) -> bool:
-    """Whether the loop of a stream or a lock has."""
+    """Return whether the event loop of a stream or lock is closed."""
     loop = getattr(owner, "_loop", None)
     return loop is not None and loop.is_closed()

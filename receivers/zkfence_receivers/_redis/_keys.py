@@ -1,4 +1,4 @@
-"""The names of a resource's keys, and which other keys its pipelines may touch."""
+"""Redis key names, and the rules for which keys a pipeline may access."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ..words import InvalidName, decode_component, encode_component
 class Keys:
     """The keys of one resource. They share a hash tag, so that a cluster keeps them in one slot.
 
-    ``mark`` and ``data``; ``resets`` is the list of the records of its resets, where there were some.
+    ``resets`` is the list that logs mark resets.
     """
 
     mark: bytes
@@ -27,7 +27,7 @@ class Keys:
 
 
 def further_key(prefix: str, resource: str, name: str) -> str:
-    """A key for something else of the resource, in its slot. Raises `InvalidName`."""
+    """Return an additional key in the resource's hash slot. Raises `InvalidName`."""
     if not name or not isinstance(name, str):
         raise InvalidName(f"key name must be a non-empty string, got {name!r}")
     try:
@@ -37,12 +37,12 @@ def further_key(prefix: str, resource: str, name: str) -> str:
 
 
 def floors_key(prefix: str) -> bytes:
-    """The key of the store's floors. core.lua derives the same name from a mark's key."""
+    """Return the key of the store's floors. core.lua derives the same name from a mark's key."""
     return f"{prefix}:{{}}:floors".encode()
 
 
 def unencoded_mark(prefix: str, resource: str) -> bytes | None:
-    """The mark key of a client that does not encode names; ``None`` if that is the regular key of some resource."""
+    """Return the mark key without percent-encoding, or ``None`` if that is also a valid encoded key."""
     try:
         decode_component(resource)
     except InvalidName:
@@ -62,7 +62,7 @@ def check_prefix(prefix: str) -> str:
 
 
 class AllowedKeys:
-    """Which keys a resource's pipelines may touch. ``one_slot``: only those in the slot of its mark."""
+    """The keys that a resource's pipelines may access. ``one_slot`` restricts them to the hash slot of its mark."""
 
     def __init__(self, prefix: str, resource: str, *, one_slot: bool) -> None:
         keys = Keys.of(prefix, resource)
@@ -75,7 +75,7 @@ class AllowedKeys:
         self._slot = key_slot(keys.mark) if one_slot else None
 
     def objection(self, key: bytes) -> str | None:
-        """Why ``key`` may not be touched; ``None`` where it may."""
+        """Return the reason why ``key`` must not be accessed, or ``None`` if it is allowed."""
         if key in self._reserved:
             return f"{key!r} is reserved for the resource's mark or its reset log"
         if key == self._floors:
@@ -92,7 +92,7 @@ class AllowedKeys:
 
 
 def _stem(prefix: str, resource: str) -> str:
-    # Encoded, a name has no braces that could end the hash tag early, and is never empty.
+    # An encoded name is never empty and has no braces, which would end the hash tag early.
     return f"{prefix}:{{{encode_component(resource)}}}:"
 
 

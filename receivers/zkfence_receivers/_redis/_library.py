@@ -1,4 +1,4 @@
-"""The functions on the server: their Lua code, as a library and as scripts, and how it is loaded."""
+"""Assembly and loading of the Lua code, as a function library or as standalone scripts."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from ._errors import may_not_ask
 from ._wire import Ask, Steps, pack
 
 PROTOCOL: Final = 1
-REVISION: Final = 9  # raise it with every change of the Lua code: a server's older revision gives way to a newer one
-NAME: Final = f"zkfence_{PROTOCOL}"  # of the library, and the beginning of its functions' names
-FLOORS_SINCE: Final = 9  # the first revision that obeys floors
-WITH_FLOORS: Final = "_with_floors"  # ends a second name of each function, which earlier revisions lack
+REVISION: Final = 9  # increment when the Lua code's behaviour changes; clients replace older revisions
+NAME: Final = f"zkfence_{PROTOCOL}"  # the library's name, and the prefix of its function names
+FLOORS_SINCE: Final = 9  # the first revision that enforces floors
+WITH_FLOORS: Final = "_with_floors"  # suffix of function aliases that earlier revisions lack
 OUTDATED: Final = (
     f"the function library {NAME} is outdated: pipelines may fail or be rolled back incompletely, and revisions "
     "before 6 may admit stale writes from clients that do not percent-encode resource names. Run `zkfence receiver "
@@ -34,7 +34,7 @@ _CALLS: Final = {
     ("undo.lua", "streams.lua", "change.lua"): ("change",),
 }
 
-# The functions are made once, when the library is loaded, and a script is run from its first line each time.
+# Preludes that implement define(). A library registers its functions once; a script is run in full on every call.
 _FUNCTIONS: Final = f"""#!lua name={NAME}
 -- revision {REVISION}
 local IS_SCRIPT = false
@@ -56,10 +56,10 @@ _REVISION: Final = re.compile(rb"#!lua name=\w+\n-- revision (\d{1,9})\n")
 
 
 def load_functions(resource: str, *, missing: bool = False) -> Steps[bool]:
-    """See to it that the server has the functions, in this revision or a newer one.
+    """Load the library unless the server has this revision or a newer one.
 
-    ``False`` where it cannot have them, or may not be given them: scripts do as well. ``missing``: the server has just
-    said that it has none. Raises `StoreFailed` where a library of that name is somebody else's.
+    Return ``False`` if scripts must be used instead. ``missing`` means that the server just reported a missing
+    function. Raises `StoreFailed` if an unrelated library has the same name.
     """
     try:
         there = yield from ask_revision(resource)
@@ -75,14 +75,14 @@ def load_functions(resource: str, *, missing: bool = False) -> Steps[bool]:
     if isinstance(loaded, NoPermissionError):
         if there:
             warnings.warn(OUTDATED, UnverifiedStore, stacklevel=2)
-        return not missing  # an older revision does; and where we may not ask either, the first call will show
+        return not missing  # use the existing library, if any; the first call detects a missing one
     if "unknown command" in str(loaded).lower():
         return False
     raise loaded
 
 
 def ask_revision(resource: str) -> Steps[int]:
-    """The revision that the server has, 0 where it has none. Raises its error, and `StoreFailed` as above."""
+    """Return the loaded revision, or 0 if there is none. Raises `StoreFailed` if the library is not zkfence's."""
     [listed] = yield Ask(pack(b"FUNCTION", b"LIST", b"LIBRARYNAME", NAME.encode(), b"WITHCODE"))
     if isinstance(listed, Exception):
         raise listed
@@ -96,13 +96,13 @@ def ask_revision(resource: str) -> Steps[int]:
 
 
 def load_library(*, replace: bool) -> Steps[object]:
-    """The server's answer. Only ``replace`` what has been looked at: a newer client may just have loaded its own."""
+    """Load the library and return the response. Use ``replace`` only after finding an older revision."""
     [answer] = yield Ask(pack(b"FUNCTION", b"LOAD", *([b"REPLACE"] if replace else []), LIBRARY))
     return answer
 
 
 def _flat(answer: object) -> Iterator[bytes]:
-    """The texts in an answer that is nested lists or maps."""
+    """Yield the strings in a response of nested lists and maps."""
     if isinstance(answer, bytes):
         yield answer
     elif isinstance(answer, dict):
@@ -115,7 +115,7 @@ def _flat(answer: object) -> Iterator[bytes]:
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """One call's script, for servers without functions."""
+    """A Lua script that implements one call."""
 
     source: bytes
     sha: str

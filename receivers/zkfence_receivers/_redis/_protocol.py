@@ -1,4 +1,4 @@
-"""One request to a server: what is sent, however often it takes, and what it means when it fails."""
+"""The commands for each kind of Redis request, and the errors to raise on failure. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ from ._wire import Answer, Answers, Ask, Steps, arguments, can_answer, pack, rea
 
 T = TypeVar("T")
 
-MAX_VALUE: Final = 512 * 2**20  # bytes, the server's proto-max-bulk-len unless somebody has changed it …
-_ALWAYS_FITS: Final = 2**20  # … to no less than this
+MAX_VALUE: Final = 512 * 2**20  # bytes; the default of proto-max-bulk-len
+_ALWAYS_FITS: Final = 2**20  # the lowest value that proto-max-bulk-len can be set to
 
 _IN_FILES: Final = "Replicas need `appendonly yes` too, because they confirm only what they have persisted"
 _NOT_COMPILED: Final = re.compile("Error compiling script|shebang|scripting engine")
@@ -43,25 +43,24 @@ _CHANGES: Final = frozenset({Action.WRITE, Action.DELETE, Action.CHANGE})
 
 
 class Exchange(ABC, Generic[T]):
-    """``key`` tells a cluster where it goes. ``resend`` permits to send it again after a lost connection."""
+    """The commands of one request. ``key`` selects the cluster node; ``resend`` allows retries on connection loss."""
 
     def __init__(self, resource: str, key: bytes, *, resend: bool = True) -> None:
         self.resource = resource
         self.key = key
         self.resend = resend
-        self.unclear = False  # whether some copy was sent and never answered, so that it may have been carried out
+        self.unclear = False  # an attempt got no response and may have been applied
 
     @abstractmethod
     def steps(self, server: Server, *, new_connection: bool) -> Steps[T]:
-        """What to do over one connection; done again from the start over another one. Behind a new connection there may
-        be another server than before."""
+        """Yield the commands for one attempt. A new connection may lead to a different server than before."""
 
     @abstractmethod
     def outcome(self, error: RedisError | ReceiverError) -> ReceiverError:
-        """What to raise after ``error`` has ended it."""
+        """Return the exception to raise after the exchange failed with ``error``."""
 
     def fail(self, error: RedisError | ReceiverError) -> NoReturn:
-        """Raise `outcome`."""
+        """Raise the `outcome` of ``error``."""
         outcome = self.outcome(error)
         if outcome is error:
             raise error
@@ -78,7 +77,7 @@ class Exchange(ABC, Generic[T]):
 
 
 class Call(Exchange[T]):
-    """A call of a function or script, and the wait for the replicas."""
+    """A function or script call, optionally followed by a wait for replicas."""
 
     def __init__(
         self,
@@ -113,20 +112,20 @@ class Call(Exchange[T]):
         if isinstance(answer, Exception):
             raise answer
         if not can_answer(answer, self._action):
-            # To what somebody else had sent, whom a signal kept from reading it. Ours is still on its way.
+            # An interrupted request left its response unread on this connection. Ours is still pending.
             self.unclear = True
             raise ConnectionError("received a response that belongs to another request")
         return self.read(answer)
 
     @abstractmethod
     def read(self, answer: object) -> T:
-        """What the call's answer means."""
+        """Convert the call's response to a result, or raise the error that it reports."""
 
     def _send(self, command: Sequence[bytes], waits_for_files: bool) -> Steps[Answers]:
         packed = pack(*command, *self._words)
         if not self._waits:
             return self._ask(packed, checked=True)
-        # Behind the call on the same connection: the server waits for what that one has changed.
+        # WAIT covers only the writes of its own connection, so send it together with the call.
         return self._ask(packed + confirmation(self._options, waits_for_files), 2, checked=True)
 
     def _unconfirmed(self) -> str | None:
@@ -134,17 +133,17 @@ class Call(Exchange[T]):
 
 
 def confirmation(options: DurabilityOptions, waits_for_files: bool) -> bytes:
-    """The command that waits for the replicas."""
+    """Return the packed WAIT or WAITAOF command."""
     replicas = b"%d" % options.replicas
     timeout = b"%d" % max(1, round(options.replicas_timeout * 1000))
     return pack(b"WAITAOF", b"1", replicas, timeout) if waits_for_files else pack(b"WAIT", replicas, timeout)
 
 
 def unconfirmed(options: DurabilityOptions, confirmations: object) -> str | None:
-    """What is missing where too few replicas have it."""
+    """Return an error message if too few replicas confirmed the write, or ``None``."""
     if isinstance(confirmations, Exception):
         return f"the master applied it, but waiting for replicas failed: {confirmations}"
-    # WAITAOF answers two numbers, of which the first tells of the server's own file.
+    # WAITAOF returns two counts: local fsyncs and replicas. WAIT returns only the second.
     answered = confirmations if isinstance(confirmations, list) else [1, confirmations]
     local, found = (int(str(number)) for number in answered)
     if local == 1 and found >= options.replicas:
@@ -158,14 +157,14 @@ def unconfirmed(options: DurabilityOptions, confirmations: object) -> str | None
 
 @dataclass(frozen=True, slots=True)
 class Change(Request):
-    """A pipeline or a user's ``script``. ``keys``: those besides the resource's own. ``commands``: their names."""
+    """A pipeline or user ``script``, with its additional ``keys`` and the names of its ``commands``."""
 
     keys: tuple[bytes, ...] = ()
     commands: tuple[str, ...] = ()
     script: Script | None = None
 
     def raise_failed(self, answer: object) -> None:
-        """Raise `StoreFailed` where a command would fail or has failed."""
+        """Raise `StoreFailed` if the response reports that the pipeline or script was not applied."""
         if not isinstance(answer, list | tuple) or not answer or answer[0] != b"not-done":
             return
         number, reason = int(answer[1]), answer[2].decode(errors="replace")
@@ -176,13 +175,13 @@ class Change(Request):
 
 @dataclass(frozen=True, slots=True)
 class ScriptReply(Reply):
-    """``outcome``: the result or the error of a user's script, as script.lua sends it."""
+    """A reply whose ``outcome`` holds the result or error of a user's script, as encoded by script.lua."""
 
     outcome: Sequence[Any] = ()
 
 
 class Perform(Call[Reply]):
-    """One stamped request."""
+    """A claim, read or change that the server checks against the mark."""
 
     def __init__(self, options: DurabilityOptions, prefix: str, request: Request) -> None:
         request.check_fits(MAX_VALUE)
@@ -196,7 +195,7 @@ class Perform(Call[Reply]):
             (*words, request.payload) if request.action in _WITH_PAYLOAD else words,
             resend=is_numbered(request.stamp) or request.action not in _CHANGES,
             script=request.script if isinstance(request, Change) else None,
-            floors=None if request.claimed else floors_key(prefix),  # without a mark, a claimed request always fails
+            floors=None if request.claimed else floors_key(prefix),  # a claimed request fails without a mark anyway
         )
         self._request = request
 
@@ -205,7 +204,7 @@ class Perform(Call[Reply]):
         return call if len(self._request.payload) <= _ALWAYS_FITS else self._if_it_fits(call)
 
     def _if_it_fits(self, call: Steps[Reply]) -> Steps[Reply]:
-        """A server that is sent more than it takes hangs up, and its answer may be lost with the connection."""
+        """Check the size limit first. The server disconnects on an oversized value, and its error may be lost."""
         limit = yield from ask_largest_value(MAX_VALUE)
         self._request.check_fits(limit)
         return (yield from call)
@@ -224,7 +223,7 @@ class Perform(Call[Reply]):
         return self._reply(found)
 
     def _reply(self, answer: Answer) -> Reply:
-        """The reply to a request that was admitted or is a duplicate."""
+        """Build the reply to an admitted or duplicate request."""
         if answer.mark is not None and answer.verdict is Verdict.DUPLICATE:
             data = answer.mark.reply if self._request.action is Action.CHANGE else None
             return Reply(data, existed=answer.mark.reply == EXISTED, duplicate=True)
@@ -243,7 +242,7 @@ class Perform(Call[Reply]):
         answered = isinstance(error, Refused | MarkCorrupt | StoreFailed | UnsafeStore)
         if not self.unclear or not answered or self._request.action not in _CHANGES:
             return error
-        # A first copy may have been applied, and the mark or the server have changed since.
+        # The first attempt may have been applied before the mark or the server changed.
         return self._unknown(f"the request was sent twice, and the second attempt failed: {error}")
 
     def _unknown(self, reason: str) -> OutcomeUnknown:
@@ -251,7 +250,7 @@ class Perform(Call[Reply]):
 
 
 class PutReset(Call[None]):
-    """A reset of the mark, with its record."""
+    """Resets a mark and appends a record to the reset log."""
 
     def __init__(self, options: DurabilityOptions, prefix: str, reset: Reset) -> None:
         keys = Keys.of(prefix, reset.resource)
@@ -269,7 +268,7 @@ class PutReset(Call[None]):
         if word == b"changed":
             raise ReceiverError(self.resource, f"{self.resource!r}: the mark has just changed; inspect it and retry")
         if word != b"reset":
-            read_answer(self.resource, answer)  # raises what is the matter
+            read_answer(self.resource, answer)  # raises the matching error
         missing = self._unconfirmed()
         if missing is not None:
             raise ReceiverError(self.resource, f"{self.resource!r}: the mark was reset; {missing}")
@@ -284,14 +283,14 @@ class PutReset(Call[None]):
 
 
 class Question(Exchange[T]):
-    """What changes nothing: where no answer comes, nothing is unknown."""
+    """A read-only exchange, whose failure never leaves the outcome unknown."""
 
     def outcome(self, error: RedisError | ReceiverError) -> ReceiverError:
         return error if isinstance(error, ReceiverError) else read_failed(self, error)
 
 
 class ReadMark(Question[Mark | None]):
-    """The mark, as it is."""
+    """Reads a resource's mark."""
 
     def __init__(self, prefix: str, resource: str) -> None:
         super().__init__(resource, Keys.of(prefix, resource).mark)
@@ -306,8 +305,10 @@ class ReadMark(Question[Mark | None]):
 
 
 class CheckSpelling(Question[None]):
-    """Rejects a resource that has a mark under its unencoded name. Only a cluster needs it: there the function cannot
-    read that key, which is in another slot. It does not create such marks either, so the check has no race."""
+    """Rejects a resource that has a mark under its unencoded name.
+
+    Needed only on a cluster, where the function can neither read nor create that key, so there is no race.
+    """
 
     def __init__(self, prefix: str, resource: str, key: bytes) -> None:
         super().__init__(resource, key)
@@ -315,13 +316,13 @@ class CheckSpelling(Question[None]):
 
     @classmethod
     def before(cls, prefix: str, request: Request) -> CheckSpelling | None:
-        """The check that ``request`` needs, if any."""
+        """Return the check that ``request`` needs, if any."""
         key = None if request.claimed else unencoded_mark(prefix, request.resource)
         return None if key is None else cls(prefix, request.resource, key)
 
     def steps(self, server: Server, *, new_connection: bool) -> Steps[None]:
         [found] = yield from self._ask(pack(b"EXISTS", self.key))
-        if isinstance(found, NoPermissionError):  # a user who is restricted to the encoded keys
+        if isinstance(found, NoPermissionError):  # the ACL allows only the encoded keys
             return
         if isinstance(found, Exception):
             raise found
@@ -334,7 +335,7 @@ class CheckSpelling(Question[None]):
 
 
 class ReadSize(Question[int | None]):
-    """How many bytes of data there are, whoever they are from."""
+    """Reads the size of a resource's data in bytes, without a token check."""
 
     def __init__(self, prefix: str, resource: str) -> None:
         super().__init__(resource, Keys.of(prefix, resource).data)
@@ -343,19 +344,19 @@ class ReadSize(Question[int | None]):
         [size] = yield from self._ask(pack(b"STRLEN", self.key))
         if isinstance(size, ResponseError) and "WRONGTYPE" in str(size):
             [kind] = yield from self._ask(pack(b"TYPE", self.key))
-            read_answer(self.resource, [b"wrong-type", kind])  # raises it
+            read_answer(self.resource, [b"wrong-type", kind])  # raises StoreFailed
         if isinstance(size, Exception):
             raise size
         if isinstance(size, int) and size > 0:
             return size
-        [data] = yield from self._ask(pack(b"GET", self.key))  # is it empty, or not there?
+        [data] = yield from self._ask(pack(b"GET", self.key))  # STRLEN is 0 for both empty and missing keys
         if isinstance(data, Exception):
             raise data
         return len(data) if isinstance(data, bytes) else None
 
 
 class CheckServer(Exchange[None]):
-    """A look at a server's settings, whatever is known of it."""
+    """Checks a server's settings, ignoring cached results."""
 
     def __init__(self) -> None:
         super().__init__("", b"")
@@ -370,7 +371,7 @@ class CheckServer(Exchange[None]):
 
 
 def read_failed(exchange: Exchange[T], error: RedisError) -> ReceiverError:
-    """A read that was not answered is no unknown outcome: it has changed nothing."""
+    """Return the error for a failed read, which cannot have changed anything."""
     resource = exchange.resource
     known = translate(resource, error, unclear=exchange.unclear)
     return known or StoreFailed(resource, f"{resource!r}: the server did not respond; nothing was changed ({error})")

@@ -1,4 +1,4 @@
-"""RedisReceiver: the contract on a Redis or Valkey server."""
+"""The receiver for Redis and Valkey, and its handle."""
 
 from __future__ import annotations
 
@@ -155,7 +155,7 @@ class RedisReceiver(Receiver):
 
     def _check_health(self) -> None:
         for resource in health_resources(self._client, self._prefix):
-            trial_claim(self, resource, write=True)  # claims succeed at maxmemory, and need fewer permissions
+            trial_claim(self, resource, write=True)  # a claim alone succeeds at maxmemory or with fewer permissions
 
     def _handle(self, resource: str, stamps: Stamps) -> RedisHandle:
         allowed = AllowedKeys(self._prefix, resource, one_slot=isinstance(self._client, RedisCluster))

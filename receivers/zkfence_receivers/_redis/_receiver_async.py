@@ -1,4 +1,4 @@
-"""RedisReceiver: the contract on a Redis or Valkey server, for asyncio."""
+"""The asyncio receiver for Redis and Valkey, and its handle."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Retiring marks: the preconditions, the floors and the batches. retire.lua is the server's side."""
+"""Mark retirement in Redis: preconditions, floors and batched deletion. The server-side code is in retire.lua."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ UNCONFIRMED: Final = (
     "Redis cannot make earlier releases of zkfence obey a floor, and they would accept stale writes once marks are "
     "retired. Upgrade every client of this store, then confirm it with all_upgraded=True or --all-upgraded"
 )
-_BATCH: Final = b"200"  # keys that one SCAN examines
+_BATCH: Final = b"200"  # keys examined per SCAN call
 _WILDCARD: Final = re.compile(r"[*?\[\]\\]")
 
 
@@ -35,7 +35,7 @@ class ReadFloors(Question[dict[str, Token]]):
 
     def steps(self, server: Server, *, new_connection: bool) -> Steps[dict[str, Token]]:
         [text] = yield from self._ask(pack(b"GET", self.key))
-        if text is None or isinstance(text, NoPermissionError):  # `CheckRetirement` refuses while such a user exists
+        if text is None or isinstance(text, NoPermissionError):  # no floor is raised while an ACL hides this key
             return {}
         if isinstance(text, Exception):
             raise text
@@ -47,7 +47,7 @@ class ReadFloors(Question[dict[str, Token]]):
 
 
 class _Step(Exchange[Any]):
-    """A step of a retirement. Each is safe to repeat."""
+    """An idempotent step of mark retirement."""
 
     def __init__(self, options: DurabilityOptions, prefix: str) -> None:
         super().__init__("", floors_key(prefix))
@@ -66,15 +66,15 @@ class _Step(Exchange[Any]):
 
 
 class CheckRetirement(_Step):
-    """Refuses if some client could not read the floors. Such a client cannot tell whether there are any."""
+    """Fails if the server is a cluster node, or if a user can write marks but cannot read the floors."""
 
     def steps(self, server: Server, *, new_connection: bool) -> Steps[None]:
-        try:  # a client for a single server may be connected to a cluster node
+        try:  # a non-cluster client may be connected to a cluster node
             yield from self._command(b"EXISTS", self.key, *(Keys.of(self._prefix, name).mark for name in "ab"))
         except ClusterCrossSlotError:
             raise ReceiverError("", CLUSTER) from None
         except NoPermissionError:
-            pass  # the ACL check explains it
+            pass  # reported by the ACL check below
         try:
             users = yield from self._command(b"ACL", b"LIST")
         except ResponseError as error:
@@ -96,7 +96,7 @@ class CheckRetirement(_Step):
             )
 
     def _hides_floors(self, selector: str) -> bool:
-        """Whether ACL rules may allow writing a mark but not reading the floors. In doubt, they do."""
+        """Return whether ACL rules may allow writing a mark but not reading the floors. Errs towards ``True``."""
         start, writes = f"{self._prefix}:{{", False
         for access, pattern in re.findall(r"(?:^| )(%R|%W|%RW|)~(\S+)", selector.removesuffix(")")):
             if access != "%W" and re.fullmatch(_regex(pattern), self.key.decode()):
@@ -108,7 +108,7 @@ class CheckRetirement(_Step):
 
 
 def _regex(glob: str) -> str:
-    """Translate a Redis pattern. Character classes match nothing."""
+    """Translate a Redis glob pattern to a regular expression. Character classes match nothing."""
     special = {"*": ".*", "?": ".", "[": "(?!)"}
     return "".join(special.get(part) or re.escape(part[-1]) for part in re.findall(r"\\?.", glob))
 
@@ -119,7 +119,7 @@ class RaiseFloor(_Step):
         self._call = pack(b"EVAL", RAISE_FLOOR.source, b"1", self.key, locks.encode(), b"%d" % floor)
 
     def steps(self, server: Server, *, new_connection: bool) -> Steps[Token]:
-        yield from server.check("", anew=True)  # also replaces an older library, if the user may
+        yield from server.check("", anew=True)  # also replaces an older library, if permitted
         yield from self._check_library()
         wait = confirmation(self._options, server.waits_for_files) if self._options.replicas else b""
         answer, *confirmations = yield from self._ask(self._call + wait, 2 if wait else 1)
@@ -133,7 +133,7 @@ class RaiseFloor(_Step):
         return Token.parse(answer.decode())
 
     def _check_library(self) -> Steps[None]:
-        """Clients in other languages run whichever library is loaded."""
+        """Fail if the loaded library ignores floors, because clients in other languages would still call it."""
         try:
             revision = yield from ask_revision("")
         except ResponseError as error:
@@ -149,7 +149,7 @@ class RaiseFloor(_Step):
 
 
 class RetireBatch(_Step):
-    """Returns the next cursor and the number of marks deleted. With ``count_below``, they are only counted."""
+    """Deletes one batch of marks, or only counts them with ``count_below``. Returns the next cursor and the count."""
 
     def __init__(
         self, options: DurabilityOptions, prefix: str, locks: str, cursor: bytes, count_below: Token | None
@@ -163,6 +163,6 @@ class RetireBatch(_Step):
         cursor, marks = yield from self._command(b"SCAN", self._cursor, b"MATCH", pattern, b"COUNT", _BATCH)
         if not marks:
             return cursor, 0
-        # No wait for replicas: a deletion follows its floor in the replication stream, and losing it is harmless.
+        # No need to wait for replicas: deletions are replicated after their floor, and losing one is harmless.
         keys = [self.key, *marks]
         return cursor, (yield from self._command(b"EVAL", RETIRE.source, b"%d" % len(keys), *keys, *self._arguments))

@@ -1,4 +1,4 @@
-"""A user's Lua script as a fenced request. script.lua is the server's side."""
+"""Fenced execution of users' Lua scripts. The server-side code is in script.lua."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ class Scripts:
 
     def __init__(self, stamps: Stamps, allowed: AllowedKeys, encoder: Encoder) -> None:
         self._stamps, self._allowed, self._encoder = stamps, allowed, encoder
-        # Another process that counts from the same stamp must not have its call mistaken for a retry of ours.
+        # Keeps a call by another process with the same stamp from being mistaken for a retry.
         self._nonce = secrets.token_bytes(16)
 
     def prepare(
         self, source: Source, keys: Iterable[object], args: Iterable[object], retry: object
     ) -> Callable[[], Change]:
-        """Validate the arguments. Call the result under the grant's turn: it takes the request number."""
+        """Validate the arguments and return a request factory. Call the factory with the request lock held."""
         resource, stamps = self._allowed.resource, self._stamps
         text = source.script if isinstance(source, Script | AsyncScript) else source
         if not isinstance(text, str | bytes) or any(isinstance(each, str | bytes | int) for each in (keys, args)):
@@ -42,7 +42,7 @@ class Scripts:
         for name in names:
             if why := self._allowed.objection(name):
                 raise ReceiverError(resource, f"{resource!r}: {why}. Nothing was sent")
-        stamps.check()  # before the turn too: in a forked child it may never come
+        stamps.check()  # check before locking, which could deadlock after a fork
         if retry is not None:
             if not isinstance(retry, OutcomeUnknown) or (retry.resource, retry.stamp.token) != (resource, stamps.token):
                 raise ValueError("retry must be the OutcomeUnknown error that this handle raised for the script")
@@ -50,14 +50,17 @@ class Scripts:
                 why = "a script without a request number, such as a delegate's, could run twice if it were retried"
                 raise ReceiverError(resource, f"{resource!r}: {why}. Read the keys to find out whether it ran")
         script = fenced_script(code)
-        identity = [script.sha.encode(), self._nonce if stamps._may_collide else b""]  # only for the digest
+        identity = [script.sha.encode(), self._nonce if stamps._may_collide else b""]  # affects only the digest
         payload = pack_list([pack_list([*map(pack_text, each)]) for each in (names, values, identity)])
         return lambda: Change(
             resource, Action.CHANGE, retry.stamp if retry else stamps.take(), payload, True, tuple(names), script=script
         )
 
     def result(self, reply: Reply) -> Any:
-        """Return the script's result or raise its error. Call it after the turn: a failed script used its number."""
+        """Return the script's result or raise its error.
+
+        Call this after releasing the request lock, because a failed script still consumes its request number.
+        """
         assert isinstance(reply, ScriptReply)
         if reply.duplicate:
             self._stamps._note_duplicate(self._allowed.resource)

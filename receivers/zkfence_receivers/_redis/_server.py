@@ -1,4 +1,4 @@
-"""One server: checked when a connection is new, and called by functions or by scripts."""
+"""Per-server state: the check on new connections, and calls through FCALL or EVAL."""
 
 from __future__ import annotations
 
@@ -15,34 +15,33 @@ _WAITAOF: Final = (7, 2)
 _ATTEMPTS: Final = 7
 _FUNCTIONS: Final = {action: (b"FCALL", f"{NAME}_{action}".encode()) for action in SCRIPTS}
 
-# Sends a command that names a function or script, with the call's keys and arguments behind it; the call's answer comes
-# first. The second argument: whether the server can wait for its replicas' append-only files.
+# Sends a command prefix (FCALL, EVAL or EVALSHA) followed by the call's keys and arguments. The second argument selects
+# WAITAOF instead of WAIT. The first response belongs to the call.
 Send: TypeAlias = Callable[[Sequence[bytes], bool], Steps[Answers]]
 
 
 class Server:
-    """What is known of whichever server stands behind one pool of connections."""
+    """The cached capabilities of the server behind a connection pool."""
 
     def __init__(self, options: DurabilityOptions) -> None:
         self._options = options
         self._run_id: str | None = None
-        self._has_functions: bool | None = None  # None: not yet known
-        self._outdated = False  # the library may be one that ignores floors, and cannot be replaced
+        self._has_functions: bool | None = None  # None until checked
+        self._outdated = False  # the library may ignore floors and cannot be replaced
         self.waits_for_files = False
 
     def check(self, resource: str, *, anew: bool = False) -> Steps[None]:
-        """Look at the settings, which may have changed, and load the functions where the server is another one than
-        before, or ``anew`` says so.
+        """Check the settings, and load the functions if the server has changed or ``force`` is set.
 
-        Raises `UnsafeStore`, and `StoreFailed` where it cannot have the functions.
+        Raises `UnsafeStore` for unsafe settings, and `StoreFailed` if an unrelated library has the same name.
         """
         info: Info = {}
         if self._options.durability != "asserted" or self._options.replicas:
             info = yield from ask_info()
             run_id = info.get("run_id")
             same = run_id is not None and run_id == self._run_id and not anew
-            self._run_id = None  # until all of it is done
-            # A master without a file of its own, which only durability="asserted" permits, refuses to wait for others'.
+            self._run_id = None  # stays unset if the check fails
+            # WAITAOF fails on a master without an append-only file, which only durability="asserted" allows.
             self.waits_for_files = version(info) >= _WAITAOF and info.get("aof_enabled") != "0"
             if self._options.durability != "asserted":
                 yield from check_durability(resource, info, self._options)
@@ -55,10 +54,10 @@ class Server:
     def call(
         self, resource: str, action: str, send: Send, *, checked: bool, script: Script | None, floors: bytes | None
     ) -> Steps[Answers]:
-        """Call the function ``action``, or its script; the answers, of which the first is the call's.
+        """Call the function or script for ``action``, or a user's ``script``, and return the responses.
 
-        ``checked``: the server has just been checked. ``script``: a user's script to run instead. ``floors``: their
-        key, if a library that ignores them could admit the request. Such a library is used only while there are none.
+        ``checked`` means that the server was just checked. Pass the ``floors`` key if a library that ignores floors
+        could admit the request; such a library is then used only if that key does not exist.
         """
         send_source, reloaded, answers = False, False, []
         for _ in range(_ATTEMPTS):
@@ -92,17 +91,17 @@ class Server:
         return answers
 
     def _check_again(self, resource: str, checked: bool) -> Steps[None]:
-        """The server was started anew or emptied, or is another one."""
+        """Recheck a server that lost its code, because it may have been restarted, flushed or replaced."""
         if not checked:
             yield from self.check(resource, anew=True)
 
 
 def _may_exist(floors: bytes) -> Steps[bool]:
     [found] = yield Ask(pack(b"EXISTS", floors))
-    return found != 0 and not isinstance(found, NoPermissionError | AskError)  # as load_floors in core.lua
+    return found != 0 and not isinstance(found, NoPermissionError | AskError)  # matches load_floors in core.lua
 
 
 def _may_not_call(answer: ResponseError) -> bool:
-    """Whether FCALL itself is what the server does not know or permit: an older server, or a user's permissions."""
+    """Return whether FCALL is unsupported by the server or denied to the user."""
     text = str(answer).lower()
     return "fcall" in text and ("unknown command" in text or isinstance(answer, NoPermissionError))

@@ -1,4 +1,4 @@
-"""Does a server keep what it acknowledges? Its settings, which of them are refused, and what a receiver asks of it."""
+"""The durability check of a Redis server's persistence, eviction and replication settings."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ._wire import Ask, Steps, pack
 Durability = Literal["verified", "unverified", "asserted"]
 Info = Mapping[str, str]
 
-# What an acknowledged mark needs to survive a crash of the machine, and what is lost otherwise.
+# The settings needed for an acknowledged mark to survive a machine crash, and the risk of any other value.
 _REQUIRED: Final = {
     "appendonly": ("yes", "marks are lost when the server stops"),
     "appendfsync": (
@@ -25,20 +25,20 @@ _REQUIRED: Final = {
     "no-appendfsync-on-rewrite": ("no", "writes are not synced while the append-only file is rewritten"),
     "maxmemory-policy": ("noeviction", "marks can be evicted under memory pressure, which admits stale writers"),
 }
-_HARMLESS: Final = "volatile-"  # policies that evict only what expires, which no mark does
+_HARMLESS: Final = "volatile-"  # these policies evict only keys with a TTL, which marks never have
 _PATTERNS: Final = (b"*append*", b"maxmemory-policy")
 _LARGEST: Final = "proto-max-bulk-len"
 _OLDEST: Final = (6, 2)
-_PAUSE: Final = 0.1  # seconds between two looks whether the first append-only file is made …
-LOOKS: Final = 50  # … and how many there are: a new server's is done in a second
+_PAUSE: Final = 0.1  # seconds between checks for the first append-only file
+LOOKS: Final = 50  # a new server usually writes that file within a second
 _KNOW_BETTER: Final = 'To skip this check, pass durability="asserted" (?durability=asserted in a store URL)'
 
 
 @dataclass(slots=True)
 class DurabilityOptions:
-    """What a receiver asks of its servers, and what it has found out about all of them.
+    """A receiver's durability requirements, and the result of checking its servers.
 
-    ``replicas``: how many must have what was changed. ``replicas_timeout``: for how many seconds to wait for them.
+    ``replicas`` is the number of replicas that must confirm a change within ``replicas_timeout`` seconds.
     """
 
     durability: Durability
@@ -48,7 +48,7 @@ class DurabilityOptions:
 
     @classmethod
     def of(cls, durability: str, replicas: int, replicas_timeout: Duration) -> DurabilityOptions:
-        """From a receiver's arguments; raises ValueError and TypeError."""
+        """Build the options from a receiver's arguments. Raises `ValueError` or `TypeError`."""
         if durability not in ("verify", "asserted"):
             raise ValueError(f"durability must be 'verify' or 'asserted', got {durability!r}")
         if type(replicas) is not int or replicas < 0:
@@ -65,10 +65,9 @@ class DurabilityOptions:
 
 
 def check_durability(resource: str, info: Info, options: DurabilityOptions) -> Steps[None]:
-    """Look at the server's settings, and put into ``options`` what is known of them.
+    """Check the server's settings and record the result in ``options``.
 
-    Raises `UnsafeStore` where one is known to be wrong; warns where one cannot be found out, and about replicas that
-    are not waited for.
+    Raises `UnsafeStore` for an unsafe setting. Warns about unreadable settings and replicas that are not awaited.
     """
     findings = yield from ask_settings(info)
     if findings.problems:
@@ -88,7 +87,7 @@ def check_durability(resource: str, info: Info, options: DurabilityOptions) -> S
 
 
 def failover_risk(info: Info, awaited: int = 0) -> str | None:
-    """A warning if a failover can promote a replica that is not among the ``awaited`` ones."""
+    """Return a warning if a failover can promote a replica that is not among the ``awaited`` ones."""
     connected = int(info.get("connected_slaves", "0"))
     if connected <= awaited:
         return None
@@ -99,7 +98,7 @@ def failover_risk(info: Info, awaited: int = 0) -> str | None:
 
 
 class Findings:
-    """``problems``: sentences on what is known to be wrong. ``unknown``: settings that could not be read."""
+    """The result of a settings check: messages for the ``problems`` found, and the names of ``unknown`` settings."""
 
     def __init__(self, settings: Mapping[str, str], info: Info) -> None:
         self.problems = [
@@ -125,36 +124,38 @@ class Findings:
 
 
 def _makes_first_file(info: Info) -> bool:
-    """Whether a server may be making its first append-only file. Nothing of it counts before it is whole: a crash loses
-    everything. (INFO does not show it where the file was switched off and on again.)"""
+    """Return whether the server may be writing its first append-only file. A crash would then lose all data.
+
+    INFO does not reveal this state if ``appendonly`` was turned off and on again.
+    """
     making = "1" in (info.get("aof_rewrite_in_progress"), info.get("aof_rewrite_scheduled"))
     return making and info.get("aof_base_size") == "0"
 
 
 def version(info: Info) -> tuple[int, ...]:
-    """The server's version, Redis's where it is another kind; empty where it is unknown."""
+    """Return the major and minor Redis version that the server reports, or an empty tuple if unknown."""
     parts = info.get("redis_version", "").split(".")[:2]
     return tuple(int(part) for part in parts) if all(part.isdigit() for part in parts) else ()
 
 
 def ask_info(*, pause: float = 0.0) -> Steps[Info]:
-    """What INFO says; empty where it may not be asked. ``pause``: seconds to wait before."""
+    """Wait ``pause`` seconds, then return the fields of INFO. They are empty if the command is unavailable."""
     [answer] = yield Ask(pack(b"INFO"), pause=pause)
     if isinstance(answer, Exception):
-        if may_not_ask(answer):  # forbidden or renamed, as managed services do
+        if may_not_ask(answer):  # managed services often deny or rename INFO
             return {}
         raise answer
     return dict(line.split(":", 1) for line in _text(answer).splitlines() if ":" in line)
 
 
 def ask_settings(info: Info) -> Steps[Findings]:
-    """What is to be said of the server's settings. ``info``: what `ask_info` has found."""
+    """Read and evaluate the server's settings. ``info`` is the result of `read_info`."""
     for _ in range(LOOKS):
         if not _makes_first_file(info):
             break
         info = yield from ask_info(pause=_PAUSE)
     settings: dict[str, str] = {}
-    # INFO shows two of them even where CONFIG is forbidden.
+    # INFO reports these two settings even if CONFIG is denied.
     if "aof_enabled" in info:
         settings["appendonly"] = "yes" if info["aof_enabled"] == "1" else "no"
     if "maxmemory_policy" in info:
@@ -166,17 +167,17 @@ def ask_settings(info: Info) -> Steps[Findings]:
 
 
 def ask_largest_value(default: int) -> Steps[int]:
-    """How many bytes a value may have; ``default`` where it may not be asked."""
+    """Return the maximum size of a value in bytes, or ``default`` if CONFIG is unavailable."""
     [answer] = yield Ask(pack(b"CONFIG", b"GET", _LARGEST.encode()))
     return int(_config(answer).get(_LARGEST, default))
 
 
 def _config(answer: object) -> dict[str, str]:
     if isinstance(answer, Exception):
-        if may_not_ask(answer):  # forbidden or renamed, as managed services do
+        if may_not_ask(answer):  # managed services often deny or rename CONFIG
             return {}
         raise answer
-    if isinstance(answer, dict):  # RESP3
+    if isinstance(answer, dict):  # RESP3 returns a map
         return {_text(name): _text(value) for name, value in answer.items()}
     assert isinstance(answer, list)
     return {_text(name): _text(value) for name, value in zip(answer[::2], answer[1::2], strict=True)}

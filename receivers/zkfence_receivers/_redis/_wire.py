@@ -1,4 +1,4 @@
-"""Requests, responses and marks as bytes. docs/redis-protocol.md describes the calls, and core.lua the mark."""
+"""Encoding of requests, responses and marks. See docs/redis-protocol.md for the calls and core.lua for the mark."""
 
 from __future__ import annotations
 
@@ -16,10 +16,9 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Commands that are sent at once, and how many they are.
+    """``count`` packed commands that are sent together after a delay of ``pause`` seconds.
 
-    ``checked``: they are for a server that has been checked, so whoever sends them may remember that it has.
-    ``pause``: seconds to wait before they are sent.
+    ``checked`` means that the server has passed its check, which the sender may then cache for the connection.
     """
 
     packed: bytes
@@ -28,14 +27,14 @@ class Ask:
     pause: float = 0.0
 
 
-# A conversation with one server, as a generator: it yields what is to be sent, and is given the answers. So threads and
-# asyncio share it; `Connections` of `_connections` and `_connections_async` carry it out.
-Answers: TypeAlias = list[object]  # the server's error replies are among them, as exceptions
+# Protocol logic is written as generators that yield commands and receive responses, so that threads and asyncio can
+# share it. `Connections` performs the I/O.
+Answers: TypeAlias = list[object]  # includes error responses, as exceptions
 Steps: TypeAlias = Generator[Ask, Answers, T]
 
 
 def pack(*words: bytes) -> bytes:
-    """A command in Redis's protocol."""
+    """Encode a command as RESP."""
     return b"*%d\r\n%b" % (len(words), b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in words]))
 
 
@@ -48,7 +47,7 @@ _MODES: Final = {
 
 
 def arguments(request: Request) -> tuple[bytes, bytes, bytes]:
-    """Mode, sender and number."""
+    """Return the call's ``mode``, ``sender`` and ``number`` arguments."""
     stamp = request.stamp
     number = b"" if stamp.op is None else b"%d %b" % (stamp.op, request.digest.encode())
     return _MODES[stamp.mode, request.claimed], _sender(stamp.token, stamp.lock, stamp.holder), number
@@ -56,13 +55,13 @@ def arguments(request: Request) -> tuple[bytes, bytes, bytes]:
 
 @lru_cache(maxsize=1000)
 def _sender(token: int, lock: str, holder: str) -> bytes:
-    """Who sends a request, as the calls take it and marks have it."""
+    """Encode the sender of a request in the format used by calls and marks."""
     lock_bytes, holder_bytes = lock.encode(), holder.encode()
     return b"%d %d %d %b %b" % (token, len(lock_bytes), len(holder_bytes), lock_bytes, holder_bytes)
 
 
 _ADMITTED: Final = b"admitted"
-_WITH_REPLY: Final = frozenset({"read", "delete", "change"})  # their admission comes with one
+_WITH_REPLY: Final = frozenset({"read", "delete", "change"})  # actions that return a value when admitted
 _NOT_DONE: Final = frozenset(
     [verdict.value.encode() for verdict in Verdict if verdict is not Verdict.ADMITTED]
     + [b"mark-corrupt", b"wrong-type", b"invalid-token", b"invalid-stamp", b"invalid-request", b"not-done", b"changed"]
@@ -71,8 +70,7 @@ _NOT_DONE: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a call answered. ``mark`` is the present one, and is there where the request was not admitted; ``rest`` is
-    what follows the word where it was."""
+    """A parsed response, with the remaining values in ``rest`` if admitted and the current ``mark`` otherwise."""
 
     verdict: Verdict
     mark: Mark | None = None
@@ -84,14 +82,14 @@ _DONE: Final = Answer(Verdict.ADMITTED)
 
 
 def can_answer(answer: object, action: str) -> bool:
-    """Whether it can be the answer to a call of ``action``."""
+    """Return whether ``response`` has a valid shape for a call of ``action``."""
     if isinstance(answer, list):
         return bool(answer) and (answer[0] in _NOT_DONE or (answer[0] == _ADMITTED and action in _WITH_REPLY))
     return answer == (b"reset" if action == "reset" else _ADMITTED) and action not in _WITH_REPLY
 
 
 def read_answer(resource: str, answer: object) -> Answer:
-    """Raises `MarkCorrupt`, and `StoreFailed` where the request could not be judged."""
+    """Parse a call's response. Raises `MarkCorrupt`, or `StoreFailed` if the request or its data key is invalid."""
     if answer == _ADMITTED:
         return _DONE
     head, *rest = texts(answer)
@@ -117,7 +115,7 @@ def read_answer(resource: str, answer: object) -> Answer:
 
 
 def texts(answer: object) -> list[bytes | None]:
-    """A bulk string, or a flat list of them, as a list."""
+    """Convert a bulk string or a flat array to a list."""
     if isinstance(answer, bytes):
         return [answer]
     assert isinstance(answer, Iterable), f"a flat list was expected, not {answer!r}"
@@ -134,7 +132,7 @@ _REST: Final = re.compile(rb" ([^ ]+) ([^ ]+) ([^ ]+) (.*)", re.DOTALL)
 
 
 def write_mark(mark: Mark) -> bytes:
-    """The text that the server keeps."""
+    """Serialize a mark in the format that the server stores."""
     sender = _sender(mark.token, mark.lock, mark.holder)
     digest = mark.digest.encode() or b"-"
     written = b"-" if mark.written is None else b"=" if mark.written == mark.token else b"%d" % mark.written
@@ -143,7 +141,7 @@ def write_mark(mark: Mark) -> bytes:
 
 
 def read_mark(resource: str, text: bytes) -> Mark:
-    """Undo `write_mark`; raises `MarkCorrupt` for anything else, another format among it."""
+    """Parse a stored mark. Raises `MarkCorrupt` if it is malformed or in another format version."""
     version, blank, _ = text.partition(b" ")
     if blank and version.isdigit() and version != _FORMAT:
         raise MarkCorrupt(resource, f"its format is {version.decode()}, this library reads {_FORMAT.decode()}")
@@ -163,7 +161,7 @@ def read_mark(resource: str, text: bytes) -> Mark:
             Token.parse(written.decode()) if written else None,
             text[head.end() : lock_end].decode(),
             text[lock_end + 1 : holder_end].decode(),
-            int(Token.parse(op.decode())) if op != b"0" else 0,  # an op's text has the form of a token's
+            int(Token.parse(op.decode())) if op != b"0" else 0,  # an op has the same syntax as a token
             "" if digest == b"-" else digest.decode(),
             None if reply == b"-" else {b"+": reply[1:]}[reply[:1]],
         )
@@ -171,5 +169,5 @@ def read_mark(resource: str, text: bytes) -> Mark:
         raise MarkCorrupt(resource, f"it is not a mark: {error}") from error
     if write_mark(mark) != text:
         raise MarkCorrupt(resource, "it is not a mark")
-    # The rest of the rules stands where the other receivers' marks are read.
+    # Round-trip through JSON to apply the validation that all receivers share.
     return Mark.from_json(mark.to_json(), resource)

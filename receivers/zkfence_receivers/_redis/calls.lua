@@ -1,6 +1,6 @@
--- The calls on a resource's own data. 'allow-oom': may be called at maxmemory.
+-- The basic calls: claim, adopt, read, write, delete and reset. The 'allow-oom' flag permits a call at maxmemory.
 
--- What a key has that is no string, as an answer.
+-- Converts a WRONGTYPE error to a 'wrong-type' response. Other errors are returned unchanged.
 local function wrong_type(failed, key)
   if failed.err:find('WRONGTYPE', 1, true) then
     return {'wrong-type', redis.call('TYPE', key).ok}
@@ -20,8 +20,8 @@ local function claim(action)
         return wrong_type(size, keys[2])
       end
     end
-    -- A new holder must get through at maxmemory too. A function says so by its flag; a script may go on where it has
-    -- written already, and PERSIST of a key that never expires is a write that is allowed.
+    -- Claims must succeed at maxmemory. Functions have a flag for that, but a script may continue only after it has
+    -- written. PERSIST on a key without a TTL counts as a write and is allowed at maxmemory.
     redis.call('PERSIST', keys[1])
     return save(keys[1], after) or 'admitted'
   end
@@ -30,8 +30,8 @@ end
 define('claim', {'allow-oom'}, claim('claim'))
 define('adopt', {'allow-oom'}, claim('adopt'))
 
--- It is not flagged 'no-writes', although it is: a replica, or a master that has become one, may be behind. A script
--- has no flags, and is stopped there by a write that changes nothing.
+-- Deliberately not flagged 'no-writes', so that replicas, which may be stale, reject the call. Scripts have no flags
+-- and use a no-op write for the same effect.
 define('read', {'allow-oom'}, function(keys, argv)
   if IS_SCRIPT then
     redis.call('PERSIST', keys[1])
@@ -70,7 +70,7 @@ define('delete', {'allow-oom'}, function(keys, argv)
   if error_of(size) then
     return wrong_type(size, keys[2])
   end
-  -- The data first: where that fails, the mark must not say that it was done.
+  -- Delete the data first, so that the mark never records a failed deletion.
   local deleted = redis.pcall('DEL', keys[2])
   if error_of(deleted) then
     return deleted
@@ -84,8 +84,8 @@ define('delete', {'allow-oom'}, function(keys, argv)
 end)
 
 -- FCALL zkfence_1_reset 3 <…:mark> <…:data> <…:resets> <mark before> <mark after> <record>
--- The one way in which a mark goes down, offline and on record: both marks are texts of format 2, and the record is
--- appended to a list. Answers 'reset'; or, where the mark is another one and nothing was changed, [changed, mark].
+-- The only call that can lower a mark, for offline use. Both marks are in format 2, and the record is appended to a
+-- list. Returns 'reset', or [changed, mark] without changing anything if the current mark differs.
 define('reset', {}, function(keys, argv)
   local mark, corrupt = load(keys[1])
   if corrupt then
@@ -93,7 +93,7 @@ define('reset', {}, function(keys, argv)
   elseif not mark or mark.text ~= argv[1] then
     return {'changed', mark and mark.text}
   end
-  -- The record first: where that fails, nothing was reset.
+  -- Append the record first, so that no reset goes unlogged.
   local recorded = redis.pcall('RPUSH', keys[3], argv[3])
   if error_of(recorded) then
     return recorded

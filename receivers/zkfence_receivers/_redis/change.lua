@@ -1,21 +1,21 @@
 
 -- A pipeline: several commands under one check, applied completely or not at all. The Python client appends a plan to
--- the documented payload, [limit, commands], so that less is logged. Keys and commands are numbered from 1.
+-- the documented payload, [limit, commands], to reduce undo logging. Keys and commands are numbered from 1.
 --
---   expectations  [[key, type, command], ...]: the command would fail unless the key is absent or has this type
---   endangered    [key, ...]: the keys that are written before the risky command
---   risky         the last command that can fail although the expectations are met
---   uses          [[[key, ...], [written key, ...]], ...] of each command up to the risky one; since revision 7
+--   expectations   [[key, type, command], ...]: the command would fail unless the key is absent or has this type
+--   undo_keys      [key, ...]: the keys that are written before the last fallible command
+--   last_fallible  the last command that can fail even if the expectations are met
+--   uses           [[[key, ...], [written key, ...]], ...] of each command up to that one; since revision 7
 
 local EXACT = 9007199254740992
 local COUNTERS = {INCR = true, INCRBY = true, DECR = true, DECRBY = true}
 
--- The command that reads the integer which `command` returns, if there is one.
+-- Returns the command that reads back the integer result of `command`, if there is one.
 local function read_back_of(command)
   return COUNTERS[command[1]] and {'GET', command[2]} or command[1] == 'HINCRBY' and {'HGET', command[2], command[3]}
 end
 
--- What is wrong with the payload; nil where nothing is.
+-- Returns an error message if the payload is invalid, or nil.
 local function flaw_of(change, payload, mark)
   if type(change) ~= 'table' or type(change[1]) ~= 'number' or type(change[2]) ~= 'table' then
     return 'the payload must be MessagePack of [limit, [[name, argument, ...], ...]]'
@@ -26,7 +26,7 @@ local function flaw_of(change, payload, mark)
       return 'each command must be [name, argument, ...]'
     end
   end
-  if payload:find(mark, 1, true) then -- a quick look; it may be a part of an argument
+  if payload:find(mark, 1, true) then -- fast check; the match may be only a substring of an argument
     for _, command in ipairs(change[2]) do
       for _, argument in ipairs(command) do
         if argument == mark then
@@ -49,7 +49,7 @@ local function read_change(payload, keys)
   }
 end
 
--- The first command that would fail for a reason that can be seen now, and the reason.
+-- Checks key types and permissions. Returns the number of a command that would fail, and the reason.
 local function obstacle(change, keys)
   for _, expectation in ipairs(change.expectations) do
     local key, wanted, number = unpack(expectation)
@@ -58,7 +58,7 @@ local function obstacle(change, keys)
       return number, 'WRONGTYPE ' .. keys[key] .. ' holds a ' .. kind .. ', not a ' .. wanted
     end
   end
-  if redis.acl_check_cmd then -- it raises for an unknown command and, since Redis 8.6.2, for a wrong number of arguments
+  if redis.acl_check_cmd then -- raises for unknown commands and, since Redis 8.6.2, for a wrong number of arguments
     for number, command in ipairs(change.commands) do
       local valid, permitted = pcall(redis.acl_check_cmd, unpack(command))
       local read_back = read_back_of(command)
@@ -75,7 +75,7 @@ local function obstacle(change, keys)
   end
 end
 
--- The distinct values that `map` has for the items.
+-- Returns the distinct values that `map` has for the items.
 local function look_up(items, map)
   local found, seen = {}, {}
   for _, item in ipairs(items) do
@@ -87,8 +87,9 @@ local function look_up(items, map)
   return found
 end
 
--- For each command up to the last that can fail: its keys, and the written ones that must be logged. Without a plan,
--- every argument that names a key counts. Older servers cannot check permissions in advance, so any command can fail.
+-- Returns the keys of each command up to the last fallible one, and the written keys that must be logged. Without a
+-- plan, every argument that names a key counts. Older servers cannot check permissions in advance, so any command can
+-- fail.
 local function uses_of(change, keys)
   local planned, logged, uses = change.endangered and redis.acl_check_cmd, {}, {}
   for _, key in ipairs(planned and look_up(change.endangered, keys) or keys) do
@@ -102,7 +103,7 @@ local function uses_of(change, keys)
   return uses
 end
 
--- A reply, with texts for statuses. An integer that Lua has rounded is read back as text.
+-- Converts status replies to strings. An integer that Lua has rounded is read back as a string.
 local function exact(command, reply)
   if type(reply) == 'table' then
     for i = 1, #reply do
@@ -119,7 +120,7 @@ local function exact(command, reply)
   return reply
 end
 
--- Fills `replies`. If it raises, `log.current` is the number of the command that failed.
+-- Runs the commands and fills `replies`. If it raises, `log.current` is the number of the failed command.
 local function run(commands, uses, log, replies)
   local function execute(number, written)
     log.current = number

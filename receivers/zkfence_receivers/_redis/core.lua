@@ -1,39 +1,39 @@
--- The rule on the server: one stamped request is judged and carried out in one step. The rule is `admit` of
+-- The server-side admission rule, which checks and applies a request atomically. It mirrors `admit` in
 -- zkfence_receivers.words, and is tested against the same table, admit_vectors.json.
 --
--- `zkfence docs redis-protocol` describes the calls. Redis 7 and Valkey have them as the library zkfence_1; older
--- servers get one script for each, with the same keys, arguments and replies. A digest is any 1 to 64 bytes but spaces.
+-- `zkfence docs redis-protocol` describes the calls. Redis 7 and Valkey load them as the library zkfence_1; older
+-- servers get one script per call, with the same keys, arguments and replies. A digest is 1 to 64 non-space bytes.
 --
 -- THE MARK
 --
--- One string, so that a write stores mark and data by one MSET. Format 2:
+-- A single string, so that one MSET stores both mark and data. Format 2:
 --
 --   2 <sender> <number> <written> <reply>
 --
---   number    '0 -' where nothing was counted
---   written   the token of the last write; '=' where it is the sender's, '-' where there was none
---   reply     '+' and the reply's bytes, to the end; '-' where it was too large to keep
+--   number    '0 -' if no numbered request was applied
+--   written   the token of the last write; '=' if it is the sender's, '-' if there was none
+--   reply     '+' followed by the reply's bytes; '-' if it was too large to store
 --
--- A mark of any other format is refused.
+-- A mark in any other format is rejected.
 --
 -- THE FLOORS
 --
--- <prefix>:{}:floors is a JSON object of tokens by lock prefix. It is a string, so reading it needs no other command
--- than reading a mark. No resource has an empty name, so pipelines and scripts treat it as another resource's key.
+-- <prefix>:{}:floors is a JSON object of tokens by lock prefix. It is a string, so it is read with the same command
+-- as a mark. No resource has an empty name, so pipelines and scripts treat it as another resource's key.
 --
--- CALLS OF ONE'S OWN (calls.lua has the simple ones)
+-- ADDING A CALL (see calls.lua for examples)
 --
---   local after, answer = judge('change', keys, argv)
---     keys and argv are those of the call. `answer`: refused, or a duplicate: return it, having changed nothing. Otherwise
---     `after` is the text of the mark that has to stand in the end; false where there is none (a read).
+--   local after, response = judge('change', keys, argv)
+--     If `response` is set, the request is rejected or a duplicate: return it without changing anything. Otherwise
+--     `after` is the serialized mark to store, or false if there is none (a read).
 --   after = with_reply(after, argv, reply)
---     puts the request's reply into it, where the request is counted.
+--     Adds the reply to the mark if the request is numbered.
 --   local failed = save(keys[1], after)
---     stores it; the error to be returned, where that fails. After the data was changed, wrap it: half_done(failed).
+--     Stores the mark, and returns the error on failure. If the data was already changed, return half_done(failed).
 --   define('<action>', {<flags>}, function(keys, argv) … end)
---     makes it a call; the flags are those of functions, and scripts do without.
+--     Registers the call. The flags apply to functions and are ignored for scripts.
 --
--- While the library is loaded there are no globals: use pairs, redis.call and so on inside functions only.
+-- Globals are unavailable while the library is loading: use pairs, redis.call and so on only inside functions.
 
 local FORMAT = '2'
 local MAX_HEADS, MAX_KEPT = 1000, 1000
@@ -48,8 +48,8 @@ local PLAIN_WRITES = {write = true, ['write+'] = true}
 local CLAIMS = {claim = true, adopt = true}
 local CHANGES = {write = true, delete = true, change = true}
 
--- Tokens are decimal text, and are compared by length, then in two halves: a token does not fit into a Lua number,
--- and Lua compares text by the server's locale.
+-- Compares decimal tokens by length and then in two halves, because a token does not fit in a Lua number and string
+-- comparison depends on the server's locale.
 local function older(a, b)
   if #a ~= #b then
     return #a < #b
@@ -69,22 +69,22 @@ local function is_op(text)
   return text:find('^[1-9]%d*$') ~= nil and #text <= 16 and tonumber(text) <= MAX_OP
 end
 
--- Whether a digest begins at `at` and is all that follows.
+-- Returns whether the text from position `at` to the end is a valid digest.
 local function is_digest(text, at)
   return #text >= at and #text < at + MAX_DIGEST and not text:find(' ', at, true)
 end
 
--- The error of a pcall's result, where it is one.
+-- Returns the error message if the result of redis.pcall is an error.
 local function error_of(result)
   return type(result) == 'table' and result.err
 end
 
--- The text of an error that Lua's pcall caught: a string or a table, depending on the server.
+-- Returns the message of an error caught by Lua's pcall, which is a string or a table depending on the server.
 local function message_of(caught)
   return tostring(error_of(caught) or caught)
 end
 
--- Token, lock and holder of the sender that begins at `start`, and where it ends; nil where none does.
+-- Parses the sender at `start`. Returns its token, lock, holder and end position, or nil if it is malformed.
 local function sender_at(text, start)
   local token, locks, holders, at = text:match('^(%S+) (%d+) (%d+) ()', start)
   if not token or #locks > 9 or #holders > 9 then
@@ -101,8 +101,8 @@ local function sender_of(token, lock, holder)
   return token .. ' ' .. #lock .. ' ' .. #holder .. ' ' .. lock .. ' ' .. holder
 end
 
--- What a sender's marks begin with; nil for what is no sender. A library keeps those that it has seen last: to look
--- closer takes longer than all the rest.
+-- Returns the prefix of a sender's marks, or nil if the sender is invalid. The library caches recent senders, because
+-- validating one takes longer than the rest of a call.
 local heads, heads_kept = {}, 0
 local function head_of(sender)
   local head = heads[sender]
@@ -129,7 +129,7 @@ local function render(mark)
   return FORMAT .. ' ' .. sender .. ' ' .. number .. ' ' .. written .. ' ' .. mark.reply
 end
 
--- The mark, complete with its text; or nil and what is wrong with its fields.
+-- Validates the mark and returns it with `text` set, or returns nil and an error message.
 local function checked(mark)
   if not is_token(mark.token) or (mark.written ~= '' and not is_token(mark.written)) then
     return nil, 'it has an invalid token'
@@ -167,7 +167,7 @@ local function parse(text)
   return mark, flaw
 end
 
--- The mark as a table, nil where there is none; or nil and what is wrong with it.
+-- Returns the mark as a table, nil if it is missing, or nil and an error message if it is corrupt.
 local function load(key)
   local text = redis.pcall('GET', key)
   if not text then
@@ -177,14 +177,14 @@ local function load(key)
   elseif text.err:find('WRONGTYPE', 1, true) then
     return nil, 'its key does not hold a string'
   end
-  redis.call('GET', key) -- raises it
+  redis.call('GET', key) -- repeat without pcall to raise the error
 end
 
 local function namespace(lock)
   return lock:sub(1, (lock:find('/', 1, true) or #lock + 1) - 1)
 end
 
--- A copy of the mark with the request's token and holder.
+-- Returns a copy of the mark with the request's token and holder.
 local function raised(mark, request)
   local after = {token = request.token, lock = request.lock, holder = request.holder, written = '', reply = '+'}
   after.op, after.digest = '0', ''
@@ -200,7 +200,7 @@ local function raised(mark, request)
   return after
 end
 
--- Readers are stopped by writes only: a claim alone does not shut out those who read beside it.
+-- Only a newer write makes a reader stale. A newer claim does not, because readers share the lock.
 local function admit_reader(mark, request)
   if CHANGES[request.action] then
     return 'read-only'
@@ -229,7 +229,7 @@ local function admit_writer(mark, request)
   return 'admitted', after
 end
 
--- The verdict and, where the request is admitted and changes the mark, the mark that has to stand afterwards.
+-- Returns the verdict, and the new mark if the request is admitted and changes it.
 local function admit(mark, request, data_present)
   if not mark then
     if data_present and request.action ~= 'adopt' then
@@ -252,7 +252,7 @@ local function belong_together(keys)
   return keys[2] ~= nil and keys[2] == keys[1]:sub(1, -5) .. 'data' and keys[1]:sub(-5) == ':mark'
 end
 
--- The request as a table; or nil and an answer that says what is wrong with it.
+-- Returns the request as a table, or nil and an error response.
 local function read_request(action, keys, argv)
   local sender, number = argv[2], argv[3]
   if not belong_together(keys) then
@@ -288,8 +288,8 @@ local function decode(name)
   return (name:gsub('%%(%x%x)', function(hex) return string.char(tonumber(hex, 16)) end))
 end
 
--- Reads a key that the call did not declare; nil and the error, if any, when that fails. Every failed attempt would
--- count in the server's error statistics, so a cluster is remembered.
+-- Reads a key that the call did not declare. On failure, returns nil and the error, if any. Cluster mode is cached,
+-- because every failed attempt would count in the server's error statistics.
 local clustered = false
 local function peek(command, key)
   if clustered or redis.acl_check_cmd and not redis.acl_check_cmd(command, key) then
@@ -303,13 +303,13 @@ local function peek(command, key)
   return found
 end
 
--- nil if the key cannot be read.
+-- Returns whether the key exists, or nil if it cannot be read.
 local function exists(key)
   local found = peek('EXISTS', key)
   return found and found == 1
 end
 
--- The key of a mark under the unencoded name that this call has to respect, if any; or nil and why the call is rejected.
+-- Returns the key of an unencoded mark that also applies to this call, if any, or nil and a reason to reject the call.
 local function check_spelling(key)
   local prefix, name = key:match('^([^{]*:{)(.+)}:mark$')
   if not name or name:find('^[A-Za-z0-9_~-][A-Za-z0-9_~.-]*$') then
@@ -323,7 +323,8 @@ local function check_spelling(key)
       return nil, 'the resource name must be percent-encoded: use ' .. right .. 'mark and ' .. right
         .. 'data. If the keys of this call exist, move them first (zkfence docs redis-protocol)'
     end
-  elseif exists(unencoded .. 'mark') and encode(decode(plain)) ~= plain then -- otherwise it is another resource's mark
+  -- if valid as an encoded name, it is another resource's
+  elseif exists(unencoded .. 'mark') and encode(decode(plain)) ~= plain then
     if exists(unencoded .. 'data') ~= false then
       return nil, 'another client stores this resource in ' .. unencoded .. 'data. Stop it, rename that key to ' .. right
         .. 'data, and make it use the encoded name (zkfence docs redis-protocol)'
@@ -332,7 +333,8 @@ local function check_spelling(key)
   end
 end
 
--- The mark that rejects every token which `mark` or the mark in `key` rejects; or nil and why there is none.
+-- Merges `mark` with the mark in `key` so that every token either rejects stays rejected. Returns nil and why on
+-- failure.
 local function merged(mark, key)
   local other, corrupt = load(key)
   if not (mark and other) then
@@ -348,8 +350,8 @@ local function merged(mark, key)
   return checked(mark)
 end
 
--- The floors by lock prefix; nil if the key is out of reach, with a reason if that must fail the request. A cluster has
--- no floors, and none is raised while an ACL hides the key. For ACLs that change later, a library remembers the keys
+-- Returns the floors by lock prefix, or nil if the key is unreadable, with a reason if the request must fail. A cluster
+-- has no floors, and none is raised while an ACL hides the key. In case ACLs change later, the library caches the keys
 -- in which any user has found floors.
 local has_floors = {}
 local function load_floors(key)
@@ -371,7 +373,7 @@ local function load_floors(key)
   return floors
 end
 
--- The highest floor that applies to the lock, if any; or nil and why the request must fail.
+-- Returns the highest floor that applies to the lock, if any, or nil and a reason to fail the request.
 local function floor_of(mark_key, lock)
   local floors, corrupt = load_floors(mark_key:match('^[^{]*') .. '{}:floors')
   local highest
@@ -401,15 +403,16 @@ local function judge_in_full(action, keys, argv, unencoded)
   end
   local data_present = not mark and redis.call('EXISTS', keys[2]) == 1
   if request.mode.claimed and behind and not data_present then
-    if request.floor and older(request.token, request.floor) then -- retired, and perhaps claimed under another lock since
+    -- the mark was retired, and another lock may have claimed it since
+    if request.floor and older(request.token, request.floor) then
       return nil, {'stale-token', false, request.floor}
     end
     return nil, {'mark-corrupt', 'the store has forgotten a claim that it had acknowledged'}
   end
   local verdict, after = admit(mark, request, data_present)
   if verdict == 'duplicate' then
-    -- The same again, so that whoever waits for replicas behind this call (WAIT counts from a connection's last write)
-    -- waits for those of the first copy.
+    -- Rewrite the unchanged mark. WAIT covers only the connection's last write, so this makes it cover the first
+    -- attempt too.
     redis.pcall('SET', keys[1], mark.text)
   end
   if verdict == 'stale-token' and not mark then
@@ -425,8 +428,8 @@ local function judge_in_full(action, keys, argv, unencoded)
   return after and render(after) or mark and mark.text or false
 end
 
--- The mark's text after the next change of the holder who made the last one, found without taking the mark apart; nil
--- where it is not as simple as that. `head`: what the holder's marks begin with.
+-- Fast path for consecutive changes by one holder: returns the next mark without parsing the current one, or nil if the
+-- full check is needed. `head` is the prefix of that holder's marks.
 local function next_mark(text, head, number)
   if text:find(head, 1, true) ~= 1 then
     return nil
@@ -457,7 +460,7 @@ local function judge(action, keys, argv)
   return judge_in_full(action, keys, argv)
 end
 
--- A counted request's mark ends with an empty reply.
+-- Stores the reply in the mark of a numbered request, which ends with an empty reply field.
 local function with_reply(after, argv, reply)
   if argv[3] == '' then
     return after
@@ -472,8 +475,8 @@ local function save(key, after)
   return error_of(saved) and saved
 end
 
--- Whether the server takes no writes at all. It says so to a script's first write only (functions are not even begun),
--- so that nothing was changed before it.
+-- Returns whether the error means that the server rejects all writes. It is raised at a script's first write, or before
+-- a function starts, so nothing has been changed.
 local function takes_no_writes(err)
   for _, code in ipairs({'OOM', 'READONLY', 'MISCONF', 'NOREPLICAS'}) do
     if err:find(code .. ' ', 1, true) == 1 or err:find('^@user_script: ?%d+: %-' .. code .. ' ') then
@@ -483,8 +486,8 @@ local function takes_no_writes(err)
   return false
 end
 
--- The error for a change whose mark could not be stored: that it was made nevertheless, where it was. Memory and types
--- were seen to before; what is left is a user who may change the data and not SET.
+-- Returns the error for a change that was applied but whose mark could not be stored. Memory and key types were checked
+-- earlier, so the remaining cause is an ACL that allows the change but not SET.
 local function half_done(failed)
   if takes_no_writes(failed.err) then
     return failed

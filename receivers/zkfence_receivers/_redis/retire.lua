@@ -1,7 +1,7 @@
 
--- Retiring marks. These calls are sent as scripts, and are not part of the library.
+-- Mark retirement. These calls are sent as scripts, and are not part of the library.
 
--- KEYS: the floors. ARGV: the prefix and the floor. Returns the floor in force.
+-- KEYS: the floors. ARGV: the prefix and the floor. Returns the effective floor.
 define('floor', {}, function(keys, argv)
   local floors, corrupt = load_floors(keys[1])
   if not floors then
@@ -9,12 +9,12 @@ define('floor', {}, function(keys, argv)
   elseif older(floors[argv[1]] or '', argv[2]) then
     floors[argv[1]] = argv[2]
   end
-  redis.call('PERSIST', keys[1]) -- lets the script continue at maxmemory, which retiring relieves
-  redis.call('SET', keys[1], cjson.encode(floors)) -- even if unchanged, so that WAIT covers an earlier attempt
+  redis.call('PERSIST', keys[1]) -- lets the script continue at maxmemory, since retiring frees memory
+  redis.call('SET', keys[1], cjson.encode(floors)) -- write even if unchanged, so that WAIT covers an earlier attempt
   return floors[argv[1]]
 end)
 
--- KEYS: the floors, then marks. ARGV: the prefix and, to only count, a floor. Returns the number of marks.
+-- KEYS: the floors, then marks. ARGV: the prefix and, for a dry run, a floor. Returns the number of marks.
 define('retire', {}, function(keys, argv)
   local prefix, count = argv[1], 0
   local floor = argv[2] or (load_floors(keys[1]) or {})[prefix]
@@ -24,7 +24,7 @@ define('retire', {}, function(keys, argv)
   for i = 2, #keys do
     local mark = load(keys[i])
     if mark and mark.lock:sub(1, #prefix) == prefix and older(mark.token, floor) then
-      -- If both spellings of a name have a mark, the remaining one could be lower, and would hide the floor.
+      -- Skip names with both an encoded and an unencoded mark: the remaining one could be lower and hide the floor.
       local unencoded, misspelled = check_spelling(keys[i])
       if not (unencoded or misspelled) and redis.call('EXISTS', keys[i]:sub(1, -5) .. 'data') == 0 then
         count = count + (argv[2] and 1 or redis.call('DEL', keys[i]))

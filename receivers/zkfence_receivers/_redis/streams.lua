@@ -12,7 +12,7 @@ local function stream_id(text)
   return natural(time or text), natural(sequence or '0')
 end
 
--- The position of the first argument after the options of XADD or XTRIM.
+-- Returns the position of the first argument after the options of XADD or XTRIM.
 local function skip_options(c)
   local at, threshold = 3, c[3] == 'MAXLEN' and natural or c[3] == 'MINID' and stream_id
   if threshold then
@@ -57,7 +57,7 @@ local function validate(c, last)
   end
 end
 
--- The set of streams whose commands can be postponed. `uses` is as in change.lua.
+-- Returns the set of streams whose commands can be postponed. `uses` is described in change.lua.
 local function postponable(log, commands, uses)
   local streams = {}
   for number, use in ipairs(uses) do

@@ -2,9 +2,9 @@
 -- The undo log of a pipeline. Redis has no rollback, so before a command runs, the steps that reverse it are logged:
 -- a RESTORE for a small key, and inverse commands for the affected members of a large one.
 
-local SMALL, MAX_REINSERTED = 1024, 100 -- bytes; list elements, each of which takes a scan to put back
+local SMALL, MAX_REINSERTED = 1024, 100 -- limits in bytes and in list elements (each reinsertion scans the list)
 
--- The command as a table. Raises unless the user may run it: a rollback must not fail halfway.
+-- Returns the command as a table. Raises unless the user may run it, because a rollback must not fail halfway.
 local function permitted(...)
   local command = {...}
   for i, word in ipairs(command) do
@@ -25,10 +25,10 @@ local function now()
   return time[1] * 1000 + math.floor(time[2] / 1000)
 end
 
--- When a key expires, in milliseconds since 1970; 0 if it does not.
+-- Returns a key's expiry time in Unix milliseconds, or 0 if it has none.
 local function expiry(key)
   local at = redis.pcall('PEXPIRETIME', key)
-  if error_of(at) then -- older servers
+  if error_of(at) then -- PEXPIRETIME requires Redis 7
     local left = query('PTTL', key)
     at = left < 0 and left or now() + left
   end
@@ -68,7 +68,7 @@ local function score_range(read)
   return function(key, c, add) scores(key, query(read, key, c[3], c[4]), add) end
 end
 
--- The side and the count of LMPOP and ZMPOP.
+-- Returns the side and count arguments of LMPOP or ZMPOP.
 local function pop_options(c)
   return c[c[2] + 3]:upper(), c[c[2] + 5]
 end
@@ -107,7 +107,7 @@ local function bytes(key, add, first, count)
   end
 end
 
--- Every entry of the log restores the expiry, so there is nothing to add unless the command deletes the key.
+-- Every log entry restores the expiry, so nothing needs to be added. Raises if the command could delete the key.
 local function expires(key, c)
   assert(c[3] * (c[1]:find('^P') and 1 or 1000) - (c[1]:find('AT$') and now() or 0) >= 1000)
 end
@@ -136,7 +136,7 @@ local INVERSES = {
     popped(key, add, 'LEFT', head)
     popped(key, add, 'RIGHT', math.min(last < 0 and -last - 1 or length - last - 1, length - head))
   end,
-  -- Lists insert and remove by value only, so these two first put a unique placeholder at the index.
+  -- LINSERT and LREM work by value, not by index, so their inverses first store a unique placeholder at the index.
   LINSERT = function(key, c, add, placeholder)
     for _, at in ipairs(query('LPOS', key, c[4], 'COUNT', 1)) do
       add('LSET', key, c[3]:upper() == 'AFTER' and at + 1 or at, placeholder)
@@ -147,7 +147,7 @@ local INVERSES = {
     local found = query('LPOS', key, c[4], 'RANK', tonumber(c[3]) < 0 and -1 or 1, 'COUNT', math.abs(c[3]))
     assert(#found <= MAX_REINSERTED)
     table.sort(found)
-    add('LPUSH', key, '') -- gives the first element a predecessor too
+    add('LPUSH', key, '') -- temporary head, so that the first element has a predecessor
     for _, at in ipairs(found) do
       add('LSET', key, at, placeholder)
       add('LINSERT', key, 'AFTER', placeholder, c[4])
@@ -169,8 +169,8 @@ local INVERSES = {
 }
 local SEVERAL_KEYS = {SMOVE = true, LMOVE = true, RPOPLPUSH = true, LMPOP = true, ZMPOP = true}
 
--- Copying a small key is cheaper than reading its members. Servers before Redis 7 always copy, because they cannot
--- check whether the user may run the inverse commands. Also returns the key's estimated size.
+-- Returns whether to log inverse commands instead of a copy, and the key's estimated size. Small keys are cheaper to
+-- copy. Servers before Redis 7 always copy, because they cannot check the permissions for the inverse commands.
 local function is_large(log, key)
   -- MEMORY USAGE also counts a key that has expired but is not yet reclaimed, and the inverses need the key to exist.
   local memory = query('EXISTS', key) == 1 and query('MEMORY', 'USAGE', key) or 0
@@ -188,7 +188,7 @@ local function inverse_of(key, command, placeholder)
   return steps
 end
 
--- Logs how to reverse what the command with this number does to `key`. Raises if that is not possible.
+-- Logs the steps that reverse the command's effect on `key`. Raises if that is not possible.
 local function record(log, key, command, number)
   local hint, only_a_value = '', INVERSES[command[1]] and not SEVERAL_KEYS[command[1]] and key ~= command[2]
   if log.copied[key] or only_a_value then
@@ -200,7 +200,7 @@ local function record(log, key, command, number)
     if found then
       return table.insert(log, {steps = steps, reverses = number})
     elseif message_of(steps):find('^WRONGTYPE') then
-      return -- the command cannot change this key either
+      return -- the command itself will not change a key of this type
     end
     hint = message_of(steps):find('^%u+ ') and ' (' .. message_of(steps) .. ')' or ''
   end
@@ -214,7 +214,7 @@ local function record(log, key, command, number)
   table.insert(log, {steps = {step}})
 end
 
--- A step with `late` runs once for each value that this function returns, with that value as its third word.
+-- Replays the log in reverse. A step with a `late` function runs once per value it returns, as the step's third word.
 local function roll_back(log, replies)
   for i = #log, 1, -1 do
     local number = log[i].reverses

@@ -1,4 +1,4 @@
-"""open_receiver: a receiver and its client from a store URL."""
+"""Creation of a receiver and its client from a store URL."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def open_receiver(url: str | os.PathLike[str]) -> Receiver:
 
 
 def open_url(url: StoreUrl, *, verify: bool = True) -> Receiver:
-    """With ``verify=False``, a store is not rejected for its durability settings."""
+    """Open the receiver for a parsed URL. ``verify=False`` skips the durability check."""
     kind = receiver_class(url.kind)
     options = dict(url.options)  # the functions below remove the client's options, and the receiver gets the rest
     if not verify and url.kind != "gateway":
@@ -78,14 +78,14 @@ def open_url(url: StoreUrl, *, verify: bool = True) -> Receiver:
             options.update(key=gateway_key(options.pop("key_file", None)), tls=_tls(options))
         receiver: Receiver = kind(*arguments, **options)
         if url.kind in ("redis", "s3"):
-            # Not a subclass: metrics are labelled with the name of the receiver's class.
+            # Patch the instance instead of subclassing, because metrics are labelled with the class name.
             clients.callback(receiver.close)
             receiver.close = clients.pop_all().close  # type: ignore[method-assign]
         return receiver
 
 
 def receiver_class(kind: str) -> Any:
-    """Raises an `ImportError` that names the missing extra."""
+    """Return the receiver class for a kind of store. Raises an `ImportError` that names the missing extra."""
     return getattr(import_module("zkfence_receivers"), _RECEIVERS[kind])
 
 
@@ -129,13 +129,14 @@ def _s3_client(options: dict[str, Any]) -> Any:
 
     endpoint, region = options.pop("endpoint_url", None), options.pop("region", None)
     try:
-        return boto3.Session().client("s3", endpoint_url=endpoint, region_name=region)  # the default one is shared
+        # boto3's default session is shared
+        return boto3.Session().client("s3", endpoint_url=endpoint, region_name=region)
     except BotoCoreError as error:
         raise ValueError(f"{type(error).__name__}: {error}") from error
 
 
 def _obstore(bucket: str, endpoint: str | None, *, azure: bool) -> object:
-    import_module("zkfence_receivers._object_store._obstore")  # reports which extra is missing
+    import_module("zkfence_receivers._object_store._obstore")  # raises an ImportError that names the missing extra
     from obstore.exceptions import BaseError
     from obstore.store import AzureStore, GCSStore
 

@@ -1,4 +1,4 @@
-"""StoreUrl: the kind of store that a URL names, its address and its options. No message contains a secret."""
+"""Parsing and validation of store URLs. Error messages never include secrets."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _SCHEMES: Final = {
     "objects": ("az://", "gs://"),
     "gateway": ("http://", "https://"),
     "file": ("file://", "file:"),
-    "sqlite": ("sqlite:///", "sqlite:"),  # SQLAlchemy's three slashes too
+    "sqlite": ("sqlite:///", "sqlite:"),  # also accept SQLAlchemy's three-slash form
 }
 _OPTIONS: Final = {
     "redis": "prefix durability replicas replicas_timeout password_file cluster sentinel sentinel_username "
@@ -99,7 +99,7 @@ class StoreUrl:
     def _take_options(self, query: str) -> dict[str, str]:
         """Fill `options`, and return the driver's pairs unchanged: each driver decodes them differently."""
         own = _OPTIONS[self.kind].split()
-        if re.search(rf"[?;,#\s]({'|'.join(own)})=", query):  # it would become a part of the previous value
+        if re.search(rf"[?;,#\s]({'|'.join(own)})=", query):  # the option would be parsed as part of the previous value
             raise ValueError("malformed store URL: separate options with &")
         for_driver: dict[str, str] = {}
         for number, pair in enumerate(filter(None, query.split("&")), 1):
@@ -109,9 +109,9 @@ class StoreUrl:
             if name in own:
                 self.options[name] = _value(name, value)
                 continue
-            with suppress(ImportError):  # opening the store reports which extra is missing
+            with suppress(ImportError):  # a missing driver is reported when the store is opened
                 if name not in (theirs := _driver_options(self.kind)):
-                    # After an unescaped ? or & in a password, the name would be a part of that password.
+                    # Do not echo the name if it could be part of a password with an unescaped ? or &.
                     risky = "@" in query or any("password" in each for each in for_driver) or not name.isidentifier()
                     near = get_close_matches(name, [*own, *theirs], 1)
                     raise ValueError(
@@ -161,19 +161,20 @@ def masked(url: str) -> str:
         scheme, separator, _ = url.partition("://")
         return f"{scheme}://…" if separator else "…"
     scheme, user, password, place, options = match.groups()
-    known = f"{user}:***@" if password else "***@" if user else ""  # redis-cli takes a name alone for the password
-    return f"{scheme}{known}{place}{'?…' if options else ''}"  # options can have a password too
+    known = f"{user}:***@" if password else "***@" if user else ""  # redis-cli treats a lone user name as the password
+    return f"{scheme}{known}{place}{'?…' if options else ''}"  # the query may also contain a password
 
 
 def _check(text: str, kind: str) -> None:
-    """Reject stray text: as part of a prefix or a path, it would select another store."""
+    """Reject stray text, which would select a different store if it became part of a prefix or path."""
     if kind in ("file", "sqlite"):
         name, path = text.partition("?")[0].rpartition("/")[2], Path(_split(text, kind)[0])
         meant = re.sub(r"\s[#;].*", "", path.name).strip()
-        # An existing store may have any name, unless an earlier release may have created it next to the intended one.
+        # Accept any name that exists, unless an earlier release may have created it by mistake next to the real store.
         if not os.path.exists(path) or (meant != path.name and meant and os.path.exists(path.parent / meant)):  # noqa: PTH110
             check_text(name if "/" in text else re.sub(r"^(file|sqlite):", "", name), "the store URL", _ESCAPE)
-    elif kind != "postgres" or "://" in text.partition("=")[0]:  # libpq checks key=value strings, which have quotes
+    # key=value strings may contain quotes; libpq validates them
+    elif kind != "postgres" or "://" in text.partition("=")[0]:
         check_text(_PASSWORDS.sub("x", text), "the store URL", _ESCAPE)
 
 

@@ -1,4 +1,4 @@
-"""The redis-py client for a store URL: a single server, a cluster, or the master that Sentinel names."""
+"""Creation of the redis-py client for a store URL: standalone, cluster or Sentinel."""
 
 # mypy: allow-untyped-calls, no-warn-return-any
 
@@ -27,9 +27,9 @@ DRIVER_OPTIONS: Final = {"max_connections"}.union(
     *(inspect.signature(kind).parameters for kind in SSLConnection.__mro__)
 ) - {"args", "kwargs"}
 _CREDENTIALS: Final = re.compile(r"(?<=://)[^/?]*@|(?<=[?&])(?:username|password)=[^&]*")
-_TIMEOUT: Final = 10.0  # seconds for a response
+_TIMEOUT: Final = 10.0  # response timeout in seconds
 _CONNECT_TIMEOUT: Final = 5.0  # below the timeout of `zkfence check`, so that it can report the cause
-_SENTINEL_TIMEOUT: Final = 2.0  # there are others to try
+_SENTINEL_TIMEOUT: Final = 2.0  # short, because the next Sentinel can be tried
 
 
 def connect(address: str, password: Secret | None, options: dict[str, Any], clients: ExitStack) -> Redis | RedisCluster:
@@ -65,7 +65,7 @@ def connect(address: str, password: Secret | None, options: dict[str, Any], clie
         raise ValueError("add sentinel=MASTER_NAME to the store URL, or cluster=true if the hosts are cluster nodes")
     try:
         if cluster is None:
-            quick = settings | {"socket_timeout": settings["socket_connect_timeout"]}  # it limits the TLS handshake
+            quick = settings | {"socket_timeout": settings["socket_connect_timeout"]}  # also limits the TLS handshake
             with Redis.from_url(first, **quick) as node, suppress(ResponseError):  # INFO may be denied
                 cluster = node.info("cluster").get("cluster_enabled") == 1
         if not cluster:
@@ -121,7 +121,7 @@ def _master(
 
 
 class _Credentials(CredentialProvider):
-    """redis-py calls it for each new connection, for which it also reads the certificate files."""
+    """Provides the current password. redis-py requests it for each new connection."""
 
     def __init__(self, user: str | None, password: Secret) -> None:
         self._user, self._password = user, Renewable(password)
@@ -131,7 +131,7 @@ class _Credentials(CredentialProvider):
 
 
 class _Sentinel(Sentinel):
-    """Reports why no master was found. redis-py's message omits the causes and lists the connection settings."""
+    """A Sentinel client that reports why no master was found, instead of listing its connection settings."""
 
     def discover_master(self, service_name: str) -> tuple[str, int]:
         failures = []

@@ -1,12 +1,12 @@
-"""Which of Redis' commands may be in a fenced pipeline, where their keys are, and which of them cannot fail.
+"""The commands allowed in a fenced pipeline, their key positions, and the arguments with which they cannot fail.
 
-`COMMANDS` has to follow Redis' releases: what it does not have is refused, so a new command is missing until it is
-there. To add one, look at ``COMMAND INFO name`` on a server that has it, and put its name into the line for its key's
-type and for what it writes, or make a new line where its keys are elsewhere. Give it patterns of arguments only if it
-surely cannot fail with them; without any it is right too, and dearer, because it is kept what the pipeline would have
-to undo. Leave out what waits, what finds its keys by itself, and what leaves the database. Then give it a step in
-``ALL_KINDS`` of test_pipeline.py, which compares it with redis-py's own pipeline. A command that changes part of a
-collection also needs an entry in ``INVERSES`` of undo.lua; otherwise the whole key is copied.
+Commands missing from `COMMANDS` are rejected, so the table must track Redis releases. To add a command:
+
+1. Run ``COMMAND INFO name``, and add the name to the row with the same key type, key positions and written keys.
+   Omit commands that block, access undeclared keys or use another database.
+2. Add argument patterns only if it cannot fail with them. Omitting them is safe, but costs undo logging.
+3. Add a step to ``ALL_KINDS`` in test_pipeline.py, which compares the results with redis-py's pipeline.
+4. If it changes part of a collection, add it to ``INVERSES`` in undo.lua. Otherwise the whole key is copied.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from typing import Final, Literal
 
 from ._msgpack import pack_text
 
-Arguments = Sequence[bytes]  # what follows the command's name
+Arguments = Sequence[bytes]  # excludes the command name
 
 INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,17}")
 _LETTERS: Final = {
     "i": INTEGER,
     "f": re.compile(rb"[-+]?[0-9]{1,20}(\.[0-9]{1,30})?([eE][-+]?[0-9]{1,2})?"),
-    "t": re.compile(rb"0|-?[1-9][0-9]{0,14}"),  # no overflow, neither in seconds nor in milliseconds
+    "t": re.compile(rb"0|-?[1-9][0-9]{0,14}"),  # cannot overflow as seconds or milliseconds
     "p": re.compile(rb"[1-9][0-9]{0,14}"),
     "N": re.compile(rb"NX"),
     "X": re.compile(rb"XX"),
@@ -36,9 +36,10 @@ _LETTERS: Final = {
 
 
 class ArgumentPattern:
-    """One letter for each argument, those in brackets at the end once or more: ``v[fv]`` for ``ZADD key score member``.
+    """An argument pattern with one letter per argument, such as ``v[fv]`` for ``ZADD key score member``.
 
-    v: anything, i: an integer, f: a number, t: a time, p: a time above 0; capitals: words.
+    A trailing group in brackets occurs one or more times. The letters are v (any value), i (integer), f (number), t
+    (time) and p (positive time). Capitals stand for keywords.
     """
 
     def __init__(self, text: str) -> None:
@@ -62,17 +63,17 @@ class ArgumentPattern:
 Keys = Callable[[Arguments], Sequence[bytes]]
 Writes = Literal["none", "first", "second", "all"]
 
-NONE: Final = "none"  # the key is not there, as TYPE says
+NONE: Final = "none"  # the result of TYPE for a missing key
 UNKNOWN: Final = "unknown"
 
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """``kind``: the type that its key must have, if it is there, and has afterwards; ``None`` where any will do.
+    """The key positions and type constraints of a command.
 
-    ``after``: what the written keys are afterwards, where ``kind`` does not say it; ``None``: what they were.
-    ``patterns``: of arguments with which it cannot fail on such a key, nor answer an integer above 2**53; none: it can
-    always fail.
+    ``kind`` is the type that its key must have if it exists, and has afterwards; ``None`` accepts any type. In that
+    case ``after`` is the resulting type of the written keys, or ``None`` if unchanged. ``patterns`` match the arguments
+    with which the command can neither fail nor return an integer above 2**53.
     """
 
     keys: Keys
@@ -82,7 +83,7 @@ class Command:
     patterns: tuple[ArgumentPattern, ...] = ()
 
     def written(self, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """Those of its keys that it may change."""
+        """Return the subset of ``keys`` that the command may change."""
         match self.writes:
             case "all":
                 return keys
@@ -94,7 +95,7 @@ class Command:
                 return keys[1:2]
 
     def cannot_fail(self, arguments: Arguments) -> bool:
-        """Where its key has the right type."""
+        """Return whether the command is certain to succeed, provided that its key has the right type."""
         return any(pattern.fits(arguments) for pattern in self.patterns)
 
 
@@ -131,14 +132,14 @@ def _one_and_counted(arguments: Arguments) -> Sequence[bytes]:
 
 
 def _count(arguments: Arguments) -> int:
-    # The server says what is wrong with any other.
+    # Leave it to the server to reject an invalid count.
     return int(arguments[0]) if arguments and INTEGER.fullmatch(arguments[0]) else 0
 
 
 def _of(
     kind: str | None, writes: Writes, words: str, keys: Keys = _first, after: str | None = None
 ) -> Iterable[tuple[str, Command]]:
-    """``words``: names, each perhaps with a colon and its patterns."""
+    """Yield table entries for ``words``, a space-separated list of ``NAME`` or ``NAME:pattern|pattern``."""
     for word in words.split():
         name, _, texts = word.partition(":")
         patterns = tuple(map(ArgumentPattern, texts.split("|"))) if texts else ()
@@ -147,7 +148,7 @@ def _of(
 
 COMMANDS: Final[dict[str, Command]] = dict(
     [
-        # Any type.
+        # Commands for keys of any type.
         *_of(None, "all", "DEL:[v] UNLINK:[v]", _every, NONE),
         *_of(None, "none", "EXISTS:[v] TOUCH:[v]", _every),
         *_of(None, "none", "TYPE:v TTL PTTL EXPIRETIME PEXPIRETIME"),
@@ -168,7 +169,7 @@ COMMANDS: Final[dict[str, Command]] = dict(
         *_of(None, "all", "MSET:[vv] MSETNX:[vv]", _every_other, UNKNOWN),
         *_of(None, "none", "LCS", _two),
         *_of(None, "first", "BITOP", _from_second, UNKNOWN),
-        *_of(None, "all", "PFCOUNT", _every),  # it may store what it has counted
+        *_of(None, "all", "PFCOUNT", _every),  # may update the cached cardinality
         *_of(None, "first", "PFMERGE", _every, UNKNOWN),
         # Hashes.
         *_of("hash", "none", "HGET:vv HMGET:v[v] HGETALL:v HEXISTS:vv HLEN:v HKEYS:v HVALS:v HSTRLEN:vv HRANDFIELD"),
@@ -191,7 +192,7 @@ COMMANDS: Final[dict[str, Command]] = dict(
         *_of(None, "none", "SDIFF SINTER SUNION", _every),
         *_of(None, "first", "SDIFFSTORE SINTERSTORE SUNIONSTORE", _every, UNKNOWN),
         *_of(None, "none", "SINTERCARD", _counted),
-        # Sorted sets, geography.
+        # Sorted sets and geospatial indexes.
         *_of("zset", "none", "ZCARD:v ZSCORE:vv ZMSCORE:v[v] ZRANGE:vii ZREVRANGE:vii ZCOUNT ZLEXCOUNT ZRANK ZREVRANK"),
         *_of("zset", "none", "ZRANGEBYSCORE ZREVRANGEBYSCORE ZRANGEBYLEX ZREVRANGEBYLEX ZRANDMEMBER"),
         *_of("zset", "none", "GEODIST GEOHASH GEOPOS GEOSEARCH"),
@@ -215,8 +216,10 @@ _WIDE: Final = re.compile(rb"[uU](5[4-9]|6[0-9])|[iI](5[5-9]|6[0-9])")
 
 @dataclass(frozen=True, slots=True)
 class NamedCommand:
-    """A command by its name as redis-py has it: ``parser``, such as ``XGROUP CREATE``. ``words``: what of it is an
-    argument. ``packed``: the server's name for it."""
+    """A command resolved from its redis-py name, ``parser``, such as ``XGROUP CREATE``.
+
+    ``packed`` is the encoded first word of the name. The remaining ``words`` are sent as arguments.
+    """
 
     command: Command
     parser: str
@@ -227,7 +230,7 @@ class NamedCommand:
 
 @lru_cache(maxsize=1024)
 def find_command(name: str) -> NamedCommand | None:
-    """``None`` for what may not be in a pipeline."""
+    """Look up a command by name. Return ``None`` if it is not allowed in a pipeline."""
     first, *words = name.upper().split() or [""]
     command = COMMANDS.get(first)
     if command is None:
@@ -248,5 +251,5 @@ def _narrow(arguments: Arguments) -> str | None:
     return None
 
 
-# What the table does not know of.
+# Additional argument checks that `COMMANDS` cannot express.
 _CHECKS: Final = {"COPY": _within_the_database, "BITFIELD": _narrow, "BITFIELD_RO": _narrow}

@@ -1,4 +1,4 @@
-"""What of MessagePack passes between a pipeline and its function on the server, which reads and writes it by itself."""
+"""The subset of MessagePack needed to exchange pipelines and their results with the server's cmsgpack."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from typing import Final
 
 Unpacked = int | bytes | None | list["Unpacked"]
 
-_NIL: Final = (0xC0, 0xC2)  # Lua has false where an answer has nothing
+_NIL: Final = (0xC0, 0xC2)  # Lua represents a nil reply as false
 _SHORT_TEXTS: Final = [bytes((0xA0 | size,)) for size in range(32)]
-# First byte: length of the number that follows it, and whether that number is signed or a size.
+# These map a type byte to the width in bytes of the integer or length that follows it.
 _INTEGERS: Final = {0xCC: 1, 0xCD: 2, 0xCE: 4, 0xCF: 8}
 _SIGNED: Final = {0xD0: 1, 0xD1: 2, 0xD2: 4, 0xD3: 8}
 _TEXTS: Final = {0xD9: 1, 0xDA: 2, 0xDB: 4, 0xC4: 1, 0xC5: 2, 0xC6: 4}
@@ -24,19 +24,19 @@ def pack_text(text: bytes) -> bytes:
 
 
 def pack_integer(number: int) -> bytes:
-    """From 0 to 2**32-1."""
+    """Encode an integer from 0 to 2**32-1."""
     return bytes((number,)) if number < 0x80 else b"\xce" + number.to_bytes(4)
 
 
 def pack_list(items: Sequence[bytes]) -> bytes:
-    """A list of what is packed already."""
+    """Encode a list of already encoded items."""
     size = len(items)
     head = bytes((0x90 | size,)) if size < 16 else b"\xdd" + size.to_bytes(4)
     return head + b"".join(items)
 
 
 def unpack(packed: bytes) -> Unpacked:
-    """Raises ValueError where ``packed`` is not exactly one value."""
+    """Decode ``packed``. Raises `ValueError` unless it contains exactly one value."""
     try:
         value, end = _value(packed, 0)
     except IndexError:

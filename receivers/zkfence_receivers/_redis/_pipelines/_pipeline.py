@@ -1,4 +1,4 @@
-"""Commands that are carried out as one request when their block ends."""
+"""The pipeline context manager, which sends its commands as one request on exit."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MAX_UNDO_LIMIT: Final = 2**32 - 1
 
 
 class PipelineBase(Recorder):
-    """What pipelines for threads and for tasks share: all but the sending."""
+    """The state and validation shared by blocking and asyncio pipelines."""
 
     def __init__(self, stamps: Stamps, allowed: AllowedKeys, encoder: Encoder, undo_limit: int) -> None:
         if type(undo_limit) is not int or not 0 <= undo_limit <= MAX_UNDO_LIMIT:
@@ -44,7 +44,7 @@ class PipelineBase(Recorder):
         self._state = State.OPEN
 
     def _end(self, failed: bool) -> bool:
-        """Whether there is something to send."""
+        """Close the pipeline and return whether there are commands to send."""
         self._state = State.OVER
         if failed:
             self._recorded.clear()
@@ -97,7 +97,7 @@ class Pipeline(PipelineBase):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if self._end(failed=kind is not None):
-            self._stamps.check()  # before the turn too: in a forked child it may never come
+            self._stamps.check()  # check before locking, which could deadlock after a fork
             with self._stamps.turn:
                 self._take(self._perform(self._request(self._stamps.take())))
 

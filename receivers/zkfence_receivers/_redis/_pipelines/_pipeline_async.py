@@ -1,4 +1,4 @@
-"""Commands that are carried out as one request when their block ends, for asyncio."""
+"""The asyncio pipeline context manager, which sends its commands as one request on exit."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Pipeline(PipelineBase):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if self._end(failed=kind is not None):
-            self._stamps.check()  # before the turn too: in a forked child it may never come
+            self._stamps.check()  # check before locking, which could deadlock after a fork
             async with turn_of(self._stamps):
                 self._take(await self._perform(self._request(self._stamps.take())))
 

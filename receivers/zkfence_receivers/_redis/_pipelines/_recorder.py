@@ -1,4 +1,4 @@
-"""redis-py's own commands, written down instead of sent."""
+"""Validation and queueing of the redis-py commands in a pipeline."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .._keys import AllowedKeys
 from ._commands import Command, NamedCommand, find_command
 from ._msgpack import pack_list, pack_text
 
-MOST_ARGUMENTS: Final = 7_900  # a script's stack ends at 8,000
+MOST_ARGUMENTS: Final = 7_900  # Lua's stack is limited to 8,000 values
 
 _NOT_ALLOWED: Final = (
     "{} is not allowed in a fenced pipeline, which supports only non-blocking commands on explicitly named keys of the "
@@ -22,7 +22,7 @@ _NOT_ALLOWED: Final = (
     "administration"
 )
 
-# What is no command to redis-py, and would otherwise be missing without a word.
+# Hints for redis-py methods that are not commands, added to the AttributeError.
 _NOT_HERE: Final = {
     "execute": "it is sent when its `with` block exits; raise an exception to discard it",
     "multi": "it is already atomic",
@@ -33,17 +33,19 @@ _NOT_HERE: Final = {
 
 
 class State(Enum):
-    """Where a pipeline's block is."""
+    """The lifecycle of a pipeline's ``with`` block."""
 
     NEW = "new"
     OPEN = "open"
     OVER = "over"
 
 
-@dataclass(slots=True)  # not frozen: that takes longer than all the rest
+@dataclass(slots=True)  # not frozen, which would dominate the cost of queueing a command
 class RecordedCommand:
-    """``keys``: those that it touches, ``written``: those that it may change. ``cannot_fail``: on keys of the
-    right types. ``packed``: what is sent. ``parser``, ``options``: what redis-py parses its reply with."""
+    """A queued command, with the ``keys`` that it accesses and the ``written`` keys that it may change.
+
+    ``cannot_fail`` assumes keys of the right types. ``parser`` and ``options`` select redis-py's response callback.
+    """
 
     command: Command
     keys: Sequence[bytes]
@@ -55,26 +57,26 @@ class RecordedCommand:
 
 
 class Encoder(Protocol):
-    """What is used of redis-py's encoders."""
+    """A typed subset of redis-py's encoder interface."""
 
     def encode(self, value: object) -> bytes | bytearray | memoryview: ...
     def decode(self, value: object) -> object: ...
 
 
 class Recorder(CoreCommands):
-    """Takes redis-py's commands down, in their order; each returns the recorder itself, as redis-py's pipeline does.
+    """Queues redis-py commands in order. Each command returns the recorder, as in redis-py's pipeline.
 
-    Raises `ReceiverError` at once for what cannot be in a fenced pipeline.
+    Raises `ReceiverError` immediately for a command that is not allowed in a fenced pipeline.
     """
 
-    _is_async_client: Literal[False] = False  # by which type checkers choose among redis-py's signatures
+    _is_async_client: Literal[False] = False  # selects redis-py's blocking overloads for type checkers
 
     def __init__(self, allowed: AllowedKeys, encoder: Encoder) -> None:
         self._allowed = allowed
         self._encoder = encoder
         self._recorded: list[RecordedCommand] = []
         self._state = State.NEW
-        self._event_dispatcher: Any = None  # which redis-py has for its own clients
+        self._event_dispatcher: Any = None  # redis-py expects this attribute on its clients
 
     def __len__(self) -> int:
         return len(self._recorded)
@@ -82,7 +84,7 @@ class Recorder(CoreCommands):
     def __bool__(self) -> bool:
         return True
 
-    if not TYPE_CHECKING:  # for a type checker, what is missing is missing
+    if not TYPE_CHECKING:  # let type checkers report missing attributes
 
         def __getattr__(self, name: str) -> NoReturn:
             why = f": {_NOT_HERE[name]}" if name in _NOT_HERE else ""

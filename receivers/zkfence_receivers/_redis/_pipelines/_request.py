@@ -1,4 +1,4 @@
-"""A pipeline as one request, and its answer as redis-py's results."""
+"""Conversion of a pipeline to one request with an undo plan, and of its response to redis-py results."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from ._commands import NONE
 from ._msgpack import Unpacked, pack_integer, pack_list, pack_text, unpack
 from ._recorder import Encoder, RecordedCommand
 
-_AS_BEFORE: Final = "as before"  # a key that the pipeline has not changed yet
-_OWN: Final = 2  # the mark's and the data's keys are the first ones of the call
+_AS_BEFORE: Final = "as before"  # the type of a key that the pipeline has not changed yet
+_OWN: Final = 2  # the first two keys of the call are the mark and the data
 _EXACT: Final = frozenset({"INCR", "INCRBY", "DECR", "DECRBY", "HINCRBY"})
-# What redis-py's pipelines take out of a command's options before they parse its reply.
+# Options that redis-py's pipelines remove before they parse a reply.
 _NO_OPTIONS: Final = frozenset({"keys", "NEVER_DECODE", "EMPTY_RESPONSE"})
 
 
@@ -38,7 +38,7 @@ class UniqueChange(Change):
 def to_request(
     recorded: Sequence[RecordedCommand], allowed: AllowedKeys, undo_limit: int, stamp: Stamp, *, unique: bool = False
 ) -> Change:
-    """All commands as one request; change.lua says what its payload is."""
+    """Combine the commands into one request. change.lua documents the payload."""
     plan = _plan(recorded)
     keys = tuple(key for key in plan.keys if key != allowed.data)
     numbers = {allowed.data: pack_integer(_OWN)} | {key: pack_integer(_OWN + i) for i, key in enumerate(keys, 1)}
@@ -59,7 +59,7 @@ def to_request(
 
 @dataclass(frozen=True, slots=True)
 class Expectation:
-    """The key that command ``command`` comes upon first: it must be absent or of type ``kind``, or it fails."""
+    """A precondition of command number ``command``: ``key`` must be missing or have type ``kind``."""
 
     key: bytes
     kind: str
@@ -68,11 +68,10 @@ class Expectation:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What is needed so that all can be undone.
+    """The information that the server needs to make a pipeline atomic.
 
-    ``risky``: the last command that may fail although the expectations are met. ``endangered``: the keys that those
-    before it may change, and whose content has to be kept. So a pipeline of commands that cannot fail costs no more
-    than its commands.
+    ``last_fallible`` is the last command that may fail even if the expectations are met. ``undo_keys`` are the keys
+    written before it, which need undo logging. A pipeline whose commands cannot fail therefore logs nothing.
     """
 
     keys: Sequence[bytes]
@@ -82,8 +81,8 @@ class Plan:
 
 
 def _plan(pipeline: Sequence[RecordedCommand]) -> Plan:
-    """Follow the keys' types through the commands, as far as they can be told without the server."""
-    types: dict[bytes, str] = {}  # what a key is, if it is there
+    """Build the plan by tracking key types through the commands, as far as the client can infer them."""
+    types: dict[bytes, str] = {}  # each key's type, if the key exists
     keys: dict[bytes, None] = {}
     expectations: list[Expectation] = []
     risky = 0
@@ -98,7 +97,7 @@ def _plan(pipeline: Sequence[RecordedCommand]) -> Plan:
                 expectations.append(Expectation(key, kind, number))
             elif before not in (kind, NONE):
                 cannot_fail = False
-            types[key] = kind  # otherwise it has failed, and nothing comes after it
+            types[key] = kind  # with any other type the command fails and ends the pipeline
         elif recorded.command.after is not None:
             for key in recorded.written:
                 types[key] = recorded.command.after
@@ -114,13 +113,13 @@ def _expectation(expectation: Expectation, numbers: Mapping[bytes, bytes]) -> by
 
 
 def _uses(recorded: Sequence[RecordedCommand], numbers: Mapping[bytes, bytes]) -> bytes:
-    """Each command's keys and written keys. Nothing can fail after the last one, so its writes need no logging."""
+    """Encode each command's keys and written keys. Nothing can fail after the last one, so omit its writes."""
     uses = [(each.keys, each.written) for each in recorded[:-1]] + [(recorded[-1].keys, ())]
     return pack_list([pack_list([pack_list([numbers[key] for key in keys]) for keys in use]) for use in uses])
 
 
 def read_results(packed: bytes, recorded: Sequence[RecordedCommand], encoder: Encoder) -> list[Any]:
-    """The replies as redis-py gives them with RESP2, whatever the connection speaks: a script's replies are RESP2's."""
+    """Parse the replies as redis-py does with RESP2, which scripts use regardless of the connection's protocol."""
     replies = cast(list[Unpacked], unpack(packed))
     return [_result(each, reply, encoder) for each, reply in zip(recorded, replies, strict=True)]
 
@@ -137,7 +136,7 @@ def _result(recorded: RecordedCommand, reply: Unpacked, encoder: Encoder) -> Any
         options = {name: value for name, value in options.items() if name not in _NO_OPTIONS}
     try:
         return parse(decoded, **options)
-    except Exception:  # it is done: no error may say otherwise, and the reply is there
+    except Exception:  # the pipeline was applied, so return the raw reply instead of raising
         return decoded
 
 
@@ -151,5 +150,5 @@ def decode_reply(reply: object, encoder: Encoder) -> Any:
 
 @cache
 def _parsers() -> Mapping[str, Callable[..., Any]]:
-    with redis.Redis(protocol=2) as client:  # connects only when it is used
+    with redis.Redis(protocol=2) as client:  # never connects, because no command is sent
         return cast(Mapping[str, Callable[..., Any]], client.response_callbacks)

@@ -1,15 +1,15 @@
-"""``transaction(session)``: one contract for SQLAlchemy and Django on every database (``docs/orm.md``).
+"""ORM integration: ``transaction(session)`` for SQLAlchemy and Django on every database (``docs/orm.md``).
 
 A database supplies a *fence*: a context manager on a driver connection that locks the mark on entry, and verifies and
 commits on exit. This package contains everything that is specific to an ORM.
 
-- ``_block``: the contract.
-- ``_entry``: selects the adapter and bridges to asyncio. It imports no ORM that the program has not imported.
-- ``_sqlalchemy``, ``_django``: how each ORM begins, commits and runs hooks.
+- ``_block``: the base class of the adapters.
+- ``_dispatch``: selects the adapter and bridges to asyncio. It imports no ORM that the program has not imported.
+- ``_sqlalchemy``, ``_django``: the adapters, which begin, commit and run hooks.
 - ``_sqlalchemy_objects``, ``_django_objects``: check objects that were loaded before the block.
 - ``_sqlalchemy_history``: records when and how an object was loaded.
 - ``_sqlalchemy_compare``: compares an object with its row.
-- ``_guard``: detects writes on other connections.
+- ``_write_guard``: detects writes on other connections.
 """
 
 from __future__ import annotations

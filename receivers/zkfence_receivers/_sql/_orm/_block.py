@@ -1,4 +1,4 @@
-"""The rule for a fenced block in an ORM's transaction, independent of ORM and database."""
+"""The base class for fenced ORM transactions, independent of ORM and database."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ OWN_LEVEL: Final = (
 
 @dataclass(slots=True)
 class Joined:
-    """The ORM's driver connection, as the fence sees it.
+    """The ORM's driver connection, as passed to the fence.
 
-    Without ``commits``, an outer transaction commits or rolls back later. The fence sets ``lost`` if it leaves the
+    If ``commits`` is false, an outer transaction commits or rolls back later. The fence sets ``lost`` if it leaves the
     connection unusable.
     """
 
@@ -41,10 +41,10 @@ Fence: TypeAlias = Callable[[Joined], contextlib.AbstractContextManager[object]]
 
 
 class OrmBlock(ABC):
-    """One use of ``transaction(session)``.
+    """The lifecycle of one ``transaction(session)`` block.
 
-    The fence is closed at the moment the ORM ends its transaction: after the last statement of any hook, and before
-    the connection can return to a pool or an after-commit hook runs.
+    The fence is closed at the moment the ORM ends its transaction: after the last statement of any hook, and before the
+    connection can return to a pool or an after-commit hook runs.
     """
 
     def __init__(self, job: Job) -> None:
@@ -53,7 +53,7 @@ class OrmBlock(ABC):
         self._joined = Joined(None)
         self._fence: contextlib.AbstractContextManager[object] | None = None
         self._leaving = False
-        self._verdict: BaseException | None = None  # the fence's explanation of an error, such as StaleToken
+        self._verdict: BaseException | None = None  # replaces the block's error, for example with StaleToken
 
     @contextlib.contextmanager
     def run(self, fence: Fence) -> Iterator[None]:
@@ -86,11 +86,11 @@ class OrmBlock(ABC):
 
     @abstractmethod
     def _begin(self) -> Joined:
-        """Begin the ORM's transaction unless it has begun."""
+        """Begin the ORM's transaction if necessary."""
 
     @abstractmethod
     def _watch(self, listeners: contextlib.ExitStack) -> None:
-        """With the mark locked: check loaded objects, and observe the ORM until ``listeners`` is closed."""
+        """Check loaded objects and observe the ORM until ``listeners`` is closed. Called with the mark locked."""
 
     @abstractmethod
     def _commit(self) -> None:
@@ -98,7 +98,7 @@ class OrmBlock(ABC):
 
     @abstractmethod
     def _discard(self) -> None:
-        """Drop everything that is not committed, and leave the session ready for the next block."""
+        """Roll back uncommitted changes, and leave the session ready for the next block."""
 
     def _check_not_ended(self, *_: object) -> None:
         if self._guard.ended is not None:
@@ -120,7 +120,7 @@ class OrmBlock(ABC):
             self._guard.ended = TransactionEnded(self.job.resource, committed=True)
 
     def _abort_fence(self, error: BaseException | None) -> None:
-        """Never raises, because the ORM may be in the middle of its own rollback."""
+        """Roll back the fence. Never raises, because the ORM may be in the middle of its own rollback."""
         fence, self._fence = self._fence, None
         if fence is None:
             return
@@ -142,7 +142,7 @@ def stale_object(resource: str, instance: object, key: object, fields: Iterable[
 
 
 def same_value(one: object, other: object) -> bool:
-    """Equality that also works for NaN, arrays and classes without ``__eq__``."""
+    """Return whether two values are equal, including NaN, arrays and objects without ``__eq__``."""
     with contextlib.suppress(Exception):
         if one == other:
             return True

@@ -1,4 +1,4 @@
-"""A fenced block as Django's outermost ``atomic`` block."""
+"""The Django adapter, which runs a fenced transaction as the outermost ``atomic`` block."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ def _check_statement(execute: Callable[..., Any], statement: Any, parameters: An
 
 def _watch_connection(connection: Any, **_: object) -> None:
     if _check_statement not in connection.execute_wrappers:
-        connection.execute_wrappers.insert(0, _check_statement)  # execute_wrapper() removes the last one on exit
+        connection.execute_wrappers.insert(0, _check_statement)  # insert first: execute_wrapper() pops the last one
 
 
 connection_created.connect(_watch_connection)
 
 
 def watch_connections() -> None:
-    """Cover the connections that this thread had opened before the signal was connected."""
+    """Install the write check on connections that this thread opened before the signal handler was registered."""
     if settings.configured and django.VERSION >= (4, 2):
         for connection in connections.all(initialized_only=True):
             _watch_connection(connection)
@@ -81,7 +81,7 @@ class DjangoBlock(OrmBlock):
         return Joined(self._connection.connection)
 
     def _check_test_database(self) -> None:
-        """Only a warning: on MySQL, the marks may be in another database on purpose."""
+        """Warn if only Django uses a test database. On MySQL, a separate database for marks may be intentional."""
         configured = self._connection.settings_dict
         name, chosen = str(configured["NAME"]), str(configured["TEST"].get("NAME") or _TEST_PREFIX)
         if self._database is None or not name.startswith((_TEST_PREFIX, chosen)):
@@ -108,7 +108,8 @@ class DjangoBlock(OrmBlock):
                 message=f"{resource!r}: the block was rolled back, because it called set_rollback(True), closed its "
                 "connection or continued after a database error. Wrap statements that may fail in atomic()",
             )
-        # Django would drop the hooks after a lost response, and their errors would look like errors of the commit.
+        # Run the hooks here: Django would drop them after a lost response, and their errors would look like commit
+        # errors.
         hooks, connection.run_on_commit = connection.run_on_commit, []
         with connection.wrap_database_errors:
             self._commit_fence()
@@ -120,11 +121,11 @@ class DjangoBlock(OrmBlock):
         self._leave_atomic(Error())
 
     def _leave_atomic(self, error: Exception | None) -> None:
-        """Only Django's bookkeeping is left, so a connection that breaks now does not change the outcome."""
+        """Exit the ``atomic`` block. The outcome is already decided, so connection errors are ignored."""
         atomic, self._atomic = self._atomic, None
         if atomic is None:
             return
-        blocks.pop(self._connection, None)  # before the hooks, which may open the next block
+        blocks.pop(self._connection, None)  # remove it before running hooks, which may open another block
         if self._joined.lost:
             self._close()
         try:

@@ -1,7 +1,7 @@
-"""Django instances that were loaded before the claim and are saved in a block.
+"""Lost-update detection for Django instances that were loaded before the claim and are saved in a block.
 
-Django remembers neither when an instance was loaded nor with which values, so both are recorded here for every
-instance, from the import of this module on.
+Django does not record when an instance was loaded or with which values. Once imported, this module records both for
+every instance.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from django.db.models.signals import post_init, post_save, pre_save
 from .._job import Job
 from ._block import same_value, stale_object
 
-blocks: Final[dict[Any, SavedObjects]] = {}  # by the Django connection that is in a block
+blocks: Final[dict[Any, SavedObjects]] = {}  # open blocks, keyed by Django connection
 _MUTABLE: Final = frozenset({dict, list})
-_queried_at: Final = ContextVar("zkfence_queried_at", default=0.0)  # set while a query's row becomes instances
+_queried_at: Final = ContextVar("zkfence_queried_at", default=0.0)  # set while instances are built from a row
 
 
 class _Frozen(bytes):
-    """A pickled dict or list, which the program may go on to change in place."""
+    """A pickled snapshot of a dict or list, unaffected by later in-place changes."""
 
 
 class _Loaded:
-    """An instance's values as the database had them, none older than ``time`` (monotonic seconds)."""
+    """A snapshot of an instance's database values, all read at or after ``time`` (monotonic seconds)."""
 
     __slots__ = ("time", "values")
 
@@ -85,7 +85,7 @@ def _after_load(instance: Any, names: Collection[str] | None = None, **_: object
 
 
 def _dated_by_query(plain_iter: Callable[[Any], Iterator[Any]]) -> Callable[[Any], Iterator[Any]]:
-    """``iterator()`` may build an instance long after its row was read."""
+    """Timestamp instances with the start of their query, because ``iterator()`` may build them much later."""
 
     @functools.wraps(plain_iter)
     def iterate(self: Any) -> Iterator[Any]:
@@ -124,12 +124,12 @@ class Remember(functools.partial[None]):
 
 
 class SavedObjects:
-    """The instances that one block saves."""
+    """Tracks and checks the instances that one block saves."""
 
     def __init__(self, connection: Any, job: Job) -> None:
         self._connection = connection
         self._job = job
-        self._saved: dict[Any, set[Any]] = {}  # fields by instance state
+        self._saved: dict[Any, set[Any]] = {}  # saved fields, keyed by instance state
         self._outside: Any = None
 
     def close(self) -> None:
@@ -144,7 +144,7 @@ class SavedObjects:
         self._connection.on_commit(Remember(_remember, instance, names, _Loaded(_values(instance), time.monotonic())))
 
     def check(self, instances: Sequence[Any], names: Collection[str] | None) -> None:
-        """Raise `ReceiverError` if saving these fields would overwrite a value that an instance has not seen."""
+        """Raise `ReceiverError` if saving these fields would overwrite a value that changed since it was loaded."""
         old = {
             each: fields
             for each in instances
@@ -152,7 +152,8 @@ class SavedObjects:
             and (fields := set(_fields(each, names)) - self._saved.get(each._state, set()))
         }
         if old and (conflicts := self._conflicts(old, self._connection)):
-            # The block itself may have changed those rows, with update(). A second connection does not see that.
+            # The block itself may have changed these rows with update(). Recheck on a second connection to exclude
+            # that.
             self._outside = self._outside or self._connection.copy()
             for instance, fields in self._conflicts(conflicts, self._outside).items():
                 raise stale_object(self._job.resource, instance, instance.pk, (field.name for field in fields))
@@ -173,7 +174,7 @@ class SavedObjects:
         return bool(same_row and loaded.time < self._job.claimed_at)
 
     def _conflicts(self, written: dict[Any, set[Any]], connection: Any) -> dict[Any, set[Any]]:
-        """By instance, those of the ``written`` fields that have changed as ``connection`` sees them."""
+        """Return, for each instance, the ``written`` fields whose stored values have changed since it was loaded."""
         model = type(next(iter(written)))
         primary = getattr(model._meta, "pk_fields", [model._meta.pk])
         names = list({field.attname for fields in (primary, *written.values()) for field in fields})
@@ -186,7 +187,7 @@ class SavedObjects:
             if row is not None:
                 fields = {field for field in fields if _has_changed(field, instance, row[field.attname])}
             elif instance._state.db != connection.alias:
-                continue  # it is being copied from another database
+                continue  # the instance is being copied from another database
             if fields:
                 conflicts[instance] = fields
         return conflicts
@@ -202,12 +203,12 @@ def _has_changed(field: Any, instance: Any, stored: object) -> bool:
     if hasattr(vars(instance)[name], "resolve_expression") or hasattr(loaded, "resolve_expression"):
         return False  # F("amount") + 1 does not depend on what was loaded
     if isinstance(loaded, _Frozen):
-        loaded = pickle.loads(loaded)  # noqa: S301  # pickled above
+        loaded = pickle.loads(loaded)  # noqa: S301  # pickled by this module
     return not same_value(loaded, stored) and not same_value(_as_stored(field, loaded), _as_stored(field, stored))
 
 
 def _as_stored(field: Any, value: Any) -> object:
-    """After ``save()`` an instance has the value that it wrote, which the database may have converted or rounded."""
+    """Normalize ``value`` as the database would. After ``save()``, an instance still has the unconverted value."""
     if isinstance(field, models.JSONField):
         return json.loads(json.dumps(value, cls=field.encoder))
     value = field.get_prep_value(value)
@@ -226,7 +227,7 @@ def _observe_methods_without_signals() -> None:
         plain_refresh(self, using, fields, *args, **options)
         _after_load(self, fields)
         if self._state.db and (block := _block_on(self._state.db)):
-            block.remember_on_commit(self, fields)  # or an earlier save would overwrite it then
+            block.remember_on_commit(self, fields)  # override the commit hook of an earlier save
 
     @functools.wraps(plain_bulk_update)
     def bulk_update(self: Any, objs: Any, fields: Any, *args: Any, **options: Any) -> Any:
@@ -254,7 +255,7 @@ def _observe_methods_without_signals() -> None:
     @functools.wraps(plain_get_object)
     def get_object(self: Any, instance: Any) -> Any:
         parent = plain_get_object(self, instance)
-        if self.field.remote_field.parent_link:  # built from the child's values, without a query
+        if self.field.remote_field.parent_link:  # the parent is built from the child's values, without a query
             parent._state.zkfence = _loaded(instance)
         return parent
 

@@ -1,4 +1,4 @@
-"""What the database handles call: picks the adapter for the given session or connection."""
+"""Entry points for the database receivers, which select the ORM adapter for a session or connection."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ._guard import Guard
 
 
 class Session(Protocol):
-    """What identifies a SQLAlchemy ``Session`` or ``Connection``."""
+    """A structural type for a SQLAlchemy ``Session`` or ``Connection``."""
 
     def commit(self) -> None: ...
     def rollback(self) -> None: ...
@@ -26,7 +26,7 @@ class Session(Protocol):
 
 
 class AsyncSession(Protocol):
-    """What identifies a SQLAlchemy ``AsyncSession`` or ``AsyncConnection``."""
+    """A structural type for a SQLAlchemy ``AsyncSession`` or ``AsyncConnection``."""
 
     async def commit(self) -> None: ...
     async def rollback(self) -> None: ...
@@ -36,17 +36,19 @@ class AsyncSession(Protocol):
 
 
 class DjangoConnection(Protocol):
-    """What identifies ``django.db.connection``, or ``django.db.connections["other"]``."""
+    """A structural type for ``django.db.connection`` or ``django.db.connections["other"]``."""
 
     alias: str
     in_atomic_block: bool
 
 
 def watch_orms() -> None:
-    """Install the process-wide listeners of each ORM that the program has imported. Call it early and repeatedly:
-    objects are loaded before their block, and an ORM may be imported at any time."""
+    """Install the process-wide listeners of each ORM that the program has imported.
+
+    Call this early and repeatedly: objects are loaded before their block, and an ORM may be imported at any time.
+    """
     if "sqlalchemy" in sys.modules:
-        from . import _sqlalchemy  # noqa: F401  # installs them on import, hence exactly once
+        from . import _sqlalchemy  # noqa: F401  # installs its listeners once, on import
     if "django.db.models" in sys.modules:
         from ._django import watch_connections
 
@@ -54,8 +56,7 @@ def watch_orms() -> None:
 
 
 def warning_of_orm_writes(resource: str) -> Guard:
-    """For a block on the receiver's connection. It promises nothing about an ORM, but the user may have forgotten to
-    pass the session."""
+    """Return a guard that warns about ORM writes in a non-ORM block, in case the user forgot to pass the session."""
     watch_orms()
     return Guard(resource, strict=False)
 
@@ -68,7 +69,7 @@ def orm_block(given: Any, job: Job, fence: Fence, database: Callable[[], str] | 
     """
     watch_orms()
     block: OrmBlock
-    if hasattr(given, "in_atomic_block"):  # django.db.connection is a proxy, which isinstance cannot see through
+    if hasattr(given, "in_atomic_block"):  # django.db.connection is a proxy, so isinstance does not work
         from ._django import DjangoBlock
 
         block = DjangoBlock(job, given.alias, database)
@@ -86,7 +87,7 @@ def orm_block(given: Any, job: Job, fence: Fence, database: Callable[[], str] | 
 async def async_orm_block(
     given: Any, job: Job, fence: Callable[[Joined], contextlib.AbstractAsyncContextManager[object]]
 ) -> AsyncIterator[Any]:
-    """`orm_block` for an ``AsyncSession`` or ``AsyncConnection``, run through SQLAlchemy's greenlet bridge."""
+    """Run `orm_block` for an ``AsyncSession`` or ``AsyncConnection`` through SQLAlchemy's greenlet bridge."""
     if not hasattr(given, "run_sync"):
         raise _not_a_session("AsyncSession or AsyncConnection", given)
     block = await given.run_sync(orm_block, job, lambda joined: _Awaited(fence(joined)))
@@ -97,7 +98,7 @@ async def async_orm_block(
 
 
 class _Awaited:
-    """An asynchronous context manager for code that runs in ``run_sync``."""
+    """Adapts an asynchronous context manager for blocking code that runs in ``run_sync``."""
 
     def __init__(self, manager: contextlib.AbstractAsyncContextManager[object]) -> None:
         from sqlalchemy.util import concurrency
@@ -113,14 +114,14 @@ class _Awaited:
 
 
 def _not_a_session(wanted: str, given: object) -> TypeError:
-    hint = "; call it and pass the result" if callable(given) else ""  # a scoped_session, a sessionmaker
+    hint = "; call it and pass the result" if callable(given) else ""  # probably a scoped_session or sessionmaker
     if hasattr(given, "run_sync"):
         hint = ", which requires zkfence_receivers.aio.PostgresReceiver"
     return TypeError(f"expected a SQLAlchemy {wanted}, got {type(given).__name__}{hint}")
 
 
 def driver_connection(given: Any) -> Any:
-    """The driver connection of a SQLAlchemy ``Session`` or ``Connection``, of Django's connection, or ``given``."""
+    """Return the driver connection behind a SQLAlchemy or Django session or connection, or ``given`` itself."""
     if callable(getattr(given, "connection", None)):
         given = given.connection()
     pooled = getattr(given, "connection", given)
@@ -128,7 +129,7 @@ def driver_connection(given: Any) -> Any:
 
 
 def async_block_of(given: Any) -> OpenBlock | None:
-    """The block that an ``AsyncSession`` or either kind of ``AsyncConnection`` is in. Performs no I/O."""
+    """Return the open block of an ``AsyncSession`` or an async SQLAlchemy or driver connection, without I/O."""
     if hasattr(given, "run_sync"):
         from ._sqlalchemy import fenced_connection
 
@@ -137,5 +138,5 @@ def async_block_of(given: Any) -> OpenBlock | None:
 
 
 async def async_driver_connection(given: Any) -> Any:
-    """Like `driver_connection`, it makes a session send the SAVEPOINT that ``begin_nested()`` has deferred."""
+    """Return the driver connection. This also sends a SAVEPOINT that ``begin_nested()`` has deferred."""
     return await given.run_sync(driver_connection) if hasattr(given, "run_sync") else given

@@ -1,4 +1,4 @@
-"""Catches ORM writes that would leave a ``transaction()`` block through a connection that is not fenced."""
+"""Detection of ORM writes that use an unfenced connection inside a ``transaction()`` block."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ _guards: Final[ContextVar[tuple[Guard, ...]]] = ContextVar("zkfence_guards", def
 
 
 class Guard:
-    """Covers the thread or task that enters it. A ``strict`` guard rejects unfenced writes; others warn."""
+    """Detects unfenced writes in the thread or task that enters it. Raises if ``strict``, and warns otherwise."""
 
     def __init__(self, resource: str, *, strict: bool) -> None:
         self.resource = resource
         self.strict = strict
-        self.ended: BaseException | None = None  # why the fenced transaction has ended before its block
-        self.connection: object = None  # the driver's, in a SQLAlchemy block
+        self.ended: BaseException | None = None  # set if the transaction ended before its block did
+        self.connection: object = None  # the driver connection, in a SQLAlchemy block
         self._process: int | None = None
 
     def __enter__(self) -> Self:
@@ -46,7 +46,7 @@ class Guard:
         self.stop()
 
     def stop(self) -> None:
-        # A flag, not a reset: tasks that were started in the block keep a copy of the context.
+        # Resetting the context variable is not enough: tasks started in the block keep a copy of the context.
         self._process = None
 
     @property
@@ -54,7 +54,7 @@ class Guard:
         return self._process is not None and self._process == os.getpid()
 
     def check(self, connection: object, statement: object, name: str, opt_out: str) -> None:
-        """Call before ``statement`` is sent on a driver connection. ``name`` and ``opt_out`` are for the message."""
+        """Check ``statement`` before it is sent on a driver connection. ``name`` and ``opt_out`` go in the message."""
         if resources_fenced_by(connection) or not may_write(statement):
             return
         if self.ended is not None:
@@ -70,7 +70,7 @@ class Guard:
 
 
 def current_guard() -> Guard | None:
-    """The strictest guard of this thread or task."""
+    """Return the strictest active guard of this thread or task."""
     return max(_active_guards(), key=lambda guard: guard.strict, default=None)
 
 
@@ -79,7 +79,7 @@ def _active_guards() -> list[Guard]:
 
 
 def may_write(statement: object) -> bool:
-    """Anything not recognized as a read counts as a write. Side effects of functions in a SELECT are not visible."""
+    """Return ``True`` unless the statement is a known read. Side effects of functions in a SELECT are not detected."""
     if not isinstance(statement, str):
         return True
     bare = _COMMENTS_AND_QUOTES.sub(lambda found: " " if found[0][0] in "-/" else " X ", statement).upper()

@@ -1,4 +1,4 @@
-"""A fenced block in the transaction of a SQLAlchemy ``Connection`` or ``Session``."""
+"""The SQLAlchemy adapters, which fence the transaction of a ``Connection`` or ``Session``."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ._block import Joined, OrmBlock
 from ._guard import NESTED, Guard, current_guard
 from ._sqlalchemy_objects import LoadedObjects
 
-# By session and by connection, because a web framework may enter a block in one thread and run its body in another.
+# Keyed by session and connection, because a web framework may enter a block in one thread and run its body in another.
 _guards: Final[WeakKeyDictionary[Any, Guard]] = WeakKeyDictionary()
 
 
@@ -29,7 +29,7 @@ def _guard_of(owner: object) -> Guard | None:
 
 
 def fenced_connection(owner: object) -> object:
-    """The driver connection of the block that a ``Session`` or ``Connection`` is in, if any."""
+    """Return the driver connection of the block that a ``Session`` or ``Connection`` is in, if any."""
     guard = None if owner is None else _guard_of(owner)
     return guard and guard.connection
 
@@ -74,12 +74,13 @@ class ConnectionBlock(OrmBlock):
     def _watch(self, listeners: contextlib.ExitStack) -> None:
         _guards[self._given] = _guards[self._connection] = self._guard
         self._guard.connection = self._joined.connection
-        # A failed flush rolls back while it handles the error, from which the fence may learn that it is stale.
+        # A failed flush rolls back inside its exception handler. Pass that error on, since it may indicate a stale
+        # token.
         _listen(listeners, self._connection, "rollback", lambda _: self._abort_fence(sys.exception()))
         if not self._joined.commits:
             return
-        # The "commit" event cannot replace the COMMIT, so SQLAlchemy would take a lost response for a rollback. The
-        # pool's proxy belongs to this checkout alone.
+        # The "commit" event cannot replace the COMMIT, so SQLAlchemy would treat a lost response as a rollback. Patch
+        # the pool's proxy instead, which is private to this checkout.
         proxy = self._connection.connection
 
         def commit() -> None:
@@ -95,11 +96,11 @@ class ConnectionBlock(OrmBlock):
 
     def _commit(self) -> None:
         self._given.commit()
-        self._commit_fence()  # does nothing unless a dialect has bypassed the proxy, which the fence then reports
+        self._commit_fence()  # no-op unless a dialect bypassed the proxy, which the fence then reports
 
     def _discard(self) -> None:
         self._drop_lost_connection()
-        with contextlib.suppress(DBAPIError):  # the connection broke, which rolls back too
+        with contextlib.suppress(DBAPIError):  # a broken connection is rolled back anyway
             self._given.rollback()
 
     def _drop_lost_connection(self) -> None:
@@ -154,7 +155,7 @@ class SessionBlock(ConnectionBlock):
             _listen(listeners, session, name, listener)
 
     def _before_other_commit(self, connection: Any) -> None:
-        """A session commits its binds in any order. The fenced one goes first, so that its rejection stops them all."""
+        """Commit the fenced connection before the session's other binds, so that a rejection stops them all."""
         try:
             self._commit_fence()
         except BaseException:

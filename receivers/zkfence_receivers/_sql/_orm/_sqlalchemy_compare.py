@@ -1,4 +1,4 @@
-"""Compares SQLAlchemy objects with their rows."""
+"""Comparison of loaded SQLAlchemy objects with their current rows."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _ROUNDED: Final = (types.Numeric, types.Float, types.Integer, types.Date, types.
 
 
 class Comparison:
-    """Reads through ``connection``, which has the mark locked."""
+    """Compares objects with the rows read through ``connection``, which holds the lock on the mark."""
 
     def __init__(self, session: Any, connection: Any, job: Job) -> None:
         self._session = session
@@ -30,10 +30,10 @@ class Comparison:
         self._job = job
 
     def outdated(self, instances: Iterable[Any], *, overwritten: bool = False) -> dict[Any, set[str] | None]:
-        """By instance state, the attributes to refresh; ``None`` for a deleted row.
+        """Return the attributes to refresh for each instance state, or ``None`` if its row was deleted.
 
-        Raises `ReceiverError` if a change would overwrite a value that the object has not seen. ``overwritten``: all
-        loaded attributes will be written, changed or not.
+        Raises `ReceiverError` if a change would cause a lost update. ``overwritten`` means that all loaded attributes
+        will be written, changed or not.
         """
         deleted = self._session.deleted
         outdated: dict[Any, set[str] | None] = {}
@@ -60,7 +60,7 @@ class Comparison:
         if loaded and same_value(loaded[0], stored):
             return False
         if isinstance(value, ClauseElement) or hasattr(value, "__clause_element__"):
-            return False  # the database computes it from the current row
+            return False  # the database computes the new value from the current row
         history = history_of(state)
         if isinstance(value, dict | list) and history.loaded == -math.inf and key not in history.originals:
             raise TypeError(
@@ -69,7 +69,7 @@ class Comparison:
                 "created. Load it again inside the block"
             )
         if not loaded:
-            return False  # a write that does not depend on the stored value
+            return False  # the value was never read, so the write does not depend on it
         if not whole and key not in state.committed_state and same_value(loaded[0], value):
             return True
         if not same_value(self._as_stored(state.mapper.columns[key].type, loaded[0]), stored):
@@ -77,7 +77,7 @@ class Comparison:
         return False
 
     def _as_stored(self, kind: Any, value: object) -> object:
-        """With expire_on_commit=False the session has the value that it wrote, which the database may have rounded."""
+        """Normalize ``value`` as the database would. With ``expire_on_commit=False``, objects keep unrounded values."""
         if value is not None and (self._connection.dialect.name == "postgresql" or isinstance(kind, _ROUNDED)):
             return self._connection.scalar(select(cast(literal(value, kind), kind)))
         return json.loads(json.dumps(value, default=str)) if isinstance(kind, types.JSON) else value
@@ -130,11 +130,11 @@ class Comparison:
         return {identity: dict(zip(keys, values, strict=True)) for identity, values in found}
 
     def _row_by_inexact_key(self, mapper: Any, state: Any) -> dict[str, Any] | None:
-        """An object that was inserted with "7" as its integer key keeps that identity."""
+        """Fetch a row whose key differs in type from the object's identity, such as an integer key given as "7"."""
         return next(iter(self._rows(mapper, [state]).values()), None)
 
     def _related(self, mapper: Any, states: list[Any]) -> dict[str, dict[Any, set[Any]]]:
-        """For each loaded relationship, the identities of its members by the identity of their parent."""
+        """Return, for each loaded relationship, the identities of its members keyed by the identity of their parent."""
         related: dict[str, dict[Any, set[Any]]] = {}
         for each in mapper.relationships:
             loaded = [state for state in states if each.key in state.dict]
@@ -148,7 +148,7 @@ class Comparison:
         return related
 
     def _fetch(self, mapper: Any, states: list[Any], query: Any) -> Iterator[tuple[tuple[Any, ...], tuple[Any, ...]]]:
-        """Pairs of identity and row. Runs on the connection, so that the session neither flushes nor filters."""
+        """Yield (identity, row) pairs. Query the connection directly, so that the session does not flush or filter."""
         key = _primary_key(mapper, mapper.class_)
         if len(key) == 1:
             wanted = key[0].in_([state.identity[0] for state in states])

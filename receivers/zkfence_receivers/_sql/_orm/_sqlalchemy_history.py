@@ -1,4 +1,4 @@
-"""What SQLAlchemy does not remember about an object's origin, recorded from the import of this module on."""
+"""Listeners that record when and how SQLAlchemy objects were loaded. They are installed on import."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ _NULL: Final = pickle.dumps(None)
 
 @dataclass(slots=True)
 class History:
-    """Times are monotonic seconds.
+    """The load history of one object. Times are in monotonic seconds.
 
-    ``loaded``: no value is older. ``filtered``: when a query first loaded it that may have left out members of its
-    relationships. ``originals``: pickled values that can be changed in place, and columns that an INSERT left NULL.
-    ``late``: it has uncompared values from a query that ran before the transaction or block in which they were fetched.
+    All values were read at or after ``loaded``. ``filtered`` is the time of the first load that may have filtered its
+    relationships. ``originals`` holds pickled snapshots of mutable values and of columns that an INSERT left NULL.
+    ``late`` is set if it has unchecked values from a query that started before the current transaction or block.
     """
 
     loaded: float
@@ -41,17 +41,17 @@ def history_of(state: Any) -> History:
 
 
 def original(state: Any, key: str) -> list[Any]:
-    """The column's value as the session believes it to be stored; empty if it has not been read."""
+    """Return the column's last known stored value as a one-item list, or an empty list if it was never read."""
     frozen = history_of(state).originals.get(key)
     if frozen is not None:
-        return [pickle.loads(frozen)]  # noqa: S301  # pickled below
+        return [pickle.loads(frozen)]  # noqa: S301  # pickled by this module
     if key in state.committed_state:
         return list(state.attrs[key].history.non_added())
     return [state.dict[key]] if key in state.dict else []
 
 
 def began(session: Any) -> float:
-    """When the session's transaction or block began. What it reads may be that old."""
+    """Return when the session's transaction or block began, which bounds the age of the data it reads."""
     return getattr(session, "_zkfence_began", -math.inf)
 
 
@@ -68,7 +68,7 @@ def _on_begin(session: Any, transaction: Any) -> None:
 
 @event.listens_for(Mapper, "load", raw=True)
 def _on_load(state: Any, context: Any) -> None:
-    if context is not None:  # None: merge() has copied it from another object
+    if context is not None:  # the context is None for objects copied by merge()
         state._zkfence = History(time.monotonic())
         _on_refresh(state, context, None)
 
@@ -100,7 +100,7 @@ def _on_insert(mapper: Any, connection: Any, state: Any) -> None:
     _freeze(state, None)
     for each in mapper.column_attrs:
         if each.key not in state.dict and each.key not in state.expired_attributes and not each.deferred:
-            state._zkfence.originals[each.key] = _NULL  # it reads as None without a query
+            state._zkfence.originals[each.key] = _NULL  # the attribute returns None without a query
 
 
 @event.listens_for(Mapper, "after_update", raw=True)
@@ -130,7 +130,7 @@ def _mutable_columns(mapper: Any) -> frozenset[str]:
 
 
 def _may_filter(options: Iterable[Any]) -> bool:
-    """Whether they include with_loader_criteria(), contains_eager(), and_() or noload()."""
+    """Return whether the options include with_loader_criteria(), contains_eager(), and_() or noload()."""
     for option in options:
         if hasattr(option, "where_criteria"):
             return True

@@ -1,7 +1,7 @@
-"""Objects that a SQLAlchemy session has loaded or changed before a block.
+"""Lost-update detection for objects that a SQLAlchemy session loaded or changed before a block.
 
-They are compared with the database instead of being expired: an expired attribute cannot be read under asyncio or
-after the session is closed, and expiry drops pending changes.
+They are compared with the database instead of being expired: an expired attribute cannot be read under asyncio or after
+the session is closed, and expiry drops pending changes.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from ._sqlalchemy_history import began, history_of, note_begin
 
 
 class LoadedObjects:
-    """The objects of one session during one block."""
+    """Tracks and checks a session's objects during one block."""
 
     def __init__(self, session: Any, connection: Any, job: Job) -> None:
         self._session = session
         self._job = job
         self._outdated = Comparison(session, connection, job).outdated
         self._checked: set[Any] = set()
-        self._pending: list[tuple[Any, str]] = []  # attributes that were changed before the block, until the flush
+        self._pending: list[tuple[Any, str]] = []  # unflushed attribute changes from before the block
         self._attached: list[Any] = []  # detached objects that were added inside the block
 
     def reconcile(self) -> None:
-        """With the mark locked: refresh outdated values, and raise `ReceiverError` if a change rests on one."""
+        """Refresh outdated values, or raise `ReceiverError` if a change depends on one. The mark must be locked."""
         session = self._session
         if began(session) < last_rejection.get() and (session.new or session.dirty or session.deleted):
             raise ReceiverError(
@@ -40,7 +40,7 @@ class LoadedObjects:
                 "when you handle those errors",
             )
         note_begin(session)
-        instances = list(session.identity_map.values())  # strong references: the identity map has weak ones
+        instances = list(session.identity_map.values())  # keep them alive; the identity map has weak references
         outdated = self._outdated(instances)
         _note_compared(instances)
         if any(keys & state.committed_state.keys() for state, keys in outdated.items() if keys):
@@ -89,7 +89,7 @@ class LoadedObjects:
         self._attached = [each for each in self._attached if id(each) not in written]
 
     def checked_methods(self) -> dict[str, Callable[..., Any]]:
-        """Replacements for the session's methods that write objects from elsewhere without an event."""
+        """Return checking wrappers for the session methods that write external objects without firing an event."""
         plain_merge, plain_bulk_save = self._session.merge, self._session.bulk_save_objects
 
         def merge(instance: Any, **options: Any) -> Any:
@@ -108,7 +108,7 @@ class LoadedObjects:
     def _check_copied(self, instances: list[Any], *, overwritten: bool) -> None:
         states = {inspect(each) for each in instances} - self._checked
         self._outdated([state.object for state in states if self._may_be_old(state)], overwritten=overwritten)
-        self._checked |= states  # from here on, their rows may contain the block's own writes
+        self._checked |= states  # skip these next time: their rows may then contain the block's own writes
 
     def _may_be_old(self, state: Any) -> bool:
         if state.detached:
