@@ -47,24 +47,24 @@ _STORES: Final = {
     "_mysql": "MySQLReceiver",
     "_sqlite": "SqliteReceiver",
 }
-_PAUSE: Final = 1.0  # seconds between two looks where nothing is to be sent
-_MOST_DOUBLINGS: Final = 12  # of the pause between two tries: 4096 seconds
+_PAUSE: Final = 1.0  # seconds between scans while the outbox is idle
+_MOST_DOUBLINGS: Final = 12  # limits the retry delay to 4096 seconds
 _LONGEST_ERROR: Final = 1000
 _BATCH: Final = 10  # entries whose bodies are loaded together
 _MIN_RETRY_TURN: Final = 0.25  # seconds
 _MAX_RETRY_TURN: Final = 2.0  # so that one stalled scan does not postpone retries for minutes
-_TURN_RATIO: Final = 4  # of the time for new entries to that for retries, and of that to the time for scans
+_TURN_RATIO: Final = 4  # ratio of time spent on new entries to retries, and on retries to scans
 # Prefixes ``error`` during an attempt, so that the next relay detects a crash. Older relays just overwrite it.
 _IN_FLIGHT: Final = "[in flight] "
 _KEY: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 # A transaction() locks the mark of its resource, so the ids of one resource are in commit order. Across resources they
-# are not, and users unblock entries with plain SQL: a scan cannot resume where the last one stopped. It reads past
-# every blocked entry, so it returns many keys to spread that cost.
+# are not, and users unblock entries with plain SQL, so a scan cannot resume where the last one stopped. It has to skip
+# every blocked entry, so it returns many keys to amortize that cost.
 _NEW: Final = """
     SELECT {key} FROM {outbox} AS o WHERE o.sent IS NULL AND o.resource NOT IN ({blocked}) ORDER BY o.id LIMIT 10000"""
 _DUE: Final = "SELECT {key} FROM {outbox} AS o WHERE o.due <= {now} ORDER BY o.due LIMIT 10000"
-_MAY_RECORD: Final = "UPDATE {outbox} SET tries = tries WHERE false"  # changes nothing, and needs the rights
+_MAY_RECORD: Final = "UPDATE {outbox} SET tries = tries WHERE false"  # a no-op that requires UPDATE
 _FAILED: Final = "SELECT {key}, {columns} FROM {outbox} AS o WHERE o.due IS NOT NULL ORDER BY o.id"
 _FAILED_KEYS: Final = "SELECT {key} FROM {outbox} AS o WHERE o.due IS NOT NULL"
 # With outdated statistics, a planner would scan the index on ``sent`` or ``due`` for each key. CASE prevents that.
@@ -104,7 +104,7 @@ _Update: TypeAlias = tuple[str, Sequence[str | bytes | None]]  # a statement and
 
 
 class Term(Protocol):
-    """What is used of a ``zkfence.Term``."""
+    """The subset of ``zkfence.Term`` that the relay uses."""
 
     def __enter__(self) -> Claimant: ...
     def __exit__(
@@ -114,37 +114,37 @@ class Term(Protocol):
 
 
 class AsyncConnection(Protocol):
-    """A connection or session for asyncio, of psycopg or SQLAlchemy."""
+    """An asyncio connection or session from psycopg or SQLAlchemy."""
 
     async def commit(self) -> None: ...
 
 
 class Database(Protocol):
-    """What an outbox needs of a store: the class of this name in the module ``_outbox`` of the store's folder.
+    """Database-specific operations, implemented in the ``_outbox`` module of each SQL receiver.
 
-    Statements have ``%s`` for their parameters. ``words``: what those above have in braces.
+    Statements use ``%s`` for parameters. ``fragments`` fills the ``{placeholders}`` in the queries above.
     """
 
     words: Mapping[str, str]
-    errors: type[Exception]  # the driver's
+    errors: type[Exception]  # the driver's base exception
 
     @property
     def most_bytes(self) -> int | None:
-        """Of an entry, and of the answer that is kept: a server may refuse more."""
+        """The server's size limit for an entry or a stored response, if any."""
 
     def is_connection(self, thing: object) -> bool:
-        """Whether it is one of the driver's."""
+        """Return whether ``value`` is a connection of this database's driver."""
 
     def ask(self, statement: str, *parameters: str | bytes | None) -> Sequence[Sequence[Any]]:
-        """Over a connection of the store's, committed at once. It may be sent twice. Raises `ReceiverError`."""
+        """Run a statement in autocommit mode on the receiver's connection. May be retried. Raises `ReceiverError`."""
 
     def execute(self, connection: Any, statement: str, *parameters: str | bytes | None) -> None:
-        """On what ``transaction()`` has given. Raises the driver's errors."""
+        """Run a statement on the connection that ``transaction()`` yielded. Driver errors propagate."""
 
     def add(self, connection: Any, resource: str, key: str, body: bytes) -> bool:
-        """Tells whether it was added: only where this connection is in a ``transaction()`` of the resource.
+        """Insert an entry, or return false if the connection is not in a ``transaction()`` of the resource.
 
-        Raises the driver's errors, and `ReceiverError` where the table or the right to it is missing.
+        Raises `ReceiverError` if the table or the privilege is missing. Other driver errors propagate.
         """
 
     def resource_of(self, column: Any) -> str: ...
@@ -217,7 +217,7 @@ class Outbox:
         return key
 
     def _add_later(self, connection: object, resource: str, body: bytes) -> Coroutine[Any, Any, str]:
-        """Not a coroutine function: the block must know of the entry even if the result is never awaited."""
+        """Return the coroutine of `add`. The call is registered first, so that the block detects a missing await."""
         insert = getattr(self._database, "async_add", None)
         if insert is None:
             raise TypeError("an asyncio connection requires the outbox of a PostgresReceiver")
@@ -277,15 +277,15 @@ class Outbox:
         if tries < 1:
             raise ValueError(f"tries must be at least 1, got {tries}")
         table = self._table
-        if hasattr(table.store, "check"):  # SQLite's was looked at when it was opened
+        if hasattr(table.store, "check"):  # SQLite is checked when it is opened
             table.store.check()
-        table.ask(_MAY_RECORD)  # or else each start of a relay would send the first entry again
+        table.ask(_MAY_RECORD)  # without the privilege, each restart would resend the first entry
         for term in leadership:
             try:
                 with term as grant:
-                    table.store.claim(_RELAY, grant)  # where it is refused, the grant knows why
-                    # A bare stamp never says that the lock is lost. What was sent by then is recorded all the same, if
-                    # no other relay has claimed the outbox.
+                    table.store.claim(_RELAY, grant)  # claim with the grant first, for a better error if it is stale
+                    # Unlike a grant, a stamp does not raise once the lock is lost. Entries that were already sent can
+                    # therefore still be recorded, unless another relay has claimed the outbox.
                     stamp = grant.stamps(_RELAY).take()
                     _Relay(table, term, table.store.claim(_RELAY, stamp), send, tries).run()
             except table.transient as error:
@@ -343,11 +343,11 @@ class _Relay:
     handle: Handle
     send: Sender
     tries: int
-    scan_seconds: dict[str, float] = field(default_factory=dict)  # the latest, by query
+    scan_seconds: dict[str, float] = field(default_factory=dict)  # duration of the latest scan, by query
     blocked: set[str] = field(default_factory=set)  # resources with a failure since the last scan
 
     def run(self) -> None:
-        """Retries and new entries take turns by time, not by count: a failing call often lasts a whole timeout."""
+        """Alternate between retries and new entries. Slices are timed, because a failing call often times out."""
         pause = 0.0
         while self.term.lasts(pause):
             due = self._scan(_DUE)
@@ -384,7 +384,7 @@ class _Relay:
     def _attempt(self, entry: OutboxEntry, previous: list[_Update]) -> _Update:
         """Send an entry and return its result. One commit records the ``previous`` result and this attempt's start.
 
-        That commit also makes the entry durable: InnoDB shows a transaction before it is on disk.
+        That commit also makes the entry durable, because InnoDB makes a transaction visible before it is on disk.
         """
         withdrawn = _SET_ERROR, (entry.error, entry.key)
         self._record([*previous, (_SET_ERROR, (_IN_FLIGHT + (entry.error or ""), entry.key))])
@@ -401,7 +401,7 @@ class _Relay:
         return _HAS_SENT, (self._kept(answer), entry.key)
 
     def _record(self, updates: list[_Update]) -> None:
-        """If the database fails, retry the commit, not the call."""
+        """Commit the results of attempts. After a database error, retry the commit without resending the entries."""
         while updates:
             try:
                 self._commit(updates)
@@ -412,7 +412,7 @@ class _Relay:
                     raise
 
     def _commit(self, updates: list[_Update]) -> None:
-        """Rejected if another relay has claimed the outbox."""
+        """Commit the updates in a fenced transaction, which is rejected if another relay has claimed the outbox."""
         database = self.table.database
         with self.handle.transaction() as connection:
             for statement, parameters in updates:
@@ -422,7 +422,7 @@ class _Relay:
         """Schedule a retry or dead-letter the entry. ``error`` is ``None`` if an earlier relay recorded no result."""
         self.blocked.add(entry.resource)
         text = "the relay crashed or lost its lock during this attempt" if error is None else _shown(error, ascii)
-        text = text.replace("\0", "")[:_LONGEST_ERROR]  # which every database can keep
+        text = text.replace("\0", "")[:_LONGEST_ERROR]  # safe to store in every database
         pause = None if entry.tries + 1 >= self.tries else 2 ** min(entry.tries, _MOST_DOUBLINGS)
         if error is None and not entry.tries:
             pause = 0  # probably an ordinary failover, perhaps before send() was called at all
@@ -434,7 +434,7 @@ class _Relay:
         return _HAS_FAILED, (text, str(pause), entry.key)
 
     def _kept(self, answer: object) -> bytes | None:
-        """The call was made: an answer that cannot be kept as it is is no reason to make it again."""
+        """Convert a response to bytes and truncate it, so that an unstorable one does not cause a resend."""
         if answer is None:
             return None
         if not isinstance(answer, bytes | bytearray | memoryview):
@@ -452,7 +452,7 @@ def _outside_block(resource: str) -> ReceiverError:
 
 
 def _completed(response: object) -> object:
-    """Return the result of ``send``, which must not count as delivered while its work is still pending."""
+    """Return the result of ``send``, waiting for a future. Raises TypeError for awaitables and generators."""
     if isinstance(response, Future):
         return _completed(response.result())
     if inspect.isawaitable(response):
@@ -468,7 +468,7 @@ def _batches(keys: list[str]) -> Iterator[list[str]]:
 
 def _database_of(store: object) -> Database | None:
     for folder, receiver in _STORES.items():
-        package = sys.modules.get(f"{__package__}.{folder}")  # where it was not imported, there is no store of it
+        package = sys.modules.get(f"{__package__}.{folder}")  # if it was never imported, store is not its instance
         if package is not None and isinstance(store, getattr(package, receiver)):
             module = import_module(f"{__package__}.{folder.partition('.')[0]}._outbox")
             database: Database = module.Database(store, _RELAY)
@@ -477,13 +477,14 @@ def _database_of(store: object) -> Database | None:
 
 
 def _ends_relay(error: BaseException) -> bool:
-    """Whether it is meant for the whole thread or greenlet, and not for the call: somebody ends it."""
+    """Return whether the exception should stop the thread or greenlet instead of counting as a failed attempt."""
     return isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit) or type(error).__name__ == "GreenletExit"
 
 
 def _shown(thing: object, as_text: Callable[[object], str]) -> str:
-    """Its text. A class of the user's may fail to make one: then the call is put on record all the same, or each relay
-    would make it again, and end there."""
+    """Return ``as_text(value)``, or a placeholder if that raises. Otherwise a broken ``__str__`` would crash every
+    relay before it records the attempt.
+    """
     try:
         return as_text(thing)
     except Exception as error:

@@ -1,6 +1,6 @@
-"""Tells whether a block may have committed by itself, for when its connection is lost and the server cannot say.
+"""Tracks whether the user's SQL may have committed, in case the connection is lost and the server cannot be queried.
 
-The server's status flags are not enough: BEGIN commits, and leaves them unchanged.
+The server's status flags are not enough, because BEGIN commits and leaves them unchanged.
 """
 
 from __future__ import annotations

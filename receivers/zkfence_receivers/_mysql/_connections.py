@@ -1,4 +1,4 @@
-"""Sessions: connections that are set up, kept for the next use, and replaced where they were lost meanwhile."""
+"""MySQL sessions and their pool. Connections are configured once, reused, and reopened if lost."""
 
 from __future__ import annotations
 
@@ -24,24 +24,24 @@ from ._settings import VARIABLES, Settings, set_session, text_of
 from ._tables import TABLE
 
 Connection: TypeAlias = "pymysql.Connection[Any]"
-Connect: TypeAlias = "Callable[[], Any]"  # mysqlclient's has the same methods
+Connect: TypeAlias = "Callable[[], Any]"  # may also return a mysqlclient connection
 T = TypeVar("T")
 
-ISOLATION: Final = "REPEATABLE READ"  # where nobody asks for another one, as the servers have it
+ISOLATION: Final = "REPEATABLE READ"  # also the server's default
 _PLACE: Final = """
 SELECT DATABASE(), (SELECT engine FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = %s)"""
 
 _in_use: Final[WeakSet[Connection]] = WeakSet()
-_left_to_parent: Final[list[Session]] = []  # by forked children: mysqlclient ends the session of what nobody refers to
+_left_to_parent: Final[list[Session]] = []  # inherited through fork; mysqlclient would close them if garbage collected
 
 
 class Session:
     """One connection, used by one thread at a time.
 
-    ``for_users``: their SQL may end the receiver's transaction. What comes after that is refused by the server, since
-    the session is READ ONLY, or, after a deadlock, belongs to a new transaction that nobody commits.
+    A session ``for_users`` runs the user's SQL, which may end the receiver's transaction. Later writes fail because the
+    session is READ ONLY or, after a deadlock, belong to a new transaction that is never committed.
 
-    ``named_locks`` are those that a block may hold, or ``None`` if no block has left anything to `release`.
+    ``named_locks`` are those that a block may hold, or ``None`` if there is nothing to `release`.
     """
 
     def __init__(self, connect: Connect, settings: Settings, *, for_users: bool) -> None:
@@ -61,7 +61,7 @@ class Session:
         return self.start(lambda: self.run(statement, *parameters))
 
     def start(self, step: Callable[[], T]) -> T:
-        """Run the first step of a use, which must commit nothing. Reconnects if the connection has been lost."""
+        """Run the first step of a request, which must commit nothing. Reconnects if the connection has been lost."""
         if self._connection is not None:
             with contextlib.suppress(Lost):
                 return step()
@@ -69,7 +69,7 @@ class Session:
         return step()
 
     def run(self, statement: str, *parameters: object) -> Cursor:
-        """Raises `Lost`, and PyMySQL's errors where the server lives."""
+        """Execute a statement. Raises `ConnectionLost`, or a PyMySQL error if the server rejects it."""
         statement, parameters = _with_hex_literals(statement, parameters)
         return self._execute(statement.format(*self._settings.names), parameters)
 
@@ -83,7 +83,7 @@ class Session:
         cursor = self._execute(f"BEGIN NOT ATOMIC {'; '.join(statements)}; END")
         rows: list[tuple[Any, ...]] = []
         try:
-            while cursor.description:  # the last response has none
+            while cursor.description:  # the last result has no columns
                 rows += cursor.fetchall()
                 if not cursor.nextset():
                     break
@@ -93,7 +93,7 @@ class Session:
 
     def _execute(self, statement: str, parameters: tuple[object, ...] | None = None) -> Cursor:
         connection: Any = self.connection
-        # Of PyMySQL's own class, whatever the user's connections make.
+        # Use PyMySQL's default cursor, even if the user configured another cursor class.
         cursor = Cursor(connection) if isinstance(connection, pymysql.Connection) else connection.cursor()
         try:
             cursor.execute(statement, parameters)
@@ -110,8 +110,8 @@ class Session:
         raise known from error
 
     def is_alive(self) -> bool:
-        """Whether there is a connection, on which the server has said nothing since: as a rule, that it has ended."""
-        sock: Any = getattr(self._connection, "_sock", self._connection)  # mysqlclient's connection is one itself
+        """Return whether the connection is open and has no pending input, which usually means a disconnect."""
+        sock: Any = getattr(self._connection, "_sock", self._connection)  # mysqlclient's connection has fileno()
         if sock is None:
             return False
         poll = select.poll()
@@ -119,9 +119,9 @@ class Session:
         return not poll.poll(0)
 
     def named_lock(self, resource: str, timeout: int, *, hold: bool) -> str:
-        """SQL that is true once no other block on ``resource`` is open. With ``hold``, others wait until `release`.
+        """Return SQL that is true once no other block on ``resource`` is open. With ``hold``, it keeps the lock.
 
-        It must follow the lock of the row, as in earlier releases: the server would not detect a deadlock of the two.
+        Take it after the row lock, as earlier releases do, because the server cannot detect a deadlock between the two.
         """
         if hold and self.named_locks is None:
             self.named_locks = []
@@ -134,7 +134,7 @@ class Session:
         return f"GET_LOCK('{name}', {timeout})"
 
     def release(self, *first: str) -> None:
-        """Run ``first``, then give up what outlasts a block's transaction: its named locks and its variable."""
+        """Run ``first``, then clear the state that outlasts a block's transaction: named locks and its variable."""
         if self.named_locks is None:
             self.run_all(*first)
             return
@@ -144,11 +144,11 @@ class Session:
 
     @property
     def is_elsewhere(self) -> bool:
-        """Whether the receiver's own connections go to another server, which would not show this session's commits."""
+        """Whether the receiver's connections use another server, where this session's commits are not visible."""
         return False
 
     def commit(self) -> None:
-        """Raises `Lost` where it is not certain what has become of the transaction, whatever the server has said."""
+        """Commit. Raises `ConnectionLost` if the outcome is uncertain, which includes most server errors."""
         try:
             self._execute("COMMIT")
         except pymysql.Error as error:
@@ -157,7 +157,7 @@ class Session:
             raise Lost(error) from error
 
     def roll_back(self) -> bool:
-        """Tells whether the session is of use afterwards."""
+        """Roll back, and return whether the session can be reused."""
         if self._connection is not None:
             with contextlib.suppress(Lost, pymysql.Error):
                 self.release("ROLLBACK")
@@ -165,13 +165,13 @@ class Session:
         return False
 
     def close(self) -> None:
-        """What is not committed is rolled back by the server."""
+        """Close the connection. The server rolls back any open transaction."""
         connection, self._connection, self.named_locks = self._connection, None, None
         if connection is not None and connection.open:
             connection.close()
 
     def convert(self, *, for_users: bool) -> None:
-        """Prepare an idle session for the other kind of use, which is cheaper than connecting."""
+        """Switch an idle session between internal and user SQL, which is cheaper than reconnecting."""
         self.for_users = for_users
         if self._connection is not None:
             try:
@@ -230,14 +230,15 @@ def beginning(isolation: str) -> list[str]:
 
 
 def _with_hex_literals(statement: str, parameters: tuple[object, ...]) -> tuple[str, tuple[object, ...]]:
-    """Send bytes as ``X'…'``. Some drivers escape them as text, and in GBK or Shift JIS the backslash then becomes part
-    of a character: the data is changed, or the rest of it is read as SQL."""
+    """Send bytes as ``X'…'``. Some drivers escape them as text, and in GBK or Shift JIS the backslash then becomes
+    part of a character, which corrupts the data or allows SQL injection.
+    """
     placeholders = tuple("X%s" if isinstance(each, bytes) else "%s" for each in parameters)
     return statement % placeholders, tuple(each.hex() if isinstance(each, bytes) else each for each in parameters)
 
 
 class Sessions:
-    """The connections that a receiver opens, all kept for reuse up to its limit. Shared by threads."""
+    """A thread-safe pool that opens sessions on demand and keeps up to the receiver's limit for reuse."""
 
     def __init__(self, connect: Connect, settings: Settings, limit: ConnectionLimit) -> None:
         self._make = partial(Session, connect, settings)
@@ -255,9 +256,9 @@ class Sessions:
 
     @contextlib.contextmanager
     def borrow(self, resources: Collection[str] = (), *, for_users: bool = False) -> Iterator[Session]:
-        """One that stays usable after a `ReceiverError`, and is closed after any other: an answer may be on its way.
+        """Borrow a session that will lock the marks of ``resources``. Raises `StoreBusy` if none becomes free.
 
-        ``resources`` are those whose marks it will lock. Raises `StoreBusy` if all connections stay in use.
+        After any exception other than `ReceiverError`, the session is closed, because a response may be pending.
         """
         with self.limit.slot(resources):
             session, usable = self._take(for_users), False

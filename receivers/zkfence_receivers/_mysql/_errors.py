@@ -1,4 +1,4 @@
-"""PyMySQL's errors in our words, where nothing was changed."""
+"""Classifies PyMySQL errors and translates them into receiver errors."""
 
 from __future__ import annotations
 
@@ -14,12 +14,10 @@ NO_SAVEPOINT: Final = 1305
 IN_A_TRANSACTION: Final = 1568
 LOCK_WAIT_TIMEOUT: Final = 1205
 
-# Somebody else was first: of two that wait for each other, or that have changed the same on two nodes of a Galera
-# cluster; or he has changed the row after the transaction had begun. The whole transaction may be done again.
+# The transaction lost a deadlock or a Galera write conflict (1213), or the row changed after its snapshot (1020).
 _AGAIN: Final = (1213, 1020)
-_WAITED: Final = (LOCK_WAIT_TIMEOUT, 1969, 3024)  # for a lock; too long for the server's own limit
-# Sessions that were killed; the connection ends after it has said so. The last ones are the client's own, after which
-# mysqlclient's connection still calls itself open.
+_WAITED: Final = (LOCK_WAIT_TIMEOUT, 1969, 3024)  # lock and statement timeouts
+# The server killed the session, or (2xxx) the client lost the connection, which mysqlclient still reports as open.
 _ENDED: Final = (1053, 1927, 3169, 4031, 2006, 2013, 2055)
 _READ_ONLY: Final = (1290, 1836, READ_ONLY_TRANSACTION)
 _NO_TABLES: Final = (1046, 1049, 1054, 1146)
@@ -27,18 +25,18 @@ _NO_RIGHTS: Final = (1044, 1045, 1142, 1143, 1227, 1698)
 
 
 def code_of(error: Exception) -> int:
-    """The server's number of the error, 0 where it has none."""
+    """Return the MySQL error number, or 0 if there is none."""
     code = error.args[0] if error.args else 0
     return code if isinstance(code, int) else 0
 
 
 def is_of_driver(thing: object) -> bool:
-    """Whether it is an error or a connection of PyMySQL's or mysqlclient's."""
+    """Return whether ``value`` is an error or a connection from PyMySQL or mysqlclient."""
     return any(kind.__module__.partition(".")[0] in ("pymysql", "MySQLdb") for kind in type(thing).__mro__)
 
 
 def driver_error(error: Exception) -> pymysql.Error | None:
-    """The driver's error, which SQLAlchemy's and Django's have in them, as one of PyMySQL's."""
+    """Return the underlying driver error as a PyMySQL error, unwrapping SQLAlchemy and Django exceptions."""
     cause = error if is_of_driver(error) else getattr(error, "orig", error.__cause__)
     if cause is None or isinstance(cause, pymysql.Error):
         return cause
@@ -46,12 +44,11 @@ def driver_error(error: Exception) -> pymysql.Error | None:
 
 
 def may_be_done_again(error: Exception) -> bool:
-    """Whether the server has undone the whole transaction for the sake of another one."""
+    """Return whether the server rolled back the whole transaction because it conflicted with another."""
     return code_of(error) in _AGAIN
 
 
 def has_waited(error: Exception) -> bool:
-    """Whether others have kept a lock for too long."""
     return code_of(error) in _WAITED
 
 
@@ -60,7 +57,7 @@ def is_lost(connection: pymysql.Connection[pymysql.cursors.Cursor], error: Excep
 
 
 def translate(resource: str, error: pymysql.Error | Lost | Unreachable) -> ReceiverError:
-    """The error to raise where it is certain that nothing was changed."""
+    """Return the receiver error for a failure that certainly changed nothing."""
     if isinstance(error, Unreachable):
         return unreachable(resource, error)
     if isinstance(error, Lost):

@@ -1,4 +1,4 @@
-"""Floors, which replace retired marks. Triggers enforce them, so workers of every release obey."""
+"""Floors, which replace retired marks. Triggers enforce them, so they also apply to older workers."""
 
 # ruff: noqa: S608  # the SQL is assembled from constants
 
@@ -77,9 +77,9 @@ _CLEAR: Final = "UPDATE {0}.zkfence_resources SET mark = NULL WHERE resource = %
 
 
 def floor_above(session: Session, settings: Settings, request: Request) -> Token | None:
-    """The floor, if the request is below it. The resource's row must be locked and have no mark.
+    """Return the floor if the request's token is below it. The resource's row must be locked and have no mark.
 
-    This asks the trigger, because workers may have no privilege on the floors.
+    This probes the trigger with a temporary mark, because workers may lack the privilege to read the floors.
     """
     stamp, key = request.stamp, request.resource.encode()
     mark = Mark(stamp.token, None, stamp.lock, stamp.holder).to_json().encode()
@@ -148,7 +148,7 @@ def retire(sessions: Sessions, prefix: str) -> Iterator[int]:
 
 
 def _run(sessions: Sessions, statement: str, *parameters: object, attempts: int = 5) -> Any:
-    """Commit one statement that is safe to repeat."""
+    """Run and commit one idempotent statement, retrying after a conflict."""
     try:
         with sessions.borrow() as session:
             return session.first(statement, *parameters)

@@ -18,16 +18,15 @@ _SERVER: Final = ("hostname", "port")
 
 
 class JoinedSession(Session):
-    """A connection of the user's, which `close` leaves open and with its original settings."""
+    """A session on an ORM's connection. `close` restores the connection's settings and leaves it open."""
 
     def __init__(self, joined: Joined, settings: Settings) -> None:
-        """Raises TypeError."""
         raw = joined.connection
         if not is_of_driver(raw):
             raise TypeError(WRONG_DRIVER.format(_DRIVERS, type(raw).__module__))
         if raw.get_autocommit():
             raise TypeError(AUTOCOMMIT)
-        if not joined.commits:  # idle_timeout is a setting of the connection here, and could not cover the outer part
+        if not joined.commits:  # idle_timeout is set per connection, and could not cover the outer transaction
             raise TypeError(
                 "this SQLAlchemy session is bound to a connection with an open transaction, so the block could not "
                 "commit; nothing was changed. Give it an engine, or end that transaction first"
@@ -40,7 +39,7 @@ class JoinedSession(Session):
         self._committed = False
 
     def start(self, step: Callable[[], T]) -> T:
-        """Never reconnects, and keeps the connection's isolation level."""
+        """Run the first step without reconnecting or changing the connection's isolation level."""
         if not self._before:
             chosen = self._settings.for_session(for_users=True)
             [found] = self._select_if_idle([*_SERVER, *chosen])

@@ -1,7 +1,7 @@
 """Opens a ``transaction()`` block: locks its marks in order and records its requests in them.
 
-The marks are written first, so that they are committed with the transaction, whoever commits it. The savepoint that
-follows is gone once the transaction has ended, in whatever way.
+The marks are written first, so that any COMMIT includes them. A savepoint follows, whose absence later shows that the
+user's SQL has ended the transaction.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ class Opening:
     isolation: str
 
     def run(self) -> list[Mark]:
-        """Return the stored marks. Raises PyMySQL's error only if the opening can be retried."""
+        """Open the block and return the stored marks. Raises a PyMySQL error only if it is retryable."""
         with translated(self.block.resource):
-            if self.session.named_locks is not None:  # a retry: the deadlock's winner waits for them
+            if self.session.named_locks is not None:  # on a retry, the deadlock's winner is waiting for these locks
                 self.session.release("ROLLBACK")
             return self.session.start(self._try_shortcut) or self._apply_rule()
 
     def _try_shortcut(self) -> list[Mark] | None:
-        """Open without reading the marks. Returns ``None``, with nothing changed, in all but the usual cases."""
+        """Open the block without reading the marks. Returns ``None``, with nothing changed, if that is not possible."""
         requests, render = self.block.requests, self.settings.render
         changes, marks, fenced = {}, [], ""
         for request in requests:
@@ -88,5 +88,5 @@ class Opening:
 
 
 def _entry(resource: str, mark: bytes) -> str:
-    """What the triggers of protected tables look for in ``@zkfence_fenced``."""
+    """Return the entry that the triggers of protected tables expect in ``@zkfence_fenced``."""
     return f",{resource.encode().hex().upper()}:{hashlib.sha256(mark).hexdigest()}"

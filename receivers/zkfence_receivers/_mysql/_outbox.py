@@ -1,4 +1,4 @@
-"""What an `Outbox` needs of MariaDB and MySQL: the SQL that is theirs alone. ``{0}`` is the database."""
+"""The MariaDB and MySQL backend of `Outbox`. In its statements, ``{0}`` is the database name."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _NOT_ALLOWED: Final = (ER.NO_SUCH_TABLE, ER.TABLEACCESS_DENIED_ERROR)
 
 
 class _GivenSession(Session):
-    """On what ``transaction()`` has given."""
+    """A session that wraps the connection of an open ``transaction()`` block."""
 
     def __init__(self, connection: Any, settings: Settings) -> None:
         super().__init__(lambda: connection, settings, for_users=True)
@@ -42,9 +42,8 @@ class Database:
     errors: Final = pymysql.Error
 
     def __init__(self, store: MySQLReceiver, relay: str) -> None:
-        """``relay``: the resource that it claims, for errors."""
         self._store = store
-        self._settings = store._requests._settings  # which know the names, once the store has asked anything
+        self._settings = store._requests._settings  # has the database name after the first connection
         self._relay = relay
 
     def is_connection(self, thing: object) -> bool:

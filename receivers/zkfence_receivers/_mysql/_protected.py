@@ -79,7 +79,7 @@ def unprotect(sessions: Sessions, table: str) -> None:
 
 
 def protected_tables(sessions: Sessions) -> list[ProtectedTable]:
-    """The server shows only the triggers of tables on which the user has the TRIGGER privilege."""
+    """Return the protected tables. The server lists only those on which the user has the TRIGGER privilege."""
     found = []
     for table, triggers in sorted(_triggers(sessions).items()):
         settings = sorted(set(triggers.values()))
@@ -103,8 +103,10 @@ def protected_tables(sessions: Sessions) -> list[ProtectedTable]:
 
 
 def _protecting(table: str, prefix: str, resource: str, audit: bool) -> list[str]:
-    """Each body is one statement, so no client needs a DELIMITER. MySQL cannot replace a trigger, and DDL is not
-    transactional, so a spare one covers the interval, even if the script is interrupted."""
+    """Return the statements that create the triggers. Each body is one statement, so no DELIMITER is needed.
+
+    MySQL cannot replace a trigger atomically, so a spare one covers the gap, even if the script is interrupted.
+    """
     template = Template.parse(resource)
     if not isinstance(audit, bool):
         raise TypeError(f"audit must be True or False, got {audit!r}")
@@ -129,14 +131,14 @@ def _unprotecting(table: str, prefix: str) -> list[str]:
 
 
 def _checking(table: str, prefix: str, template: Template) -> list[str]:
-    """The server would accept a trigger whose procedure is missing or forbidden, and then fail every write."""
+    """Return the preflight checks. The server accepts a trigger with an unusable procedure, then fails every write."""
     columns = [_literal(column) for column in template.columns] or ["''"]
     checks = [f"CALL zkfence_check_table({_literal(table)}, '{prefix}', {column})" for column in columns]
     return ["CALL zkfence_guard(NULL, NULL, FALSE, NULL, FALSE, NULL)", *checks]
 
 
 def _resource_of(template: Template, row: str) -> str:
-    """The name as UTF-8 bytes, or NULL if a key column is NULL."""
+    """Return SQL for the row's resource name as UTF-8 bytes, which is NULL if a key column is NULL."""
     parts = []
     for literal, column in template.parts:
         if literal:
@@ -147,7 +149,7 @@ def _resource_of(template: Template, row: str) -> str:
 
 
 def _literal(text: str) -> str:
-    """Hex, unless the text means the same in every character set, ``sql_mode`` and migration tool."""
+    """Return an SQL literal, in hex unless the text is safe in every character set, ``sql_mode`` and tool."""
     return f"'{text}'" if re.fullmatch(r"[\w./{} -]+", text, re.ASCII) else f"X'{text.encode().hex()}'"
 
 
@@ -158,8 +160,9 @@ def _quoted(name: object) -> str:
 
 
 def _prefix(table: str, triggers: Iterable[str] = ()) -> str:
-    """Trigger names are unique in a database, and too short to contain every table name. A renamed table keeps those
-    of its ``triggers``."""
+    """Return the prefix of a table's trigger names. It is a hash, because the names are limited in length and must
+    be unique in the database. A renamed table keeps the prefix of its existing ``triggers``.
+    """
     if table in _OWN_TABLES:
         raise ValueError(f"{table} belongs to the receiver and cannot be protected; pass one of your own tables")
     default = f"zkfence_{hashlib.sha256(_quoted(table).encode()).hexdigest()[:16]}_"
@@ -167,7 +170,7 @@ def _prefix(table: str, triggers: Iterable[str] = ()) -> str:
 
 
 def _triggers(sessions: Sessions) -> dict[str, dict[str, tuple[str, bool]]]:
-    """The template and audit mode of each trigger, by table and trigger name."""
+    """Return the template and audit mode of each trigger, by table and trigger name."""
     tables: dict[str, dict[str, tuple[str, bool]]] = defaultdict(dict)
     for table, name, body in _names(sessions, _LIST):
         if found := _ARGUMENTS.match(body):
@@ -180,12 +183,12 @@ def _names(sessions: Sessions, query: str) -> list[list[str]]:
 
 
 def _run(sessions: Sessions, statements: Iterable[str]) -> Any:
-    """Return the rows of the last statement."""
+    """Run the statements and return the rows of the last one."""
     try:
         with sessions.borrow() as session:
             cursor = session.first("DO 0")
             for statement in statements:
-                # `run` applies both kinds of formatting, and the driver one more.
+                # Escape for `run`, which applies % and str.format, and for the driver, which applies % again.
                 cursor = session.run(statement.replace("%", "%%%%").replace("{", "{{").replace("}", "}}"))
             return cursor.fetchall()
     except (pymysql.Error, Lost, Unreachable) as error:

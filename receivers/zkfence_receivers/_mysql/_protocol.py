@@ -1,4 +1,4 @@
-"""How one request is judged and carried out: under the lock of its row."""
+"""Checks and applies a request while holding the lock of the resource's row."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 class Locked(NamedTuple):
-    """A resource's row as it was when it was locked. ``most_bytes`` is how much data the server accepts."""
+    """A resource's row at the time it was locked. ``max_bytes`` is the largest value that the server accepts."""
 
     mark: Mark | None
     has_data: bool
@@ -67,13 +67,13 @@ def _put_both(session: Session, resource: str, mark: Mark, data: bytes | None) -
 
 
 class Requests:
-    """Those of one receiver. Shared by threads."""
+    """Executes the requests of one receiver. Thread-safe."""
 
     def __init__(self, sessions: Sessions, settings: Settings) -> None:
         self._sessions = sessions
         self._settings = settings
         self.cache = MarkCache()
-        self.most_bytes = 0  # of data, that the server takes; as long as nobody has asked, none
+        self.most_bytes = 0  # the largest value that the server accepts, or 0 if not yet known
 
     def migrate(self) -> None:
         with self._sessions.borrow() as session:
@@ -84,7 +84,7 @@ class Requests:
                     raise StoreFailed("", f"the migration failed and may be partly applied: {error}") from error
 
     def check(self) -> str:
-        """Returns the server's version."""
+        """Check the server's settings and return its version."""
         with self._sessions.borrow() as session, translated(""):
             [found] = session.first("SELECT {1}").fetchall()
             self._settings.judge("", found)
@@ -130,8 +130,9 @@ class Requests:
             ) from error.error
 
     def settled(self, block: Block) -> tuple[list[Mark | None], list[Token | None]]:
-        """The marks once the block's transaction has ended, and the floors that reject its requests. If the marks show
-        the block as committed, that is durable."""
+        """Wait for the block's transaction to end, and return its marks and the floors that reject its requests. If
+        the marks show a commit, rewrite one to make sure that the commit is durable.
+        """
         resources = [request.resource for request in block.requests]
         with self._sessions.borrow(resources) as session:
             with translated(block.resource):
@@ -151,7 +152,7 @@ class Requests:
             return marks, lowest
 
     def repeat(self, resource: str, attempt: Callable[[], T]) -> T:
-        """Do it again where the server has undone it for the sake of somebody else's transaction."""
+        """Call ``attempt``, retrying for up to ``lock_timeout`` after deadlocks and write conflicts."""
         deadline = time.monotonic() + self._settings.lock_timeout
         while True:
             try:
@@ -165,9 +166,9 @@ class Requests:
             return session.first(statement, resource.encode()).fetchone()
 
     def _write_next(self, request: Request) -> bool:
-        """One round trip, where this receiver knows what the mark should be: the change is made if it still is that.
+        """Write in one round trip, on condition that the stored mark equals the cached one.
 
-        ``False``: nothing was changed, it has to be done in full.
+        Returns false, with nothing changed, if the slow path is needed.
         """
         resource, expected = request.resource, self.cache.expected(request)
         if expected is None or len(request.payload) > self.most_bytes:
@@ -178,7 +179,7 @@ class Requests:
                 return False
             try:
                 changed = session.run(_tables.PUT_NEXT, mark, request.payload, resource.encode(), known).rowcount
-            except pymysql.Error as error:  # in full it works, or says why not
+            except pymysql.Error as error:  # the slow path succeeds or reports the cause
                 if has_waited(error):
                     raise translate(resource, error) from error
                 return False
@@ -187,7 +188,7 @@ class Requests:
         return bool(changed)
 
     def _judged(self, request: Request) -> Reply:
-        """Raises `Lost` only where the commitment was not answered."""
+        """Apply a request under the row lock. Raises `ConnectionLost` only if the outcome of COMMIT is unknown."""
         resource = request.resource
         with self._sessions.borrow([resource]) as session:
             with translated(resource), below_floor(request):
@@ -209,7 +210,8 @@ class Requests:
                     reply = Reply(existed=locked.has_data)
                     mark = with_reply(mark, request.stamp, EXISTED if reply.existed else ABSENT)
                     _put_both(session, resource, mark, None)
-                elif not (self._settings.is_galera and request.stamp.token < mark.token):  # an older reader's claim
+                # skip an older reader's claim
+                elif not (self._settings.is_galera and request.stamp.token < mark.token):
                     _put_mark(session, resource, mark)
             session.commit()
         if is_numbered(request.stamp):
@@ -229,13 +231,13 @@ class Requests:
 
 
 def mark_of(resource: str, found: bytes | None) -> Mark | None:
-    """Raises `MarkCorrupt`."""
+    """Parse a stored mark. Raises `MarkCorrupt` if it is invalid."""
     return None if found is None else Mark.from_json(found, resource)
 
 
 @contextlib.contextmanager
 def translated(resource: str) -> Iterator[None]:
-    """For what commits nothing. What may be done again comes out as it is, for `Requests.repeat`."""
+    """Translate driver errors from code that commits nothing. Retryable errors propagate to `MySQLProtocol.retry`."""
     try:
         yield
     except (pymysql.Error, Lost, Unreachable) as error:

@@ -1,4 +1,4 @@
-"""MySQLReceiver: the contract on a MariaDB or MySQL server."""
+"""The public MariaDB and MySQL receiver and handle."""
 
 from __future__ import annotations
 

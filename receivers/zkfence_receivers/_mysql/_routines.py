@@ -1,4 +1,4 @@
-"""The stored procedures: the admission rule for clients in any language, and what protected tables call.
+"""The stored procedures: the admission rule for clients in any language, and the guard of protected tables.
 
 A trigger cannot identify its transaction, and user variables outlast it. So the fence appends
 ``,HEX(resource):SHA2(mark)`` to ``@zkfence_fenced``, and the trigger accepts that entry only while the locked mark is
@@ -20,11 +20,11 @@ UNSUITABLE_TABLE: Final = FIRST_ERROR + 100
 
 _TEXT: Final = "LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
 _TOKEN: Final = """'^"[1-9][0-9]{0,18}"$'"""
-_MESSAGE: Final = "DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;"  # the most that MySQL can signal
+_MESSAGE: Final = "DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;"  # MySQL's limit for SIGNAL messages
 
 
 def _reject(reason: str, subject: str = "name") -> str:
-    """SQL that raises the error. A long name is shortened, so that the advice remains."""
+    """Return SQL that raises the error. A long name is truncated to leave room for the advice."""
     sqlstate, text = REJECTIONS[reason]
     shown = f"IFNULL(LEFT(CONVERT({subject} USING utf8mb4), {115 - len(text)}), 'NULL')"
     return (
@@ -34,7 +34,7 @@ def _reject(reason: str, subject: str = "name") -> str:
 
 
 def _require_transaction(subject: str) -> str:
-    """``@@autocommit`` does not show BEGIN, but a savepoint survives only in a transaction."""
+    """Return SQL that fails outside a transaction. It probes with a savepoint, as ``@@autocommit`` ignores BEGIN."""
     return f"""BEGIN
         DECLARE EXIT HANDLER FOR 1305 BEGIN {_reject("autocommit", subject)} END;
         SAVEPOINT zkfence_probe;
@@ -200,8 +200,8 @@ CREATE TABLE IF NOT EXISTS zkfence_unfenced_writes (
     connection_id bigint unsigned NOT NULL
 ) ENGINE = InnoDB CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"""
 
-# Only marks that this connection has fenced are locked, so an unfenced write never waits for a holder. ``template``
-# is there for `protected_tables` to read.
+# Only marks that this connection has fenced are locked, so an unfenced write never waits for a holder. ``template`` is
+# unused here; `protected_tables` reads it from the trigger's definition.
 _GUARD: Final = f"""\
 CREATE PROCEDURE IF NOT EXISTS zkfence_guard(
     target VARBINARY(256), template VARBINARY(255), audit BOOL, operation VARBINARY(6), needed BOOL, name LONGBLOB
@@ -233,7 +233,7 @@ guard: BEGIN
     END IF;
 END"""
 
-# In the server, so that exported SQL makes the same checks. ``prefix`` begins the names of the table's triggers.
+# A stored procedure, so that exported SQL runs the same checks. ``prefix`` begins the names of the table's triggers.
 # ``key_column`` is empty for a fixed resource, and NULL for `unprotect`, which accepts any engine.
 _CHECK_TABLE: Final = f"""\
 CREATE PROCEDURE IF NOT EXISTS zkfence_check_table(
@@ -268,10 +268,10 @@ BEGIN
     END IF;
 END"""
 
-# Nothing is dropped: that would revoke EXECUTE, and fail the writes that run meanwhile.
+# Existing routines are never dropped, because that would revoke EXECUTE and fail concurrent writes.
 STATEMENTS: Final = (_BYPASSES, _UNFENCED_WRITES, _FENCE, _END, _BYPASS, _GUARD, _CHECK_TABLE)
 
 
 def script(*statements: str) -> str:
-    """The statements for the ``mysql`` client."""
+    """Join the statements into a script for the ``mysql`` client."""
     return "".join(f"{each}$$\n" for each in ("DELIMITER ", *statements)) + "DELIMITER ;\n"

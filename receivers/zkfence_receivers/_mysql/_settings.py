@@ -1,4 +1,4 @@
-"""Settings: which of the server's are refused, and how long anybody waits."""
+"""Session timeouts, and checks of the server's durability settings."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from typing import Final
 from .._shared._durations import Duration, seconds
 from ..words import UnsafeStore
 
-# The names that are there, as not every server has them all.
+# SHOW VARIABLES omits the variables that a server lacks, whereas SELECT would fail.
 VARIABLES: Final = """
 SHOW VARIABLES
 WHERE Variable_name IN ('idle_transaction_timeout', 'transaction_read_only', 'wsrep_on', 'hostname', 'port')"""
 _OFF: Final = ("0", "OFF")
 _PACKET: Final = "@@max_allowed_packet"
-_OVERHEAD: Final = 64 * 1024  # bytes of a statement beside the data
+_OVERHEAD: Final = 64 * 1024  # bytes reserved for the rest of the statement
 
 
 @dataclass(slots=True)
 class Settings:
-    """``lock_timeout`` and ``idle_timeout`` in whole seconds, as the server has them. The server's own settings are
-    looked at whenever a mark is locked: who loads a lot of data likes to switch them off for a while.
+    """A receiver's timeouts, in whole seconds as the server requires. Durability is checked whenever a mark is locked,
+    because administrators often relax those settings temporarily for bulk loads.
 
-    ``variables`` is the server's last answer to `VARIABLES`, and ``database`` where the receiver's tables are, quoted.
+    ``variables`` is the latest result of `VARIABLES`, and ``database`` is the quoted name of the receiver's database.
     """
 
     lock_timeout: int
@@ -35,7 +35,6 @@ class Settings:
 
     @classmethod
     def of(cls, lock_timeout: Duration, idle_timeout: Duration, durability: str) -> Settings:
-        """Raises ValueError."""
         lock_timeout, idle_timeout = seconds(lock_timeout, "lock_timeout"), seconds(idle_timeout, "idle_timeout")
         if durability not in ("verify", "asserted"):
             raise ValueError(f"durability must be 'verify' or 'asserted', got {durability!r}")
@@ -47,13 +46,14 @@ class Settings:
         return cls(int(lock_timeout), int(idle_timeout), durability == "verify")
 
     def for_session(self, *, for_users: bool) -> dict[str, int]:
-        """What to set. It ends a session that stands still, whatever it is in the middle of: MySQL knows no limit that
-        is for transactions alone."""
+        """Return the session variables to set. MySQL has no timeout for idle transactions, so there ``wait_timeout``
+        disconnects any idle session.
+        """
         idle = "idle_transaction_timeout" if "idle_transaction_timeout" in self.variables else "wait_timeout"
         read_only = "transaction_read_only" if "transaction_read_only" in self.variables else "tx_read_only"
         chosen = {
             "innodb_lock_wait_timeout": self.lock_timeout,
-            "lock_wait_timeout": self.lock_timeout,  # for whole tables
+            "lock_wait_timeout": self.lock_timeout,  # for table locks
             idle: self.idle_timeout,
             "net_read_timeout": self.idle_timeout,
             "net_write_timeout": self.idle_timeout,
@@ -63,12 +63,12 @@ class Settings:
         if for_users and self.needs_named_lock:
             chosen["wait_timeout"] = self.idle_timeout  # a stalled block may hold that lock outside a transaction
         if self.is_galera:
-            chosen["wsrep_sync_wait"] = 1  # this node of a Galera cluster may lag behind the last one
+            chosen["wsrep_sync_wait"] = 1  # this Galera node may lag behind the one that last wrote
         return chosen
 
     @property
     def is_galera(self) -> bool:
-        """Row locks are per node there: a write aborts the transactions that hold its row on other nodes."""
+        """Whether this is a Galera node. Row locks are then local, and a write aborts their holders on other nodes."""
         return self.variables.get("wsrep_on") == "ON"
 
     @property
@@ -79,13 +79,14 @@ class Settings:
 
     @property
     def has_compound_statements(self) -> bool:
-        """Only MariaDB runs ``BEGIN NOT ATOMIC … END``. Galera may abort a statement at any point, and its commits cost
-        more than the round trips, so it gets plain statements."""
+        """Whether to batch with ``BEGIN NOT ATOMIC … END``, which only MariaDB supports. Galera gets plain
+        statements, because it may abort one at any point, and its commits cost more than the round trips.
+        """
         return "idle_transaction_timeout" in self.variables and not self.is_galera
 
     @property
     def names(self) -> tuple[str, ...]:
-        """What the statements of `_tables` have in the place of ``{0}``, ``{1}`` and ``{2}``."""
+        """The values of ``{0}``, ``{1}`` and ``{2}`` in the statements of `_tables`."""
         return self.database, self.columns, self.condition
 
     def render(self, statement: str, *values: bytes | str | int) -> str:
@@ -95,7 +96,7 @@ class Settings:
 
     @property
     def columns(self) -> str:
-        """To be selected, for `judge`."""
+        """The SELECT list whose values `check_server` expects."""
         if not self.verify:
             return _PACKET
         return (
@@ -104,7 +105,7 @@ class Settings:
 
     @property
     def condition(self) -> str:
-        """What `judge` requires, in SQL."""
+        """The requirements of `check_server` as an SQL condition."""
         if not self.verify:
             return "TRUE"
         return (
@@ -113,7 +114,7 @@ class Settings:
         )
 
     def judge(self, resource: str, row: Sequence[object]) -> int:
-        """How many bytes of data the server takes. Raises `UnsafeStore` where it does not keep what it acknowledges."""
+        """Raise `UnsafeStore` if the settings are not durable. Return the maximum size of a value in bytes."""
         packet, *rest = map(text_of, row)
         if self.verify and (problems := _problems(*rest)):
             raise UnsafeStore(
@@ -122,7 +123,7 @@ class Settings:
                 'server is durable by other means, pass durability="asserted" to MySQLReceiver, or --asserted on the '
                 "command line",
             )
-        return (int(packet) - _OVERHEAD) // 2  # each byte is sent as two digits
+        return (int(packet) - _OVERHEAD) // 2  # each byte is sent as two hex digits
 
 
 @lru_cache
@@ -131,12 +132,11 @@ def _with_names(statement: str, names: tuple[str, ...]) -> str:
 
 
 def set_session(values: Mapping[str, object]) -> str:
-    """The statement that does it."""
     return "SET SESSION " + ", ".join(f"{name} = {value}" for name, value in values.items())
 
 
 def text_of(value: object) -> str:
-    """Text or a number, whatever the user's connections make of it."""
+    """Convert a column value to a string, regardless of the connection's type conversions."""
     return value.decode() if isinstance(value, bytes) else str(value)
 
 

@@ -1,4 +1,4 @@
-"""The tables, and the SQL that reads and changes them. ``{0}`` is the database."""
+"""The MySQL schema, and the statements that read and write it. ``{0}`` is the database name."""
 
 from __future__ import annotations
 
@@ -28,24 +28,24 @@ MIGRATION_STEPS: Final = MIGRATION.split(";\n")[:-1]
 # Locks the row, whether it existed or not. A search for a missing row would lock the gap around it.
 MAKE: Final = """
 INSERT INTO {0}.zkfence_resources (resource) VALUES (%s) ON DUPLICATE KEY UPDATE changes = changes"""
-# Only locking reads precede the user's SQL: any other would fix its snapshot before all marks are locked. The facts
-# share a column, because PyMySQL is slow to parse column definitions. The first says whether the named lock was free.
+# Only locking reads precede the user's SQL, because a plain read would fix the snapshot before all marks are locked.
+# The values share a column, as PyMySQL parses column definitions slowly. The first is 1 if the named lock was free.
 LOCK: Final = """
 SELECT mark, CONCAT_WS(',', (%s) IS TRUE, data IS NOT NULL, {1}) AS facts
 FROM {0}.zkfence_resources WHERE resource = %s FOR UPDATE"""
-# InnoDB shows a commit to others before it is on disk, and a commit that has changed nothing does not wait for the
-# disk. So every request changes something, even one that finds its mark as it should be.
+# InnoDB makes a commit visible before it is on disk, and a commit without changes does not wait for the disk. So every
+# request increments ``changes``, even if its mark is already up to date.
 PUT_MARK: Final = "UPDATE {0}.zkfence_resources SET mark = %s, changes = changes + 1 WHERE resource = %s"
 PUT_BOTH: Final = "UPDATE {0}.zkfence_resources SET mark = %s, data = %s, changes = changes + 1 WHERE resource = %s"
-# What `PUT_BOTH` does, if the mark still is the one that is known. A replica that repeats statements, and not rows,
-# would ask for settings of its own.
+# `PUT_BOTH`, on condition that the mark equals the cached one. It is disabled under statement-based replication, where
+# a replica would evaluate the condition against its own settings.
 PUT_NEXT: Final = """
 UPDATE {0}.zkfence_resources SET mark = %s, data = %s, changes = changes + 1
 WHERE resource = %s AND mark = %s AND @@binlog_format <> 'STATEMENT' AND {2}"""
 
-# A block's shortcuts. They admit only the usual cases; otherwise they fail, and `admit` decides. SQL has no assertion
-# outside stored programs, but ``~0 + 1`` overflows, which is an error in every ``sql_mode``.
-# The first applies if the resource is new, or was last written by an older holder of the same lock.
+# Fast paths for opening a block. They admit only the common cases; otherwise they fail, and `admit` decides. SQL has no
+# assertion outside stored programs, but ``~0 + 1`` overflows, which is an error in every ``sql_mode``.
+# `TAKE_OVER` applies if the resource is new, or was last written by an older holder of the same lock.
 TAKE_OVER: Final = """
 INSERT INTO {0}.zkfence_resources (resource, mark, changes) VALUES (%s, %s, 1) ON DUPLICATE KEY UPDATE
 changes = changes + (~0 + ((<token> BETWEEN 1 AND %s
@@ -53,7 +53,7 @@ changes = changes + (~0 + ((<token> BETWEEN 1 AND %s
     AND mark LIKE '%%","op":%%,"digest":"%%","reply":%%}}') IS NOT TRUE) > 0),
 mark = %s""".replace("<token>", """CAST(SUBSTRING_INDEX(SUBSTRING(mark, 17), '"', 1) AS UNSIGNED)""")
 REPLACE_MARK: Final = f"{PUT_MARK} AND mark = %s"
-# Follows either of them, and takes the named lock.
+# Fails unless `TAKE_OVER` or `REPLACE_MARK` changed a row on a durable server. Also takes the named lock.
 CONFIRM: Final = "SET @zkfence_unused = ~0 + ((ROW_COUNT() > 0 AND {2} AND %s) IS NOT TRUE)"
 FENCED: Final = "@zkfence_fenced = '%s'"  # for the triggers of protected tables
 

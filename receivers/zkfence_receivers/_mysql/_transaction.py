@@ -1,4 +1,4 @@
-"""``transaction()``: the user's own SQL between the lock of the mark's row and the commitment."""
+"""Runs ``transaction()`` blocks, which execute the user's SQL while the marks' rows are locked."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ISOLATION_LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 
 
 class Transactions:
-    """Those of one receiver. Shared by threads."""
+    """Runs the ``transaction()`` blocks of one receiver. Thread-safe."""
 
     def __init__(self, sessions: Sessions, settings: Settings, requests: Requests) -> None:
         self._sessions = sessions
@@ -58,22 +58,22 @@ class Transactions:
             self._requests.cache.put(resource, mark)
 
     def database(self) -> str:
-        """The name of the database that contains the receiver's tables."""
+        """Return the name of the database that contains the receiver's tables."""
         if not self._settings.database:
             self._requests.check()
         return self._settings.database[1:-1].replace("``", "`").replace("%%", "%")
 
     @contextlib.contextmanager
     def _join(self, joined: Joined) -> Iterator[Session]:
-        self.database()  # not inside the slot, where it would bypass the limit
+        self.database()  # may connect, so call it before the slot, inside which it would bypass the limit
         with self._sessions.limit.slot(counted=False), contextlib.closing(JoinedSession(joined, self._settings)) as one:
             yield one
 
     def _close(self, session: Session, block: Block) -> None:
-        """Raises PyMySQL's error where the server has undone the transaction for the sake of another one.
+        """Commit the block. Raises a PyMySQL error if a conflict rolled the transaction back.
 
-        COMMIT has its own round trip. Otherwise a lost response could not be told from a lost request of a block that
-        had committed a part by itself, and that block would be reported as complete.
+        COMMIT has its own round trip. Otherwise a lost response would be indistinguishable from a lost request after a
+        partial commit by the user's SQL, and that block would be reported as complete.
         """
         self._release(session, block)
         try:
@@ -82,7 +82,7 @@ class Transactions:
             self._decide(session, block, error, committing=True)
 
     def _release(self, session: Session, block: Block) -> None:
-        """Raise what has become of the transaction where it has ended."""
+        """Release the savepoint and named locks. If the transaction has already ended, raise its outcome."""
         try:
             if _has_ended(session):
                 self._decide(session, block, None)
@@ -90,22 +90,23 @@ class Transactions:
             self._decide(session, block, error)
 
     def _explain(self, session: Session, block: Block, error: Exception) -> None:
-        """For an ``error`` that has ended the user's block, to be raised as it is. Where the block had ended its
-        transaction before, or the holder was replaced (he stood still, or the claim came through another node of a
-        Galera cluster), that is raised here in its place; or noted, where the error has nothing to do with it."""
+        """Raise a more specific error than ``error``, the exception from the user's block, if there is one: the
+        block had ended its own transaction, or the holder was replaced after a stall or through another Galera node. If
+        ``error`` is unrelated to that outcome, add a note to it instead.
+        """
         cause = driver_error(error)
         code = 0 if cause is None else code_of(cause)
         if code == READ_ONLY_TRANSACTION:
             self._decide(session, block, None)
-        elif code == NO_SAVEPOINT:  # the block's own, which may be gone with the transaction
+        elif code == NO_SAVEPOINT:  # the user's savepoint may have vanished with the transaction
             self._release(session, block)
         elif cause is not None and may_be_done_again(cause):
-            with contextlib.suppress(StoreFailed, OutcomeUnknown):  # they tell no more than the error itself
+            with contextlib.suppress(StoreFailed, OutcomeUnknown):  # less informative than the original error
                 self._decide(session, block, Lost(cause))
         elif cause is not None and is_lost(session.connection, cause):
             try:
                 self._decide(session, block, Lost(cause))
-            except (StoreFailed, OutcomeUnknown) as outcome:  # the server has given no reason
+            except (StoreFailed, OutcomeUnknown) as outcome:  # no rejection explains the disconnect
                 if isinstance(outcome, OutcomeUnknown) and session.watch.may_have_committed:
                     raise
                 error.add_note(str(outcome))
@@ -115,12 +116,12 @@ class Transactions:
                     self._decide(session, block, None)
 
     def _decide(self, session: Session, block: Block, lost: Lost | None, *, committing: bool = False) -> None:
-        """Return where the receiver has committed the transaction, and raise what has become of it otherwise.
+        """Return if the receiver's COMMIT succeeded. Otherwise raise the error that describes the outcome.
 
-        ``committing``: the COMMIT was sent. Before that, the block alone can have ended the transaction, and its
-        statements tell whether it may have.
+        ``committing`` means that COMMIT was sent. Before that, only the user's SQL can have committed, which
+        `CommitWatch` tracks.
         """
-        session.close()  # it may have a transaction of the block's own by now
+        session.close()  # the user's SQL may have begun another transaction
         try:
             found, floors = self._requests.repeat(block.resource, lambda: self._requests.settled(block))
         except (Lost, ReceiverError) as error:
@@ -132,9 +133,9 @@ class Transactions:
 
 
 def _has_ended(session: Session) -> bool:
-    """Whether the block has ended its transaction: the savepoint is gone with it. Raises `Lost`.
+    """Return whether the user's SQL has ended the transaction, which removes the savepoint. Raises `ConnectionLost`.
 
-    If not, the row locks suffice from here on, and the named locks are released.
+    If it has not, the row locks suffice from here on, and the named locks are released.
     """
     try:
         session.release("RELEASE SAVEPOINT zkfence")

@@ -1,4 +1,4 @@
-"""Addresses of databases, as people type them."""
+"""Parses ``mysql://`` URLs and opens connections for them."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ _SCHEMES: Final = re.compile(r"(mysql|mariadb)(\+\w+)?://")
 _SWITCHES: Final = ("ssl_disabled", "ssl_verify_cert", "ssl_verify_identity")
 _OPTIONS: Final = ("charset", "ssl_ca", "ssl_cert", "ssl_key", "unix_socket", *_SWITCHES)
 _PORT: Final = 3306
-# A server that vanished with its network is given up after 20 to 25 seconds. Without these the system goes on sending
-# for a quarter of an hour, and waits for an answer for two hours.
+# Detect an unreachable server within 20 to 25 seconds. By default, the kernel retransmits for 15 minutes and waits two
+# hours for a response.
 _DEADLINES: Final = {"TCP_USER_TIMEOUT": 20_000, "TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 
 
 def connecting_to(url: str) -> Connect:
-    """What opens connections to it. Raises ValueError, without a word of a password."""
+    """Return a function that connects to ``url``. Raises ValueError, which never includes the password."""
     options = _options(url)
-    # PyMySQL reads the system's certificates for each new one, which takes longer than all else.
+    # Copy a template, because PyMySQL's constructor loads the system's CA certificates, which dominates the cost.
     load: Connect = partial(pymysql.Connection, **options, defer_connect=True)
     template = Renewable(load) if options.keys() & {"ssl_ca", "ssl_cert", "ssl_key"} else cache(load)
     template()  # reports invalid options now
@@ -44,7 +44,7 @@ def _options(url: str) -> dict[str, Any]:
     try:
         parts = urlsplit(url)
         port = parts.port
-    except ValueError:  # a piece of a password in the place of the port
+    except ValueError:  # part of an unescaped password was parsed as the port
         parts, port = urlsplit(""), None
     database = unquote(parts.path.removeprefix("/"))
     if not _SCHEMES.match(url) or not database or "/" in database or parts.fragment:

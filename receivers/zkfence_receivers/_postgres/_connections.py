@@ -1,4 +1,4 @@
-"""Where a receiver's connections come from, and how one is borrowed for a request."""
+"""PostgreSQL connection sources, and the execution of protocol steps on a borrowed connection."""
 
 from __future__ import annotations
 
@@ -41,11 +41,11 @@ from ._steps import (
 T = TypeVar("T")
 Given: TypeAlias = "ConnectionPool[Any] | Connection | str"
 
-PREPARE_AFTER: Final = 5  # as psycopg's own default
-# Nothing is prepared before it is known that there is no pooler.
+PREPARE_AFTER: Final = 5  # psycopg's default
+# Prepared statements stay disabled until `has_own_session` has ruled out a transaction pooler.
 _OWN_OPTIONS: Final[dict[str, Any]] = {"autocommit": True, "prepare_threshold": None}
-# A server that vanished with its network is given up after 20 to 25 seconds. Without these the system goes on sending
-# for a quarter of an hour, and waits for an answer for two hours.
+# Detect an unreachable server within 20 to 25 seconds. By default, the kernel retransmits for 15 minutes and waits two
+# hours for a response.
 _DEADLINES: Final[dict[str, Any]] = {
     "tcp_user_timeout": 20_000,
     "keepalives_idle": 10,
@@ -57,37 +57,38 @@ IN_A_BLOCK: Final = (
     "the receiver has one connection, and a transaction() in this thread or task is using it. Use the block's "
     "connection, make the call after the block, or give the receiver a pool. Nothing was changed"
 )
-# By forked children: both would read each other's answers. Kept, or psycopg would say that nobody has closed them.
+# Connections inherited through fork, which the child must not use. The references prevent psycopg's ResourceWarning.
 LEFT_TO_PARENT: Final[list[Connection | AsyncConnection]] = []
 
 
 class Connections(ABC):
-    """Shared by threads; what it gives is one thread's. Raises psycopg's errors."""
+    """A thread-safe source of connections, each used by one thread at a time. Raises psycopg errors."""
 
-    borrowed = True  # from the user, who expects autocommit to be restored
+    borrowed = True  # the user owns the connections, so autocommit must be restored
 
     @abstractmethod
     def take(self) -> Connection: ...
 
     @abstractmethod
     def renew(self) -> Connection:
-        """A connection in the place of one that was lost: others that are idle may be broken by the same cause."""
+        """Return a replacement for a lost connection, avoiding idle ones that may have failed too."""
 
     @abstractmethod
     def give(self, connection: Connection) -> None:
-        """Take a connection back, broken or not, with no transaction in it."""
+        """Return a connection to the source. It may be broken, but must not be in a transaction."""
 
     def prepare(self, connection: Connection) -> bool | None:
-        """Whether repeated statements may be prepared, which halves what they cost the server. psycopg's argument:
-        ``None`` for as the connection is set."""
+        """Return psycopg's ``prepare`` argument, where ``None`` uses the connection's setting. Preparing a repeated
+        statement halves its cost on the server.
+        """
         return False
 
-    def close(self) -> None:  # noqa: B027  # the user's own stays open
-        """Close what the receiver has opened."""
+    def close(self) -> None:  # noqa: B027  # optional
+        """Close the connections that the receiver opened. The user's connections stay open."""
 
 
 class PooledConnections(Connections):
-    """Those of the user's pool."""
+    """Connections from the user's pool."""
 
     def __init__(self, pool: ConnectionPool[Any]) -> None:
         self._pool = pool
@@ -172,7 +173,7 @@ class OwnConnections(Connections):
 
 
 class SingleConnection(Connections):
-    """The user's one connection: threads take turns at it, whichever receiver they use."""
+    """A single connection supplied by the user. A lock serializes its use across threads and receivers."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -193,7 +194,7 @@ class SingleConnection(Connections):
         return self._connection
 
     def renew(self) -> Connection:
-        """For a look at what has become of a transaction, when the connection was lost in it."""
+        """Open a temporary connection, to check the outcome of a transaction after the user's was lost."""
         info = self._connection.info
         return psycopg.connect(**own_options(info.dsn), password=info.password or None)
 
@@ -205,12 +206,12 @@ class SingleConnection(Connections):
         self._lock.release()
 
 
-_single: Final[WeakValueDictionary[int, SingleConnection]] = WeakValueDictionary()  # by id, while the connection lives
+_single: Final[WeakValueDictionary[int, SingleConnection]] = WeakValueDictionary()  # keyed by id(connection)
 _making: Final = threading.Lock()
 
 
 def connections_of(given: Given | Renewable[str], limit: int) -> Connections:
-    """Raises TypeError and ValueError."""
+    """Return the connection source for a receiver's ``database`` argument. Raises TypeError or ValueError."""
     if isinstance(given, ConnectionPool):
         return PooledConnections(given)
     if isinstance(given, psycopg.Connection):
@@ -225,7 +226,7 @@ def connections_of(given: Given | Renewable[str], limit: int) -> Connections:
 
 
 def limit_of(given: object, max_connections: int | None, timeout: float) -> ConnectionLimit:
-    """Only connections that the receiver opens are limited. Raises ValueError."""
+    """Return the connection limit, which is enforced only for connections that the receiver opens."""
     if isinstance(given, str | Renewable):
         return ConnectionLimit(DEFAULT_LIMIT if max_connections is None else max_connections, timeout)
     if max_connections is not None:
@@ -234,14 +235,15 @@ def limit_of(given: object, max_connections: int | None, timeout: float) -> Conn
 
 
 def check_conninfo(conninfo: str) -> str:
-    """Return it, or raise ValueError without a word of it: libpq takes a piece of a password that has an @, : or / for
-    something else, and would show it as that."""
+    """Return the connection string, or raise ValueError without quoting it. libpq misparses a password that contains
+    @, : or /, and its errors would reveal part of it.
+    """
     try:
         parts = conninfo_to_dict(without_driver(conninfo))
     except psycopg.ProgrammingError:
         parts = {"port": "?"}
     host, port = str(parts.get("host") or ""), str(parts.get("port") or "")
-    if "@" in host[1:] or not re.fullmatch(r"[\d,]*", port, re.ASCII):  # one in front makes it an abstract socket
+    if "@" in host[1:] or not re.fullmatch(r"[\d,]*", port, re.ASCII):  # a leading @ is an abstract socket
         raise ValueError(
             "invalid PostgreSQL connection string: use postgresql://user@host/database or 'host=… dbname=…'. In a "
             "URL, encode @, : and / in the password as %40, %3A and %2F"
@@ -250,32 +252,33 @@ def check_conninfo(conninfo: str) -> str:
 
 
 def own_options(conninfo: str) -> dict[str, Any]:
-    """For a connection of the receiver's own. What the string says about deadlines holds."""
+    """Return the options for a connection that the receiver opens. ``conninfo`` can override the TCP timeouts."""
     return {**_DEADLINES, **conninfo_to_dict(without_driver(conninfo)), **_OWN_OPTIONS}
 
 
 def may_prepare(connection: Connection | AsyncConnection) -> bool:
-    """Whether the user's own statements are ever prepared. Where they are not, something may throw prepared ones away
-    without psycopg's noticing."""
+    """Return whether the connection uses prepared statements. With client-side cursors, the application may
+    deallocate them without psycopg noticing.
+    """
     return not issubclass(connection.cursor_factory, psycopg.ClientCursor | psycopg.AsyncClientCursor)
 
 
 def has_own_session(connection: Connection) -> bool:
-    """Whether the process that answers is the one that the connection was made to: a transaction pooler tells its
-    clients numbers of its own. Behind one, another session may come to execute a prepared statement, or a stranger's of
-    the same name.
+    """Return whether the connection has a dedicated server process. A transaction pooler reports a fake backend PID.
+
+    Behind a pooler, a prepared statement could run in another session, or resolve to another client's statement.
     """
     try:
         cursor = psycopg.Cursor(connection, row_factory=tuple_row).execute(WHO_ANSWERS, prepare=False)
         answered = cursor.fetchone()
         connection.commit()
         return answered == (connection.info.backend_pid,)
-    except psycopg.Error:  # the next step says what is the matter
+    except psycopg.Error:  # the next step reports the error
         return False
 
 
 def check_idle(closed: bool, status: int) -> None:
-    """Whether a connection that the user has given can be used now."""
+    """Raise if the user's connection is closed or in a transaction."""
     if closed:
         raise psycopg.OperationalError("the connection passed to the receiver is closed")
     if status != TransactionStatus.IDLE:
@@ -286,7 +289,7 @@ def check_idle(closed: bool, status: int) -> None:
 
 
 class BorrowedConnection:
-    """A connection for one request: taken when the first step needs it; `finish` gives it back as it was."""
+    """A connection for one request, taken lazily on the first step. `finish` restores and releases it."""
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
@@ -297,7 +300,7 @@ class BorrowedConnection:
         return self._connection or self._take(self._connections.take)
 
     def carry_out(self, step: Step) -> list[Result]:
-        """Raises psycopg's errors where the server lives, `Lost` and `Unreachable`."""
+        """Execute a step. Raises `ConnectionLost`, `Unreachable`, or a psycopg error if the server rejects it."""
         if isinstance(step, Reconnect):
             self.finish()
             self._take(self._connections.renew)
@@ -322,14 +325,14 @@ class BorrowedConnection:
                         return send(connection, step, prepare)
 
     def finish(self) -> None:
-        """Roll back what is not committed, and give the connection back."""
+        """Roll back any open transaction and release the connection."""
         connection, self._connection = self._connection, None
         if connection is None:
             return
-        try:  # no call comes before it: a signal could interrupt there, and the connection would be lost to the pool
-            with contextlib.suppress(psycopg.Error):  # what is broken is thrown away when it comes back
+        try:  # no calls before this line: a signal could interrupt one and leak the connection
+            with contextlib.suppress(psycopg.Error):  # a broken connection is discarded on release
                 if connection.pgconn.pipeline_status != PipelineStatus.OFF:
-                    connection.close()  # answers that nobody has read would be taken for others
+                    connection.close()  # unread responses would be attributed to later statements
                 if connection.pgconn.transaction_status != TransactionStatus.IDLE:
                     connection.rollback()
                 if self._connections.borrowed and connection.autocommit != self._autocommit:
@@ -340,7 +343,7 @@ class BorrowedConnection:
             self._connections.give(connection)
 
     def __del__(self) -> None:
-        """A signal's handler that raises as `finish` begins keeps it from doing anything."""
+        """Release the connection if a signal handler raised at the start of `finish`."""
         if self._connection is not None:
             self.finish()
 
@@ -354,7 +357,7 @@ class BorrowedConnection:
 
 
 def drive(steps: Steps[T], carry_out: Callable[[Step], list[Result]]) -> T:
-    """Run the protocol, in this thread."""
+    """Run a protocol generator to completion, passing each step to ``execute``."""
     try:
         step = next(steps)
         while True:
@@ -371,11 +374,11 @@ def drive(steps: Steps[T], carry_out: Callable[[Step], list[Result]]) -> T:
 
 @contextlib.contextmanager
 def raising_lost(connection: Connection | AsyncConnection) -> Generator[None, None, None]:
-    """Raise `Lost` if the connection breaks, or if a commit is not confirmed by the synchronous standby."""
+    """Raise `ConnectionLost` if the connection breaks, or if the synchronous standby does not confirm a commit."""
     unconfirmed = []
 
     def on_notice(notice: psycopg.errors.Diagnostic) -> None:
-        # When that wait is cancelled, the server only warns, and then reports the COMMIT as successful.
+        # If the wait for the standby is cancelled, the server only warns, and reports the COMMIT as successful.
         if notice.source_function == "SyncRepWaitForLSN":
             unconfirmed.append(str(notice.message_primary))
 
@@ -393,22 +396,21 @@ def raising_lost(connection: Connection | AsyncConnection) -> Generator[None, No
 
 
 def send(connection: Connection, step: Send, prepare: bool | None = False) -> list[Result]:
-    """One round trip where libpq can; a transaction is begun by psycopg, with the first statement. ``prepare``: what
-    `Connections.prepare` says."""
+    """Execute the statements, in one round trip if libpq supports pipelines. psycopg sends BEGIN when needed."""
     statements = (*step.statements, COMMIT) if step.commit else step.statements
     together = len(statements) > 1 and psycopg.Pipeline.is_supported()
     cursors = []
     with connection.pipeline() if together else contextlib.nullcontext():
         for statement in statements:
             cursor = psycopg.Cursor(connection, row_factory=tuple_row)
-            binary = statement.parameters is not None  # without parameters there may be several commands in it
+            binary = statement.parameters is not None  # a query without parameters may contain several commands
             cursor.execute(statement.query, statement.parameters, prepare=binary and prepare, binary=binary)
             cursors.append(cursor)
     return check_committed(step, [Result.of(cursor) for cursor in cursors])
 
 
 def check_committed(step: Send, results: list[Result]) -> list[Result]:
-    """The server answers the COMMIT of a transaction that has failed before without an error, but with another tag."""
+    """Raise if COMMIT rolled back a failed transaction, which the server reports only in the command tag."""
     if step.commit and results[-1].tag != "COMMIT":
         raise psycopg.errors.InFailedSqlTransaction("the transaction was rolled back")
     return results

@@ -1,4 +1,4 @@
-"""Where a receiver's connections come from, and how one is borrowed for a request, for asyncio."""
+"""The asyncio version of `_connections`: connection sources, and the execution of protocol steps."""
 
 from __future__ import annotations
 
@@ -51,32 +51,31 @@ Cursor: TypeAlias = "psycopg.AsyncCursor[tuple[Any, ...]]"
 
 
 class Connections(ABC):
-    """Shared by tasks; what it gives is one task's. Raises psycopg's errors."""
+    """A source of connections, each used by one task at a time. Raises psycopg errors."""
 
-    borrowed = True  # from the user, who expects autocommit to be restored
+    borrowed = True  # the user owns the connections, so autocommit must be restored
 
     @abstractmethod
     async def take(self) -> AsyncConnection: ...
 
     @abstractmethod
     async def renew(self) -> AsyncConnection:
-        """A connection in the place of one that was lost: others that are idle may be broken by the same cause."""
+        """Return a replacement for a lost connection, avoiding idle ones that may have failed too."""
 
     @abstractmethod
     async def give(self, connection: AsyncConnection) -> None:
-        """Take a connection back, broken or not, with no transaction in it."""
+        """Return a connection to the source. It may be broken, but must not be in a transaction."""
 
     def prepare(self, connection: AsyncConnection) -> bool | None:
-        """Whether repeated statements may be prepared, which halves what they cost the server. psycopg's argument:
-        ``None`` for as the connection is set."""
+        """Return psycopg's ``prepare`` argument, where ``None`` uses the connection's setting."""
         return False
 
-    async def close(self) -> None:  # noqa: B027  # the user's own stays open
-        """Close what the receiver has opened."""
+    async def close(self) -> None:  # noqa: B027  # optional
+        """Close the connections that the receiver opened. The user's connections stay open."""
 
 
 class PooledConnections(Connections):
-    """Those of the user's pool."""
+    """Connections from the user's pool."""
 
     def __init__(self, pool: AsyncConnectionPool[Any]) -> None:
         self._pool = pool
@@ -157,7 +156,7 @@ class OwnConnections(Connections):
 
 
 class SingleConnection(Connections):
-    """The user's one connection: tasks take turns at it, whichever receiver they use."""
+    """A single connection supplied by the user. A lock serializes its use across tasks and receivers."""
 
     def __init__(self, connection: AsyncConnection) -> None:
         self._connection = connection
@@ -178,7 +177,7 @@ class SingleConnection(Connections):
         return self._connection
 
     async def renew(self) -> AsyncConnection:
-        """For a look at what has become of a transaction, when the connection was lost in it."""
+        """Open a temporary connection, to check the outcome of a transaction after the user's was lost."""
         info = self._connection.info
         return await psycopg.AsyncConnection.connect(**own_options(info.dsn), password=info.password or None)
 
@@ -190,11 +189,11 @@ class SingleConnection(Connections):
         self._lock.release()
 
 
-_single: Final[WeakValueDictionary[int, SingleConnection]] = WeakValueDictionary()  # by id, while the connection lives
+_single: Final[WeakValueDictionary[int, SingleConnection]] = WeakValueDictionary()  # keyed by id(connection)
 
 
 def connections_of(given: Given | Renewable[str], limit: int) -> Connections:
-    """Raises TypeError and ValueError."""
+    """Return the connection source for a receiver's ``database`` argument. Raises TypeError or ValueError."""
     if isinstance(given, AsyncConnectionPool):
         return PooledConnections(given)
     if isinstance(given, psycopg.AsyncConnection):
@@ -210,18 +209,18 @@ def connections_of(given: Given | Renewable[str], limit: int) -> Connections:
 
 
 async def has_own_session(connection: AsyncConnection) -> bool:
-    """Whether the process that answers is the one that the connection was made to: see `_connections`."""
+    """Return whether the connection has a dedicated server process; see `_connections.has_own_session`."""
     try:
         cursor = await psycopg.AsyncCursor(connection, row_factory=tuple_row).execute(WHO_ANSWERS, prepare=False)
         answered = await cursor.fetchone()
         await connection.commit()
         return answered == (connection.info.backend_pid,)
-    except psycopg.Error:  # the next step says what is the matter
+    except psycopg.Error:  # the next step reports the error
         return False
 
 
 class BorrowedConnection:
-    """A connection for one request: taken when the first step needs it; `finish` gives it back as it was."""
+    """A connection for one request, taken lazily on the first step. `finish` restores and releases it."""
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
@@ -232,7 +231,7 @@ class BorrowedConnection:
         return self._connection or await self._take(self._connections.take)
 
     async def carry_out(self, step: Step) -> list[Result]:
-        """Raises psycopg's errors where the server lives, `Lost` and `Unreachable`."""
+        """Execute a step. Raises `ConnectionLost`, `Unreachable`, or a psycopg error if the server rejects it."""
         if isinstance(step, Reconnect):
             await self.finish()
             await self._take(self._connections.renew)
@@ -257,16 +256,16 @@ class BorrowedConnection:
                         return await send(connection, step, prepare)
 
     async def finish(self) -> None:
-        """Roll back what is not committed, and give the connection back, whoever cancels."""
+        """Roll back any open transaction and release the connection, even if the task is cancelled."""
         connection, self._connection = self._connection, None
         if connection is not None:
             await to_its_end(self._give_back(connection))
 
     async def _give_back(self, connection: AsyncConnection) -> None:
         try:
-            with contextlib.suppress(psycopg.Error):  # what is broken is thrown away when it comes back
+            with contextlib.suppress(psycopg.Error):  # a broken connection is discarded on release
                 if connection.pgconn.pipeline_status != PipelineStatus.OFF:
-                    await connection.close()  # answers that nobody has read would be taken for others
+                    await connection.close()  # unread responses would be attributed to later statements
                 if connection.pgconn.transaction_status != TransactionStatus.IDLE:
                     await connection.rollback()
                 if self._connections.borrowed and connection.autocommit != self._autocommit:
@@ -286,7 +285,7 @@ class BorrowedConnection:
 
 
 async def drive(steps: Steps[T], carry_out: Callable[[Step], Awaitable[list[Result]]]) -> T:
-    """Run the protocol, in this task."""
+    """Run a protocol generator to completion, passing each step to ``execute``."""
     try:
         step = next(steps)
         while True:
@@ -302,11 +301,10 @@ async def drive(steps: Steps[T], carry_out: Callable[[Step], Awaitable[list[Resu
 
 
 async def send(connection: AsyncConnection, step: Send, prepare: bool | None = False) -> list[Result]:
-    """One round trip where libpq can; a transaction is begun by psycopg, with the first statement. ``prepare``: what
-    `Connections.prepare` says."""
+    """Execute the statements, in one round trip if libpq supports pipelines. psycopg sends BEGIN when needed."""
     statements = (*step.statements, COMMIT) if step.commit else step.statements
     if len(statements) > 1 and psycopg.AsyncPipeline.is_supported():
-        # A cancellation in the middle would leave a connection that stays in pipeline mode, with answers of ours in it.
+        # Cancellation would leave the connection in pipeline mode, with unread responses.
         cursors = await to_its_end(_pipelined(connection, statements, prepare), connection.cancel_safe)
     else:
         cursors = await _executed(connection, statements, prepare)
@@ -326,14 +324,14 @@ async def _executed(
     cursors = []
     for statement in statements:
         cursor = psycopg.AsyncCursor(connection, row_factory=tuple_row)
-        binary = statement.parameters is not None  # without parameters there may be several commands in it
+        binary = statement.parameters is not None  # a query without parameters may contain several commands
         await cursor.execute(statement.query, statement.parameters, prepare=binary and prepare, binary=binary)
         cursors.append(cursor)
     return cursors
 
 
 async def to_its_end(work: Coroutine[Any, Any, T], hurry: Callable[[], Awaitable[None]] | None = None) -> T:
-    """Wait for it even when we are cancelled; the cancellation is raised then. ``hurry`` makes it come to its end."""
+    """Await ``work``, deferring cancellation until it finishes. On cancellation, call ``interrupt`` to abort it."""
     running = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(running)
@@ -345,5 +343,5 @@ async def to_its_end(work: Coroutine[Any, Any, T], hurry: Callable[[], Awaitable
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.wait([running])
         if hurry is not None and not running.cancelled():
-            running.exception()  # it was cancelled: what it says does not matter
+            running.exception()  # mark the error as retrieved; the cancellation takes precedence
         raise

@@ -1,4 +1,4 @@
-"""psycopg's errors in our words, where nothing was changed."""
+"""Translates psycopg errors into receiver errors."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _NOT_MIGRATED: Final = (
 
 
 def busy(resource: str) -> StoreBusy:
-    """For a mark whose row did not become free."""
+    """Return the error for a timeout while waiting for a mark's row lock."""
     return StoreBusy(
         resource,
         f"{resource!r}: another transaction locked the mark's row for longer than lock_timeout; nothing was changed. "
@@ -28,7 +28,7 @@ def busy(resource: str) -> StoreBusy:
 
 
 def translate(resource: str, error: psycopg.Error | Lost | Unreachable) -> ReceiverError:
-    """The error to raise where it is certain that nothing was changed."""
+    """Return the receiver error for a failure that certainly changed nothing."""
     text = str(error).strip()
     if isinstance(error, Unreachable):
         return unreachable(resource, error)
@@ -47,7 +47,7 @@ def translate(resource: str, error: psycopg.Error | Lost | Unreachable) -> Recei
             "row-level policy that suppresses updates on the marks table",
         )
     if isinstance(error, errors.ReadOnlySqlTransaction | errors.FeatureNotSupported):
-        # "cannot set transaction read-write mode during recovery" is called a feature that is not supported.
+        # A standby reports "cannot set transaction read-write mode during recovery" as FeatureNotSupported.
         return UnsafeStore(
             resource, f"{resource!r}: the server is read-only and may be a standby. Connect to the primary ({text})"
         )

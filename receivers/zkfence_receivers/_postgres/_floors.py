@@ -1,4 +1,4 @@
-"""Floors, which replace retired marks. Triggers enforce them, so workers of every release obey."""
+"""Floors, which replace retired marks. Triggers enforce them, so they also apply to older workers."""
 
 from __future__ import annotations
 
@@ -62,6 +62,6 @@ END IF;
 
 
 def floor_in(error: psycopg.Error) -> Token | None:
-    """The floor, if this is the trigger's rejection."""
+    """Return the floor if the error is a rejection by the floor trigger, otherwise ``None``."""
     found = re.search(r"below the floor (\d+)", error.diag.message_detail or "")
     return Token(int(found[1])) if found and error.sqlstate == _STALE.sqlstate else None

@@ -12,10 +12,9 @@ from ._steps import Commit, Connection, Reconnect, Restart, Result, Send, Step, 
 
 
 class JoinedConnection:
-    """Like `BorrowedConnection`. Once the ORM's transaction has ended, steps go to a connection of the receiver's."""
+    """A `BorrowedConnection` for an ORM's transaction. After that has ended, steps use the receiver's connections."""
 
     def __init__(self, joined: Joined, connections: Connections) -> None:
-        """Raises TypeError."""
         check_driver(joined.connection, psycopg.Connection)
         self._joined = joined
         self._connection: Connection = joined.connection
@@ -49,7 +48,7 @@ class JoinedConnection:
                     return []
 
     def finish(self) -> None:
-        """Roll back what is not committed, unless the transaction belongs to an outer one."""
+        """Roll back uncommitted changes, unless the block is nested in an outer transaction."""
         if self._joined.commits and not self._ended:
             self._roll_back()
         self._joined.lost = is_lost(self._connection)
@@ -57,5 +56,5 @@ class JoinedConnection:
 
     def _roll_back(self) -> None:
         self._ended = True
-        with contextlib.suppress(psycopg.Error):  # a broken connection rolls back too
+        with contextlib.suppress(psycopg.Error):  # the server rolls back if the connection is broken
             self._connection.rollback()

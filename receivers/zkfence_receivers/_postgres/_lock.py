@@ -1,4 +1,4 @@
-"""The lock of a mark's row: who has it judges, and nobody else does."""
+"""Locks the rows of marks, which serializes requests, and terminates stalled transactions that hold them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _LOCK_ATTEMPTS: Final = 20
 
 
 def check_isolation_level(level: str, *, joined: bool) -> None:
-    """Raises ValueError. ``joined``: a session's own transaction is used, which has a level already."""
+    """Raise ValueError for an unknown level, or for a non-default one in an ORM's (``joined``) transaction."""
     if joined and level != ISOLATION_LEVELS[0]:
         raise ValueError(OWN_LEVEL)
     if level not in ISOLATION_LEVELS:
@@ -34,7 +34,7 @@ def check_isolation_level(level: str, *, joined: bool) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Locked:
-    """``mark`` is what stands; ``None`` where nobody has claimed the resource, and then ``data_present`` counts."""
+    """A locked row. ``mark`` is ``None`` if the resource is unclaimed, and only then is ``data_present`` accurate."""
 
     mark: Mark | None
     data_present: bool = True
@@ -49,17 +49,14 @@ def lock(
     claiming: bool = False,
     restartable: bool = True,
 ) -> Steps[list[Locked]]:
-    """Begin a transaction and take the marks' rows, in the order of ``stamps``. Where there is none, and a stamp is
-    given, one is made, so that there is something to lock: a claim that comes at the same time waits for it.
+    """Begin a transaction and lock the marks' rows in the order of ``stamps``, which blocks other requests for them.
 
-    ``isolation``: ``None`` for an ORM's transaction, which is not ``restartable`` if it has run other statements.
+    A missing row is inserted if its stamp is given, so that a concurrent claim has something to wait for. ``isolation``
+    is ``None`` for an ORM's transaction, which is not ``restartable`` if it has run other statements. A serialization
+    failure restarts the transaction, and a broken idle connection is replaced once.
 
-    From then on, until the transaction ends, no other request on the resources is judged. Where the isolation level
-    shows the transaction an older state than the row's, the database refuses the lock, and it begins anew: nothing was
-    done in it. A connection that was idle and turns out to be broken is replaced once.
-
-    It waits for ``lock_timeout`` in all, however many are before it, and is `StoreBusy` then. ``claiming``: whoever has
-    kept a row so long and stands still is thrown out, and the row is waited for once more.
+    Raises `StoreBusy` after waiting ``lock_timeout`` in total. If ``claiming``, a stalled session that holds the row is
+    terminated first, and the wait is repeated once.
     """
     replaced, thrown_out, resource = False, set(), ""
     deadline = time.monotonic() + settings.lock_timeout
@@ -96,7 +93,7 @@ def lock(
 
 
 def _throw_out(tables: Tables, settings: Settings, resource: str) -> Steps[bool]:
-    """Tells whether there was somebody. The server hides those of other roles, as a rule."""
+    """Terminate stalled holders of the row, and return whether there were any. Other roles are usually hidden."""
     try:
         [ended] = yield Send((settings.throw_out(tables.number(resource)),), alone=True)
     except Error:

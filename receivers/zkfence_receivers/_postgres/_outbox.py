@@ -1,4 +1,4 @@
-"""What an `Outbox` needs of PostgreSQL. Its table is in ``_schema``."""
+"""The PostgreSQL backend of `Outbox`. Its table is defined in ``_schema``."""
 
 from __future__ import annotations
 
@@ -35,7 +35,6 @@ class Database:
     most_bytes: Final = None
 
     def __init__(self, store: PostgresReceiver | AsyncReceiver, relay: str) -> None:
-        """``relay``: the resource that it claims, for errors."""
         self._store = store
         self._relay = relay
 
@@ -48,14 +47,14 @@ class Database:
         return self._store._run(protocol.look(self._relay, protocol.tables.statement(statement, *parameters)))
 
     def execute(self, connection: Any, statement: str, *parameters: str | bytes | None) -> psycopg.Cursor[Any]:
-        """Whatever the user's connection makes of its own statements and rows."""
+        """Run a statement, bypassing the connection's cursor and row factories."""
         full = self._store._protocol.tables.statement(statement, *parameters)
         cursor = psycopg.Cursor(connection, row_factory=tuple_row)
         return cursor.execute(full.query, full.parameters, prepare=False)
 
     def add(self, connection: Any, resource: str, key: str, body: bytes) -> bool:
         try:
-            # Within a pipeline, there is no rowcount yet, and a row is waited for.
+            # In pipeline mode, rowcount is not available yet, whereas fetchone() waits for the result.
             return self.execute(connection, _ADD, key, body, to_ascii(resource)).fetchone() is not None
         except psycopg.ProgrammingError as error:
             raise translate(resource, error) from error

@@ -1,4 +1,4 @@
-"""How one request is judged and carried out: under the lock of the mark's row."""
+"""Checks and applies a request while holding the mark's row lock."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ from ._schema import Tables, from_ascii, mark_of
 from ._settings import GOING_ON, LOOK, MOMENT, Settings
 from ._steps import LostWhileIdle, Reconnect, Result, Row, Send, Statement, Steps
 
-MAX_VALUE: Final = 10**9  # bytes; no field, and no message to the server, reaches 2**30
+MAX_VALUE: Final = 10**9  # bytes; PostgreSQL limits fields and messages to less than 2**30
 _HAS_FLOORS: Final = "SELECT FROM pg_tables WHERE schemaname = {name} AND tablename = 'floors'"
 _FLOORS: Final = "SELECT prefix, token::text FROM {floors} WHERE prefix <> ''"
 
 
 class Protocol:
-    """The requests of one receiver, as steps. Shared by threads."""
+    """A receiver's operations, as generators of steps that perform no I/O. Thread-safe."""
 
     def __init__(self, tables: Tables, settings: Settings) -> None:
         self.tables = tables
@@ -41,7 +41,7 @@ class Protocol:
         self.cache = MarkCache()
 
     def check(self) -> Steps[None]:
-        """Look at the server's settings."""
+        """Check the server's durability settings."""
         try:
             found = yield from self._ask(LOOK)
         except (psycopg.Error, Lost, Unreachable) as error:
@@ -49,7 +49,7 @@ class Protocol:
         self.settings.judge("", found.rows[0])
 
     def migrate(self) -> Steps[None]:
-        """Make the tables where they are not there yet."""
+        """Create any missing tables and functions."""
         try:
             yield Send((Statement(self.tables.migration().encode()),), alone=True)
         except (psycopg.Error, Lost, Unreachable) as error:
@@ -60,7 +60,7 @@ class Protocol:
         return mark_of(resource, rows[0]) if rows else None
 
     def floors(self) -> Steps[dict[str, Token]]:
-        """By prefix. The schema of an earlier release has no such table."""
+        """Return the floors by prefix. A schema from an earlier release has no floors table."""
         if not (yield from self.look("", self.tables.statement(_HAS_FLOORS))):
             return {}
         rows = yield from self.look("", self.tables.statement(_FLOORS))
@@ -111,7 +111,7 @@ class Protocol:
             raise translate(resource, error) from error
 
     def _ask(self, statement: Statement) -> Steps[Result]:
-        """One statement that changes nothing, sent again where an idle connection turns out to be broken."""
+        """Run an idempotent statement in autocommit mode, and retry once if the connection is broken."""
         try:
             [found] = yield Send((statement,), alone=True)
         except Lost:
@@ -120,10 +120,10 @@ class Protocol:
         return found
 
     def _write_next(self, request: Request) -> Steps[bool]:
-        """One round trip, where this receiver knows what the mark should be: the change is made if it still is that.
+        """Write in one round trip, on condition that the stored mark equals the cached one.
 
-        ``False``: nothing was changed, it has to be done in full. Only for what is counted: a copy of this that arrives
-        late finds another mark, because whatever follows has a higher number.
+        Returns false, with nothing changed, if the slow path is needed. Only numbered requests qualify, because a
+        delayed duplicate of one finds a higher op in the mark and has no effect.
         """
         expected = self.cache.expected(request) if request.action is Action.WRITE else None
         if expected is None:
@@ -143,7 +143,7 @@ class Protocol:
             raise translate(resource, error) from error
         except LostWhileIdle:
             return False
-        except psycopg.Error:  # a locked row, a read-only session, a full disk: in full it works, or says why not
+        except psycopg.Error:  # such as a locked row; the slow path succeeds or reports the cause
             return False
         if result.rows != [[b"true"]]:
             return False
@@ -151,7 +151,7 @@ class Protocol:
         return True
 
     def _in_full(self, request: Request, lost: Lost | None) -> Steps[Reply]:
-        """Judge under the lock of the mark's row. ``lost`` is what became of an earlier copy of the request."""
+        """Run the slow path, retrying after lost responses. ``lost`` is the failure of the fast path, if any."""
         self.cache.forget(request.resource)
         delivery = Delivery(request, lost)
         while True:
@@ -163,7 +163,7 @@ class Protocol:
                 delivery.failed(error)
 
     def _judged(self, request: Request) -> Steps[Reply]:
-        """Raises `Lost` only where the commitment was not answered."""
+        """Apply a request under the mark's row lock. Raises `ConnectionLost` only if COMMIT got no response."""
         resource, tables = request.resource, self.tables
         try:
             claiming = request.action in CLAIMS
@@ -185,7 +185,7 @@ class Protocol:
         except (psycopg.Error, Lost, Unreachable) as error:
             raise translate(resource, error) from error
         try:
-            # Also for a duplicate: the row lock is logged, so this waits until a standby has the first copy too.
+            # Commit even a duplicate. The row lock is logged, so this waits until the original is replicated too.
             yield Send(tuple(changes), commit=True)
         except psycopg.Error as error:
             raise translate(resource, error) from error

@@ -1,4 +1,4 @@
-"""PostgresReceiver: the contract on a PostgreSQL server."""
+"""The public PostgreSQL receiver and handle."""
 
 from __future__ import annotations
 
@@ -235,7 +235,7 @@ class PostgresReceiver(Receiver):
         return (name or b"").decode()
 
     def _check_health(self) -> None:
-        trial_claim(self)  # inserts a row only the first time, so that privilege is checked separately
+        trial_claim(self)  # inserts a row only the first time, so INSERT is checked separately
         insert = self._protocol.tables.statement("EXPLAIN INSERT INTO {marks} (resource) VALUES (%s)", RESOURCE)
         self._run(self._protocol.look(RESOURCE, insert))
 

@@ -1,4 +1,4 @@
-"""The functions that let the server enforce the fence. `Tables.migration` fills in the names and creates them."""
+"""The stored functions that enforce the fence in the server. `Tables.migration` fills in the names."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ _REJECTIONS: Final = ",\n        ".join(f"('{name}', '{code}', '{text}')" for na
 
 
 def announce(name: str) -> str:
-    """SQL that lists the encoded resource ``name`` as fenced. A rollback reverts the setting together with the mark."""
+    """Return SQL that lists the encoded resource ``name`` as fenced. A rollback reverts the setting with the mark."""
     return f"""set_config('zkfence.resources',
         concat(current_setting('zkfence.resources', true), {_entry(name)}), true)"""
 
 
 def _entry(name: str) -> str:
-    """It names the transaction and the store, so it counts for no other."""
+    """Return SQL for a list entry. It includes the transaction id and the table, so it is not valid for any other."""
     return f"chr(10) || pg_current_xact_id()::text || {{marks_literal}} || {name} || chr(10)"
 
 
@@ -28,7 +28,7 @@ _IS_LISTED: Final = f"strpos(current_setting('zkfence.resources', true), {_entry
 # Stored triggers call check_write and protected, so their signatures are as permanent as those of fence and bypass.
 # Migration tools read a colon before a word as a parameter, so none may appear here.
 ROUTINES: Final = rf"""
--- What protected tables in audit mode would have rejected, one row per statement and table.
+-- Writes that protected tables in audit mode would have rejected, one row per statement and table.
 CREATE TABLE IF NOT EXISTS {{schema}}.unfenced_writes (
     id          bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     seen        timestamptz NOT NULL DEFAULT statement_timestamp(),
@@ -39,7 +39,7 @@ CREATE TABLE IF NOT EXISTS {{schema}}.unfenced_writes (
     query       text DEFAULT left(current_query(), 1000)
 );
 
--- A name as the marks table stores it.
+-- Percent-encodes a name for the marks table.
 CREATE OR REPLACE FUNCTION {{schema}}.encode_name(name text) RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
     IF name COLLATE "C" ~ '[^ -$&-~]' THEN
@@ -55,7 +55,7 @@ CREATE OR REPLACE FUNCTION {{schema}}.advisory_key(name text) RETURNS bigint LAN
     SELECT ('x' || encode(sha256(convert_to({{marks_literal}} || ' ' || name, 'UTF8')), 'hex'))::bit(64)::bigint
 $$;
 
--- Whether this transaction was admitted to change the resource.
+-- Returns whether this transaction was admitted to change the resource.
 CREATE OR REPLACE FUNCTION {{schema}}.is_fenced(name text) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     writer xid;

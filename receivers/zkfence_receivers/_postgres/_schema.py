@@ -1,4 +1,4 @@
-"""What a receiver keeps in the database: its tables, and the SQL that it speaks."""
+"""The PostgreSQL schema, and the statements that read and write it."""
 
 from __future__ import annotations
 
@@ -113,8 +113,8 @@ _SELECT: Final = f"""
     FROM (SELECT %s::text AS resource) AS asked
     LEFT JOIN {{marks}} AS m ON m.resource = asked.resource
     LEFT JOIN {{data}} AS d ON d.resource = asked.resource"""  # noqa: S608
-# "committed" proves nothing: a standby that took over may have given the number to another transaction. It may not have
-# come to that number yet either, which would be an error.
+# Only "aborted" is conclusive, because a promoted standby may have reused the id for another transaction. The CASE
+# avoids the error that pg_xact_status raises for an id that the server has not assigned yet.
 _ABORTED: Final = """
     SELECT FROM (SELECT %s::xid8 AS id) AS own
     WHERE CASE WHEN own.id < pg_snapshot_xmax(pg_current_snapshot()) THEN pg_xact_status(own.id) END = 'aborted'"""
@@ -125,7 +125,7 @@ _RESERVE: Final = """
 _PRESENT: Final = "SELECT 1 FROM {data} WHERE resource = %s"
 # Lists the resource for the triggers of protected tables, and sets `SENTINEL`.
 _ANNOUNCE: Final = f"concat({announce('resource')}, set_config('{SENTINEL}', 'on', true))"
-# Fails, and takes the transaction with it, where a trigger, a rule or a policy of somebody's keeps the row as it is.
+# The division by zero aborts the transaction if a trigger, rule or policy suppresses the update.
 _UPDATE: Final = f"""
     WITH done AS (UPDATE {{marks}} SET v = %s::integer, token = %s::bigint, written = %s::bigint, lock = %s,
         holder = %s, op = %s::bigint, digest = %s, reply = %b::bytea
@@ -162,7 +162,7 @@ _WRITE_NEXT: Final = """
 
 
 class Tables:
-    """The statements for tables in one schema. A resource's name is given as it is."""
+    """Builds the statements for the tables in one schema. Methods take unencoded resource names."""
 
     def __init__(self, schema: str) -> None:
         if not schema or "\0" in schema:
@@ -172,17 +172,17 @@ class Tables:
         name = sql.Literal(schema).as_string(None)
         self._names = {"schema": sql.Identifier(schema).as_string(None), "name": name, **quoted}
         self._names["marks_literal"] = sql.Literal(quoted["marks"]).as_string(None)
-        # In a statement with parameters a "%" is doubled.
+        # Statements with parameters need "%" escaped as "%%".
         self._escaped = {name: text.replace("%", "%%") for name, text in self._names.items()}
         self._queries: dict[str, bytes] = {}
 
     def number(self, resource: str) -> int:
-        """Of 64 bits, for PostgreSQL's advisory locks."""
+        """Return the 64-bit key of the resource's advisory lock."""
         name = f"{self._names['marks']} {to_ascii(resource)}".encode()
         return int.from_bytes(hashlib.sha256(name).digest()[:8], signed=True)
 
     def migration(self) -> str:
-        """Plain SQL that makes the tables where they are not there yet."""
+        """Return the idempotent SQL that creates the tables and functions."""
         return _MIGRATION.format(routines=(_floors.MIGRATION + ROUTINES).format_map(self._names), **self._names)
 
     def mark(self, resource: str) -> Statement:
@@ -192,19 +192,19 @@ class Tables:
         return self.statement(_LOCK, to_ascii(resource))
 
     def select(self, resource: str) -> Statement:
-        """Mark and data of one moment."""
+        """Select the mark and the data from one snapshot."""
         return self.statement(_SELECT, to_ascii(resource))
 
     def aborted(self, transaction: int) -> Statement:
-        """Answered with a row if the transaction is known to have left nothing."""
+        """Select a row if the transaction is known to have rolled back."""
         return self.statement(_ABORTED, str(transaction))
 
     def size(self, resource: str) -> Statement:
-        """Answered with a row where there is data."""
+        """Select the size of the data, or no row if there is none."""
         return self.statement(_SIZE, to_ascii(resource))
 
     def reserve(self, resource: str, mark: Mark) -> Statement:
-        """Make a row where there is none, to be locked like any other: what the bare claim of ``mark`` would leave."""
+        """Insert the row that a claim would create, unless one exists, so that it can be locked."""
         return self.statement(
             _RESERVE, to_ascii(resource), str(MARK_FORMAT), str(mark.token), to_ascii(mark.lock), to_ascii(mark.holder)
         )
@@ -213,7 +213,7 @@ class Tables:
         return self.statement(_PRESENT, to_ascii(resource))
 
     def update(self, resource: str, mark: Mark) -> Statement:
-        """Answered with PostgreSQL's number of the transaction."""
+        """Update the mark and select the transaction id."""
         written = None if mark.written is None else str(mark.written)
         texts = (to_ascii(mark.lock), to_ascii(mark.holder), str(mark.op), mark.digest)
         return self.statement(
@@ -235,13 +235,13 @@ class Tables:
     def write_next(
         self, resource: str, last: Mark, mark: Mark, data: bytes, *, lock_timeout: str, verify: bool
     ) -> Statement:
-        """Put ``mark`` and ``data`` in place if the mark still is ``last``, which has the same token and holder."""
+        """Store ``mark`` and ``data`` if the current mark is still ``last``, which has the same token and holder."""
         known = (str(last.token), to_ascii(last.lock), to_ascii(last.holder), str(last.op), last.digest)
         new = (str(mark.op), mark.digest, data, lock_timeout, "true" if verify else "false")
         return self.statement(_WRITE_NEXT, to_ascii(resource), *known, *new)
 
     def open_block(self, requests: Sequence[Request], lock_timeout: str, idle_timeout: str) -> Statement:
-        """Each row of the result has the columns of `SERVER`, and then PostgreSQL's number of the transaction."""
+        """Upsert the marks. Each result row has the columns of `SERVER_SETTINGS`, followed by the transaction id."""
         values: list[str] = []
         for request in requests:
             stamp, resource = request.stamp, request.resource
@@ -251,7 +251,7 @@ class Tables:
         return self.statement(_open_template(len(requests), requests[0].claimed), *values, idle_timeout, lock_timeout)
 
     def statement(self, template: str, *parameters: str | bytes | None) -> Statement:
-        """``template`` has the tables' names in braces, and ``%s`` for its parameters."""
+        """Build a statement from a ``template`` that has table names in braces and ``%s`` for parameters."""
         query = self._queries.get(template)
         if query is None:
             query = self._queries[template] = template.format_map(self._escaped).encode()
@@ -260,7 +260,9 @@ class Tables:
 
 @lru_cache
 def _open_template(rows: int, claimed: bool) -> str:
-    """After a claim, a missing or lower mark means that the store has lost it. Data without a mark is `Unfenced`."""
+    """Return the upsert for ``rows`` requests. It excludes data without a mark (`Unfenced`) and, if ``claimed``, a
+    missing or lower mark, which means that the store has lost the claim.
+    """
     has_mark, has_data = _HAS_ROW.format(table="{marks}"), _HAS_ROW.format(table="{data}")
     return (
         _OPEN.replace("<rows>", ", ".join([_OPEN_ROW] * rows))
@@ -270,7 +272,7 @@ def _open_template(rows: int, claimed: bool) -> str:
 
 
 def mark_of(resource: str, row: Row) -> Mark:
-    """Read a row's first columns; raises `MarkCorrupt` for what no receiver has put there, a newer format among it."""
+    """Parse a mark from the row's first columns. Raises `MarkCorrupt` if it is invalid or has a newer format."""
     *texts, reply = row[:8]
     version, token, written, lock, holder, op, digest = (None if text is None else text.decode() for text in texts)
     if version != str(MARK_FORMAT):
@@ -300,9 +302,9 @@ _AS_IT_IS: Final = "".join(chr(code) for code in range(0x20, 0x7F) if chr(code) 
 
 
 def to_ascii(text: str) -> str:
-    """Any text as one that every database can keep: printable ASCII stays, all else and ``%`` is ``%XX`` of its UTF-8.
+    """Percent-encode ``%`` and all characters outside printable ASCII, as UTF-8.
 
-    Names may hold NUL, which no PostgreSQL text can, and letters that a database's encoding lacks.
+    Names may contain NUL, which PostgreSQL text cannot store, and characters that the database's encoding lacks.
     """
     if text.isascii() and text.isprintable() and "%" not in text:
         return text

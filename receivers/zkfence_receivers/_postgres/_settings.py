@@ -1,4 +1,4 @@
-"""Settings: what a receiver sets for its transactions, and what it asks of the server's."""
+"""Per-transaction timeouts, and checks of the server's durability settings."""
 
 from __future__ import annotations
 
@@ -23,15 +23,14 @@ _REQUIRED: Final = {
     "ZFS does",
 }
 
-# For this transaction alone: through a transaction pooler the session belongs to everybody. A role or a database that
-# has synchronous_commit off, for speed, does not break the promise: a mark is for ever.
+# Marks must be durable even if the role or database turns synchronous_commit off. The override is local to the
+# transaction, because sessions are shared behind a transaction pooler.
 KEEP_DURABLE: Final = """set_config('synchronous_commit', CASE current_setting('synchronous_commit')
         WHEN 'off' THEN 'on' ELSE current_setting('synchronous_commit') END, true)"""
 SERVER: Final = """current_setting('fsync', true), current_setting('full_page_writes', true),
-        current_setting('server_version_num', true), pg_is_in_recovery()::text"""  # for `Settings.judge`
-# For the lock of the mark's row alone; `GO_ON` puts it back. lock_timeout does not limit the wait: it begins anew when
-# the one in front gives up. And a statement_timeout of the role's may end before the holder who stands still is thrown
-# out.
+        current_setting('server_version_num', true), pg_is_in_recovery()::text"""  # for `check_server`
+# statement_timeout limits the total wait for the mark's row, until `RESTORE_TIMEOUT`. lock_timeout cannot, because it
+# restarts whenever a waiter ahead gives up, and the role's own value may expire before a stalled holder is terminated.
 _BEGIN_WITH_LIMIT: Final = f"""
     SELECT {SERVER},
         set_config('lock_timeout', %s, true), set_config('idle_in_transaction_session_timeout', %s, true),
@@ -39,13 +38,13 @@ _BEGIN_WITH_LIMIT: Final = f"""
         set_config('zkfence.statement_timeout', current_setting('statement_timeout'), true),
         set_config('statement_timeout', %s, true)""".encode()
 GO_ON: Final = "set_config('statement_timeout', current_setting('zkfence.statement_timeout'), true)"
-GOING_ON: Final = Statement(f"SELECT {GO_ON}".encode())  # where more is to be done before the mark is changed
-# A block turns this on, which has no effect inside a transaction. Since version 14, the server tells the client when it
-# reverts, so the end of the block's transaction shows without a round trip.
+GOING_ON: Final = Statement(f"SELECT {GO_ON}".encode())
+# A block turns this on, which has no effect inside a transaction. Since version 14, the server notifies the client when
+# the setting reverts, which reveals the end of the block's transaction without a round trip.
 SENTINEL: Final = "default_transaction_read_only"
-# Milliseconds that a request waits for a row that should be free, before it is done in full.
+# Milliseconds that a fast path waits for a row lock before it falls back to the slow path.
 MOMENT: Final = "100"
-# Sessions that have a resource's number, and wait for a client that says or takes nothing.
+# Terminates sessions that hold a resource's advisory lock and are blocked on an unresponsive client.
 _THROW_OUT: Final = b"""
     SELECT pg_terminate_backend(a.pid)::text
     FROM pg_stat_activity AS a JOIN pg_locks AS l ON l.pid = a.pid
@@ -56,14 +55,15 @@ _THROW_OUT: Final = b"""
         AND a.state_change < clock_timestamp() - %s::bigint * interval '1 millisecond'"""
 LOOK: Final = Statement(f"SELECT {SERVER}".encode())
 # For a transaction that began before the block. A rollback to an earlier savepoint unlocks the mark's row and keeps the
-# transaction's number, but it also reverts this setting, which `before_commit` checks.
+# transaction id, but it also reverts this setting, which `before_commit` checks.
 JOIN: Final = b"SELECT pg_current_xact_id_if_assigned()::text, set_config('zkfence.block', %s, true)"
 
 
 @dataclass(slots=True)
 class Settings:
-    """``lock_timeout`` and ``idle_timeout`` in seconds. The server's settings are looked at in every transaction: it
-    may have been restarted, or be another one by now."""
+    """A receiver's timeouts in seconds, and its durability status. The server's settings are checked in every
+    transaction, because it may have restarted or failed over.
+    """
 
     lock_timeout: float
     idle_timeout: float
@@ -89,22 +89,23 @@ class Settings:
 
     @property
     def timeouts(self) -> tuple[str, str]:
-        """``lock_timeout`` and ``idle_timeout`` as the server's settings take them."""
+        """``lock_timeout`` and ``idle_timeout`` in milliseconds, formatted for ``set_config``."""
         return _milliseconds(self.lock_timeout), _milliseconds(self.idle_timeout)
 
     def begin(self, number: int, limit: float) -> Statement:
-        """``number``: the resource's advisory lock, by which other sessions can find this one. ``limit``: seconds that
-        each statement may take from now on, whatever it waits for."""
+        """Set the timeouts, limiting each later statement to ``limit`` seconds, and take the advisory lock ``key``,
+        by which a claim can find this session.
+        """
         return Statement(_BEGIN_WITH_LIMIT, (*self.timeouts, str(number), _milliseconds(limit)))
 
     def throw_out(self, number: int) -> Statement:
-        """End the resource's transactions whose clients stand still in a way that ``idle_timeout`` does not see: in the
-        middle of a COPY, of a result that they do not take, of a request that has come in part. One row for each."""
+        """Terminate the resource's transactions that have stalled where ``idle_timeout`` does not apply: during a
+        COPY, an unread result or a partly received request. Selects one row per session.
+        """
         return Statement(_THROW_OUT, (str(number), _milliseconds(self.idle_timeout)))
 
     def judge(self, resource: str, row: Row) -> None:
-        """Raises `UnsafeStore` where the server is known not to keep what it acknowledges; warns where it does not
-        say."""
+        """Raise `UnsafeStore` if the server's settings are not durable, and warn if it does not report them."""
         if not self.verify or row[:4] == self._accepted:
             return
         found = [None if text is None else text.decode() for text in row[:4]]
@@ -141,8 +142,9 @@ class Settings:
 
 
 def before_commit(transaction: int, label: str | None) -> bytes:
-    """A statement that divides by zero unless the block's transaction is still open. It also restores
-    ``synchronous_commit``, which the block may have turned off."""
+    """Return a statement that divides by zero unless the block's transaction is still open. It also restores
+    ``synchronous_commit``, which the block may have turned off.
+    """
     same = f"pg_current_xact_id_if_assigned() = '{transaction}'"
     if label is not None:
         same += f" AND current_setting('zkfence.block', true) = '{label}'"
@@ -150,5 +152,5 @@ def before_commit(transaction: int, label: str | None) -> bytes:
 
 
 def _milliseconds(timeout: float) -> str:
-    """As PostgreSQL's settings have it, to which 0 means for ever."""
+    """Format a timeout for PostgreSQL, as at least 1 ms because 0 disables it."""
     return str(max(1, int(timeout * 1000)))

@@ -1,7 +1,7 @@
-"""What the protocol asks of a connection, for whoever carries it out, a thread or a task.
+"""The I/O steps that the protocol yields, shared by the blocking and asyncio drivers.
 
-The protocol is a generator. It yields a `Step`, is sent the results, or has thrown at it what went wrong: an SQL error
-of psycopg's (the server has refused, and lives), `Lost` or `Unreachable`. `drive` of `_connections` runs it.
+The protocol is a generator that ``drive`` runs. It yields a `Step` and receives the results. Failures are thrown into
+it: `ConnectionLost`, `Unreachable`, or a psycopg error if the server rejected a statement.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ AsyncConnection: TypeAlias = "psycopg.AsyncConnection[Any]"
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """SQL and its parameters. Its results come as raw bytes, so that nobody's converters stand between."""
+    """SQL and its parameters. Results are returned as raw bytes, which bypasses the user's type adapters."""
 
     query: bytes
     parameters: tuple[str | bytes | None, ...] | None = None
@@ -37,7 +37,7 @@ COMMIT: Final = Statement(b"COMMIT")
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """``tag`` is what the server says that it has done: ``UPDATE 1``."""
+    """The rows of a statement and its command tag, such as ``UPDATE 1``."""
 
     rows: list[Row]
     tag: str
@@ -52,10 +52,10 @@ class Result:
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Send these in one go. They begin a transaction, or go on with the one that there is.
+    """Send statements as one batch, beginning a transaction unless one is open.
 
-    ``alone``: one statement that is a transaction of its own. ``commit``: these are its last. ``isolation``: the
-    level of the transaction that they begin, instead of the connection's.
+    ``autocommit`` runs a single statement in a separate transaction, and ``commit`` appends COMMIT. ``isolation``
+    overrides the connection's level for a new transaction.
     """
 
     statements: tuple[Statement, ...]
@@ -66,8 +66,7 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Commit:
-    """Run the statement ``check`` and, unless it fails, commit, in one round trip. If the transaction belongs to an
-    outer one, only the check runs."""
+    """Run ``check`` and commit, in one round trip. In a block nested in an outer transaction, only the check runs."""
 
     check: bytes
 
@@ -76,17 +75,17 @@ class Commit:
 
 
 class Rollback:
-    """End the transaction; nothing of it stays."""
+    """Roll back the transaction."""
 
 
 class Restart(Rollback):
-    """Roll back in order to begin again on the same connection."""
+    """Roll back in order to retry on the same connection."""
 
 
 class Reconnect:
-    """Leave the connection and take another one, made anew.
+    """Release the connection and continue on a new one.
 
-    With ``same_database``, an ORM's connection is replaced by one with its own parameters instead of the receiver's.
+    With ``same_database``, the new connection uses the parameters of the ORM's connection instead of the receiver's.
     """
 
     def __init__(self, *, same_database: bool = False) -> None:
@@ -98,11 +97,11 @@ Steps: TypeAlias = Generator[Step, "list[Result]", T]
 
 
 class LostWhileIdle(Lost):
-    """The connection had broken before the step, while it was idle: nothing of it was sent."""
+    """The connection broke while it was idle, so nothing was sent."""
 
 
 def check_alive(connection: Connection | AsyncConnection) -> None:
-    """Raise `LostWhileIdle` where the server has said something on an idle connection: as a rule, that it has ended."""
+    """Raise `LostWhileIdle` if an idle connection is readable, which usually means that the server closed it."""
     if connection.closed:
         raise LostWhileIdle(psycopg.OperationalError("the connection was closed before it was used"))
     poll = select.poll()
@@ -112,7 +111,7 @@ def check_alive(connection: Connection | AsyncConnection) -> None:
 
 
 def check_driver(connection: object, kind: type[Connection | AsyncConnection]) -> None:
-    """Raises TypeError if the receiver cannot use an ORM's driver connection."""
+    """Raise TypeError if the receiver cannot use an ORM's driver connection."""
     if not isinstance(connection, kind):
         wanted = "psycopg 3 (SQLAlchemy: postgresql+psycopg://)"
         raise TypeError(WRONG_DRIVER.format(wanted, type(connection).__module__))
@@ -121,7 +120,7 @@ def check_driver(connection: object, kind: type[Connection | AsyncConnection]) -
 
 
 def status_of(connection: Connection | AsyncConnection) -> TransactionStatus:
-    """``UNKNOWN`` where the connection is broken."""
+    """Return the transaction status, which is ``UNKNOWN`` if the connection is broken."""
     return TransactionStatus(connection.pgconn.transaction_status)
 
 
@@ -130,23 +129,22 @@ def beginning(connection: Connection | AsyncConnection, mode: str) -> Generator[
     """Make psycopg start transactions with ``BEGIN mode``.
 
     A user's block runs with READ ONLY, so the server rejects unfenced writes after an explicit COMMIT or ROLLBACK.
-
-    There is no public way while a transaction is under way, and a setting of the server's session would stay with
-    others behind a transaction pooler.
+    psycopg's public API cannot change the mode during a transaction, and a session setting would leak to other clients
+    behind a transaction pooler.
     """
     connection._begin_statement = f"BEGIN {mode}".encode()
     try:
         yield
     finally:
-        connection._begin_statement = b""  # psycopg makes it anew, of what the connection is set to
+        connection._begin_statement = b""  # psycopg rebuilds it from the connection's settings
 
 
 def is_lost(connection: Connection | AsyncConnection) -> bool:
-    """After an error. As good as lost is one where answers are still to come: a signal kept psycopg from them."""
+    """Return whether the connection is unusable after an error: broken, or interrupted with responses pending."""
     return connection.closed or status_of(connection) in (TransactionStatus.UNKNOWN, TransactionStatus.ACTIVE)
 
 
 def driver_error(error: Exception) -> psycopg.Error | None:
-    """psycopg's error, which SQLAlchemy's and Django's have in them."""
+    """Return the underlying psycopg error, unwrapping SQLAlchemy and Django exceptions."""
     cause = error if isinstance(error, psycopg.Error) else getattr(error, "orig", error.__cause__)
     return cause if isinstance(cause, psycopg.Error) else None

@@ -1,4 +1,4 @@
-"""``transaction()``: the user's own SQL between the lock of the mark's row and the commitment."""
+"""Opens and commits ``transaction()`` blocks, which run the user's SQL while the marks' rows are locked."""
 
 from __future__ import annotations
 
@@ -34,13 +34,14 @@ from ._steps import (
     status_of,
 )
 
-_MAX_UPSERT_ROWS: Final = 100  # each number of resources has its own prepared statement
+_MAX_UPSERT_ROWS: Final = 100  # limits the number of prepared statements, one per row count
 
 
 @dataclass(frozen=True, slots=True)
 class NumberedBlock(Block):
-    """``transaction``: PostgreSQL's number of it. ``label``: what `JOIN` has set. ``outer``: it is part of a larger
-    transaction, which an error in the block must leave alone."""
+    """A block with its ``transaction`` id and the ``label`` that `JOIN` set. If ``outer`` is true, it is nested in a
+    larger transaction, which an error in the block must not roll back.
+    """
 
     transaction: int
     label: str | None = None
@@ -50,8 +51,7 @@ class NumberedBlock(Block):
 def open_block(
     protocol: Protocol, requests: Sequence[BlockRequest], isolation: IsolationLevel, joined: Joined | None
 ) -> Steps[NumberedBlock]:
-    """Begin, lock, judge, and record the requests' numbers: they are there when the transaction is committed, and only
-    then, whoever commits it.
+    """Begin a transaction, lock the marks and record the requests in them, so that any COMMIT includes the marks.
 
     An ORM's transaction keeps its isolation level, and may have begun already. Raises TypeError if it has written.
     """
@@ -85,7 +85,7 @@ def _join(joined: Joined) -> Steps[str]:
 def _open_with_upsert(
     protocol: Protocol, requests: Sequence[BlockRequest], isolation: IsolationLevel | None
 ) -> Steps[int | None]:
-    """One statement, if all requests are admitted without waiting. Otherwise roll back and return ``None``."""
+    """Open the block in one statement if all requests are admitted without waiting. Otherwise return ``None``."""
     try:
         [opened] = yield Send((protocol.tables.open_block(requests, *protocol.settings.timeouts),), isolation=isolation)
     except Lost:
@@ -107,7 +107,7 @@ def _open_with_upsert(
 def _open_with_locks(
     protocol: Protocol, requests: Sequence[BlockRequest], isolation: IsolationLevel | None, *, restartable: bool
 ) -> Steps[int]:
-    """Wait for the marks, terminate stalled holders, and raise the reason for a rejection."""
+    """Open the block on the slow path: wait for the marks, terminate stalled holders, and raise any rejection."""
     stamps, claiming = {each.resource: each.stamp for each in requests}, not requests[0].claimed
     locked = yield from lock(
         protocol.tables, protocol.settings, stamps, isolation, claiming=claiming, restartable=restartable
@@ -116,15 +116,15 @@ def _open_with_locks(
     *others, last = map(protocol.tables.update, stamps, marks)
     if others:
         yield Send(tuple(others))
-    # Not in the pipeline: what psycopg sends at the end of one makes the server forget idle_timeout.
+    # Sent outside the pipeline, because psycopg's messages at the end of one cancel the server's idle timer.
     [updated] = yield Send((last,))
     return int(updated.rows[0][0] or 0)
 
 
 def close_block(protocol: Protocol, block: NumberedBlock, connection: Connection | AsyncConnection) -> Steps[None]:
-    """Commit, when the user's block is done.
+    """Commit after the user's block has exited normally.
 
-    psycopg's errors come out of it as they are: a deferred constraint, a serialization failure. Nothing stays then.
+    psycopg errors, such as a deferred constraint or a serialization failure, propagate unchanged after a rollback.
     """
     resource, status = block.resource, status_of(connection)
     if status is TransactionStatus.INERROR:
@@ -180,33 +180,33 @@ def _passes(step: Send | Commit, connection: Connection | AsyncConnection) -> St
 
 
 def explain_error(protocol: Protocol, block: NumberedBlock, status: TransactionStatus, error: Exception) -> Steps[None]:
-    """For an ``error`` that has ended the user's block, to be raised as it is. Where the connection was lost because he
-    stood still and was replaced, or the server has refused what he did after he had ended the transaction by hand, that
-    is raised here in its place."""
+    """Raise a more specific error than ``error``, the exception from the user's block, if there is one: the holder
+    stalled, lost its connection and was replaced, or the block wrote after ending its own transaction.
+    """
     cause = driver_error(error)
     if status is TransactionStatus.UNKNOWN:
         if cause is not None:
-            with suppress(StoreFailed, OutcomeUnknown):  # they tell no more than the error itself
+            with suppress(StoreFailed, OutcomeUnknown):  # less informative than the original error
                 yield from _decide(protocol, block, Lost(cause), by_hand=True)
         return
     if block.outer:
         return
     try:
         yield Rollback()
-    except (psycopg.Error, Lost):  # in the middle of a COPY; the connection will be closed
+    except (psycopg.Error, Lost):  # during a COPY; the connection will be closed
         return
     with nullcontext() if isinstance(cause, ReadOnlySqlTransaction) else noting(error):
         yield from _decide(protocol, block, None, by_hand=True)
 
 
 def _decide(protocol: Protocol, block: NumberedBlock, lost: Lost | None, *, by_hand: bool) -> Steps[None]:
-    """Whether the transaction was committed; if not, why. ``by_hand``: the block itself may have ended it."""
+    """Check the marks and raise unless the block committed. With ``by_user``, the user's SQL may have ended it."""
     tables, stamps = protocol.tables, {each.resource: each.stamp for each in block.requests}
     marks: list[Mark | None] = []
     floors = {}
     try:
         if lost is not None:
-            # Only a claim shows that an ORM uses the receiver's database. In another one, a commit would look absent.
+            # Only a claim proves that an ORM uses the receiver's database. In another, a commit would not be found.
             yield Reconnect(same_database=not by_hand and not block.requests[0].claimed)
         [status] = yield Send((tables.aborted(block.transaction),), alone=True)
         if status.rows:
@@ -215,11 +215,11 @@ def _decide(protocol: Protocol, block: NumberedBlock, lost: Lost | None, *, by_h
             if lost is not None and None in marks:
                 floors = yield from protocol.floors()
         else:
-            # Once the marks are locked, it has ended. With stamps, this also waits for a mark that it has inserted,
+            # Locking the marks waits for the transaction to end. Passing stamps also waits for a mark that it inserted,
             # and fails if that mark may have been retired.
             marks = [row.mark for row in (yield from lock(tables, protocol.settings, stamps, "READ COMMITTED"))]
             [status] = yield Send((tables.aborted(block.transaction),))
-            # The primary shows a commit that no synchronous standby has yet. A later commit waits for both.
+            # A commit can be visible before it reaches a synchronous standby. Committing again waits for both.
             yield Send((), commit=True) if block.shows_in(marks) else Rollback()
     except (psycopg.Error, Lost, Unreachable, ReceiverError) as error:
         raise block.unknown(f"the connection was lost, and checking the outcome failed: {error}") from error

@@ -92,7 +92,7 @@ _CREATE: Final = f"""
             CASE event WHEN 'truncate' THEN {{whole}} WHEN 'insert' THEN new_name ELSE old_name END,
             CASE event WHEN 'truncate' THEN {{whole}} WHEN 'delete' THEN old_name ELSE new_name END, {{template}});
     END LOOP;"""  # noqa: S608
-# Each protected table that is not part of another one, its triggers' arguments, and those that do not fire.
+# Selects each top-level protected table, its triggers' arguments, and any missing or disabled triggers.
 _LIST: Final = f"""
     WITH RECURSIVE ours AS (
         SELECT tgrelid, tgname, tgargs, tgenabled FROM pg_trigger JOIN pg_proc AS p ON p.oid = tgfoid
@@ -159,7 +159,7 @@ def protected_tables(protocol: Protocol) -> Steps[list[ProtectedTable]]:
 
 
 def _resource_of(row: str, template: Template) -> str:
-    """The SQL expression for the resource of ``row``. It is NULL if a key is."""
+    """Return the SQL expression for the resource name of ``row``, which is NULL if a key column is NULL."""
     terms = []
     for text, column in template.parts:
         if text:
@@ -171,8 +171,9 @@ def _resource_of(row: str, template: Template) -> str:
 
 
 def _literal(text: object, what: str = "name") -> str:
-    """An ASCII literal, which means the same in every client encoding. It also escapes what would end the DO block,
-    and what drivers and migration tools would take for a parameter."""
+    """Return an ASCII literal, which is valid in every client encoding. It also escapes characters that would end
+    the DO block, or that drivers and migration tools would parse as a parameter.
+    """
     if not isinstance(text, str) or not text or "\0" in text:
         raise ValueError(f"{what} must be a non-empty string without NUL characters, got {text!r}")
     escaped = re.sub(r"[\\$%:]|[^ -~]", lambda found: f"\\U{ord(found[0]):08x}", text)

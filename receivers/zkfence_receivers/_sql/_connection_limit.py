@@ -28,14 +28,14 @@ _current: Final[ContextVar[weakref.ref[_Slot] | None]] = ContextVar("zkfence_slo
 
 
 class ConnectionLimit:
-    """First come, first served, except that one resource cannot take every slot.
+    """A FIFO semaphore for connections, in which one resource cannot take every slot.
 
     A request that is nested in another, of any receiver, does not wait: the outer one may hold the last slot, or a mark
     that the holders of all slots are waiting for. A request keeps its slot when it reconnects.
     """
 
     def __init__(self, limit: int, timeout: float, *, enforced: bool = True) -> None:
-        """Waiting ends in `StoreBusy` after ``timeout`` seconds. Unless the limit is ``enforced``, nothing waits."""
+        """Waiters raise `StoreBusy` after ``timeout`` seconds. If ``enforced`` is false, requests never wait."""
         if type(limit) is not int or limit < 1:
             raise ValueError(f"max_connections must be an integer of at least 1, got {limit!r}")
         self.limit = limit
@@ -87,7 +87,7 @@ class ConnectionLimit:
         """Return whether the request may start now. No waiter is overtaken, because none could use a free slot."""
         if (reference := _current.get()) and (outer := reference()) and outer.in_use:
             return True
-        # A flag, not a reset: tasks that are started in a block keep a copy of the context.
+        # Cleared through a flag instead of a context reset, because tasks started in a block copy the context.
         slot.in_use = True
         _current.set(weakref.ref(slot))
         with self._lock:
@@ -120,7 +120,7 @@ class ConnectionLimit:
             if len(self._taken) >= self.limit:
                 return
             if self._take(slot):
-                with suppress(RuntimeError):  # its event loop is closed
+                with suppress(RuntimeError):  # the waiter's event loop is closed
                     self._waiting.pop(slot)()
 
     def _busy(self, resources: Collection[str]) -> StoreBusy:

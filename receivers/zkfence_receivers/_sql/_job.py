@@ -29,15 +29,15 @@ Grants: TypeAlias = Mapping[str, Claimant | Stamp]
 
 
 class Job:
-    """Numbers the requests of a block and keeps other requests of the same grants out until it ends.
+    """Numbers the requests of a block, and excludes other requests of the same grants until it exits.
 
     Resources are sorted by name. Every worker locks marks in this order, so two jobs cannot deadlock on them.
-    ``resource`` is the first one, for errors that concern the whole block. No earlier holder can change what was read
-    after ``claimed_at`` (monotonic seconds).
+    ``resource`` is the first one, for errors that concern the whole block. No earlier holder can change data that was
+    read after ``claimed_at`` (monotonic seconds).
     """
 
     def __init__(self, store: object, stamps: Mapping[str, Stamps], grants: Grants | None = None) -> None:
-        """Without ``grants``, the resources have just been claimed. With them, the block itself is the claim."""
+        """Pass ``grants`` if the block itself claims the resources, and omit it if they have just been claimed."""
         self._store = store
         self._stamps = dict(sorted(stamps.items()))
         self._grants = grants or {}
@@ -75,10 +75,10 @@ class Job:
     def run(
         self, block: Callable[[Sequence[BlockRequest]], AbstractContextManager[C]], *, deduplicate: bool = False
     ) -> Iterator[C]:
-        """``block`` admits the requests on entry and commits on exit.
+        """Run ``block``, a context manager that admits the requests on entry and commits on exit.
 
-        SQL cannot be compared, so a block normally differs from every other with its number. With ``deduplicate``, the
-        same number identifies a retry, unless other processes may be counting from the same stamp.
+        The user's SQL cannot be hashed, so each request normally gets a random nonce. With ``deduplicate``, a repeated
+        op identifies a retry, unless other processes may be numbering requests from the same stamp.
         """
         self.check()
         first, *others = self._stamps.values()

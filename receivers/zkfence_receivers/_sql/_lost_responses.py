@@ -1,7 +1,6 @@
-"""What becomes of a request to a database whose reply was lost.
+"""Retries and outcome checks for database requests whose response was lost.
 
-Whoever has the lock of the mark's row knows that the transaction before has ended, one way or the other, and the mark
-says which.
+Once the mark's row lock is acquired, the previous transaction has ended, and the mark shows whether it committed.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ from ..words import (
 )
 from ..words._stamp import is_numbered
 
-_COPIES: Final = 3  # of one request, at most: each after a lost reply
+_COPIES: Final = 3  # per request; only a lost response causes a retry
 
 
 class Lost(Exception):
-    """The connection broke under a step: the server may have carried it out."""
+    """The connection failed during a statement, which the server may or may not have executed."""
 
     def __init__(self, error: Exception) -> None:
         super().__init__(str(error).strip())
@@ -39,7 +38,7 @@ class Lost(Exception):
 
 
 class Unreachable(Exception):
-    """No connection could be had: nothing was sent."""
+    """A connection could not be established, so nothing was sent."""
 
     def __init__(self, error: Exception) -> None:
         super().__init__(str(error).strip())
@@ -47,10 +46,7 @@ class Unreachable(Exception):
 
 
 class Delivery:
-    """The copies of one request: after a lost reply, the next one finds out what became of it.
-
-    ``lost`` is the last loss, ``None`` before there was one.
-    """
+    """Retry state of one request. ``lost`` is the most recent connection failure, if any."""
 
     def __init__(self, request: Request, lost: Lost | None = None) -> None:
         self._request = request
@@ -58,7 +54,7 @@ class Delivery:
         self.lost = lost
 
     def failed(self, error: Lost | Unreachable | ReceiverError) -> None:
-        """Return where one more copy is to be sent, and raise what the sender has to know otherwise."""
+        """Record a failed attempt. Return if the request should be retried, and raise otherwise."""
         request = self._request
         self._copies += 1
         if isinstance(error, Lost):
@@ -78,7 +74,7 @@ class Delivery:
 
 @dataclass(frozen=True, slots=True)
 class BlockRequest(Request):
-    """A block of the user's own SQL. ``check`` raises where the grant is known to be over."""
+    """The request of a ``transaction()`` block. ``check`` raises if the grant is known to be lost or released."""
 
     check: Callable[[], None] = lambda: None
 
@@ -91,15 +87,16 @@ class BlockRequest(Request):
         return decision.mark
 
     def shows_in(self, found: Mark | None) -> bool:
-        """Whether this mark proves that the block was committed. A request without a number leaves no such trace."""
+        """Return whether the mark proves that the block was committed. Always false for an unnumbered request."""
         stamp = self.stamp
         if found is None or stamp.op is None:
             return False
         return (found.token, found.holder, found.op, found.digest) == (stamp.token, stamp.holder, stamp.op, self.digest)
 
     def is_absent_from(self, found: Mark | None, floor: Token | None) -> bool:
-        """Whether this mark proves that the block was not committed. ``written`` and ``op`` never go back, but the
-        block's mark may have been retired, and its resource claimed under another lock since."""
+        """Return whether the mark proves that the block was not committed. ``written`` and ``op`` never decrease,
+        but the mark may have been retired, and the resource then claimed under another lock.
+        """
         stamp = self.stamp
         if found is None:
             return floor is None or stamp.token >= floor
@@ -122,7 +119,7 @@ class Block:
         return self.requests[0].resource
 
     def shows_in(self, found: Sequence[Mark | None]) -> bool:
-        """Whether the marks prove that the block was committed. One is enough, because they commit together."""
+        """Return whether the marks prove that the block was committed. One is enough, because they commit together."""
         return any(map(BlockRequest.shows_in, self.requests, found))
 
     def unknown(self, reason: str) -> OutcomeUnknown:
@@ -137,10 +134,10 @@ class Block:
         by_hand: bool,
         aborted: bool = False,
     ) -> None:
-        """Return where the transaction was committed, and raise what has become of it otherwise.
+        """Return if the receiver's COMMIT succeeded. Otherwise raise the error that describes the outcome.
 
-        ``found``: the marks, now that the transaction has ended. ``floors``: those of the missing marks, read after
-        them. ``by_hand``: the block itself may have ended it. ``aborted``: it is known that nothing of it has stayed.
+        ``found`` are the marks after the transaction ended, and ``floors`` those of any missing marks, read afterwards.
+        Pass ``by_user`` if the user's SQL may have ended the transaction, and ``aborted`` if it certainly rolled back.
         """
         resource = self.resource
         committed = self.shows_in(found)
@@ -165,8 +162,9 @@ class Block:
 
 @contextmanager
 def noting(error: Exception) -> Generator[None, None, None]:
-    """Around `Block.decide`, for an ``error`` that has ended the user's block, and stays as it is. Whoever catches it
-    thinks that all was rolled back, so a note says where the block had committed a part by hand."""
+    """Add a note to ``error``, the user's exception, if `TransactionBlock.resolve` reports a partial commit or an
+    unknown outcome. Without the note, the caller would assume that everything was rolled back.
+    """
     try:
         yield
     except TransactionEnded as ended:
@@ -177,7 +175,7 @@ def noting(error: Exception) -> Generator[None, None, None]:
 
 
 def connection_lost(resource: str, lost: Lost, advice: str = "") -> StoreFailed:
-    """The error to raise where it is certain that nothing was changed."""
+    """Return the error for a lost connection when it is certain that nothing was changed."""
     return StoreFailed(resource, f"{resource!r}: the connection was lost; nothing was changed ({lost}){advice}")
 
 

@@ -1,4 +1,4 @@
-"""Which driver connections are inside a ``transaction()`` block, and how a forked child is kept away from them."""
+"""Tracks the driver connections that are in a ``transaction()`` block, and disconnects them in forked children."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any, Final, Self
 
 from ..words import ReceiverError
 
-_open: Final[dict[int, OpenBlock]] = {}  # by the id of the connection
+_open: Final[dict[int, OpenBlock]] = {}  # keyed by id(connection)
 
 
 class OpenBlock:
@@ -31,8 +31,9 @@ class OpenBlock:
             del _open[id(self.connection)]
 
     def check_owner(self) -> None:
-        """Raise in a forked child, which must neither commit the block nor report it as committed. Also raise if
-        the block would commit without one of its calls."""
+        """Raise in a forked child, which must neither commit the block nor report it as committed. Also raise if an
+        asynchronous call in the block was never awaited.
+        """
         if self.inherited:
             resource = self.resources[0]
             raise ReceiverError(
@@ -49,18 +50,19 @@ def open_block_on(connection: object) -> OpenBlock | None:
 
 
 def resources_fenced_by(connection: object) -> Sequence[str]:
-    """The resources of the block that is open on this driver connection, if any."""
+    """Return the resources of the block that is open on this driver connection, if any."""
     block = open_block_on(connection)
     return () if block is None else block.resources
 
 
 def _disconnect_child() -> None:
-    """Replace the inherited sockets with dead ones. Drivers, pools and ORMs all send ROLLBACK or a goodbye when they
-    clean up, and a child that exits runs that clean-up."""
+    """Replace the inherited sockets with unconnected ones. Otherwise drivers, pools and ORMs would send ROLLBACK or
+    a disconnect message on the parent's connection when the child exits.
+    """
     for block in _open.values():
         block.inherited = True
         source = getattr(block.connection, "_sock", block.connection)  # PyMySQL has no fileno()
-        # SQLite has no socket, and each driver has its own error for a closed one.
+        # SQLite has no socket, and each driver raises a different error for a closed one.
         with contextlib.suppress(Exception), socket.socket(socket.AF_UNIX) as dead:
             os.dup2(dead.fileno(), source.fileno(), inheritable=False)
     _open.clear()

@@ -1,4 +1,4 @@
-"""What the fence routine and protected tables share on PostgreSQL and MySQL: templates, SQLSTATEs and error texts."""
+"""Resource templates, SQLSTATEs and error messages for the fence routine and protected tables."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ..words import check_name
 
 
 class Rejection(NamedTuple):
-    """``text`` follows "zkfence: 'RESOURCE': ". It has no quotes or percent signs, so it fits into any SQL literal."""
+    """An error raised in SQL. ``text`` has no quotes or percent signs, so it is safe in any SQL literal."""
 
     sqlstate: str
     text: str
@@ -36,7 +36,7 @@ REJECTIONS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Template:
-    """The resource of a row, such as ``order-{id}``.
+    """A template for the resource name of a row, such as ``order-{id}``.
 
     ``parts`` are pairs of literal text, which may be empty, and the column that follows it, if any.
     """
@@ -46,7 +46,7 @@ class Template:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Raises ValueError, of which `InvalidName` is one."""
+        """Parse a template. Raises ValueError (or its subclass `InvalidName`) if it is invalid."""
         check_name(text, "resource")
         advice = "Write column names in braces, as in 'order-{id}', and double a literal brace"
         try:
@@ -59,13 +59,13 @@ class Template:
 
     @property
     def columns(self) -> tuple[str, ...]:
-        """Each column once. Empty if the whole table is one resource."""
+        """The distinct column names. Empty if the whole table is one resource."""
         return tuple(dict.fromkeys(column for _, column in self.parts if column is not None))
 
 
 @dataclass(frozen=True, slots=True)
 class ProtectedTable:
-    """``resource`` is the template. ``problem`` explains why the protection is not in effect, and how to restore it."""
+    """A table with fence triggers. ``resource`` is its template; ``problem`` is set if the protection is broken."""
 
     table: str
     resource: str

@@ -1,4 +1,4 @@
-"""Authorizer: keeps a user's own SQL inside the transaction that it was given."""
+"""An SQLite authorizer that confines the user's SQL to the fenced transaction."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from ..words import ReceiverError, StoreFailed, TransactionEnded
 from ._tables import TABLES
 
-# With an argument they tell something, or change something that the transaction takes back.
+# PRAGMAs that may take an argument, because they are read-only or are undone by a rollback.
 _PRAGMAS: Final = frozenset(
     {
         "application_id",
@@ -33,18 +33,17 @@ _READS: Final = frozenset({sqlite3.SQLITE_READ, sqlite3.SQLITE_SELECT, sqlite3.S
 
 
 class _Denied(NamedTuple):
-    """What the block did, and whether that was to end its transaction."""
+    """A forbidden action, and whether it ends the transaction."""
 
     what: str
     ends: bool = False
 
 
 class Authorizer:
-    """An authorizer that remembers what it had to deny.
+    """Denies forbidden statements before they run, and records the first violation.
 
-    Statements that end the transaction are denied before they run. One that SQLite itself ended (``INSERT OR
-    ROLLBACK``, a full disk) leaves a connection that commits each further statement by itself: so then everything is
-    denied.
+    If SQLite itself ends the transaction (``INSERT OR ROLLBACK``, a full disk), the connection falls back to
+    autocommit, so all further statements are denied.
     """
 
     def __init__(self, connection: sqlite3.Connection) -> None:
@@ -55,9 +54,10 @@ class Authorizer:
     @classmethod
     @contextmanager
     def over(cls, connection: sqlite3.Connection, resource: str) -> Iterator[None]:
-        """For the time of a user's block. Raises `TransactionEnded` where he tried to leave the transaction, and
-        `StoreFailed` where he tried what undermines it, whether or not he let the error of it pass; the transaction is
-        to be rolled back then. Where the transaction is over and he did nothing after it, nothing is raised."""
+        """Install the authorizer for a user's block. Raises `TransactionEnded` if the block tried to end the
+        transaction and `StoreFailed` for other violations, even if the block caught SQLite's error. The caller must
+        then roll back. Raises nothing if SQLite ended the transaction and the block ran no further statement.
+        """
         guard = cls(connection)
         connection.set_authorizer(guard._authorize)
         try:
@@ -67,7 +67,7 @@ class Authorizer:
                 raise
             raise guard._broken(resource) from error
         finally:
-            with suppress(sqlite3.Error):  # he has closed it
+            with suppress(sqlite3.Error):  # the block closed the connection
                 connection.set_authorizer(None)
         try:
             left = guard._objection(sqlite3.SQLITE_SELECT, None, None) if connection.in_transaction else None
@@ -116,5 +116,5 @@ class Authorizer:
 
 
 def _is_of_sqlite(error: Exception) -> bool:
-    """Whether it is an error of SQLite's, or of SQLAlchemy that stands for one."""
+    """Return whether the error comes from sqlite3, directly or wrapped by SQLAlchemy."""
     return isinstance(error, sqlite3.Error) or isinstance(error.__cause__, sqlite3.Error)

@@ -1,8 +1,8 @@
-"""Connections: a receiver's open connections, kept for the next request, and never carried over a fork.
+"""The connection pool and write lock of an SQLite receiver.
 
-SQLite's locks belong to the process, and it remembers which ones it has. After a fork it remembers them in the child,
-which has none of them: even a new connection there would go without, and lose what it commits (seen: the parent closed
-the database and removed the log that the child was writing to). So all connections are closed before a fork.
+All connections are closed before a fork. SQLite tracks its file locks per process, and a child inherits that record but
+not the locks. Even a new connection in the child would skip locking and could lose commits, for example when the parent
+closes the database and deletes the WAL that the child is writing to.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ from ..words import StoreFailed
 from ._database import Connection, Database, Prepare
 from ._errors import translate
 
-_FORK_TIMEOUT: Final = 5.0  # seconds that a fork waits for requests of other threads
+_FORK_TIMEOUT: Final = 5.0  # seconds that a fork waits for other threads' requests
 
 
 class Connections:
-    """A connection is used by one request at a time; more are opened as they are needed.
+    """A pool that opens connections on demand and lends each to one request at a time.
 
-    Each `take` and `take_private` is followed by one `give_back`, unless it raises.
+    Every successful `take` or `take_private` must be paired with one `release`.
     """
 
     def __init__(self, database: Database) -> None:
         self.write_lock = WriteLock()
         self._database = database
         self._idle: list[Connection] = []
-        self._users: list[int] = []  # threads
+        self._users: list[int] = []  # ids of the threads that hold a connection
         self._lock = threading.RLock()
         self._nobody_else = threading.Condition(self._lock)
         self._fork_waits = False
@@ -42,11 +42,11 @@ class Connections:
 
     @property
     def unusable(self) -> bool:
-        """Whether this process was forked while the database was in use: what is open is the parent's."""
+        """Whether this process was forked while the parent was using the database."""
         return self._database.path in _unusable
 
     def take(self, resource: str, deadline: float) -> Connection:
-        """A connection that goes on to the next request."""
+        """Return an idle or new connection, which later requests may reuse."""
         with self._lock:
             self._enter(resource)
             if self._idle:
@@ -54,14 +54,14 @@ class Connections:
         return self._connect(deadline, private=False)
 
     def take_private(self, resource: str, deadline: float, prepare: Prepare | None) -> Connection:
-        """A connection for one use, since a user may leave anything in it."""
+        """Open a single-use connection for the user's SQL, which may leave arbitrary state in it."""
         with self._lock:
             self._enter(resource)
         return self._connect(deadline, private=True, prepare=prepare)
 
     def give_back(self, connection: Connection, *, keep: bool) -> None:
         if self.unusable:
-            # The parent goes on using it: to close it here, or to let Python do so at the end, may harm that.
+            # Leak the connection. The parent still uses it, and closing it here, even at exit, could corrupt it.
             ctypes.pythonapi.Py_IncRef(ctypes.py_object(connection))
             return
         with self._lock:
@@ -79,7 +79,7 @@ class Connections:
             self._close_idle()
 
     def before_fork(self) -> None:
-        """Close what is open, and keep it so until `after_fork_in_parent`."""
+        """Close the idle connections, and block new requests until `after_fork_in_parent`."""
         self._lock.acquire()
         mine = threading.get_ident()
         self._fork_waits = True
@@ -129,9 +129,10 @@ class Connections:
 
 
 class BorrowedConnection:
-    """A connection for the time of a block. It goes on to others, whatever happens: where a commit could not be synced
-    it *must* stay open, as the next one who opens a database that nobody has open would take what is in its log for
-    committed. The next commit of those who have it open writes over that.
+    """A context manager that borrows a connection, and returns it to the pool even after an error.
+
+    If a commit could not be synced, the connection *must* stay open: otherwise the next process to open the database
+    would recover that commit from the WAL. While the database is open, the next commit overwrites it.
     """
 
     _connection: Connection | None = None
@@ -154,15 +155,15 @@ class BorrowedConnection:
             self._connections.give_back(connection, keep=self._reusable)
 
     def __del__(self) -> None:
-        """A signal's handler that raises as `__exit__` begins keeps it from doing anything."""
+        """Release the connection if a signal handler raised at the start of `__exit__`."""
         if self._connection is not None:
             self.__exit__(None, None, None)
 
 
 class WriteTransaction(BorrowedConnection):
-    """A borrowed connection in a transaction that has the write lock; what the block does not commit is rolled back.
+    """A borrowed connection in a transaction that holds the write lock. Uncommitted changes are rolled back on exit.
 
-    ``prepare``: makes it a connection of its own, and gets it first.
+    With ``prepare``, a private connection is opened and passed to that callback first.
     """
 
     def __init__(
@@ -207,32 +208,31 @@ class WriteTransaction(BorrowedConnection):
                 try:
                     if self._connection.in_transaction:
                         self._connection.rollback()
-                except sqlite3.Error:  # one that cannot is closed, and that rolls back
+                except sqlite3.Error:  # the pool then closes the connection, which rolls back
                     pass
             super().__exit__(kind, error, traceback)
         finally:
-            try:  # noqa: SIM105  # a signal could come before suppress() is there
+            try:  # noqa: SIM105  # a signal could interrupt the call to suppress()
                 self._write_lock.release()
-            except RuntimeError:  # whether it was taken, only the lock knows for certain
+            except RuntimeError:  # the lock was not acquired
                 pass
 
 
 class WriteLock:
-    """One writer at a time among the threads of a process: SQLite lets those who wait look again and again, threads
-    can do better."""
+    """Serializes the writers in one process. This is faster than SQLite's own locking, which requires polling."""
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self.release = self._lock.release
-        """Raises RuntimeError for those who do not have it. Python's own, so that no signal comes before it begins."""
+        """Raises RuntimeError if not held. A C method, so a signal handler cannot interrupt it on entry."""
 
     @property
     def is_mine(self) -> bool:
-        """Whether this thread has it."""
-        return self._lock._is_owned()  # type: ignore[attr-defined,no-any-return]  # threading.Condition asks so too
+        """Whether the current thread holds the lock."""
+        return self._lock._is_owned()  # type: ignore[attr-defined,no-any-return]  # as in threading.Condition
 
     def acquire(self, timeout: float) -> bool:
-        """Tells whether it came in time. Only for those who do not have it."""
+        """Acquire the lock, or return false on timeout. The current thread must not already hold it."""
         return self._lock.acquire(timeout=timeout)
 
 

@@ -1,4 +1,4 @@
-"""Database: one file, and how a connection to it has to be so that what is committed stays."""
+"""The database file: opens durable connections, retries while it is locked, and detects its replacement."""
 
 from __future__ import annotations
 
@@ -23,25 +23,24 @@ from ._linux import holder_of
 T = TypeVar("T")
 Prepare: TypeAlias = Callable[[sqlite3.Connection], object]
 
-Identity: TypeAlias = "tuple[int, int] | None"  # of a file
-Files: TypeAlias = "tuple[Identity, ...]"  # the database, its log and its locks
-FolderState: TypeAlias = "tuple[int, int, int]"  # device, inode, time of the last change in nanoseconds
-_FIRST_DELAY: Final = 0.0005  # seconds between two attempts at a lock of another process: it doubles …
-_LAST_DELAY: Final = 0.002  # … up to this: a lock that is in constant use is free only for moments
-# Two changes of a folder may get the same time, if less than this many nanoseconds are between them: a tick of the
-# system's clock, or what the oldest file systems count in.
+Identity: TypeAlias = "tuple[int, int] | None"  # device and inode
+Files: TypeAlias = "tuple[Identity, ...]"  # the database, -wal and -shm files
+FolderState: TypeAlias = "tuple[int, int, int]"  # device, inode, ctime in nanoseconds
+_FIRST_DELAY: Final = 0.0005  # seconds; exponential backoff while another process holds the lock
+_LAST_DELAY: Final = 0.002  # short, because a heavily used lock is free only briefly
+# Timestamp resolution in nanoseconds: a kernel clock tick, or two seconds on the oldest file systems.
 _TICK: Final = 20_000_000
 _SECONDS: Final = 2 * 10**9
 
-# In WAL mode, EXTRA is no more than FULL; it is for the moments before a database is in that mode.
-# The other two are for macOS, where fsync alone leaves the data in the disk's cache.
+# synchronous = 3 (EXTRA) equals FULL in WAL mode, and matters only until the database is switched to WAL. The other two
+# settings are for macOS, where fsync alone leaves the data in the disk's cache.
 _SETTINGS: Final = {"synchronous": 3, "fullfsync": 1, "checkpoint_fullfsync": 1}
 
 
 class Connection(sqlite3.Connection):
-    """``files``: which ones the connection has open; empty where it is closed. ``folder``: how their folder was when
-    they were last seen in their places. ``factories``: what the user has set for the rows and texts of his own
-    statements; ours have Python's."""
+    """A connection that tracks the ``files`` it has open (empty once closed), the state of their ``directory`` at
+    the last check, and the row and text ``factories`` for the user's SQL.
+    """
 
     files: Files = ()
     folder: FolderState | None = None
@@ -53,7 +52,7 @@ class Connection(sqlite3.Connection):
 
     @contextmanager
     def of_user(self) -> Iterator[None]:
-        """For the time of a user's block."""
+        """Apply the user's row and text factories for the duration of a block."""
         self.row_factory, self.text_factory = self.factories
         try:
             yield
@@ -62,19 +61,19 @@ class Connection(sqlite3.Connection):
 
 
 class Database:
-    """A database file. ``lock_timeout``: seconds that one request waits for others, in all."""
+    """A database file. ``lock_timeout`` is the total time in seconds that one request waits for locks."""
 
     def __init__(self, path: str | os.PathLike[str], lock_timeout: float) -> None:
         self.path = _real_path(path)
         self.lock_timeout = lock_timeout
-        self._folder = os.path.dirname(self.path)  # noqa: PTH120  # on the way of every request
+        self._folder = os.path.dirname(self.path)  # noqa: PTH120  # hot path
         self._paths = self.path, f"{self.path}-wal", f"{self.path}-shm"
         self._identity: Identity = None
         self._opened: weakref.WeakSet[Connection] = weakref.WeakSet()
         self._opening = threading.Lock()
 
     def check_place(self, *, read_only: bool = False) -> None:
-        """Raises `UnsafeStore` or `StoreFailed` where there can be no database at the path."""
+        """Raise `UnsafeStore` or `StoreFailed` if the path is unsuitable for a database."""
         folder = Path(self.path).parent
         if not folder.is_dir():
             raise StoreFailed(self.path, f"the directory {folder} does not exist; create it first")
@@ -88,7 +87,7 @@ class Database:
                 raise self._unsafe(f"{path} is read-only for this user")
 
     def make_tables(self, connection: sqlite3.Connection, deadline: float) -> None:
-        """Make them where they are missing, in one step; raises `UnsafeStore` where they are of a newer format."""
+        """Create any missing tables atomically. Raises `UnsafeStore` if they have a newer format."""
         if not self.retry(lambda: self.has_tables(connection), self.path, deadline):
             self.begin(connection, self.path, deadline)
             _tables.make(connection)
@@ -96,15 +95,15 @@ class Database:
             self.has_tables(connection)
 
     def connect(self, deadline: float, *, private: bool = False, prepare: Prepare | None = None) -> Connection:
-        """A connection in WAL mode that writes everything through; ``prepare`` gets it before that is checked.
+        """Open a connection in WAL mode with synchronous commits. ``prepare`` runs before those settings are applied.
 
-        ``private``: for one thread, and no statement is cached, so that an authorizer sees each one whenever it runs.
+        A ``private`` connection is bound to one thread and caches no statements, so an authorizer sees every execution.
         """
         connection = sqlite3.connect(
-            f"file:{quote(os.fsencode(self.path))}?mode=rwc",  # its bytes, which need not be UTF-8
+            f"file:{quote(os.fsencode(self.path))}?mode=rwc",  # the path may not be valid UTF-8
             uri=True,
-            timeout=0,  # the waiting is ours
-            isolation_level=None,  # the transactions too
+            timeout=0,  # `retry` waits for locks instead
+            isolation_level=None,  # transactions are explicit
             check_same_thread=private,
             cached_statements=0 if private else 32,
             factory=Connection,
@@ -133,11 +132,11 @@ class Database:
         return connection
 
     def check_files(self, resource: str, connection: Connection) -> None:
-        """Raises `StoreFailed` where another file lies at the path, or beside it: the connection would write to the old
-        one, or have locks that others do not see. SQLite removes its log and locks only when nobody uses them.
+        """Raise `StoreFailed` if the database, -wal or -shm file was replaced. The connection would write to the old
+        file, or hold locks that other processes cannot see. SQLite itself deletes these files only when unused.
 
-        As long as the folder is unchanged they are not looked at: who asks Linux for the times of a log makes the next
-        write note a new one, which costs as much as all the rest of a small write.
+        The files are checked only if the directory has changed. On Linux, a stat() of the WAL forces the next write to
+        update its timestamp, which doubles the cost of a small write.
         """
         folder = _state_of(self._folder)
         if folder == connection.folder:
@@ -154,11 +153,11 @@ class Database:
             connection.folder = folder
 
     def begin(self, connection: sqlite3.Connection, resource: str, deadline: float) -> None:
-        """Begin a transaction that has the write lock. Raises `StoreBusy` at the deadline."""
+        """Begin a transaction that holds the write lock. Raises `StoreBusy` at the deadline."""
         self.retry(lambda: connection.execute("BEGIN IMMEDIATE"), resource, deadline)
 
     def retry(self, attempt: Callable[[], T], resource: str, deadline: float) -> T:
-        """What ``attempt`` returns as soon as nobody else keeps the database locked."""
+        """Call ``attempt``, retrying with backoff while the database is locked. Raises `StoreBusy` at the deadline."""
         delay = _FIRST_DELAY
         while True:
             try:
@@ -197,10 +196,10 @@ class Database:
             [found] = connection.execute(f"PRAGMA main.{name}").fetchone()
             if found != value:
                 raise self._unsafe(f"its setting {name} cannot be changed from {found} to {value}")
-        connection.execute("PRAGMA main.schema_version").fetchone()  # from now on it has the files beside it open
+        connection.execute("PRAGMA main.schema_version").fetchone()  # opens the -wal and -shm files
 
     def has_tables(self, connection: sqlite3.Connection) -> bool:
-        """Raises `UnsafeStore` if they have another format."""
+        """Return whether the tables exist. Raises `UnsafeStore` if their format is unsupported."""
         try:
             version = _tables.format_of(connection)
         except ValueError as error:
@@ -217,22 +216,22 @@ class Database:
 
 
 def is_settled(state: FolderState) -> bool:
-    """Whether any change from now on gets another timestamp."""
+    """Return whether the timestamp is old enough that any further change will get a different one."""
     return time.time_ns() - state[2] > (_TICK if state[2] % 10**9 else _SECONDS)
 
 
 def _identity_of(path: str) -> Identity:
     try:
-        status = os.stat(path)  # noqa: PTH116  # on the way of every request
+        status = os.stat(path)  # noqa: PTH116  # hot path
     except OSError:
         return None
     return status.st_dev, status.st_ino
 
 
 def _state_of(folder: str) -> FolderState:
-    """It differs once a file in the folder was added, removed or replaced."""
+    """Return a value that changes whenever a file in the directory is added, removed or replaced."""
     try:
-        status = os.stat(folder)  # noqa: PTH116  # on the way of every request
+        status = os.stat(folder)  # noqa: PTH116  # hot path
     except OSError:
         return 0, 0, 0
     return status.st_dev, status.st_ino, status.st_ctime_ns
@@ -246,4 +245,4 @@ def _real_path(path: str | os.PathLike[str]) -> str:
         raise UnsafeStore(text, f"{text!r} is a temporary or in-memory database; pass the path of a file")
     if text.startswith("file:"):
         raise ValueError(f"expected a plain path, got the URI {text!r}")
-    return os.path.realpath(local_path(text))  # neither a chdir nor another link in its place leads elsewhere later
+    return os.path.realpath(local_path(text))  # unaffected by a later chdir or symlink change

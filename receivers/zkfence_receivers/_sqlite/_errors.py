@@ -1,4 +1,4 @@
-"""SQLite's errors in a receiver's words."""
+"""Translates SQLite errors into receiver errors."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from ..words import ReceiverError, StoreFailed, UnsafeStore
 
 
 def translate(resource: str, error: sqlite3.Error | OverflowError) -> ReceiverError:
-    """The error to raise where nothing was committed."""
-    if isinstance(error, OverflowError):  # of Python's module, for what is larger than 2 GiB
+    """Return the receiver error for a failure that committed nothing."""
+    if isinstance(error, OverflowError):  # raised by the sqlite3 module for values over 2 GiB
         return StoreFailed(resource, f"{resource!r}: the value is too large for SQLite ({error}). Nothing was changed")
     if code_of(error) == sqlite3.SQLITE_READONLY:
         return UnsafeStore(
@@ -22,8 +22,8 @@ def translate(resource: str, error: sqlite3.Error | OverflowError) -> ReceiverEr
     return StoreFailed(resource, f"{resource!r}: SQLite rejected the request ({name}: {error}). Nothing was changed")
 
 
-class translated:  # noqa: N801  # used as a function; a class since it is on the way of every request
-    """Translates what a block raises that commits nothing."""
+class translated:  # noqa: N801  # a class is faster than @contextmanager on this hot path
+    """A context manager that applies `translate` to errors from code that commits nothing."""
 
     def __init__(self, resource: str) -> None:
         self._resource = resource
@@ -39,7 +39,7 @@ class translated:  # noqa: N801  # used as a function; a class since it is on th
 
 
 def code_of(error: sqlite3.Error) -> int:
-    """SQLite's primary result code; 0 where the error is one of Python's module."""
+    """Return SQLite's primary result code, or 0 if the error originated in the sqlite3 module."""
     return getattr(error, "sqlite_errorcode", 0) & 0xFF
 
 
@@ -48,8 +48,8 @@ def is_busy(error: sqlite3.Error) -> bool:
 
 
 def has_not_committed(error: sqlite3.Error) -> bool:
-    """Whether a commit that ended so is certain to have done nothing: where a deferred constraint is not met, or where
-    the log could not be written, so that its last entry, the one that counts, is missing or torn. Where it could not be
-    synced, nobody knows."""
+    """Return whether a failed COMMIT certainly had no effect: a deferred constraint was violated, or a write to the
+    WAL failed, so its commit record is missing or torn. After a failed fsync, the outcome is unknown.
+    """
     code = getattr(error, "sqlite_errorcode", 0)
     return code == sqlite3.SQLITE_IOERR_WRITE or code_of(error) in (sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_FULL)

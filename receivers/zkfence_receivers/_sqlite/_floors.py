@@ -1,4 +1,4 @@
-"""Floors, which replace retired marks. They are created on first use, with a trigger for earlier releases."""
+"""Floors, which replace retired marks. Their table is created on first use, with a trigger for older workers."""
 
 from __future__ import annotations
 

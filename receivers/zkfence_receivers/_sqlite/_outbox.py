@@ -1,4 +1,4 @@
-"""What an `Outbox` needs of SQLite: its table, made at the first use, and the SQL that is SQLite's alone."""
+"""The SQLite backend of `Outbox`: its SQL dialect and its table, which is created on first use."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from .._sql._open_blocks import resources_fenced_by
 from ..words import decode_component, encode_component
 from ._receiver import SqliteReceiver
 
-# ``sent``: when that was done. ``due``: when sending it has failed, the time of the next try, 'infinity' (which comes
-# after all digits) where it was set aside. Times are UTC.
+# Times are UTC, and ``sent`` is the delivery time. After a failure, ``due`` is the time of the next attempt, or
+# 'infinity' (which sorts after all digits) for a dead letter.
 _TABLE: Final = (
     """
     CREATE TABLE IF NOT EXISTS main.zkfence_outbox (
@@ -38,7 +38,7 @@ class Database:
         "columns": "o.resource, o.body, o.tries, o.error, o.due = 'infinity'",
         "blocked": "SELECT resource FROM main.zkfence_outbox WHERE due IS NOT NULL",
         "uuid": "%s",
-        # With milliseconds: in whole seconds, the next try could be due at once.
+        # Use milliseconds, because with whole seconds a retry could be due immediately.
         "now": "strftime('%Y-%m-%d %H:%M:%f', 'now')",
         "later": "coalesce(strftime('%Y-%m-%d %H:%M:%f', 'now', %s || ' seconds'), 'infinity')",
     }
@@ -46,7 +46,6 @@ class Database:
     most_bytes: Final = None
 
     def __init__(self, store: SqliteReceiver, relay: str) -> None:
-        """``relay``: the resource that it claims, for errors."""
         self._store = store
         self._relay = relay
 
@@ -62,7 +61,7 @@ class Database:
 
     def execute(self, connection: Any, statement: str, *parameters: str | bytes | None) -> sqlite3.Cursor:
         cursor = sqlite3.Cursor(connection)
-        cursor.row_factory = None  # whatever the user's connection makes of its own rows
+        cursor.row_factory = None  # override the user's row factory
         return cursor.execute(statement.replace("%s", "?"), parameters)
 
     def add(self, connection: Any, resource: str, key: str, body: bytes) -> bool:

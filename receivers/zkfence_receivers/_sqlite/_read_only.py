@@ -1,8 +1,8 @@
-"""Reading a database without leaving files next to it.
+"""Read-only access to a database without creating files next to it.
 
 Even a read-only connection creates the -wal and -shm files, which fails on a read-only mount and can lock the
 database's owner out. If they do not exist, no connection is open and the main file is complete. It is then read without
-locks, and the read is repeated if the file changed meanwhile.
+locks, and the read is retried if the file changed concurrently.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class ReadOnlyDatabase(Database):
                     result = self.retry(lambda: attempt(reader), resource, deadline)
                     if reader.files or (is_reliable and _state_of(self.path) == before):
                         return result
-                except sqlite3.Error as error:  # it is spurious if a writer came or left meanwhile
+                except sqlite3.Error as error:  # may be spurious if a writer opened or closed the database
                     if is_reliable and _state_of(self.path) == before and reader.files == self._logs():
                         if code_of(error) not in (sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY):
                             raise
@@ -60,12 +60,12 @@ class ReadOnlyDatabase(Database):
             time.sleep(_LAST_DELAY)
 
     def connect(self, deadline: float, *, private: bool = False, prepare: Prepare | None = None) -> Connection:
-        """The connection's ``files`` are empty if it takes no locks."""
+        """Open a read-only connection. Its ``files`` are empty if it takes no locks."""
         path = Path(self.path)
         if not path.exists():
             return sqlite3.connect(":memory:", factory=Connection)
         logs = self._logs()
-        # Not always readonly_shm: all connections of a process share that mapping, including those of writers.
+        # Avoid readonly_shm if possible, because all connections in a process share that mapping, including writers.
         locking = "mode=ro" if os.access(path, os.W_OK, effective_ids=True) else "mode=ro&readonly_shm=1"
         uri = f"{path.as_uri()}?{locking if logs else 'immutable=1'}"
         connection = sqlite3.connect(uri, uri=True, timeout=0, isolation_level=None, factory=Connection)

@@ -1,4 +1,4 @@
-"""SqliteReceiver: the contract in an SQLite database."""
+"""The public SQLite receiver and handle."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ from ._read_only import ReadOnlyDatabase
 
 T = TypeVar("T")
 
-# A savepoint is gone once its transaction has ended, in whatever way.
+# The savepoint detects a block that ended its transaction, because both COMMIT and ROLLBACK remove it.
 _BEGIN_BLOCK: Final = "SAVEPOINT zkfence_block"
 _END_BLOCK: Final = "RELEASE zkfence_block"
 
@@ -212,12 +212,12 @@ class SqliteReceiver(Receiver):
 
     @contextmanager
     def _block(self, requests: Sequence[BlockRequest]) -> Iterator[sqlite3.Connection]:
-        """Raises `AlreadyApplied`, without running the block, if a request was applied before."""
+        """Run a fenced transaction. Raises `AlreadyApplied` on entry if one of the requests is a duplicate."""
         block = Block(requests)
         resource, resources = block.resource, [request.resource for request in requests]
         with self._writing(resource, users=True) as connection:
             with translated(resource):
-                for request in requests:  # first, so whoever commits, commits the marks too
+                for request in requests:  # write the marks first, so that any COMMIT includes them
                     seen = _tables.look(connection, request.resource)
                     floor = _floor(connection, request, seen.mark)
                     mark = request.admit(seen.mark, data_present=seen.data_present, floor=floor)
@@ -233,7 +233,7 @@ class SqliteReceiver(Receiver):
             with translated(resource):
                 try:
                     connection.execute(_END_BLOCK)
-                except sqlite3.OperationalError:  # the guard was taken off
+                except sqlite3.OperationalError:  # the block removed the authorizer and ended the transaction
                     connection.rollback()
                     marks = [_tables.look(connection, name).mark for name in resources]
                     block.decide(marks, list(map(partial(_floor, connection), requests, marks)), None, by_hand=True)
@@ -282,7 +282,7 @@ class SqliteReceiver(Receiver):
         return WriteTransaction(self._connections, self._database, resource, self._deadline(), prepare)
 
     def _not_in_a_block(self, resource: str) -> None:
-        """What the same grant does in its block is told by its turn (`TurnHeld`); this is for other grants."""
+        """Reject a nested write with another grant, which would deadlock. The same grant gets `TurnHeld` earlier."""
         if self._connections.write_lock.is_mine:
             raise ReceiverError(
                 resource,
@@ -337,14 +337,14 @@ def _floor(connection: sqlite3.Connection, request: Request, mark: Mark | None) 
 
 
 def _leave_alone(connection: sqlite3.Connection) -> None:
-    """What ``on_connect`` is by default."""
+    """Do nothing. This is the default ``on_connect`` callback."""
 
 
 def _confirm(connection: sqlite3.Connection, request: Request, mark: Mark) -> None:
-    """Make durable what an earlier copy of the request has done.
+    """Make the change of an earlier attempt durable by rewriting its mark, because only a commit syncs the WAL.
 
-    It can be seen, and yet be in memory only: where its process was killed, or its disk failed, just before the log was
-    synced, and the next one to open the database found it in the log. Only a commit syncs the log.
+    The change can be visible but not on disk if its process was killed or the disk failed just before the fsync, and
+    the next process to open the database recovered it from the WAL.
     """
     try:
         _tables.put_mark(connection, request.resource, mark)

@@ -1,7 +1,7 @@
-"""The tables, and what is read from and written to them.
+"""The SQLite schema, and the statements that read and write it.
 
-Names are percent-encoded: SQL's functions and tools do not agree on text with a NUL in it. ``main`` is said everywhere,
-since a temporary table of the same name would come first.
+Names are percent-encoded, because SQL functions and tools handle NUL characters inconsistently. Tables are always
+qualified with ``main``, because a temporary table of the same name would take precedence.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ LEFT JOIN main.zkfence_data AS d ON d.resource = r.resource
 """  # noqa: S608  # constants
 _LOOK_AT_MARK: Final = _LOOK % "NULL"
 _LOOK_AT_DATA: Final = _LOOK % "d.data"
-# For a BLOB, SQLite has the length without reading it. Text has been put there by somebody's SQL.
+# SQLite gets the length of a BLOB without reading it. The value is text only if external SQL stored it.
 _SIZE: Final = """
 SELECT CASE typeof(data) WHEN 'blob' THEN length(data) ELSE length(CAST(data AS BLOB)) END
 FROM main.zkfence_data WHERE resource = ?1
@@ -65,8 +65,8 @@ VALUES (?1, 1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)
 ON CONFLICT (resource) DO UPDATE SET
     v = 1, token = ?2, written = ?3, lock = ?4, holder = ?5, op = ?6, digest = ?7, reply = ?8
 """
-# The rule for the most frequent request, a counted one of the holder who has the mark. The last two lines leave a mark
-# that makes no sense to `look`, which tells what is wrong with it.
+# Fast path for the most common request, a numbered write by the mark's current holder. The last two lines exclude a
+# corrupt mark, so that `read_state` reports it.
 _PUT_NEXT_MARK: Final = f"""
 UPDATE main.zkfence_marks SET written = token, op = ?5, digest = ?6, reply = x''
 WHERE resource = ?1 AND v = {FORMAT} AND token = ?2 AND lock = ?3 AND holder = ?4 AND op < ?5
@@ -86,7 +86,7 @@ _key: Final = lru_cache(1024)(encode_component)
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What the database has of one resource, at one moment. ``data`` is ``None`` where it was not asked for."""
+    """A consistent snapshot of one resource. ``data`` is ``None`` unless it was requested."""
 
     mark: Mark | None
     data_present: bool
@@ -94,17 +94,17 @@ class Seen:
 
 
 def look(connection: sqlite3.Connection, resource: str, *, data: bool = False) -> Seen:
-    """Raises `MarkCorrupt` where the mark is none."""
+    """Read a resource's mark and, optionally, its data. Raises `MarkCorrupt` if the mark is invalid."""
     statement = _LOOK_AT_DATA if data else _LOOK_AT_MARK
     row = connection.execute(statement, (_key(resource),)).fetchone()
     *mark, present, content = row
-    if isinstance(content, str):  # put there by somebody's SQL
+    if isinstance(content, str):  # stored by external SQL
         content = content.encode()
     return Seen(_read_mark(resource, mark), bool(present), content)
 
 
 def size_of(connection: sqlite3.Connection, resource: str) -> int | None:
-    """How many bytes of data there are, ``None`` where there are none."""
+    """Return the size of the data in bytes, or ``None`` if there is none."""
     row = connection.execute(_SIZE, (_key(resource),)).fetchone()
     return None if row is None else int(row[0])
 
@@ -115,8 +115,7 @@ def put_mark(connection: sqlite3.Connection, resource: str, mark: Mark) -> None:
 
 
 def put_next_mark(connection: sqlite3.Connection, request: Request) -> bool:
-    """Judge the next change of the holder who has the mark, and raise it, in one step. ``False``: it is another case,
-    and nothing was changed."""
+    """Admit the current holder's next write in one statement. Return false, with no change, for any other request."""
     stamp = request.stamp
     if stamp.op is None or stamp.mode is not Mode.WRITE:
         return False
@@ -138,7 +137,7 @@ def put_reset(connection: sqlite3.Connection, reset: Reset) -> None:
 
 
 def format_of(connection: sqlite3.Connection) -> int | None:
-    """The format of the tables, ``None`` where they have not been made. Raises ValueError where it is no number."""
+    """Return the schema version, or ``None`` if the tables do not exist. Raises ValueError if it is invalid."""
     if not connection.execute(_HAS_FORMAT).fetchone()[0]:
         return None
     version = connection.execute(_FORMAT).fetchone()[0]
@@ -148,7 +147,7 @@ def format_of(connection: sqlite3.Connection) -> int | None:
 
 
 def make(connection: sqlite3.Connection) -> None:
-    """Carry out the migration inside the transaction that is open: ``executescript`` would commit it first."""
+    """Run the migration in the open transaction. ``executescript`` would commit that transaction first."""
     statement = ""
     for line in MIGRATION.splitlines(keepends=True):
         statement += line
@@ -159,12 +158,12 @@ def make(connection: sqlite3.Connection) -> None:
 
 def _read_mark(resource: str, row: list[object]) -> Mark | None:
     version, token, written, lock, holder, op, digest, reply = row
-    if version is None:  # a column that is never empty
+    if version is None:  # the column is NOT NULL, so the row is missing
         return None
     if version != FORMAT:
         raise MarkCorrupt(resource, f"its format is {version!r}, but this version of zkfence supports only {FORMAT}")
     try:
-        marked = Token(token), None if written is None else Token(written)  # type: ignore[arg-type]  # they check it
+        marked = Token(token), None if written is None else Token(written)  # type: ignore[arg-type]  # Token validates
     except InvalidToken as error:
         raise MarkCorrupt(resource, f"it is not a valid mark: {error}") from error
     if not (isinstance(lock, str) and isinstance(holder, str) and isinstance(digest, str)):
