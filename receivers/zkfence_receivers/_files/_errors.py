@@ -1,4 +1,4 @@
-"""What can go wrong with files, by what it says about the change that was under way."""
+"""Internal errors of the file receiver, and their translation to public errors."""
 
 from __future__ import annotations
 
@@ -9,24 +9,21 @@ from typing import Final
 from ..words import ReceiverError, StoreFailed, UnsafeStore
 
 
-class Misplaced(OSError):
-    """Something that cannot be ours (a symbolic link, a folder, a device) is where a file of ours belongs."""
+class UnsafeEntry(OSError):
+    """A path in the store is not the expected kind of entry, such as a symbolic link in place of a regular file."""
 
 
 class InDoubt(Exception):
-    """A change was made, but whether it would survive a crash of the machine is not known.
-
-    An `OSError` means the opposite: the change did not happen.
-    """
+    """A change may have been applied, but its durability is unknown. An `OSError` means that it was not applied."""
 
 
 class OtherForm(ReceiverError):
-    """A resource that is a folder was used as a file, or the other way round."""
+    """A resource was accessed as the wrong type (file, folder or dataset)."""
 
 
 @contextmanager
 def after_commit() -> Iterator[None]:
-    """For steps that follow the commit point: whatever fails there does not undo the change."""
+    """Convert `OSError` to `InDoubt`, because a failure after the commit point does not undo the change."""
     try:
         yield
     except OSError as error:
@@ -37,12 +34,12 @@ FAILURES: Final = (OSError, InDoubt)
 
 
 def translate(resource: str, error: OSError | InDoubt) -> ReceiverError:
-    """What to raise from one of `FAILURES` where nothing was applied for certain."""
-    if isinstance(error, Misplaced):
-        return UnsafeStore(resource, f"{resource!r}: {error}. {_NOTHING}")
+    """Return the public error for a request that failed without being applied."""
+    if isinstance(error, UnsafeEntry):
+        return UnsafeStore(resource, f"{resource!r}: {error}. {_NOT_APPLIED}")
     if isinstance(error, PermissionError):
-        return UnsafeStore(resource, f"{resource!r}: {error}. {_NOTHING}. {ONE_USER}")
-    return StoreFailed(resource, f"{resource!r}: file system error ({error}). {_NOTHING}")
+        return UnsafeStore(resource, f"{resource!r}: {error}. {_NOT_APPLIED}. {SAME_USER}")
+    return StoreFailed(resource, f"{resource!r}: file system error ({error}). {_NOT_APPLIED}")
 
 
 @contextmanager
@@ -53,8 +50,8 @@ def translated(resource: str) -> Iterator[None]:
         raise translate(resource, error) from error
 
 
-ONE_USER: Final = (
+SAME_USER: Final = (
     "All processes that use a store must run as one user, because its files are private. If another user created it "
     "(such as root or a container's user), run as that user or change the directory's owner (chown -R)"
 )
-_NOTHING: Final = "The request was not applied"
+_NOT_APPLIED: Final = "The request was not applied"

@@ -1,4 +1,4 @@
-"""Folder: several files of one directory under one mark."""
+"""Folders: flat directories of files that share one mark, and atomic batches of changes to them."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ from ..words import (
 from ._errors import FAILURES, InDoubt, translate
 from ._folder_files import Changes, FolderFiles, component_of, decode_changes, encode_changes
 from ._lock import HeldLock, Locks
-from ._names import Names
+from ._names import FileNames
 from ._recovery import current_state
-from ._resource import ResourceState
 from ._root import Root
+from ._state import ResourceState
 
 
 class Folder:
@@ -80,7 +80,7 @@ class Folder:
 
     def _change(self, changes: Changes) -> Reply:
         payload = encode_changes(changes)
-        self._stamps.check()  # before the turn too: in a forked child it may never come
+        self._stamps.check()  # check before locking: in a forked child, the lock may never be released
         with self._stamps.turn:
             stamp = self._stamps.take()
             reply = self._receiver._perform_told(Request(self.resource, Action.CHANGE, stamp, payload, claimed=True))
@@ -127,12 +127,12 @@ class Batch:
 
 
 class FolderReceiver(Receiver):
-    """The folders of a file store. Not for users: `FileReceiver` makes them."""
+    """Internal receiver that handles the folder requests of a `FileReceiver`."""
 
     def __init__(self, root: Root, locks: Locks[ResourceState], store: Receiver) -> None:
         self._root = root
         self._locks = locks
-        self._store = store  # closes the root when nobody has it any more
+        self._store = store  # keep it alive, because its finalizer closes the root
 
     def folder(self, action: Action, resource: str, grant: Claimant | Stamp) -> Folder:
         """Claim or adopt a folder."""
@@ -150,10 +150,10 @@ class FolderReceiver(Receiver):
     def perform(self, request: Request) -> Reply:
         resource, stamp = request.resource, request.stamp
         try:
-            with self._locks.hold(Names.of(resource).lock, resource) as lock:
+            with self._locks.hold(FileNames.of(resource).lock, resource) as lock:
                 files = current_state(lock, FolderFiles, self._root, resource)
                 if files.mark is None:
-                    _check_for_strangers(files, self._root, request)
+                    _check_existing_files(files, self._root, request)
                 decision = request.judge(files.mark, data_present=files.is_foreign)
                 mark = decision.mark
                 if decision.verdict is Verdict.DUPLICATE:
@@ -171,16 +171,16 @@ class FolderReceiver(Receiver):
             raise translate(resource, error) from error
 
 
-def _check_for_strangers(files: FolderFiles, root: Root, request: Request) -> None:
-    """Raise `StoreFailed` for what was there before zkfence and would not be seen."""
+def _check_existing_files(files: FolderFiles, root: Root, request: Request) -> None:
+    """Raise `StoreFailed` if the receiver would overlook existing files because of their names or types."""
     if not files.is_foreign:
         root.check_unencoded(request.resource)
-    strangers = files.strangers() if request.action is Action.ADOPT else []
-    if strangers:
+    invalid = files.unsupported_entries() if request.action is Action.ADOPT else []
+    if invalid:
         raise StoreFailed(
             request.resource,
             f"{request.resource!r}: the directory contains unsupported entries: "
-            f"{', '.join(map(repr, strangers[:5]))}{' …' if len(strangers) > 5 else ''}. Names must be "
+            f"{', '.join(map(repr, invalid[:5]))}{' …' if len(invalid) > 5 else ''}. Names must be "
             "percent-encoded ('report 1.csv' becomes 'report%201.csv'), and hidden files, subdirectories and links "
             "are not allowed. Rename or move them, then adopt again. Nothing was changed",
         )
@@ -195,8 +195,8 @@ def _change(lock: HeldLock[ResourceState], files: FolderFiles, request: Request,
     if request.action is Action.CHANGE:
         changes = decode_changes(request.payload)
         deletions = [name for name, content in changes.items() if content is None]
-        files.holds_any(list(changes))  # raises where something else than a file is in the place of one
-        existed = files.holds_any(deletions)
+        files.contains_any(list(changes))  # raises if a target exists but is not a regular file
+        existed = files.contains_any(deletions)
         if deletions:
             mark = with_reply(mark, request.stamp, EXISTED if existed else ABSENT)
         lock.begin_change()

@@ -1,4 +1,4 @@
-"""XattrFiles: the record of a write is an extended attribute of the data file, so that one rename brings both."""
+"""Single-file resources whose write record is an extended attribute (the *tag*), so that one rename commits both."""
 
 from __future__ import annotations
 
@@ -10,23 +10,22 @@ from typing import Final
 from ..words import Mark, MarkCorrupt, Token
 from ._directory import FileIdentity, Source
 from ._errors import after_commit
-from ._resource import Data, Record, ResourceFiles, check_number, decode_record, encode_record
 from ._root import Root
+from ._state import DataStatus, Record, ResourceFiles, check_number, decode_record, encode_record
 
 
 class XattrFiles(ResourceFiles):
-    """Claims and deletions are committed by renaming the sidecar, writes by renaming the tagged data file.
+    """A file whose writes commit by renaming the tagged data file. Claims and deletions replace the sidecar.
 
-    The mark is the newer of the two: the higher token, or the higher revision of one token. The sidecar's token is
-    never below the data file's: it is raised first, so that a data file that loses its tag (or is removed, or restored
-    from a backup) cannot lower the mark. Data without our tag is foreign, and so is data that somebody brings back
-    after it was deleted.
+    The mark is the newer of the two records: the higher token, or the higher revision of the same token. The sidecar's
+    token is raised first, so the mark's token cannot decrease if the data file loses its tag, is removed, or is
+    restored from a backup. Data is foreign if it has no tag for this resource, or if it reappears after its deletion.
     """
 
     def __init__(self, root: Root, resource: str) -> None:
         super().__init__(root, resource)
         self._codec = TagCodec(resource)
-        self._sidecar = self._read_sidecar(Sidecar)
+        self._sidecar = self._read_sidecar(SidecarRecord)
         self._tag, self.data = self._read_tag()
         sidecar, tag = self._sidecar, self._tag
         self.mark = None if sidecar is None else sidecar.mark
@@ -56,12 +55,12 @@ class XattrFiles(ResourceFiles):
             self._finish_deletion(sidecar.mark)
         elif sidecar is not None:
             self._put_sidecar(sidecar)
-        if self.data is Data.OURS and self._tag is not None:
+        if self.data is DataStatus.MANAGED and self._tag is not None:
             self._put_data(self._tag, self.source)
 
     def claim(self, mark: Mark) -> None:
         floor, base = (0, 0) if self._sidecar is None else (self._sidecar.floor, self._sidecar.base)
-        self._put_sidecar(Sidecar(self.resource, mark, self.revision + 1, floor, base))
+        self._put_sidecar(SidecarRecord(self.resource, mark, self.revision + 1, floor, base))
         self.mark = mark
 
     def write(self, mark: Mark, payload: bytes | Source) -> None:
@@ -74,19 +73,19 @@ class XattrFiles(ResourceFiles):
         self.mark, self.revision = mark, revision
 
     def delete(self, mark: Mark) -> None:
-        if self.data is Data.ABSENT:
+        if self.data is DataStatus.ABSENT:
             self.claim(mark)
             return
         base = 0 if self._sidecar is None else self._sidecar.base
         revision = self.revision + 1
-        self._put_sidecar(Sidecar(self.resource, mark, revision, floor=revision, base=base))
+        self._put_sidecar(SidecarRecord(self.resource, mark, revision, floor=revision, base=base))
         with after_commit():
             self._finish_deletion(mark)
 
     def reset(self, mark: Mark, record: str) -> None:
         floor = 0 if self._sidecar is None else self._sidecar.floor
         revision = self.revision + 1
-        self._put_sidecar(Sidecar(self.resource, mark, revision, floor, base=revision, reset=record))
+        self._put_sidecar(SidecarRecord(self.resource, mark, revision, floor, base=revision, reset=record))
         with after_commit():
             self._root.resets.add(record)
             self.claim(mark)
@@ -96,11 +95,11 @@ class XattrFiles(ResourceFiles):
             self._root.data.remove(self._names.data)
         else:
             self._root.data.sync()
-        self._tag, self.data, self._data_identity = None, Data.ABSENT, None
-        self.claim(mark)  # what lies there from now on is somebody else's
+        self._tag, self.data, self._data_identity = None, DataStatus.ABSENT, None
+        self.claim(mark)  # completes the deletion: any file that appears later is foreign
 
     def _claimed(self, mark: Mark) -> Mark:
-        """What may be known of ``mark`` before its data is there: the token, but not the op."""
+        """Return the mark to store before the data is written, which has the new token but not the new op."""
         if self.mark is None:
             return Mark(mark.token, None, mark.lock, mark.holder)
         if self.mark.token == mark.token:
@@ -113,7 +112,7 @@ class XattrFiles(ResourceFiles):
             return False
         return tag.token <= sidecar.mark.token or tag.revision < sidecar.base
 
-    def _put_sidecar(self, sidecar: Sidecar) -> None:
+    def _put_sidecar(self, sidecar: SidecarRecord) -> None:
         ours, names = self._root.ours, self._names
         self._mark_identity = ours.replace(ours, names.mark, encode_record(sidecar), temp=names.temp)
         self._sidecar, self.revision = sidecar, max(self.revision, sidecar.revision)
@@ -127,30 +126,30 @@ class XattrFiles(ResourceFiles):
             mode=self._root.file_mode,
             attribute=tag.raw,
         )
-        self._tag, self.data = tag, Data.OURS
+        self._tag, self.data = tag, DataStatus.MANAGED
 
-    def _read_tag(self) -> tuple[Tag | None, Data]:
+    def _read_tag(self) -> tuple[Tag | None, DataStatus]:
         found = self._root.data.find_attribute(self._names.data)
         self._data_identity: FileIdentity | None = None if found is None else found.identity
         if found is None:
-            return None, Data.ABSENT
+            return None, DataStatus.ABSENT
         sidecar = None if self._sidecar is None else self._sidecar.mark
         tag = None if found.content is None else self._codec.decode(found.content, sidecar)
         if tag is None:
-            return None, Data.FOREIGN
+            return None, DataStatus.FOREIGN
         if self._is_deleted(tag):
             assert self._sidecar is not None
-            return tag, Data.ABSENT if self._sidecar.is_deleting else Data.FOREIGN
-        return tag, Data.OURS
+            return tag, DataStatus.ABSENT if self._sidecar.is_deleting else DataStatus.FOREIGN
+        return tag, DataStatus.MANAGED
 
 
 @dataclass(frozen=True, slots=True)
-class Sidecar(Record):
-    """The record beside the data.
+class SidecarRecord(Record):
+    """The sidecar of a file whose write records are extended attributes.
 
-    ``floor``: the revision of the last deletion, 0 before the first one; data with a lower one was deleted.
-    ``base``: that of the last reset of the mark; what data with a lower one says of the mark does not count.
-    ``reset``: the record of that reset, as long as it may not be in the store's list of them.
+    ``floor`` is the revision of the last deletion, or 0. Data with a lower revision counts as deleted.
+    ``base`` is the revision of the last mark reset. The mark in a tag with a lower revision is ignored.
+    ``reset`` is a pending reset log entry.
     """
 
     floor: int
@@ -158,7 +157,7 @@ class Sidecar(Record):
     reset: str = ""
 
     def __post_init__(self) -> None:
-        super(Sidecar, self).__post_init__()  # the short form does not work in a class with slots=True
+        super(SidecarRecord, self).__post_init__()  # super() without arguments fails in a dataclass with slots=True
         check_number(self.floor, "floor")
         check_number(self.base, "base")
         if not isinstance(self.reset, str):
@@ -166,20 +165,19 @@ class Sidecar(Record):
 
     @property
     def is_deleting(self) -> bool:
-        """Whether the data may still have to be removed: nothing was recorded after the deletion."""
+        """Whether the last record is a deletion, in which case the data file may not be unlinked yet."""
         return self.revision == self.floor
 
 
 _VERSION: Final = 2
 
-# 64 bytes, which fit into an inode of ext4. With a block of its own, the attribute would cost as much as all other
-# fencing.
+# 64 bytes fit in an ext4 inode. A separate block for the attribute would double the cost of fencing.
 _COMPACT: Final = struct.Struct(">BQQQ32s7s")
 
 
 @dataclass(frozen=True, slots=True)
 class Tag:
-    """The record in a data file's attribute, as it was read. ``mark`` is complete only if ``is_complete``."""
+    """A decoded extended attribute. Without a sidecar, a compact tag's ``mark`` is incomplete."""
 
     raw: bytes
     revision: int
@@ -193,17 +191,16 @@ class Tag:
 
 @dataclass(frozen=True, slots=True)
 class FullTag(Record):
-    """The long form, for what the short one cannot tell."""
+    """The JSON form of a tag, for marks that the compact form cannot represent."""
 
 
 class TagCodec:
-    """Writes and reads one resource's tags.
+    """Encoder and decoder for one resource's tags.
 
-    The short form has the token, the last op and its digest, the revision, and a hash of the resource's name. Lock and
-    holder are those of the sidecar that has the same token: the sidecar's token is raised before data with that token
-    comes, and one token has one holder and one lock. The token that wrote is the tag's own. Where that does not give
-    the mark as it has to be (data that was adopted, a deletion's reply that an uncounted write leaves standing), the
-    tag is written in full.
+    The compact form holds the token, the last op and its digest, the revision, and a hash of the resource's name. It
+    implies that this token wrote the data. Lock and holder come from the sidecar, which is raised to the token before
+    the data is written. A mark that this cannot reproduce (adopted data, or a deletion's reply that remains after an
+    unnumbered write) is stored as a `FullTag`.
     """
 
     def __init__(self, resource: str) -> None:
@@ -224,7 +221,7 @@ class TagCodec:
         return encode_record(FullTag(self._resource, mark, revision))
 
     def decode(self, raw: bytes, sidecar: Mark | None) -> Tag | None:
-        """``None`` for the tag of another resource: its data was copied here. Raises `MarkCorrupt`."""
+        """Parse a tag, or return ``None`` if it was copied from another resource. Raises `MarkCorrupt`."""
         if raw[:1] == b"{":
             full = decode_record(FullTag, raw, self._resource)
             return Tag(raw, full.revision, full.mark, True) if full.resource == self._resource else None

@@ -1,4 +1,4 @@
-"""What an object store, or its client, answers instead of success; and the same in a receiver's words."""
+"""Classification of object store errors, and their translation to public errors."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from typing import Final
 
 from ..words import ReceiverError, StoreBusy, StoreFailed, UnsafeStore
 
-_NEEDS: Final = (
+_ACCESS_DENIED: Final = (
     "access denied. The client needs s3:GetObject, s3:PutObject and s3:DeleteObject on the objects under the prefix, "
     "and s3:ListBucket and preferably s3:GetLifecycleConfiguration on the bucket"
 )
-_TOO_OFTEN: Final = "the store throttled every attempt until the request timed out"
+_THROTTLED: Final = "the store throttled every attempt until the request timed out"
 _HINTS: Final = {
-    "AccessDenied": _NEEDS,
-    "AllAccessDisabled": _NEEDS,
-    "403": _NEEDS,  # a HEAD's answer has no body that could say more
+    "AccessDenied": _ACCESS_DENIED,
+    "AllAccessDisabled": _ACCESS_DENIED,
+    "403": _ACCESS_DENIED,  # a HEAD response has no body, and thus no error code
     "AuthorizationHeaderMalformed": "the client's region is wrong; configure the bucket's region",
     "EntityTooLarge": "the data is too large for one PUT (5 GB on most stores); use handle.open()",
     "ExpiredToken": "the client's credentials have expired",
@@ -36,13 +36,13 @@ _HINTS: Final = {
     "QuotaExceeded": "the store is full or the user's quota is exceeded",
     "RequestTimeTooSkewed": "this machine's clock is wrong",
     "SignatureDoesNotMatch": "the client's secret key is wrong",
-    "SlowDown": _TOO_OFTEN,
-    "TooManyRequests": _TOO_OFTEN,
+    "SlowDown": _THROTTLED,
+    "TooManyRequests": _THROTTLED,
     "UnauthenticatedError": "the store's credentials are wrong or have expired",
 }
 _CONFLICT: Final = frozenset({409, 412})
 _BUSY: Final = frozenset({429, 503})
-_TRY_AGAIN: Final = frozenset({408, 429})
+_RETRYABLE: Final = frozenset({408, 429})
 
 
 _WITHOUT_CHECKSUMS: Final = (
@@ -52,7 +52,7 @@ _WITHOUT_CHECKSUMS: Final = (
 
 
 def translate(resource: str, failed: Failed) -> ReceiverError:
-    """The error to raise where it is certain that nothing was changed."""
+    """Return the public error for a request that certainly changed nothing."""
     where = f"{resource!r}: " if resource else ""
     if failed.code in ("NotImplemented", "InvalidArgument") and "checksum" in str(failed).lower():
         return StoreFailed(
@@ -68,7 +68,7 @@ def translate(resource: str, failed: Failed) -> ReceiverError:
             "persists, use another store",
         )
     hint = _HINTS.get(
-        failed.code, "the store rejected the request" if failed.kind is Kind.REJECTED else "the request failed"
+        failed.code, "the store rejected the request" if failed.kind is FailureKind.REJECTED else "the request failed"
     )
     return StoreFailed(resource, f"{where}{hint}; nothing was changed ({failed})")
 
@@ -83,16 +83,16 @@ def translated(resource: str) -> Iterator[None]:
 
 
 class Failed(Exception):
-    """One call that failed; never leaves the receiver.
+    """A failed call to the store. Internal: the receiver translates it to a public error.
 
-    ``unclear``: whether some copy of it may have been carried out all the same; ``repeated``: whether it was sent more
-    than once, by the client or by us. ``busy``: the store is asked too often. ``answered``: it has said something.
+    ``unclear``: an attempt may have been applied despite the error. ``repeated``: the client or the receiver sent the
+    call more than once. ``busy``: the store is throttling requests. ``answered``: the store sent a response.
     """
 
     def __init__(
         self,
         error: Exception,
-        kind: Kind,
+        kind: FailureKind,
         code: str,
         *,
         text: str = "",
@@ -104,13 +104,13 @@ class Failed(Exception):
         self.error = error
         self.kind = kind
         self.code = code
-        self.unclear = kind is Kind.TROUBLE or repeated
+        self.unclear = kind is FailureKind.TRANSIENT or repeated
         self.busy = status in _BUSY
         self.answered = answered
 
 
 class InDoubt(Exception):
-    """A change was sent, and whether it was or will be applied cannot be found out; never leaves the receiver."""
+    """Internal error for a change that was sent, but whose outcome cannot be determined."""
 
 
 def busy(resource: str) -> StoreBusy:
@@ -121,17 +121,17 @@ def busy(resource: str) -> StoreBusy:
     )
 
 
-class Kind(enum.Enum):
-    """What a failure says."""
+class FailureKind(enum.Enum):
+    """The category of a failed call."""
 
-    MISSING = "missing"  # no such object
-    CONDITION = "condition"  # the condition was not met, or somebody else was at it
-    REJECTED = "rejected"  # the store will not do it, whoever asks again
-    TROUBLE = "trouble"  # anything else: no answer, or 'something went wrong here'
+    MISSING = "missing"  # the object does not exist
+    CONDITION = "condition"  # the precondition failed, or a concurrent write conflicted
+    REJECTED = "rejected"  # a permanent error, which a retry cannot fix
+    TRANSIENT = "transient"  # any other failure, such as a timeout or a server error
 
 
-def kind_of(status: int) -> Kind:
-    """What an HTTP status says that is no success, but for 404."""
+def kind_of(status: int) -> FailureKind:
+    """Classify an HTTP error status other than 404."""
     if status in _CONFLICT:
-        return Kind.CONDITION
-    return Kind.REJECTED if 300 <= status < 500 and status not in _TRY_AGAIN else Kind.TROUBLE
+        return FailureKind.CONDITION
+    return FailureKind.REJECTED if 300 <= status < 500 and status not in _RETRYABLE else FailureKind.TRANSIENT

@@ -1,4 +1,4 @@
-"""Streams and datasets before their commit. Each becomes a body: the data itself, or a dataset's manifest."""
+"""Uncommitted streams and datasets of an object store. Each becomes a body: the data, or a dataset's manifest."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from .._streams._staged import StagedDataset, StagedStream
 from .._versions._manifest import encode_manifest, has_data
 from .._versions._sweep import new_version
 from ..words import Stamp, StoreFailed
-from ._errors import Failed, Kind, translated
+from ._errors import Failed, FailureKind, translated
 from ._objects import MAX_PARTS, PART, Objects, Upload
 from ._pointer import Body, Keys
 from ._versions import ObjectVersions, list_files
 
 
 class ObjectStream(StagedStream):
-    """``connect`` starts a new retry deadline, because a stream can outlast any timeout."""
+    """A stream that is uploaded to a new body. Each ``connect`` call starts a new retry deadline."""
 
     def __init__(self, connect: Callable[[], Objects], keys: Keys, resource: str, stamp: Stamp) -> None:
         self._connect = connect
@@ -83,7 +83,7 @@ class ObjectStream(StagedStream):
                 if self._upload is not None:
                     self._upload.abort()
             except Failed as failed:
-                if failed.kind is not Kind.MISSING:
+                if failed.kind is not FailureKind.MISSING:
                     raise
             self._connect().delete(self._key)
 
@@ -98,12 +98,12 @@ class ObjectDataset(StagedDataset):
         self._directory = keys.datasets + self._version
 
     def create(self, *, keep_path: bool) -> str:
-        del keep_path  # a commit moves no objects
+        del keep_path  # objects are never moved, so the path always stays valid
         return self._connect().url(self._directory)
 
     def seal(self) -> None:
         with translated(self._resource):
-            if self._connect().size(self._directory):  # no listing of the directory would include it
+            if self._connect().size(self._directory):  # an object at the directory's own key is not listed
                 self._connect().delete(self._directory)
                 raise StoreFailed(
                     self._resource,
