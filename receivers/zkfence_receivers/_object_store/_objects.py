@@ -31,7 +31,7 @@ class Found:
 
 
 class Upload(ABC):
-    """A multipart upload. Its methods raise `Failed`."""
+    """A multipart upload. Its methods raise `CallFailed`."""
 
     part_size: int
     """The size of the next part, in bytes."""
