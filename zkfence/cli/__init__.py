@@ -4,14 +4,13 @@
 - ``_options``: arguments and options that several commands share.
 - ``_zookeeper``: the ZooKeeper options and connection.
 - ``_stores``: store addresses, and the options of each kind of store.
-- ``_output``, ``_table``, ``_plain``: text and JSON output, tables, and terminals without UTF-8.
-- ``_progress``: the progress bar of commands that work through all locks.
+- ``_output``, ``_table``, ``_progress``, ``_ascii_fallback``: text, JSON, tables, progress bars and non-UTF-8 output.
 - ``_check``, ``_demo``, ``_docs``, ``_locks``, ``_receiver``, ``_run``, ``_verify``: the commands of the same name.
-- ``_transfer``: ``zkfence put`` and ``zkfence get``.
+- ``_put_get``: ``zkfence put`` and ``zkfence get``.
 - ``_protect``: ``zkfence receiver protect`` and ``unprotect``.
-- ``_repair``: ``zkfence epoch`` and ``zkfence namespace``.
+- ``_epoch_namespace``: ``zkfence epoch`` and ``zkfence namespace``.
 - ``_retire``, ``_sweep``: ``zkfence receiver retire`` and ``zkfence receiver sweep``.
-- ``_serve``, ``_crowd``, ``_metrics``: the gateway, its connection limit and its Prometheus metrics.
+- ``_serve``, ``_serve_connection_limit``, ``_serve_metrics``: ``zkfence receiver serve``, the HTTP gateway.
 """
 
 from __future__ import annotations
@@ -30,17 +29,17 @@ _EXTRA: Final = frozenset({"typer", "rich"})
 
 
 def main() -> None:
-    """Run the command line and exit with its status, or with 2 if the extra is not installed."""
+    """Run the command line and exit with its status, or with 2 if the ``cli`` extra is not installed."""
     write_plainly(sys.stdout)
     _undo_locale_coercion()
     try:
         from ._app import app
 
-        app()  # which imports the command
+        app()  # this imports the subcommand, which may need rich
     except ModuleNotFoundError as error:
         if error.name is None or error.name.partition(".")[0] not in _EXTRA:
             raise
-        if sys.argv[1:2] == ["docs"]:  # messages name it, whatever is installed
+        if sys.argv[1:2] == ["docs"]:  # error messages refer to this command, so it must work without the extra
             from ._docs import show
 
             sys.exit(show(*sys.argv[2:3]))
@@ -52,7 +51,7 @@ def main() -> None:
 
 
 def _undo_locale_coercion() -> None:
-    """In the C locale, Python sets LC_CTYPE at startup (PEP 538), which the user's commands must not inherit."""
+    """Undo the LC_CTYPE that Python sets in the C locale (PEP 538), so that child processes do not inherit it."""
     if os.environ.get("LC_CTYPE") in ("C.UTF-8", "C.utf8", "UTF-8"):
         with contextlib.suppress(OSError):  # only Linux keeps the original environment
             original = Path("/proc/self/environ").read_bytes().split(b"\0")

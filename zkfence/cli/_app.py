@@ -1,4 +1,4 @@
-"""The commands. Each is imported when it is asked for, so that none waits for what the others need."""
+"""The root command and its subcommands, which are imported lazily to keep startup fast."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import typer.main
 from . import _docs
 from ._output import without_secrets
 
-# Where each is: a function, whose docstring is its help, or a `typer.Typer` with commands of its own.
+# Module and attribute of each command: a function, whose docstring is its help, or a `typer.Typer` group.
 _COMMANDS: Final = {
     "run": ("._run._command", "run"),
     "put": ("._transfer", "put"),
@@ -65,7 +65,7 @@ class _Imported(Mapping[str, Any]):
 class _Group(typer.core.TyperGroup):
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
-        self.commands = _Imported()  # type: ignore[assignment]  # none is added
+        self.commands = _Imported()  # type: ignore[assignment]  # never mutated
 
     def invoke(self, ctx: Any) -> Any:
         try:
@@ -104,4 +104,4 @@ def _root(
         bool, typer.Option("--version", callback=_show_version, is_eager=True, help="Show the version and exit.")
     ] = False,
 ) -> None:
-    """A callback makes typer keep the commands' names even while there is only one of them."""
+    """Define the global options. Without a callback, typer does not build a command group."""

@@ -1,7 +1,7 @@
-"""Crowd: the clients of a gateway, never more than the system lets it have.
+"""The connection limit of ``zkfence receiver serve``.
 
-A server that has used up its open files answers nobody, and asyncio logs each attempt. Silent clients are enough for
-that: one that has vanished with its machine stays connected for hours.
+A server that runs out of file descriptors stops responding, and asyncio logs every failed accept. Idle connections are
+enough to cause that, because the connection of a crashed host stays open for hours.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from zkfence_receivers._http._wire import HEALTH
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
 
-_FILES: Final = 4096  # that the process should be able to open, where the system allows it
+_FILES: Final = 4096  # the open file limit to request, if the hard limit allows it
 
 
 def files_allowed() -> int:
-    """How many files this process may open, once it has asked for enough."""
+    """Raise the soft limit on open files if it is low, and return the usable number."""
     now, most = getrlimit(RLIMIT_NOFILE)
     enough = _FILES if most == RLIM_INFINITY else min(most, _FILES)
     if now == RLIM_INFINITY:
@@ -34,12 +34,12 @@ def files_allowed() -> int:
 
 
 class Crowd:
-    """Half of the ``files`` that the process may open are for clients, the others for its store.
+    """Limits client connections to half of the ``files`` that the process may open, leaving the rest for the store.
 
-    Who comes when there is no room takes the place of the one who has been silent for longest. While all have requests
-    under way, new ones are refused, but for those that ask for the gateway's health.
+    At the limit, a new connection evicts the least recently active one. If all connections have requests in progress,
+    new requests are rejected, except health checks.
 
-    ``at_once``: how many may be accepted before we hear of one.
+    ``backlog`` is the number of connections that asyncio may accept before they are counted.
     """
 
     def __init__(self, files: int) -> None:
@@ -47,13 +47,13 @@ class Crowd:
         self._files = files
         self._most = files // 2
         self._told = False
-        self._connections: dict[Any, None] = {}  # uvicorn's; the last one to say something is the last one here
+        self._connections: dict[Any, None] = {}  # uvicorn's protocol objects, least recently active first
 
     def watched(self, protocol: Any) -> type[asyncio.Protocol]:
-        """``protocol``, of which uvicorn makes one for each connection, so that we hear of it."""
+        """Return a subclass of uvicorn's HTTP ``protocol`` that tracks its connection."""
         crowd = self
 
-        class Watched(protocol):  # type: ignore[misc]  # which one it is depends on what is installed
+        class Watched(protocol):  # type: ignore[misc]  # the base class depends on the installed HTTP parser
             def connection_made(self, transport: asyncio.Transport) -> None:
                 super().connection_made(transport)
                 crowd._make_room()
@@ -72,7 +72,7 @@ class Crowd:
         return Watched
 
     def served(self, application: ASGIApp) -> ASGIApp:
-        """``application``, but for what is one too many."""
+        """Wrap ``application`` so that requests over the limit are rejected."""
 
         async def serve(scope: Scope, receive: Receive, send: Send) -> None:
             if len(self._connections) > self._most and scope["path"] != HEALTH:
@@ -95,7 +95,7 @@ class Crowd:
             )
         for each in list(self._connections):
             if not each.transport.is_closing():
-                each.shutdown()  # now, or after the request that is under way
+                each.shutdown()  # closes an idle connection now, and a busy one after its response
             if each.transport.is_closing():
                 del self._connections[each]
                 return

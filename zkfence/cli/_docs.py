@@ -1,4 +1,4 @@
-"""``zkfence docs``: the users' pages, which come with the package. Needs neither typer nor rich."""
+"""``zkfence docs``: shows the documentation that ships with the package. Needs neither typer nor rich."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ Pages are rendered on a terminal, and printed as Markdown when piped: zkfence do
 """
 
 _PACKAGE: Final = Path(__file__).parents[1]
-_FOLDERS: Final = (_PACKAGE / "docs", _PACKAGE.with_name("docs"))  # of a wheel, and of a clone
-_COMMENT: Final = re.compile(r"^<!--.*?-->\n+", re.MULTILINE | re.DOTALL)  # for the tests of the pages
+_FOLDERS: Final = (_PACKAGE / "docs", _PACKAGE.with_name("docs"))  # in a wheel, and in a checkout
+_COMMENT: Final = re.compile(r"^<!--.*?-->\n+", re.MULTILINE | re.DOTALL)  # HTML comments hold test directives
 
 
 def show(name: str | None = None) -> int:
-    """Returns the exit status: 2 where there is no such page."""
+    """Print a page, or list the pages. Return the exit status, which is 2 for an unknown page."""
     files = [path for folder in _FOLDERS for path in sorted(folder.glob("*.*"))]
-    if _PACKAGE.with_name("receivers").is_dir():  # a wheel has the changelog among its pages
+    if _PACKAGE.with_name("receivers").is_dir():  # a checkout; wheels have the changelog in docs/
         files += _PACKAGE.parent.glob("CHANGELOG.md")
     pages = {path.stem.lower(): path for path in files if path.suffix in (".md", ".yml")}
     if name is None:
@@ -29,7 +29,7 @@ def show(name: str | None = None) -> int:
             title = path.read_text(encoding="utf-8").partition("\n")[0].removeprefix("# ")
             sys.stdout.write(f"{known:15} {title}\n")
         return 0
-    page = pages.get(Path(name).stem.lower())  # as links have it too: security.md
+    page = pages.get(Path(name).stem.lower())  # also accept link targets, such as security.md
     if page is None:
         sys.stderr.write(f"Unknown page {_printable(name)}. Available pages: {', '.join(pages)}\n")
         return 2

@@ -1,4 +1,4 @@
-"""The commands ``zkfence locks …``: for people on call."""
+"""``zkfence locks``: the ``list``, ``show``, ``break`` and ``tidy`` commands."""
 
 from __future__ import annotations
 
@@ -38,16 +38,16 @@ from ._zookeeper import with_config, zookeeper
 
 _NOBODY: Final = 3
 _REFUSED_IN_PART: Final = 3
-_PAUSE: Final = 2.0  # seconds between two looks, at least …
-_REST: Final = 4  # … and so many times as long as one takes: it asks ZooKeeper of each lock
-_FRAME: Final = 5  # lines of a screen that show no lock
-_SHOWN: Final = 5  # names that are told one by one
+_PAUSE: Final = 2.0  # seconds
+_REST: Final = 4  # --watch sleeps this many times as long as a refresh takes, to limit the load
+_FRAME: Final = 5  # terminal lines that are not used for locks
+_SHOWN: Final = 5  # lock names in text output
 
 locks: Final = typer.Typer(no_args_is_help=True, help="Inspect, break and clean up locks.")
 
 
 def read_span(text: str) -> float:
-    """A unit is required: ``--idle 30`` is more likely to mean days than seconds."""
+    """Parse a duration that must have a unit, because ``--idle 30`` is more likely to mean days than seconds."""
     if not text.rstrip()[-1:].isalpha():
         raise typer.BadParameter("the duration needs a unit, as in 90s, 1h30m, 30d or 8w")
     return read_duration(text)
@@ -76,7 +76,7 @@ Idle = Annotated[
 ]
 
 
-# --- looking ----------------------------------------------------------------------------------------------------
+# --- list and show ----------------------------------------------------------------------------------------------
 
 
 @locks.command("list")
@@ -139,7 +139,7 @@ def show(
     typer.echo("\n".join(table(_HEADS_OF_LINE, [_row_of_line(each) for each in line], width)))
 
 
-# --- taking away ------------------------------------------------------------------------------------------------
+# --- break and tidy ---------------------------------------------------------------------------------------------
 
 
 @locks.command("break")
@@ -231,7 +231,7 @@ def _some(names: Sequence[str]) -> str:
     return f": {shown}{more}" if names else ""
 
 
-# --- how it looks -----------------------------------------------------------------------------------------------
+# --- formatting -------------------------------------------------------------------------------------------------
 
 
 _HEADS: Final = (
@@ -282,12 +282,12 @@ def _process(contender: Contender) -> str:
 
 
 def _held_for(holder: Contender) -> str:
-    """One that has not written it down yet has held for no longer than it has contended."""
+    """Format the hold time. If the holder has not recorded its grant time yet, show the age of its node as a bound."""
     return ("<" if holder.held_since is None else "") + _span(time.time() - held_since(holder))
 
 
 def _span(seconds: float) -> str:
-    """In the two largest units that it has."""
+    """Format a duration in its two largest units, such as ``2h 5m``."""
     minutes, hours, days = (int(seconds // size) for size in (60, 3600, 86400))
     if days > 0:
         return f"{days}d {hours % 24}h"

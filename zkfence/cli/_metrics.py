@@ -1,4 +1,4 @@
-"""Metrics of a command that goes on running, for Prometheus."""
+"""The Prometheus endpoint of ``zkfence receiver serve``."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from ._output import refuse
 
 
 def serve_metrics(host: str, port: int) -> str:
-    """Count from now on, and serve it over HTTP, in a thread. Returns where."""
+    """Start collecting metrics, serve them over HTTP in a thread, and return their URL."""
     try:
         from opentelemetry.exporter.prometheus import PrometheusMetricReader
         from opentelemetry.sdk.metrics import MeterProvider

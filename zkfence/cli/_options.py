@@ -15,7 +15,7 @@ _DOTTED: Final = re.compile(r"([0-9]{1,10})\.([0-9]{1,10})", re.ASCII)
 
 
 class WrapperCommand(typer.core.TyperCommand):
-    """A command that runs another one, given in its parameter ``words``."""
+    """A command that runs the program given in its ``words`` parameter."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         if "--" not in args:
@@ -27,7 +27,7 @@ class WrapperCommand(typer.core.TyperCommand):
 
 
 def read_token(text: str) -> Token:
-    """``epoch.sequence`` or the decimal wire form."""
+    """Parse a token in ``epoch.sequence`` or decimal form."""
     try:
         match = _DOTTED.fullmatch(text)
         if match is None:
@@ -41,7 +41,7 @@ def read_token(text: str) -> Token:
 
 
 def read_duration(text: str | float) -> float:
-    """The ``parser=`` of every option that takes a duration. Returns seconds."""
+    """Parse a duration option into seconds."""
     try:
         return seconds(text, "the value")
     except ValueError as error:
@@ -49,7 +49,7 @@ def read_duration(text: str | float) -> float:
 
 
 def check_expected(token: Token | None, source: str) -> Token:
-    """``source``: where to find what is missing, which click's own message does not say."""
+    """Return the ``--expect`` token, or raise a usage error with ``hint`` if it is missing."""
     if token is None:
         raise typer.BadParameter(f"--expect is missing: {source}")
     return token

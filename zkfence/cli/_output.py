@@ -1,4 +1,4 @@
-"""What commands print: lines for people, and one JSON object for programs."""
+"""Text and JSON output, confirmation prompts and error exits."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ REFUSED = 1
 
 
 class Output:
-    """With ``--json``, only the JSON object goes to standard output."""
+    """A command's output. With ``--json``, only the JSON object goes to stdout, and text goes to stderr."""
 
     def __init__(self, as_json: bool) -> None:
         self._as_json = as_json
@@ -28,7 +28,7 @@ class Output:
 
 
 def confirm(yes: bool) -> None:
-    """``yes``: it is confirmed already."""
+    """Prompt for confirmation unless ``--yes`` was passed, and exit if the user declines."""
     if not yes and not typer.confirm("Continue?", err=True):
         refuse("Aborted. No changes were made.")
 
@@ -39,7 +39,7 @@ def refuse(reason: str) -> NoReturn:
 
 
 def without_secrets(message: str, arguments: Iterable[str]) -> str:
-    """Mask the store URLs among ``arguments`` in a message that may quote them: one may be in the wrong place."""
+    """Mask the passwords of store URLs in ``message``, which may quote a misplaced one from ``arguments``."""
     from zkfence_receivers._urls._parse import masked
 
     for argument in arguments:

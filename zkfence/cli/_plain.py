@@ -1,4 +1,4 @@
-"""Output where the terminal, or the file behind it, does not take every character."""
+"""ASCII fallbacks for output streams that cannot encode every character."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _PLAIN: Final = {"┌": "+", "└": "+", "│": "|", "─": "-", "▒": "#", "�
 
 
 def _plainly(error: UnicodeError) -> tuple[str, int]:
-    """What has no plain form is escaped, as Python writes it."""
+    """Replace unencodable characters with ASCII equivalents, or else with backslash escapes."""
     if not isinstance(error, UnicodeEncodeError):
         raise error
     text = error.object[error.start : error.end]
@@ -19,7 +19,7 @@ def _plainly(error: UnicodeError) -> tuple[str, int]:
 
 
 def write_plainly(*streams: TextIO) -> None:
-    """Let a character that a stream's encoding lacks be replaced, and not end the command."""
+    """Make ``streams`` replace unencodable characters instead of raising UnicodeEncodeError."""
     codecs.register_error(_ERRORS, _plainly)
     for stream in streams:
         if isinstance(stream, io.TextIOWrapper) and stream.errors == "strict":

@@ -1,4 +1,4 @@
-"""``zkfence receiver …``: what an operator asks of the storage's side, for every kind of store."""
+"""``zkfence receiver``: ``show``, ``check``, ``adopt`` and ``reset-mark``, and the command group of each store."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def adopt(
     resource: options.Resource,
     stamp: options.GivenStamp = None,
     lock: options.Lock = None,
-    token: options.TokenOfLock = _LOWEST,  # type: ignore[assignment]  # parsed as well
+    token: options.TokenOfLock = _LOWEST,  # type: ignore[assignment]  # typer parses the default too
     dry_run: options.DryRun = False,
     yes: options.Yes = False,
     as_json: options.Json = False,
@@ -132,7 +132,7 @@ def adopt(
             output.tell("Make sure that no program still writes this data without zkfence: it would not be fenced.")
             confirm(yes)
     if not dry_run:
-        store.make()  # the data may be older than the store
+        store.make()  # the directory may hold data without being a store yet
         with store.open(as_it_is=True) as (receiver, _):
             receiver.adopt(resource, using)
     output.put({"resource": resource, "lock": using.lock, "token": str(using.token), "dry_run": dry_run})
@@ -176,7 +176,7 @@ def reset_mark(
 
 
 def _data(store: Store, receiver: Receiver, resource: str) -> dict[str, Any]:
-    """``bytes``: how many; ``instead``: what there is in their place, for people."""
+    """Return the size of the resource's data as ``bytes``, or a description as ``instead`` if it has no plain size."""
     instead = store.instead(resource)
     if instead is not None:
         return {"bytes": None, "instead": instead}
@@ -223,7 +223,7 @@ def _described(mark: Mark | None, *, may_be_retired: bool) -> Iterator[str]:
     yield f"last op   {mark.op or '-'}" + (f", reply {reply}" if mark.op else "")
 
 
-# The commands, each with what its example has behind the store's address.
+# Each command, with the arguments that follow the store URL in its help example.
 _COMMANDS: Final[dict[str, tuple[Callable[..., None], str]]] = {
     "show": (show, "report-7"),
     "check": (check, ""),
@@ -238,7 +238,7 @@ _COMMANDS: Final[dict[str, tuple[Callable[..., None], str]]] = {
 
 
 def _with_store(command: Callable[..., None], named: Callable[..., Store]) -> Callable[..., None]:
-    """``command``, whose first argument is a store, with the arguments of ``named`` in its place: what people type."""
+    """Replace the command's first parameter, a store, with the command-line parameters of ``factory``."""
     own = inspect.signature(named, eval_str=True).parameters
     _, *others = inspect.signature(command, eval_str=True).parameters.values()
 
@@ -253,17 +253,17 @@ def _with_store(command: Callable[..., None], named: Callable[..., Store]) -> Ca
 
 @contextmanager
 def _refusing() -> Iterator[None]:
-    """What a store refuses, and what is missing for it, as a message and the exit status 1."""
+    """Convert store errors and missing dependencies into a message and exit status 1."""
     try:
         yield
     except ZkfenceError as error:
         refuse(f"{type(error).__name__}: {error}")
-    except (AddressError, ImportError) as error:  # the latter says which extra to install
+    except (AddressError, ImportError) as error:  # the ImportError names the extra to install
         refuse(str(error))
 
 
 def _add_commands(group: typer.Typer, words: str, kind: type[Store] | None = None) -> None:
-    """``words``: how people call the group. Without a ``kind``, the address tells it."""
+    """Add the store commands to ``group``, invoked as ``words``. Without ``kind``, the URL selects the store type."""
     for name, (command, rest) in _COMMANDS.items():
         summary, _, more = (inspect.getdoc(command) or "").partition("\n\n")
         if kind is not None and command is check:

@@ -16,7 +16,7 @@ from ._output import Output, confirm, refuse
 from ._progress import progress
 from ._zookeeper import with_config, zookeeper
 
-_SHOWN: Final = 10  # locks that are named one by one
+_SHOWN: Final = 10  # locks in text output
 _REMAINING = 3
 
 RAISE_HELP: Final = """\
@@ -95,7 +95,7 @@ def show_id(config: Config) -> None:
 
 
 class _Command:
-    """One repair, from the plan over the question to the report. With ``--json`` only that goes to standard output."""
+    """One repair: shows the plan, prompts for confirmation, applies the plan and reports the result."""
 
     def __init__(self, above: Token, config: Config, namespace_id: str | None, as_json: bool) -> None:
         self._above = above

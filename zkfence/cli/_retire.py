@@ -1,4 +1,4 @@
-"""``zkfence receiver retire``."""
+"""``zkfence receiver retire``: replaces the marks of finished locks with a floor."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def retire(
         raise typer.BadParameter(str(error)) from error
     as_it_is = store.kind != "redis"  # opening Redis creates no store, and an evicted floor would admit stale writes
     with store.open_to_read() if dry_run else store.open(as_it_is=as_it_is) as (receiver, where):
-        receiver._check_retirement(all_upgraded=all_upgraded or dry_run)  # without waiting for ZooKeeper
+        receiver._check_retirement(all_upgraded=all_upgraded or dry_run)  # fail before connecting to ZooKeeper
         with zookeeper(config) as client, Console(stderr=True).status("listing locks") as status:
             done = _retire.retire(
                 client,

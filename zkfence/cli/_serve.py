@@ -1,4 +1,4 @@
-"""``zkfence receiver … serve``: a store over HTTP."""
+"""``zkfence receiver serve``: runs the HTTP gateway for a store."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from ._output import refuse
 from ._stores import Store
 from ._zookeeper import with_config
 
-_GRACE: Final = 20  # seconds for the requests that are under way when it is told to end: Kubernetes waits for 30
+_GRACE: Final = 20  # seconds for requests to finish after SIGTERM; Kubernetes allows 30
 
 Listen = Annotated[
     str,
@@ -120,16 +120,16 @@ def _serve(
         tls = local_path(tls)
         try:
             certificate = Renewable(partial(_tls_context, tls.absolute()))
-        except OSError as error:  # OpenSSL's too
+        except OSError as error:  # includes ssl.SSLError
             refuse(f"--tls: {tls} must be a PEM file with a certificate and its private key ({error})")
     try:
         application = gateway(receiver, key=key, max_bytes=max_bytes, is_current=is_current)
     except ValueError as error:
         refuse(f"{GATEWAY_KEY}: {error}")
-    receiver.mark("health")  # a store that is not there, or is refused, is told now
+    receiver.mark("health")  # fail at startup if the store is missing or unusable
     with _listening(host, port) as listener:
         address = f"{listen.rpartition(':')[0]}:{listener.getsockname()[1]}"
-        asyncio.constants.SSL_SHUTDOWN_TIMEOUT = 1.0  # or idle clients, which do not read the farewell, keep it for 30
+        asyncio.constants.SSL_SHUTDOWN_TIMEOUT = 1.0  # idle clients ignore close_notify, and the default is 30 s
         crowd = Crowd(files_allowed())
         config = uvicorn.Config(
             crowd.served(application),
@@ -141,7 +141,7 @@ def _serve(
             backlog=crowd.at_once,
         )
         config.load()
-        if config.ssl:  # OpenSSL calls this in every handshake, also without a server name
+        if config.ssl:  # OpenSSL calls the SNI callback in every handshake, even without a server name
             config.ssl.sni_callback = lambda connection, *_: setattr(connection, "context", certificate())
         config.http_protocol_class = crowd.watched(config.http_protocol_class)
         server = uvicorn.Server(config)
@@ -150,7 +150,7 @@ def _serve(
             server.should_exit = True
 
         for ending in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(ending, end)  # until uvicorn takes them; it raises them again after its orderly end
+            signal.signal(ending, end)  # uvicorn replaces the handler, then re-raises the signal after its shutdown
         metrics_url = None if counted_at is None else serve_metrics(*counted_at)
         typer.echo(f"serving {where} at {'http' if tls is None else 'https'}://{address}", err=True)
         if metrics_url is not None:
@@ -170,8 +170,8 @@ def _listening(host: str, port: int) -> socket.socket:
         listener = socket.create_server((host, port), family=family)
     except OSError as error:
         refuse(f"--listen: {error}")
-    # Its connections have it too. asyncio does it only for those that it has made itself, and an answer comes in two
-    # pieces, of which the second one would wait 40 ms for the client's acknowledgment.
+    # Accepted sockets inherit TCP_NODELAY, which asyncio sets only for sockets that it creates. Without it, the second
+    # segment of a response would wait 40 ms for the client's delayed ACK.
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return listener
 

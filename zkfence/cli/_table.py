@@ -1,4 +1,4 @@
-"""Columns of text that fit the screen."""
+"""Text tables that fit the terminal width."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from rich.cells import cell_len, set_cell_size
 class Column(NamedTuple):
     head: str
     is_number: bool = False
-    least: int = 1000  # cells that it keeps on a narrow screen
+    least: int = 1000  # the column is never truncated below this many cells
 
 
 def table(columns: Sequence[Column], rows: Sequence[Sequence[str]], width: int | None) -> list[str]:
-    """One line for each, as wide as the screen is, the last columns cut first."""
-    # Whoever has written a name or an info cannot steer the terminal.
+    """Return the lines of a table, header first. Columns are truncated to fit ``width``, starting with the last."""
+    # Replace control characters, so that a lock's name or info cannot inject terminal escape sequences.
     plain = [["".join(each if each.isprintable() else " " for each in cell) for cell in row] for row in rows]
     plain.insert(0, [column.head for column in columns])
     widths = [max(map(cell_len, cells)) for cells in zip(*plain, strict=True)]
@@ -37,5 +37,5 @@ def _cell(column: Column, width: int, text: str) -> str:
 
 
 def screen_size() -> tuple[int | None, int | None]:
-    """Its columns and lines; a pipe gets everything."""
+    """Return the terminal's columns and lines, or ``(None, None)`` if stdout is not a terminal."""
     return get_terminal_size() if sys.stdout.isatty() else (None, None)

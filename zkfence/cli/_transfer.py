@@ -28,7 +28,7 @@ _CHUNK: Final = 2**20
 _RUN_STORE: Final = "ZKFENCE_RUN_STORE"
 _NO_DATA: Final = 3
 
-Parser = WrapperCommand  # `_app` looks it up
+Parser = WrapperCommand  # `_app` uses this attribute as the command class
 
 
 def put(
@@ -56,7 +56,7 @@ def put(
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # so that the upload is discarded
     with _opened(os.environ[_RUN_STORE]) as store:
         token, lock, holder, resource = (os.getenv(f"ZKFENCE_{n}", "") for n in ("TOKEN", "LOCK", "HOLDER", "RESOURCE"))
-        # No new claim: it would hide that a restored store has lost the claim of `zkfence run`.
+        # Do not claim again: that would hide that a restored store has lost the claim made by `zkfence run`.
         with Handle(store, resource, Stamps(Stamp(Token.parse(token), lock, holder))).open("wb") as target:
             if words:
                 _copy_output(words, target)
@@ -85,7 +85,8 @@ def get(
     with _opened(url, read_only=True) as store:
         snapshot = store.snapshot(resource)
         if path and snapshot and snapshot.files == [snapshot.path] and kind_of(url) == "file":
-            # Only the store's own user can link the version, so that the path outlasts the next write.
+            # Reopen the store writable, to link the version so that its path survives the next write. Only its owner
+            # can.
             with suppress(UnsafeStore), open_receiver(url) as owned:
                 snapshot = owned.snapshot(resource)
         if snapshot is None:

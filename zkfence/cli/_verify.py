@@ -1,4 +1,4 @@
-"""``zkfence verify``: the checker as a command."""
+"""``zkfence verify``: checks a recorded history and shows the violations."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from zkfence_receivers import Token
 
 from ._output import without_secrets
 
-_SHOWN: Final = 10  # violations that are shown one by one
+_SHOWN: Final = 10  # violations in text output
 _VIOLATED, _UNUSABLE = 1, 2
 _UNKNOWN: Final = "outcome unknown"
-_DETAIL: Final = 24  # characters of what a request has added
+_DETAIL: Final = 24  # characters shown of the data that a request added
 
 Histories = Annotated[list[Path], typer.Argument(metavar="HISTORY", help="History files or directories.")]
 ZooKeeper = Annotated[
@@ -92,7 +92,7 @@ def _show(history: History, report: Report, zk_log: Sequence[Path]) -> None:
 
 
 def show_violations(report: Report, violations: Sequence[Violation], console: Console) -> None:
-    """The first of them, each with a picture of its moment. ``report``: the one that they are from."""
+    """Print the first of ``violations``, which belong to ``report``, each with a timeline of its evidence."""
     for number, violation in enumerate(violations[:_SHOWN], 1):
         console.print()
         console.print(Text(f"{number}. {violation.invariant}: {violation.subject}", "bold red"))
@@ -129,7 +129,7 @@ class _Event(NamedTuple):
 
 
 def picture(evidence: Sequence[Operation], origins: Sequence[Operation] = ()) -> Table:
-    """Time goes down. ``origins`` are shown faintly: they explain, and prove nothing."""
+    """Return a top-down timeline of the operations. ``origins`` are dimmed, because they are context, not evidence."""
     operations = sorted([*evidence, *origins], key=lambda each: each.invoked)
     lanes = _lanes(operations)
     table = Table("ms", *(process for process, _ in lanes), box=SIMPLE_HEAD, padding=(0, 1), header_style="bold")
@@ -143,7 +143,7 @@ def picture(evidence: Sequence[Operation], origins: Sequence[Operation] = ()) ->
 
 
 def _lanes(operations: Sequence[Operation]) -> list[tuple[str, list[Operation]]]:
-    """Each process has as many lanes as it did things at a time."""
+    """Assign operations to lanes. A process gets one lane for each of its concurrent operations."""
     lanes: list[tuple[str, list[Operation]]] = []
     for operation in operations:
         for process, lane in lanes:

@@ -74,7 +74,7 @@ def _load(flags: dict[str, Any]) -> Config:
 @contextmanager
 def zookeeper(config: Config) -> Iterator[Client]:
     """Yield a client. Errors become a message and exit status 1."""
-    # What zkfence logs, the audit line above all; of kazoo only what is really bad.
+    # Log zkfence's INFO records, which include the audit line, but only errors from kazoo.
     logging.basicConfig(format="%(asctime)s %(name)s %(message)s", level=logging.ERROR)
     logging.getLogger("zkfence").setLevel(logging.INFO)
     try:

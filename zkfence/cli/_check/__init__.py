@@ -1,7 +1,7 @@
-"""``zkfence check``.
+"""``zkfence check``: a health check of ZooKeeper and a store.
 
 - ``_command``: options, the store check and the output.
-- ``_finding``: one result.
+- ``_finding``: the result of one check.
 - ``_probe``: four-letter commands, and the diagnosis of network and TLS failures.
 - ``_servers``: role, latency and settings of each server, and the quorum.
 - ``_worker``: session, namespace, permissions and clocks, as a worker sees them.

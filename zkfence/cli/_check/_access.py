@@ -25,7 +25,7 @@ _MAX_NODES: Final = 500  # so that a readiness probe stays cheap in a namespace 
 
 
 def judge_access(session: Session, layout: Layout, seconds: float, *, all_acls: bool) -> Finding:
-    """Inspect as much of the namespace as is possible within ``seconds``."""
+    """Check the ACLs of as much of the namespace as possible within ``seconds``."""
     scan = _Scan(layout, math.inf if all_acls else _MAX_NODES)
     with suppress(DeadlinePassed, SessionLost), Driver(session, session.now() + seconds) as driver:
         driver.run(scan.run())
@@ -51,7 +51,7 @@ class _Scan:
             return
         self._expected = inheritable(unwrap(namespace), unwrap(epoch))
         self._world_permissions = open_permissions(self._expected)
-        # Other children of the namespace node are not ours: a nested namespace, for example.
+        # Skip the namespace node's other children, which may be nested namespaces.
         pending = deque([self._layout.epoch, self._layout.locks])
         self._compare(self._layout.namespace, namespace)
         while pending and not self._world_permissions:
@@ -63,7 +63,7 @@ class _Scan:
                     self._compare(path, unwrap(acl))
                 if not self._is_readable(path, stat):
                     continue
-                if stat.numChildren > self._budget:  # ZooKeeper cannot list only some of them
+                if stat.numChildren > self._budget:  # ZooKeeper cannot paginate a listing
                     self._unlisted.append(path)
                 else:
                     self._budget -= stat.numChildren
@@ -113,5 +113,5 @@ class _Scan:
 
 
 def _shown(acl: Sequence[ACL]) -> str:
-    """Without password hashes, which are unsalted."""
+    """Format an ACL without its password hashes, which are unsalted."""
     return format_acl([ACL(entry.perms, masked(entry.id)) for entry in acl]).replace(":x:", ":HASH:")

@@ -1,4 +1,4 @@
-"""The command: its options, the order of the questions, the store, and how the findings are shown."""
+"""``zkfence check``: its options, the order of the checks, the store check and the output."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def check(
     Example:
       zkfence check --zk zk1:2181,zk2:2181,zk3:2181 /srv/reports
     """
-    logging.basicConfig(level=logging.CRITICAL)  # what the client would log is among the findings
+    logging.basicConfig(level=logging.CRITICAL)  # the findings already cover what the client would log
     if not 0.1 <= timeout <= _DAY:
         raise typer.BadParameter("--timeout must be between 0.1s and 1d")
     deadline = time.monotonic() + timeout
@@ -93,7 +93,7 @@ def _of_zookeeper(config: Config, deadline: float, *, all_acls: bool) -> Iterato
 
 
 def _begin_check(address: str) -> Future[Findings]:
-    """Beside the questions to ZooKeeper. Raises typer.BadParameter, as the stores do."""
+    """Start the store check in the background. Raises typer.BadParameter for invalid store options."""
     try:
         return begin(store_at(address).check)
     except AddressError as error:
@@ -128,7 +128,7 @@ def _left(deadline: float) -> float:
 
 
 def _show(finding: Finding, *, to_stderr: bool) -> None:
-    """Wrapped in its column on a terminal; elsewhere a line is a line."""
+    """Print a finding, wrapped on a terminal and on a single line otherwise."""
     console = Console(stderr=to_stderr, highlight=False)
     if not console.file.isatty():
         console.width = _UNWRAPPED

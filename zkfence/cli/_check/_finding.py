@@ -1,4 +1,4 @@
-"""Finding: a line of what `zkfence check` tells."""
+"""The result type of ``zkfence check``, and a helper that runs a check in the background."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Status(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """``advice``: what to do, where it is not well."""
+    """The result of one check. ``advice`` explains how to fix a problem."""
 
     name: str
     status: Status
@@ -32,7 +32,7 @@ class Finding:
 
 
 def begin(task: Callable[[], T]) -> Future[T]:
-    """Run it on a thread that the end of the process does not wait for: a name server or a store may hang."""
+    """Run ``task`` in a daemon thread, so that a hung DNS lookup or store cannot block the exit."""
     future: Future[T] = Future()
 
     def run() -> None:

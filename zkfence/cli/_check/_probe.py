@@ -21,7 +21,7 @@ class Probe:
     timeout: float
 
     def ask(self, word: str) -> tuple[str, int]:
-        """Return the response and the local port. The response is empty if the server just closes the connection."""
+        """Send a four-letter command, and return the response and the local port. The response may be empty."""
         try:
             text, own_port = self._exchange(word)
         except ssl.SSLCertVerificationError as error:
@@ -42,7 +42,10 @@ class Probe:
         return text, own_port
 
     def _check_mismatch(self) -> None:
-        """Try the other protocol, without credentials. A context that trusts no CA fails on any certificate."""
+        """Raise `Unhealthy` if the server and the client disagree about TLS.
+
+        The other protocol is tried without credentials. A context that trusts no CA fails on any certificate.
+        """
         other = replace(
             self, tls=None if self.tls else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), timeout=self.timeout / 2
         )

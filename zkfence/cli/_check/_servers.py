@@ -1,4 +1,4 @@
-"""Each server by itself, as seen from here: whether it serves, how fast it is, and what it tells of its settings."""
+"""Checks each ZooKeeper server's availability, latency and settings, and the quorum."""
 
 from __future__ import annotations
 
@@ -22,15 +22,16 @@ from ..._errors import LockError
 from ._finding import FORBIDDEN, Finding, Status, begin
 from ._probe import Probe, Unhealthy
 
-_TRIES: Final = 3  # of a round trip, whose median is told
-_SLOW: Final = 1.0  # seconds for a write
+_TRIES: Final = 3  # round trips, of which the median is reported
+_SLOW: Final = 1.0  # seconds
 _OLDEST: Final = (3, 6)
 
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """One address of a server. ``settings`` are those of its zoo.cfg that it tells; ``connections``: how many of them
-    this machine has there."""
+    """The state of one server address. ``settings`` are the zoo.cfg values that it reports, and ``connections`` is
+    the number of connections from this host.
+    """
 
     finding: Finding
     ip: str = ""
@@ -41,7 +42,7 @@ class Server:
 
 
 def look_at_servers(hosts: Sequence[tuple[str, int]], seconds: float, config: Config) -> list[Server]:
-    """All at once, for so many seconds at most."""
+    """Check all servers concurrently, for at most ``seconds``."""
     deadline = time.monotonic() + seconds
     looks = {
         host_and_port(host, port): begin(partial(_look_at, host, port, patience=seconds / 2, config=config))
@@ -78,7 +79,7 @@ def judge_quorum(servers: Sequence[Server]) -> Finding:
 
 
 def _look_at(host: str, port: int, patience: float, config: Config) -> list[Server]:
-    """At each address that the name has."""
+    """Check every address that ``host`` resolves to."""
     name = host_and_port(host, port)
     try:
         found = socket.getaddrinfo(host, port, 0, 0, socket.IPPROTO_TCP)
@@ -90,7 +91,8 @@ def _look_at(host: str, port: int, patience: float, config: Config) -> list[Serv
         for ip in dict.fromkeys(address[0] for *_, address in found)
     ]
     servers = [look.result() for look in looks]
-    # Many a server listens on IPv4 only, and its name, such as localhost, has an address of IPv6 too.
+    # Ignore an address family in which no address works: localhost has an IPv6 address, but servers often listen on
+    # IPv4 only.
     families = {":" in server.ip for server in servers if server.serves}
     return [server for server in servers if server.serves or families <= {":" in server.ip}]
 
@@ -123,21 +125,22 @@ def _look_at_address(name: str, probe: Probe, config: Config) -> Server:
 
 
 def _facts_in(answer: str, separator: str) -> dict[str, str]:
-    """Empty where the word is forbidden."""
+    """Parse the response to a four-letter command. The result is empty if the command is not whitelisted."""
     parts = (line.partition(separator) for line in answer.splitlines())
     return {name: value for name, found, value in parts if found}
 
 
 def _connections_in(answer: str, own_port: int) -> int | None:
-    """How many this machine has. The server may know it by another address, so that the line of this very question
-    tells which are its own."""
+    """Count this host's other connections in a ``cons`` response. The server may see another address (NAT), so the
+    host is identified by the port of the probe's connection.
+    """
     clients = re.findall(r"^ */(.+):(\d+)\[", answer, re.MULTILINE)
     own = next((ip for ip, port in clients if int(port) == own_port), None)
     return None if own is None else sum(ip == own for ip, _ in clients) - 1
 
 
 def _write_nothing(client: Client) -> None:
-    """A write that all servers agree on and put on their disks, and that changes nothing."""
+    """Commit a transaction that changes nothing, but still needs a quorum and a disk write."""
     transaction = client.transaction()
     transaction.check("/", -1)
     transaction.commit()

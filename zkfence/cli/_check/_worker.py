@@ -1,4 +1,4 @@
-"""The ensemble as a worker meets it: its session, its namespace, and what it may do there."""
+"""Checks the session, namespace, permissions and clocks from a worker's point of view."""
 
 from __future__ import annotations
 
@@ -29,18 +29,19 @@ from ._access import judge_access
 from ._finding import FORBIDDEN, Finding, Status
 from ._servers import Server
 
-_APART: Final = 1.0  # seconds between two clocks that people notice
+_APART: Final = 1.0  # seconds
 _NO_ACCESS: Final = [ACL(0, Id("world", "anyone"))]
-_OUTAGES: Final = 3  # a session timeout of this many times an outage keeps its locks
+_OUTAGES: Final = 3  # locks survive an outage if the session timeout is this many times longer
 _MANY_NAMES: Final = 100_000  # a tenth of a server's default heap, at 1 kB each
-_NO_VERSION: Final = 2**31 - 1  # of a node: no change has it
+_NO_VERSION: Final = 2**31 - 1  # a node version that never matches
 
 
 def look_as_worker(
     servers: Sequence[Server], layout: Layout, chroot: str, seconds: float, config: Config, *, all_acls: bool
 ) -> Iterator[Finding]:
-    """Connected to those ``servers`` that serve. The paths of ``layout`` begin with the ``chroot``, which may be
-    missing."""
+    """Connect to the available ``servers`` and yield the findings. The paths of ``layout`` start with ``chroot``,
+    which may not exist.
+    """
     serving = ",".join(dict.fromkeys(server.finding.name for server in servers if server.serves))
     deadline = time.monotonic() + seconds
 
@@ -111,7 +112,7 @@ def _judge_timeout(client: Client, wish: float, servers: Sequence[Server]) -> Fi
 
 
 def _judge_tick(session_timeout: float, servers: Sequence[Server]) -> Iterator[Finding]:
-    """Nothing if the tick meets the lease's assumptions."""
+    """Yield a warning if the servers' tickTime is too long for the lease's assumptions."""
     ticks = [int(server.settings["tickTime"]) / 1000 for server in servers if "tickTime" in server.settings]
     limit = longest_tick(session_timeout)
     if ticks and max(ticks) > limit:
@@ -125,7 +126,7 @@ def _judge_tick(session_timeout: float, servers: Sequence[Server]) -> Iterator[F
 
 
 def _judge_failover(session_timeout: float, servers: Sequence[Server]) -> Iterator[Finding]:
-    """Nothing for a standalone server, or if no server reports its settings."""
+    """Compare the time to detect a hung leader with the session timeout, if any server reports its syncLimit."""
     settings = [server.settings for server in servers if "syncLimit" in server.settings]
     if not settings:
         return
@@ -143,7 +144,7 @@ def _judge_failover(session_timeout: float, servers: Sequence[Server]) -> Iterat
 
 
 def _judge_connections(servers: Sequence[Server]) -> Finding:
-    """At the server that has the least room for more."""
+    """Check this host's connection count on the server where it is closest to maxClientCnxns."""
     known = [
         (server.connections, int(server.settings["maxClientCnxns"]), server.finding.name)
         for server in servers
@@ -164,11 +165,10 @@ def _judge_connections(servers: Sequence[Server]) -> Finding:
 
 
 def _try_to_lock(layout: Layout, chroot: str, *, is_there: bool) -> Steps[str]:
-    """Raises `AccessDenied` or `MissingChroot` where a worker could take no new lock; else tells the lowest node that
-    is there.
+    """Check that a worker could create a lock, and return the deepest existing node on the namespace's path.
 
-    ZooKeeper looks at the changes one by one, asks for the right to each, and comes to a version that no node has: so
-    it carries out none.
+    Raises `AccessDenied` or `MissingChroot` otherwise. Nothing is changed: ZooKeeper checks the permissions of each
+    operation in turn, and aborts the transaction at the last one, whose version cannot match.
     """
     name = f"zkfence-check-{uuid.uuid4().hex}"
     if is_there:
@@ -186,7 +186,7 @@ def _try_to_lock(layout: Layout, chroot: str, *, is_there: bool) -> Steps[str]:
 
 
 def _lowest_of(*paths: str) -> Steps[str]:
-    """The last one that is there. Raises `MissingChroot`."""
+    """Return the last of ``paths`` that exists. Raises `MissingChroot` if none does."""
     found = yield from read(*map(Exists, paths))
     there = [path for path, node in zip(paths, found, strict=True) if not isinstance(node, NoNode)]
     if not there:
@@ -195,7 +195,7 @@ def _lowest_of(*paths: str) -> Steps[str]:
 
 
 def _compare_clocks(client: Client, parent: str, left: Callable[[], float]) -> Finding:
-    """By a node that goes with the session."""
+    """Compare the local clock with the creation time of a new ephemeral node."""
     begun = time.time()
     try:
         _, stat = client.create_async(

@@ -1,4 +1,4 @@
-"""The story."""
+"""The demo's four scenarios, called acts, and their expected outcomes."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def fencing_alone(scene: Scene) -> None:
     with scene.stopped(a):
         scene.granted(b)
         scene.peek(b, B1)
-        scene.wake(a, "send")  # the store has not heard of B yet
+        scene.wake(a, "send")  # the store has not seen B's token yet
         scene.stamp(b)
         scene.send(b)
     scene.release(b)

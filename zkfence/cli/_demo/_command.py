@@ -1,4 +1,4 @@
-"""The command ``zkfence demo``."""
+"""``zkfence demo``: its options, the loop over the acts and the exit status."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def demo(
 
 
 def _run(options: DemoOptions, *, as_json: bool) -> int:
-    # What matters of kazoo's news, the demo tells itself.
+    # Silence kazoo's log. The demo reports the relevant events itself.
     logging.getLogger().addHandler(logging.NullHandler())
     clock = Clock()
     reporter = Reporter() if as_json else Screen(clock)
@@ -98,7 +98,7 @@ def _run(options: DemoOptions, *, as_json: bool) -> int:
 
 
 def _is_as_told(results: Sequence[ActResult]) -> bool:
-    """Whether every act was played, and went as told."""
+    """Return whether every act completed with the expected outcome."""
     return len(results) == len(ACTS) and all(result.verdict.as_told for result in results)
 
 
@@ -115,7 +115,7 @@ def _as_dict(results: Sequence[ActResult], options: DemoOptions, problem: str | 
 
 @dataclass(frozen=True, slots=True)
 class ActResult:
-    """What came of an act that was played to its end."""
+    """The result of a completed act."""
 
     act: Act
     verdict: Verdict
@@ -135,8 +135,10 @@ class ActResult:
 def _play_acts(
     results: list[ActResult], options: DemoOptions, interruption: Interruption, reporter: Reporter, clock: Clock
 ) -> None:
-    """Play all acts, and put their results into the list, where they are also after an error. Raises what `build_stage`
-    raises, `DemoFailed` and `Interrupted`; nothing stays behind."""
+    """Run all acts, appending to ``results`` so that partial results survive an error.
+
+    Raises `DemoFailed`, `Interrupted` and the errors of `open_environment`, always after cleaning up.
+    """
     with build_stage(options, [act.resource for act in ACTS], interruption, reporter, clock) as stage:
         for act in ACTS:
             reporter.act(act.heading)

@@ -1,4 +1,4 @@
-"""What happens in an act, how it is judged, and who is told of both."""
+"""The demo's events and verdicts, and the reporter interface that receives them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from zkfence_receivers import Token
 from ._store import StoreKind
 
 Lines: TypeAlias = tuple[str, ...]
-"""A report: the text that the workers extend, one line each."""
+"""The lines of a report, to which each worker appends."""
 
 
 class EventKind(StrEnum):
@@ -34,16 +34,16 @@ class EventKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Event:
-    """One thing that happened. What does not belong to it is ``None``.
+    """An event in an act. Fields that do not apply are ``None``.
 
-    ``at``: seconds since the start, when the demo learned of it.
-    ``worker``: who did it, or whom it happened to. ``token``: that worker's.
-    ``claimed``: whether a read was made through the handle of a claim.
-    ``late``: whether the worker's session was over when it sent its write.
-    ``found``: what a read found. ``draft``: what the worker writes, or is going to.
-    ``report``, ``mark``: what the store really holds afterwards, looked up there.
-    ``lost``: lines that the store has acknowledged and does not hold afterwards.
-    ``error``: what the store said when it refused.
+    ``at``: seconds from the start of the demo until the event was observed.
+    ``worker``, ``token``: the worker concerned, and its token.
+    ``claimed``: whether a read used the handle of a claim.
+    ``late``: whether the worker's session had expired when it sent its write.
+    ``found``: the result of a read. ``draft``: the report that the worker writes or is about to write.
+    ``report``, ``mark``: the contents of the store after the event.
+    ``lost``: acknowledged lines that are missing from the store after the event.
+    ``error``: the store's error message for a rejected write.
     """
 
     at: float
@@ -60,7 +60,7 @@ class Event:
     lost: Lines
 
     def to_dict(self) -> dict[str, object]:
-        """For JSON: tokens in their wire form and as people are shown them; ``None`` is left out."""
+        """Return the event for JSON, with tokens in both decimal and dotted form, and without ``None`` fields."""
         fields: dict[str, object] = {"at": round(self.at, 3), "what": self.what.value, "worker": self.worker}
         for name in ("token", "mark"):
             token: Token | None = getattr(self, name)
@@ -75,7 +75,7 @@ class Event:
 
 @dataclass(frozen=True, slots=True)
 class Heading:
-    """What is said about an act before it begins, and after it has ended as told."""
+    """An act's title and expected outcome, with the texts shown before it runs and after it succeeds."""
 
     number: str
     title: str
@@ -86,7 +86,7 @@ class Heading:
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """What the demo runs on. ``zookeeper`` and ``store`` say it to people; the timeout is in seconds."""
+    """The servers in use. ``zookeeper`` and ``store`` are descriptions for display; the timeout is in seconds."""
 
     zookeeper: str
     store: str
@@ -95,7 +95,7 @@ class Setting:
 
 
 class LateWrite(StrEnum):
-    """What became of the write that the paused worker sent after its session."""
+    """The result of the write that the paused worker sent after its session expired."""
 
     ACCEPTED = "accepted"
     REFUSED = "refused"
@@ -103,7 +103,7 @@ class LateWrite(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """How an act is told to end: lines by their labels."""
+    """The expected outcome of an act. Lines are identified by their labels."""
 
     late_write: LateWrite
     acknowledged: Lines
@@ -112,8 +112,8 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """``acknowledged`` and ``refused``: lines, as the store answered to their writers. ``report``: what it really
-    holds at the end.
+    """The actual outcome of an act. ``acknowledged`` and ``refused`` are the lines that the store accepted and
+    rejected, and ``report`` is its final content.
     """
 
     expected: Outcome
@@ -124,12 +124,12 @@ class Verdict:
 
     @property
     def lost(self) -> Lines:
-        """Acknowledged, but not there."""
+        """The acknowledged lines that are missing from the report."""
         return missing(self.acknowledged, self.report)
 
     @property
     def smuggled(self) -> Lines:
-        """Refused, but there."""
+        """The rejected lines that are in the report anyway."""
         return tuple(line for line in self.refused if line in self.report)
 
     @property
@@ -149,10 +149,10 @@ class Verdict:
 
 
 class Reporter:
-    """Is told of everything. This one passes on only what went wrong; `_screen` has one that shows it all."""
+    """Receives the demo's progress. This base class prints only errors; `Timeline` shows everything."""
 
     def preparing(self, what: str) -> AbstractContextManager[None]:
-        """Something is under way before the first act."""
+        """Return a context manager that shows a setup step while it runs."""
         return nullcontext()
 
     def opening(self, setting: Setting) -> None: ...
@@ -160,7 +160,7 @@ class Reporter:
     def act(self, heading: Heading) -> None: ...
 
     def waiting(self, **lanes: str) -> AbstractContextManager[None]:
-        """Nothing happens until the end of the block; ``lanes`` says what is going on, by lane."""
+        """Return a context manager that shows a status text in each of ``lanes`` during a wait."""
         return nullcontext()
 
     def event(self, event: Event) -> None: ...
@@ -168,14 +168,14 @@ class Reporter:
     def verdict(self, heading: Heading, verdict: Verdict) -> None: ...
 
     def trouble(self, what: str) -> None:
-        """Something that did not work, and that the user has to know."""
+        """Report an error to the user."""
         sys.stderr.write(f"{what}\n")
 
     def finale(self, verdicts: Sequence[tuple[Heading, Verdict]]) -> None: ...
 
 
 class Clock:
-    """Seconds since the start of the demo."""
+    """A callable that returns the seconds since the start of the demo."""
 
     def __init__(self) -> None:
         self._start: Final = time.monotonic()
@@ -185,7 +185,7 @@ class Clock:
 
 
 def lines_of(body: bytes | None) -> Lines:
-    """The lines of a report's bytes; none where there is no report yet."""
+    """Split a report into lines. A missing report has none."""
     return tuple((body or b"").decode(errors="replace").splitlines())
 
 
@@ -194,7 +194,7 @@ def body_of(lines: Iterable[str]) -> bytes:
 
 
 def label_of(line: str) -> str:
-    """What a line is called for short: ``A1`` for "A1: 40 crates arrived"."""
+    """Return the label of a line, such as ``A1`` for "A1: 40 crates arrived"."""
     return line.partition(":")[0]
 
 

@@ -1,4 +1,4 @@
-"""Interruption: Ctrl-C and its like, and the end of a deadline, at moments that can bear them."""
+"""Defers signals and timeouts to the points where the demo can clean up safely."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from typing import Final, Self
 from zkfence_receivers.words import ZkfenceError
 
 _ENDINGS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-_AGAIN: Final = 1.0  # seconds after which an exception is raised again, where somebody has caught it
+_AGAIN: Final = 1.0  # seconds until the exception is raised again, in case it was swallowed
 
 
 class DemoFailed(ZkfenceError):
-    """Something did not come in time, or a worker failed. Says nothing about fencing: no verdict was reached."""
+    """The demo could not reach a verdict, for example because a step timed out or a worker failed."""
 
 
 class Interrupted(BaseException):
-    """A signal wants the demo to end. ``status`` is the exit status that shells expect then."""
+    """The demo received a termination signal. ``status`` is the conventional exit status, 128 + the signal."""
 
     def __init__(self, signum: int) -> None:
         super().__init__(signal.Signals(signum).name)
@@ -29,18 +29,16 @@ class Interrupted(BaseException):
 
 
 class _State(Enum):
-    SHELTERED = auto()  # signals are remembered
-    WAITING = auto()  # signals are raised at once
-    ENDING = auto()  # signals change nothing any more
+    SHELTERED = auto()  # signals are recorded and raised later
+    WAITING = auto()  # signals raise an exception immediately
+    ENDING = auto()  # signals are ignored
 
 
 class Interruption:
     """Turns signals into exceptions, but only inside `waiting` and `check`.
 
-    An exception that comes out of the blue, while a server is being started, could leave that server behind. So
-    everything that starts or cleans up something is sheltered, and everything that merely waits is not.
-
-    A second signal in a shelter ends the process at once: then the guards of the temporary folders clean up.
+    An asynchronous exception during a server's startup could leak the server, so signals are deferred during setup and
+    cleanup. A second deferred signal exits the process immediately, and leaves the cleanup to the workspace guards.
     """
 
     def __init__(self) -> None:
@@ -48,7 +46,7 @@ class Interruption:
         self._received: int | None = None
 
     def __enter__(self) -> Self:
-        # One that is ignored already (nohup, a background job) stays so.
+        # Signals that are already ignored (nohup, background jobs) stay ignored.
         wanted = [signum for signum in _ENDINGS if signal.getsignal(signum) is not signal.SIG_IGN]
         self._before = {signum: signal.signal(signum, self._receive) for signum in wanted}
         self._before[signal.SIGALRM] = signal.signal(signal.SIGALRM, self._time_is_up)
@@ -60,31 +58,29 @@ class Interruption:
 
     @contextmanager
     def waiting(self, awaited: str, timeout: float) -> Iterator[None]:
-        """A block that signals may leave at any point. Raises `DemoFailed` if it takes longer than ``timeout`` seconds:
-        ``awaited`` did not come.
-        """
+        """Allow signals to interrupt the block. Raises `DemoFailed`, naming ``awaited``, after ``timeout`` seconds."""
         self._awaited, self._timeout = awaited, timeout
-        self._state = _State.WAITING  # before the look at what came earlier: nothing can fall between the two
+        self._state = _State.WAITING  # set before check(), so that no signal is missed in between
         try:
             self.check()
             signal.setitimer(signal.ITIMER_REAL, timeout, _AGAIN)
             yield
             self.check()
         except Exception:
-            self.check()  # kazoo for one catches whatever is raised while it sends, and raises something else
+            self.check()  # a library such as kazoo may have replaced Interrupted with another exception
             raise
         finally:
             signal.setitimer(signal.ITIMER_REAL, 0)
             self._state = _State.SHELTERED if self._received is None else _State.ENDING
 
     def check(self) -> None:
-        """Raise `Interrupted` if a signal has come."""
+        """Raise `Interrupted` if a signal was received."""
         if self._received is not None:
             self.end()
             raise Interrupted(self._received)
 
     def end(self) -> None:
-        """From here on the demo is ending anyway, and must be let."""
+        """Ignore further signals, so that they cannot interrupt the cleanup."""
         self._state = _State.ENDING
 
     def _receive(self, signum: int, _: FrameType | None) -> None:

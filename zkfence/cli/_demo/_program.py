@@ -1,7 +1,7 @@
-"""The program of a worker process: ``python -m zkfence.cli._demo._program``.
+"""The main program of a demo worker process.
 
-It is told what to do on its standard input, one JSON object a line, and answers each on its standard output. The first
-line is its `Assignment`. At the end of its input it is gone at once: nobody is left to work for.
+It reads JSON commands from stdin, one per line, and writes a response to each on stdout. The first line is its
+`WorkerConfig`. It exits immediately at EOF, which means that the demo has exited.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ Answer: TypeAlias = "dict[str, Any]"
 
 
 class Program:
-    """What a worker can do, and what it has in its hands. Every method is one order; its result is the answer."""
+    """A worker's state and command handlers. Each handler returns the fields of its response."""
 
     def __init__(self, assignment: Assignment, lock: FencedLock, store: Store) -> None:
         self._resource = assignment.resource
@@ -58,32 +58,32 @@ class Program:
         return {}
 
     def _read(self, line: str) -> Answer:
-        """Through the handle of a claim."""
+        """Read the report through the claim's handle, and draft a version with ``line`` appended."""
         assert self._handle is not None
         return self._drafted(self._handle.read(), line)
 
     def _peek(self, line: str) -> Answer:
-        """Past the receiver: without a claim."""
+        """Like `_read`, but bypass the receiver and need no claim."""
         return self._drafted(self._store.peek(self._resource), line)
 
     def _take_stamp(self) -> Answer:
-        """For a request that is on its way from now on: whatever this process still finds out comes too late."""
+        """Stamp the next write now, to simulate a request that is already in flight when the worker is paused."""
         self._stamp = self._granted.stamp(self._resource)
         return {}
 
     def _write(self) -> Answer:
-        """Through the handle of a claim."""
+        """Write the draft through the claim's handle."""
         assert self._handle is not None
         self._handle.write(body_of(self._draft))
         return {}
 
     def _put(self) -> Answer:
-        """Past the receiver: without any fence."""
+        """Write the draft without fencing, bypassing the receiver."""
         self._store.put(self._resource, body_of(self._draft))
         return {}
 
     def _send(self) -> Answer:
-        """The request that was stamped before."""
+        """Write the draft with the stamp that was taken earlier."""
         assert self._stamp is not None
         self._store.receiver.apply_stamped(self._resource, body_of(self._draft), self._stamp)
         return {}
@@ -114,7 +114,7 @@ def _obey(program: Program, order: dict[str, Any]) -> Answer:
 
 
 def _listen(orders: queue.SimpleQueue[str]) -> None:
-    """In a thread of its own: the end of the input is noticed even while the worker waits for its lock."""
+    """Queue the lines of stdin. Runs in a thread, so that EOF is noticed even while the worker waits for the lock."""
     for line in sys.stdin:
         orders.put(line)
     os._exit(0)
@@ -127,7 +127,7 @@ def _tell(answers: IO[str], answer: Answer) -> None:
 
 def main() -> None:
     answers = os.fdopen(os.dup(sys.stdout.fileno()), "w")
-    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # nothing that a library prints gets among the answers
+    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # keep stray output of libraries out of the responses
     logging.basicConfig(stream=sys.stderr, level=logging.INFO)
     orders: queue.SimpleQueue[str] = queue.SimpleQueue()
     threading.Thread(target=_listen, args=(orders,), daemon=True).start()

@@ -1,4 +1,4 @@
-"""Scene: two workers, one report, one lock; what they can be made to do, and what is seen of it."""
+"""Drives the two workers through the steps of an act, and records the events."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from ._worker import STEP_TIMEOUT, Answer, Worker
 
 @dataclass(slots=True)
 class Player:
-    """One of the two workers, and how far it has come. ``line`` is the one that it wants to add to what it has read."""
+    """A worker and its progress in the act. ``line`` is the line that it adds to the report."""
 
     worker: Worker
     token: Token | None = None
@@ -33,8 +33,8 @@ class Player:
 
 
 class Scene:
-    """Whatever the workers are made to do is awaited, and taken down as an event, together with what the store really
-    holds afterwards. Nothing here waits for time to pass.
+    """The steps of an act. Each waits for its worker, without sleeping, and records an event with the store's
+    contents.
     """
 
     def __init__(self, stage: Stage, resource: str, workers: tuple[Worker, Worker], reporter: Reporter) -> None:
@@ -48,7 +48,7 @@ class Scene:
         self.a, self.b = (Player(worker) for worker in workers)
 
     def begin(self) -> None:
-        """Wait until both workers have a session at ZooKeeper."""
+        """Wait until both workers have a ZooKeeper session."""
         with self._reporter.waiting(a="starts", b="starts"):
             for player in (self.a, self.b):
                 player.worker.answer()
@@ -58,18 +58,18 @@ class Scene:
             player.worker.stop()
 
     def verdict(self, expected: Outcome) -> Verdict:
-        """Read from the store now."""
+        """Return the act's verdict, based on the current contents of the store."""
         return Verdict(expected, self._late_write, self._acknowledged, self._refused, self._report())
 
     # --- the lock -----------------------------------------------------------------------------------------------
 
     def acquire(self, player: Player) -> None:
-        """Take the lock, which is free."""
+        """Acquire the lock, which must be free."""
         player.worker.tell("acquire")
         self.granted(player)
 
     def queue(self, player: Player) -> None:
-        """Get in line behind the holder. ZooKeeper confirms that."""
+        """Start an acquisition, and wait until ZooKeeper shows the worker queued behind the holder."""
         player.worker.tell("acquire")
         in_line = waiting(LOCK, namespace=self._stage.namespace)
         with self._stage.interruption.waiting(f"worker {player.name} to join the queue", STEP_TIMEOUT):
@@ -77,7 +77,7 @@ class Scene:
         self._note(EventKind.QUEUED, player)
 
     def granted(self, player: Player) -> None:
-        """Wait until it is this one's turn."""
+        """Wait until the worker has acquired the lock."""
         answer = player.worker.answer()
         player.token, player.path = Token.parse(answer["token"]), answer["path"]
         self._note(EventKind.GRANTED, player)
@@ -88,7 +88,7 @@ class Scene:
 
     @contextmanager
     def stopped(self, player: Player) -> Iterator[None]:
-        """The worker is stopped in its tracks, until `wake`. The block begins when ZooKeeper has ended its session."""
+        """Pause the worker with SIGSTOP until `wake`. The block is entered once its session has expired."""
         with Zombie(player.worker.pid) as zombie:
             zombie.pause()
             self._note(EventKind.STOPPED, player)
@@ -109,34 +109,34 @@ class Scene:
         self._note(EventKind.CLAIMED, player)
 
     def read(self, player: Player, line: str) -> None:
-        """Through the handle of a claim; ``line`` is what it wants to add."""
+        """Read the report through the claim's handle, and draft a version with ``line`` appended."""
         self._draft(player, line, player.worker.ask("read", line=line), claimed=True)
 
     def peek(self, player: Player, line: str) -> None:
-        """Past the receiver, without a claim."""
+        """Like `read`, but bypass the receiver and need no claim."""
         self._draft(player, line, player.worker.ask("peek", line=line), claimed=False)
 
     def stamp(self, player: Player) -> None:
-        """Stamp the request that writes the draft: it is as good as sent."""
+        """Stamp the write of the draft, to simulate a request in flight."""
         player.worker.ask("stamp")
         self._note(EventKind.STAMPED, player, draft=player.draft)
 
     def write(self, player: Player) -> None:
-        """Through the handle of a claim."""
+        """Write the draft through the claim's handle."""
         self._wrote(player, player.worker.ask("write"))
 
     def put(self, player: Player) -> None:
-        """Past the receiver, without any fence."""
+        """Write the draft without fencing, bypassing the receiver."""
         self._wrote(player, player.worker.ask("put"))
 
     def send(self, player: Player) -> None:
-        """What was stamped before."""
+        """Write the draft with the stamp that was taken earlier."""
         self._wrote(player, player.worker.ask("send"))
 
     def wake(self, player: Player, order: str) -> None:
-        """Let a stopped worker go on, straight into ``order``: "put" or "send"."""
+        """Resume a paused worker, which immediately runs ``command``: "put" or "send"."""
         player.worker.tell(order)
-        self._note(EventKind.RESUMED, player)  # before it: afterwards the store may already show what it leads to
+        self._note(EventKind.RESUMED, player)  # record this first, or the event could include the late write
         Zombie(player.worker.pid).resume()
         answer = player.worker.answer()
         self._late_write = LateWrite.ACCEPTED if answer["done"] else LateWrite.REFUSED
@@ -154,7 +154,7 @@ class Scene:
             self._refused += (player.line,)
             self._note(EventKind.REFUSED, player, draft=player.draft, error=answer["refused"])
 
-    # --- what is seen -------------------------------------------------------------------------------------------
+    # --- recording events ---------------------------------------------------------------------------------------
 
     def _note(
         self,

@@ -1,4 +1,4 @@
-"""The demo as people see it: a timeline with a lane for everybody."""
+"""Renders the demo as a timeline in the terminal."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from ._events import Clock, Event, EventKind, Heading, LateWrite, Lines, Reporte
 from ._store import StoreKind
 
 _FRAMES_PER_SECOND: Final = 10
-_PACE: Final = 0.15  # seconds between two rows, for people who watch; nothing depends on it
+_PACE: Final = 0.15  # seconds between rows on a terminal, only for readability
 
 _MORAL: Final = (
     "A lock cannot stop a paused worker from writing after its session expires. The store can: send the "
@@ -46,7 +46,7 @@ _SHADE_WIDTH: Final = 8
 
 
 class Lane(StrEnum):
-    """In the order of the columns. The values are styles."""
+    """The timeline's columns, in order. The values are rich styles."""
 
     ZOOKEEPER = "yellow"
     A = "cyan"
@@ -58,15 +58,15 @@ Cells: TypeAlias = Mapping[Lane, Text]
 
 
 class Screen(Reporter):
-    """A timeline with a lane for ZooKeeper, each worker and the store. Each row is printed once, and stays.
+    """A timeline with a lane for ZooKeeper, each worker and the store. Printed rows never change.
 
-    On a terminal, a moving row at the end says what is being waited for; elsewhere there are plain lines only.
+    On a terminal, an animated last row shows the current wait. Other output gets only plain lines.
     """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._console = Console(highlight=False)
-        # Not where colour is merely forced: a log of a build has no use for rows that move.
+        # Test isatty() directly: CI logs force colour, but cannot show animations.
         self._moves = self._console.file.isatty() and not self._console.is_dumb_terminal
         self._ascii = self._console.options.ascii_only
         self._lanes = Lanes(self._console)
@@ -161,7 +161,7 @@ class Screen(Reporter):
         else:
             self._show(Text(_NOT_AS_TOLD, _BAD))
 
-    # --- details ------------------------------------------------------------------------------------------------
+    # --- helpers ------------------------------------------------------------------------------------------------
 
     def _rule(self, title: str) -> Rule:
         return Rule(Text(title, "bold"), align="left", style="dim")
@@ -179,7 +179,7 @@ class Screen(Reporter):
 
 
 class _MovingRow:
-    """A row of the timeline whose time runs."""
+    """A timeline row with a running clock."""
 
     def __init__(self, lanes: Lanes, clock: Clock, texts: Mapping[Lane, str], stopped: Lane | None) -> None:
         self._lanes = lanes
@@ -192,7 +192,7 @@ class _MovingRow:
 
 
 class Lanes:
-    """Lays out rows for a console of some width. What does not fit into a lane goes on below."""
+    """Lays out rows for the console's width, wrapping text that does not fit its lane."""
 
     def __init__(self, console: Console) -> None:
         self._console = console
@@ -202,9 +202,9 @@ class Lanes:
         self._shade = shade * _SHADE_WIDTH
 
     def row(self, time: str, cells: Cells, *, shaded: Lane | None = None) -> Text:
-        """One row, of as many lines of text as its fullest lane needs, without blanks at their ends.
+        """Render a row as tall as its tallest cell, without trailing spaces.
 
-        ``shaded`` is a lane that stands still: where it has nothing to say, it is shaded.
+        ``shaded`` is the lane of a paused worker, which is shaded if it is empty.
         """
         columns = {lane: self._wrapped(cells.get(lane)) for lane in Lane}
         height = max(map(len, columns.values()))
@@ -226,7 +226,7 @@ class Lanes:
 
 
 def _cells_of(event: Event, lost_before: Lines) -> Mapping[Lane, Text]:
-    """What each lane says about an event. ``lost_before`` is what was lost already, and is not news."""
+    """Return each lane's text for an event. Lines in ``lost_before`` are not reported as lost again."""
     name, token = event.worker, _dotted(event.token)
     worker, zookeeper, store = Text(style=Lane[name]), Text(style=Lane.ZOOKEEPER), Text(style=Lane.STORE)
     match event.what:
@@ -264,7 +264,7 @@ def _cells_of(event: Event, lost_before: Lines) -> Mapping[Lane, Text]:
 
 
 def _brackets(lines: Lines | None) -> str:
-    """A report for short: ``[A1 B1]``."""
+    """Abbreviate a report to its labels, such as ``[A1 B1]``."""
     return f"[{' '.join(label_of(line) for line in lines or ())}]"
 
 

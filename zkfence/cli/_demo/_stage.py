@@ -1,4 +1,4 @@
-"""What the acts are played on: the servers, the store and the workers, as the user's options want them."""
+"""Sets up and cleans up the demo's ZooKeeper, store and workspace."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ _REMOVAL_TIMEOUT: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class DemoOptions:
-    """What the user asked for. ``zk`` and ``redis`` are servers that run already, ``folder`` is one to keep the
-    reports in; ``None``: one of the demo's own. ``session_timeout`` is in seconds.
+    """The demo's options. ``zk`` and ``redis`` are existing servers, and ``folder`` is a directory that keeps the
+    reports; ``None`` selects a temporary one. ``session_timeout`` is in seconds.
     """
 
     store: StoreKind
@@ -46,7 +46,7 @@ class DemoOptions:
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """``zk`` is the demo's own client, which only looks."""
+    """The servers and settings that all acts share. ``zk`` is a client for observing the workers."""
 
     zk: KazooClient
     hosts: str
@@ -60,7 +60,7 @@ class Stage:
     interruption: Interruption
 
     def start_worker(self, name: str, resource: str) -> Worker:
-        """A worker process, for a ``with`` block. It is not ready yet: its first answer says so."""
+        """Start a worker process, to be used as a context manager. Its first response signals that it is ready."""
         assignment = Assignment(
             name, self.hosts, self.use_environment, self.session_timeout, self.namespace, LOCK, resource, self.address
         )
@@ -71,9 +71,9 @@ class Stage:
 def build_stage(
     options: DemoOptions, resources: Sequence[str], interruption: Interruption, reporter: Reporter, clock: Clock
 ) -> Iterator[Stage]:
-    """Start what is not there yet. The end of the block leaves nothing of it behind, and nothing in servers of others.
+    """Start the servers that are needed. On exit, stop them and delete the demo's data from existing servers.
 
-    Raises `LocalServerError`, `NotConnected`, a receiver's error where the store is not fit, and ImportError.
+    Raises `LocalServerError`, `NotConnected`, ImportError, or a receiver's error if the store is unsuitable.
     """
     existing = options.zk is not None  # the TLS and authentication variables do not apply to a server that we start
     with ExitStack() as stack:
@@ -118,7 +118,7 @@ def _store_address(options: DemoOptions, workspace: Workspace, stack: ExitStack)
 
 
 def _clean(reporter: Reporter, what: str, clean: Callable[[], None]) -> None:
-    """Clean up at somebody else's server. That it cannot be done is no reason to forget how the demo ended."""
+    """Delete the demo's data from an existing server. A failure is only reported, so that it cannot mask the result."""
     try:
         clean()
     except Exception as error:
@@ -137,9 +137,9 @@ def _setting(options: DemoOptions, hosts: str, address: StoreAddress) -> Setting
 
 
 def _remove_namespace(zk: KazooClient, path: str) -> None:
-    """Delete a node and everything below it. A node that is gone already is fine.
+    """Delete a node recursively, if it exists.
 
-    Raises kazoo's errors, its timeout among them: at an end that must come, nobody waits for a server for ever.
+    Raises kazoo's errors, including a timeout, so that an unresponsive server cannot block the exit.
     """
     _remove(zk, path, time.monotonic() + _REMOVAL_TIMEOUT)
 
@@ -158,5 +158,5 @@ def _remove(zk: KazooClient, path: str, deadline: float) -> None:
         except NoNodeError:
             return
         except NotEmptyError:
-            continue  # a last order of a worker that was killed has arrived meanwhile
+            continue  # a killed worker's last request has just created a child
         return

@@ -1,4 +1,4 @@
-"""Store: a real store with its receiver, and the way around it, which the demo needs to show what happens there."""
+"""The demo's stores, with fenced access through a receiver and direct access that bypasses it."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class StoreKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class StoreAddress:
-    """Where the reports are: a folder, or the URL of a Redis server and the prefix of the keys there."""
+    """The location of the reports: a directory, or a Redis URL and a key prefix."""
 
     kind: StoreKind
     place: str
@@ -36,7 +36,7 @@ class StoreAddress:
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """One worker's name, lock and report, and where to find ZooKeeper and the store. Timeouts are in seconds."""
+    """A worker's name, lock and report, and the addresses of ZooKeeper and the store. Timeouts are in seconds."""
 
     name: str
     hosts: str
@@ -61,7 +61,7 @@ _ANSWER_TIMEOUT: Final = 5.0  # seconds
 
 
 class Store(ABC):
-    """``receiver`` keeps the promise. `peek` and `put` reach the same bytes without asking it."""
+    """A store with fenced access through ``receiver``, and unfenced access through `peek` and `put`."""
 
     receiver: Receiver
 
@@ -73,18 +73,18 @@ class Store(ABC):
 
     @abstractmethod
     def peek(self, resource: str) -> bytes | None:
-        """What is there, read as anybody could: no stamp, no claim."""
+        """Read the data directly, without a stamp or claim."""
 
     @abstractmethod
     def put(self, resource: str, body: bytes) -> None:
-        """Write it as anybody could: no stamp, no fence."""
+        """Write the data directly, without fencing."""
 
     @abstractmethod
     def close(self) -> None: ...
 
 
 class FileStore(Store):
-    """Files in a folder. `FileReceiver` keeps a resource's bytes, and nothing else, in a file of its name."""
+    """A directory, in which `FileReceiver` stores each resource as a plain file of the same name."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -105,7 +105,7 @@ class FileStore(Store):
 
 
 class RedisStore(Store):
-    """Keys of a Redis server. `RedisReceiver` keeps a resource's bytes in ``<prefix>:{<resource>}:data``."""
+    """A Redis server, in which `RedisReceiver` stores a resource's data at ``<prefix>:{<resource>}:data``."""
 
     def __init__(self, client: redis.Redis, prefix: str) -> None:
         from zkfence_receivers import RedisReceiver
@@ -116,9 +116,7 @@ class RedisStore(Store):
         self.receiver = self._receiver
 
     def check(self) -> None:
-        """Raise `UnsafeStore` where the server is set up so that it may lose what it acknowledges, and `StoreFailed`
-        where it cannot be reached.
-        """
+        """Raise `UnsafeStore` if the server may lose acknowledged writes, or `StoreFailed` if it is unreachable."""
         self._receiver.check()
 
     def peek(self, resource: str) -> bytes | None:
@@ -132,7 +130,7 @@ class RedisStore(Store):
             self._client.set(self._key(resource, "data"), body)
 
     def forget(self, resources: Iterable[str]) -> None:
-        """Delete data *and* marks. Nobody may ever do that, unless the resources were a demo's, and it is over."""
+        """Delete the data and the marks. Deleting marks is safe only because the demo has finished."""
         self._client.delete(*(self._key(resource, part) for resource in resources for part in ("data", "mark")))
 
     def close(self) -> None:
@@ -143,7 +141,7 @@ class RedisStore(Store):
 
 
 def open_store(address: StoreAddress) -> Store:
-    """Raises ImportError, which says what to install, where redis-py is needed and missing."""
+    """Open the store. Raises ImportError with installation advice if redis-py is needed but missing."""
     if address.kind is StoreKind.FILE:
         return FileStore(Path(address.place))
     try:
@@ -152,14 +150,14 @@ def open_store(address: StoreAddress) -> Store:
         raise ImportError("the Redis store needs redis-py: pip install 'zkfence[redis]'") from error
     try:
         client = redis.Redis.from_url(address.place, socket_timeout=_ANSWER_TIMEOUT)
-    except ValueError:  # whose text may have a password, too
+    except ValueError:  # its message may contain the password
         raise DemoFailed(f"{masked(address.place)} is not a Redis URL; expected redis://host:6379") from None
     return RedisStore(client, address.prefix)
 
 
 @contextmanager
 def _translated(resource: str) -> Iterator[None]:
-    """Errors of redis-py in a receiver's words."""
+    """Convert redis-py errors to `StoreFailed`."""
     from redis import RedisError
 
     try:

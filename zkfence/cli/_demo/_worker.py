@@ -1,4 +1,4 @@
-"""Worker: a worker process, as the demo sees it."""
+"""Starts and controls a demo worker process."""
 
 from __future__ import annotations
 
@@ -17,20 +17,19 @@ from ._store import Assignment
 
 Answer: TypeAlias = "dict[str, Any]"
 
-STEP_TIMEOUT: Final = 30.0  # seconds that anything may take, on however slow a machine
+STEP_TIMEOUT: Final = 30.0  # seconds per step, generous enough for slow machines
 _LEAVE_TIMEOUT: Final = 5.0
 _LOG_TAIL: Final = 15  # lines
 
-# The process registers itself before it becomes the worker, so that the guard of the workspace finds it: a stopped
-# process does not notice that its input has ended.
+# Write a pid file before exec, so that the workspace guard can kill the worker: a stopped process does not notice EOF
+# on stdin.
 _REGISTER_AND_RUN: Final = 'echo $$ >"$0" && exec "$@"'
 
 
 class Worker:
-    """A process in a session of its own (a terminal's Ctrl-C does not reach it), which takes orders.
+    """A worker process that executes commands. It runs in a new session, so that Ctrl-C does not reach it.
 
-    A context manager, whose end is the end of the process in whatever state it is. Where we are killed ourselves, the
-    guard of the workspace sees to that.
+    Leaving the context manager kills the process in any state. If the demo is killed, the workspace guard does that.
     """
 
     def __init__(self, assignment: Assignment, workspace: Workspace, interruption: Interruption) -> None:
@@ -40,7 +39,7 @@ class Worker:
         folder.mkdir()
         self._pid_file = folder / "pid"
         self._log = folder / "log"
-        # -P: the user's current folder is no place to import from.
+        # -P prevents imports from the user's working directory.
         command = [sys.executable, "-P", "-m", _program.__name__]
         with self._log.open("wb") as log:
             self._popen = subprocess.Popen(
@@ -70,11 +69,11 @@ class Worker:
         return self._popen.pid
 
     def tell(self, order: str, **details: object) -> None:
-        """Give it an order; a stopped one finds it when it wakes up."""
+        """Send a command without waiting. A paused worker reads it when it resumes."""
         self._write(json.dumps({"do": order, **details}))
 
     def answer(self) -> Answer:
-        """Wait for its next answer. Raises `DemoFailed` where it failed, ended, or takes too long."""
+        """Wait for the next response. Raises `DemoFailed` if the worker fails, exits or times out."""
         assert self._popen.stdout is not None
         with self._interruption.waiting(f"a response from worker {self.name}", STEP_TIMEOUT):
             line = self._popen.stdout.readline()
@@ -86,23 +85,23 @@ class Worker:
         return answer
 
     def ask(self, order: str, **details: object) -> Answer:
-        """`tell`, and wait for the `answer`."""
+        """Send a command and return the response."""
         self.tell(order, **details)
         return self.answer()
 
     def stop(self) -> None:
-        """Let it end in an orderly way; the end of the ``with`` block waits for that."""
+        """Request a clean exit, which the end of the ``with`` block waits for."""
         self.tell("leave")
 
     def kill(self) -> None:
-        """End it (SIGKILL), stopped or not, and wait for its end."""
+        """Kill the process with SIGKILL, even if it is paused, and reap it."""
         self._popen.kill()
         self._popen.wait()
         for pipe in (self._popen.stdin, self._popen.stdout):
             assert pipe is not None
-            with contextlib.suppress(BrokenPipeError):  # an order that it did not live to read
+            with contextlib.suppress(BrokenPipeError):  # the worker died before reading a buffered command
                 pipe.close()
-        self._pid_file.unlink(missing_ok=True)  # its pid may belong to another process from now on
+        self._pid_file.unlink(missing_ok=True)  # the pid may now be reused
 
     def _write(self, line: str) -> None:
         assert self._popen.stdin is not None

@@ -1,4 +1,4 @@
-"""The command ``zkfence run``: its options, and the turns of a stand-by."""
+"""``zkfence run``: its options, and the ``--restart`` loop."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from ._keeper import LOST, Keeper
 from ._processes import NOT_STARTED
 
 _NOT_FOUND: Final = 127
-_PAUSE: Final = 1.0  # seconds between the turns of a stand-by, whose command may fail at once
+_PAUSE: Final = 1.0  # seconds; a command that fails immediately must not cause a busy loop
 
 LockName = Annotated[str, typer.Argument(metavar="LOCK", help="Name of the lock, such as report-7.")]
 Words = Annotated[list[str], typer.Argument(metavar="COMMAND", help="The command and its arguments, after --.")]
@@ -82,12 +82,12 @@ SignalMainOnly = Annotated[
 
 
 class Parser(WrapperCommand):
-    """Finds out whether the lock's name was forgotten: the command's first word would be taken for it."""
+    """Detects a missing lock name, which would otherwise be taken from the command's first word."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         place = args.index("--") if "--" in args else len(args)
         behind = args[place + 1 :]
-        if behind and not behind[0].startswith("-"):  # a lock whose name begins with a dash has no other place
+        if behind and not behind[0].startswith("-"):  # a lock name that starts with a dash has to follow `--`
             found, *_ = self.make_parser(ctx).parse_args(args[:place])
             if not isinstance(found["lock"], str):
                 raise typer.BadParameter(f"the lock's name is missing before `--`: LOCK -- {shlex.join(behind)}", ctx)
@@ -157,11 +157,11 @@ def run(
         raise typer.BadParameter(str(error)) from error
     logging.basicConfig(format="zkfence: %(message)s", level=logging.ERROR)
     logging.getLogger("zkfence").setLevel(logging.WARNING)
-    logging.getLogger("kazoo.client").setLevel(logging.WARNING)  # why a standby cannot connect
-    logging.getLogger("zkfence.exposure").setLevel(logging.ERROR)  # cron would send it by mail, after each run
-    warnings.filterwarnings("ignore", "the chroot does not exist")  # MissingChroot follows
+    logging.getLogger("kazoo.client").setLevel(logging.WARNING)  # shows why a standby cannot connect
+    logging.getLogger("zkfence.exposure").setLevel(logging.ERROR)  # cron would email this warning after every run
+    warnings.filterwarnings("ignore", "the chroot does not exist")  # MissingChroot is raised later
     status = _take_turns(words, wish, restart=restart)
-    if status == 128 + signal.SIGINT:  # a shell ends its loop or script only if this process dies of Ctrl-C as well
+    if status == 128 + signal.SIGINT:  # a shell aborts its loop or script only if this process also dies of SIGINT
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
         signal.raise_signal(signal.SIGINT)
@@ -169,7 +169,7 @@ def run(
 
 
 def _shell_for(word: str) -> str:
-    """Advice for a whole line of a shell in one word."""
+    """Return a hint to use ``sh -c`` if ``word`` looks like a whole command line."""
     return f". To run a shell command line, use sh -c {shlex.quote(word)}" if len(word.split()) > 1 else ""
 
 
@@ -181,7 +181,7 @@ def _take_turns(words: list[str], wish: Wish, *, restart: bool) -> int:
 
     while True:
         status = front.attend(keep, restart=restart)
-        wish.headers.unlink(missing_ok=True)  # which a keeper that was killed has left, perhaps with a gateway's key
+        wish.headers.unlink(missing_ok=True)  # left behind if the supervisor was killed; may contain the gateway key
         if not restart or front.turn is Turn.MISCONFIGURED or front.shutdown.is_requested(lock_lost=status == LOST):
             return status
         what = f"exited with status {status}" if front.turn is Turn.STARTED else "the command was not started"

@@ -1,4 +1,4 @@
-"""The front: the process that the user has started."""
+"""The launcher: the process that the user starts. It forks the supervisor and forwards signals to it."""
 
 from __future__ import annotations
 
@@ -23,27 +23,27 @@ _OUTPUT_TIMEOUT: Final = 1.0  # seconds
 
 
 class Turn(IntEnum):
-    """How far a keeper has come."""
+    """The progress of the current supervisor."""
 
     WAITING = 0
     STARTED = 1
-    MISCONFIGURED = 2  # another turn would fail in the same way
+    MISCONFIGURED = 2  # a restart would fail in the same way
 
 
 class Front:
-    """Signals are blocked from here on, and waited for: none can come at a wrong moment. Keepers inherit that."""
+    """The launcher process. It blocks signals and receives them with ``sigwait``; supervisors inherit the mask."""
 
     def __init__(self) -> None:
-        signal.signal(signal.SIGCHLD, lambda *_: None)  # where it is ignored, statuses are lost
+        signal.signal(signal.SIGCHLD, lambda *_: None)  # if SIGCHLD were ignored, exit statuses would be lost
         self.mask: Set[int] = signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED)
         self.pipes = inherited_pipes()
         for stream in (sys.stdin, sys.stdout, sys.stderr):
-            if stream is None:  # closed: reserve its number, or stray output could end up in a connection
+            if stream is None:  # closed: reserve the descriptor, or stray output could go to a socket
                 os.open(os.devnull, os.O_RDWR)
         self.pid = os.getpid()
-        self._command_runs = mmap.mmap(-1, 1)  # shared with the keeper
+        self._command_runs = mmap.mmap(-1, 1)  # shared with the supervisor
         self._turn = mmap.mmap(-1, 1)
-        self._others = descendants()  # of a shell that has become this process: `sidecar & exec zkfence run …`
+        self._others = descendants()  # inherited through exec, as in `sidecar & exec zkfence run …`
         adopt_orphans()
 
     @property
@@ -55,8 +55,10 @@ class Front:
         self._turn[0] = turn
 
     def attend(self, keep: Callable[[int], int], *, restart: bool) -> int:
-        """Fork a keeper, and return its exit status. It gets the end of a pipe that is closed when this process is
-        gone."""
+        """Run ``supervise`` in a forked supervisor process, and return its exit status.
+
+        ``supervise`` receives the read end of a pipe that reaches EOF when this process exits.
+        """
         self.shutdown = Shutdown()
         self._command_runs[0] = False
         self.turn = Turn.WAITING
@@ -66,7 +68,7 @@ class Front:
             os.close(lifeline)
             _leave_with(lambda: keep(alive))
         os.close(alive)
-        if not restart:  # otherwise the next command needs them
+        if not restart:  # a restarted command needs the pipes
             disconnect(self.pipes)
         try:
             return self._pass_signals_on(keeper)
@@ -74,12 +76,12 @@ class Front:
             os.close(lifeline)
 
     def report(self, *, running: bool) -> None:
-        """Called in the keeper when the command starts, stops or resumes."""
+        """Notify the launcher that the command has started, stopped or resumed. Called in the supervisor."""
         self._command_runs[0] = running
         signal_each([self.pid], signal.SIGCHLD)
 
     def _pass_signals_on(self, keeper: int) -> int:
-        job_control: int = signal.SIGCONT  # the latest such signal
+        job_control: int = signal.SIGCONT  # the most recent job control signal
         while True:
             signum = signal.sigwait(HANDLED)
             if signum == signal.SIGCHLD:
@@ -91,7 +93,7 @@ class Front:
                 os.kill(keeper, signum)
             if signum in SUSPENDING or signum == signal.SIGCONT:
                 job_control = signum
-            if job_control in SUSPENDING and not self._command_runs[0]:  # the command may handle or ignore it
+            if job_control in SUSPENDING and not self._command_runs[0]:  # the command may catch the signal
                 self._suspend(job_control)
                 job_control = signal.SIGCONT
 
@@ -106,7 +108,7 @@ class Front:
             os.kill(self.pid, signal.SIGCONT)
 
     def _end_after(self, keeper: int, status: int) -> int:
-        while left := descendants(but=self._others):  # it has not come to that: its session may end at any time
+        while left := descendants(but=self._others):  # kill survivors, because the lock may pass on at any time
             signal_each(left, signal.SIGKILL)
             list(reap())
         if os.WIFEXITED(status):
@@ -116,17 +118,19 @@ class Front:
 
 
 def tell(what: str) -> None:
-    """Print a message of the front, or drop it if stderr stays full: the front must keep handling signals, and cannot
-    use the logging thread because it forks."""
+    """Print a launcher message, or drop it if stderr stays full.
+
+    The launcher must keep handling signals, and cannot use the logging thread because it forks.
+    """
     with contextlib.suppress(OSError, TypeError):  # None, or a stream without a file descriptor
         if not select.select([], [sys.stderr], [], _OUTPUT_TIMEOUT)[1]:
             return
-    with contextlib.suppress(OSError, AttributeError):  # closed at either end
+    with contextlib.suppress(OSError, AttributeError):  # stderr is closed, or is a broken pipe
         sys.stderr.write(f"zkfence: {what}\n")
 
 
 def _leave_with(status: Callable[[], int]) -> None:
-    """End a fork: what its parent has prepared for its own end is not run."""
+    """Call ``main`` in a forked child and exit with its result, without running the parent's exit handlers."""
     left = FAILED
     try:
         left = status()

@@ -1,4 +1,4 @@
-"""The lock, and what the command is told of it."""
+"""Acquires the lock, claims the resource and builds the command's environment."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from ..._config._settings import Config
 from ..._connect import open_client
 
 _SLOT: Final = "{slot}"
-_HOLDERS: Final = "ZKFENCE_RUN_HOLDERS"  # of all enclosing runs, for deadlock detection
-_USUAL: Final = 0.45  # of the session timeout: what a healthy session always has left
-_LOOK: Final = 0.05  # seconds between two looks
+_HOLDERS: Final = "ZKFENCE_RUN_HOLDERS"  # the holders of all enclosing runs, for deadlock detection
+_USUAL: Final = 0.45  # fraction of the session timeout that a healthy session always has left
+_LOOK: Final = 0.05  # seconds
 
 
 @dataclass(frozen=True, slots=True)
 class Wish:
-    """Which lock is to be held, and how. ``headers``: the file that is to have the stamp, meanwhile."""
+    """The options of ``zkfence run``. ``headers`` is the file that contains the stamp while the lock is held."""
 
     lock: str
     config: Config
@@ -42,20 +42,20 @@ class Wish:
     temporary: bool
 
     def check(self) -> None:
-        """Raise ValueError for what can never be held."""
+        """Raise ValueError if the lock name or the store URL is invalid."""
         check_name(self.lock, "lock")
         if self.store is not None:
             StoreUrl(self.store)
 
 
 class Hold:
-    """A lock that is held, from the first connection on.
+    """A held lock, with its ZooKeeper connection.
 
-    ``session_timeout`` is what the servers have granted, in seconds. ``environment``: for the command.
+    ``session_timeout`` is the negotiated timeout in seconds. ``environment`` has the variables for the command.
     """
 
     def __init__(self, wish: Wish) -> None:
-        """Raises what `connect`, ``acquire`` and the store raise."""
+        """Connect, acquire the lock and claim the resource. Errors of these steps propagate."""
         with ExitStack() as ends:
             self._client = ends.enter_context(open_client(wish.config))
             self.session_timeout = self._client.negotiated_timeout or wish.config.session_timeout
@@ -70,7 +70,7 @@ class Hold:
             slot = "" if self.grant.slot is None else str(self.grant.slot)
             resource = (wish.resource or wish.lock).replace(_SLOT, slot or _SLOT)
             headers = {} if wish.store is None else self._claim(StoreUrl(wish.store), resource)
-            # Without the number of one request: the command may send several.
+            # Omit the op number, because the command may send several requests.
             stamp = replace(self.grant.stamp(resource), op=None)
             self.environment = {
                 "ZKFENCE_TOKEN": str(stamp.token),
@@ -88,7 +88,7 @@ class Hold:
             self._ends = ends.pop_all()
 
     def _claim(self, store: StoreUrl, resource: str) -> dict[str, str]:
-        """Returns the additional headers for the command."""
+        """Claim the resource, and return the additional HTTP headers for the command."""
         if store.kind in ("file", "sqlite") and not Path(store.address).exists():  # a typo would create a new store
             raise ValueError(f"{store.address} does not exist. Check the path, or create it first")
         with open_url(store) as receiver:
@@ -100,28 +100,29 @@ class Hold:
         return {"Fencing-Claimed": "yes"} | ({"Authorization": f"Bearer {key()}"} if key else {})
 
     def _await_heartbeat(self) -> None:
-        """After a slow connect, the session is proved for a moment only, until the heartbeat has come twice: a command
-        that began earlier might be ended for nothing."""
+        """Wait for heartbeats to extend the lease, which is short after a slow connect. A command that started
+        earlier could be terminated needlessly.
+        """
         latest = time.monotonic() + self.session_timeout * _USUAL
         while 0 < self.grant.remaining() < self.session_timeout * _USUAL and time.monotonic() < latest:
             time.sleep(_LOOK)
 
     def close(self, *, answered: bool) -> None:
-        """Give the lock back. ``answered``: whether ZooKeeper has, lately. Otherwise a release would wait for it."""
+        """Release the lock. Unless ZooKeeper is ``reachable``, stop the client first, because a release would block."""
         if not answered:
             self._client.stop()
         self._ends.close()
 
 
 def _sender(stamp: Stamp) -> str:
-    """As the functions in Redis want it: `zkfence receiver redis deploy` describes them."""
+    """Format the stamp as the sender argument of the Redis functions (``zkfence docs redis-protocol``)."""
     lengths = f"{len(stamp.lock.encode())} {len(stamp.holder.encode())}"
     return f"{stamp.token} {lengths} {stamp.lock} {stamp.holder}"
 
 
 @contextmanager
 def _written(path: Path, stamp: Stamp, more: dict[str, str]) -> Iterator[str]:
-    """The stamp's headers, in a new file for ``curl -H @FILE`` that only this user can read."""
+    """Write the stamp's headers to a private file for ``curl -H @FILE``, and delete the file on exit."""
     try:
         with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
             file.writelines(f"{name}: {value}\n" for name, value in (stamp.to_headers() | more).items())

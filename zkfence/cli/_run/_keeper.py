@@ -1,4 +1,4 @@
-"""The keeper: has the lock, and ends the command before anybody else can have it."""
+"""The supervisor: holds the lock, and terminates the command before another client can acquire it."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ _log: Final = get_logger()  # never write to stderr here: the command may have f
 LOST: Final = 123
 NOT_GRANTED: Final = 124
 
-# Of the session timeout. A healthy session has about half of it left at least: the rest is for short outages.
+# Fractions of the session timeout. A healthy lease has about half of it left, which also covers short outages.
 _TO_TIDY_UP: Final = 0.1  # between SIGTERM and SIGKILL
-_TO_DIE: Final = 0.05  # between SIGKILL and the deadline
+_TO_DIE: Final = 0.05  # between SIGKILL and the end of the lease
 _BACKGROUND_GRACE: Final = 5.0  # seconds for the command's children to finish after it has exited
-_CLOSING: Final = 2.0  # seconds for a session that ends before its lock is granted
-_AGAIN: Final = 0.05  # seconds until whoever is still there is killed again
-_STUBBORN: Final = 100  # times, until that is worth a word
+_CLOSING: Final = 2.0  # seconds to close the session if the lock was not granted
+_AGAIN: Final = 0.05  # seconds
+_STUBBORN: Final = 100  # SIGKILL attempts before an error is logged
 
 
 class _Event(Enum):
@@ -43,22 +43,22 @@ class _Event(Enum):
 
 
 class _Ended(Exception):
-    """Before there was a command. ``args[0]`` is the exit status."""
+    """The run ended before the command started. ``args[0]`` is the exit status."""
 
 
 def _safe_for(hold: Hold) -> float:
-    """Seconds until the command must be terminated, unless a heartbeat extends the lease."""
+    """Return the seconds until the command must be terminated, unless a heartbeat extends the lease."""
     return hold.grant.remaining() - hold.session_timeout * (_TO_TIDY_UP + _TO_DIE)
 
 
 class Keeper:
-    """One turn: waits for the lock, runs the command, and gives the lock back."""
+    """One run of the command: acquires the lock, runs the command and releases the lock."""
 
     def __init__(self, words: list[str], front: Front, front_is_alive: int) -> None:
-        """``front_is_alive``: a pipe that is closed when the front exits."""
+        """``launcher_pipe`` is a file descriptor that reaches EOF when the launcher exits."""
         group = os.getpgrp()
-        os.setpgid(0, 0)  # a terminal's signals go to the front, which may be stopped by them
-        rename("lock-keeper", f"keeper of a lock for {words[0]}")  # whoever kills all "zkfence" leaves it to end them
+        os.setpgid(0, 0)  # terminal signals must go to the launcher and must not stop this process
+        rename("lock-keeper", f"keeper of a lock for {words[0]}")  # survive `killall zkfence`
         adopt_orphans()
         self._command = Command(words, front.mask)
         self._terminal = Terminal(self._command, group)
@@ -69,7 +69,7 @@ class Keeper:
         self._events: SimpleQueue[int | _Event | Hold | BaseException] = SimpleQueue()
 
     def run(self, wish: Wish, *, pause: float) -> int:
-        """The exit status. ``pause``: seconds before it begins."""
+        """Wait ``delay`` seconds, run the command under the lock, and return the exit status."""
         for source in (self._hear_signals, self._hear_front):
             threading.Thread(target=source, daemon=True).start()
         try:
@@ -80,7 +80,7 @@ class Keeper:
             return int(ended.args[0])
         try:
             status = self._attend(hold, wish)
-        finally:  # also before an unexpected error is reported
+        finally:  # kill the command before an unexpected error is reported
             self._watchdog.command_runs = False
             self._end_everybody(hold)
         self._terminal.take_back()
@@ -92,7 +92,7 @@ class Keeper:
             _log.error("%s: %s", type(error).__name__, error)
         return LOST if status is None else status
 
-    # --- what happens ---------------------------------------------------------------------------------------------
+    # --- event sources --------------------------------------------------------------------------------------------
 
     def _hear_signals(self) -> None:
         while True:
@@ -135,7 +135,7 @@ class Keeper:
                 self._check(self._next(None))
 
     def _check(self, event: object) -> None:
-        """Raise `_Ended` if that is the end of the waiting."""
+        """Handle an event while waiting for the lock. Raise `_Aborted` if it ends the wait."""
         if event is _Event.FRONT_ENDED:
             raise _Ended(FAILED)
         if isinstance(event, int) and event in self._front.shutdown.signals:
@@ -143,7 +143,7 @@ class Keeper:
         if isinstance(event, int) and event in {*SUSPENDING, signal.SIGCONT}:
             self._suspended = event in SUSPENDING
         if isinstance(event, LockTimeout) and not isinstance(event, NotConnected):
-            if event.timeout:  # who does not wait takes it as it comes, and cron would send a mail
+            if event.timeout:  # stay silent with --no-wait: a busy lock is expected, and cron emails any output
                 _log.error("%s", event)
             raise _Ended(NOT_GRANTED)
         if isinstance(event, MissingChroot):
@@ -152,13 +152,13 @@ class Keeper:
             _log.error("%s: %s", type(event).__name__, event)
             raise _Ended(FAILED)
 
-    # --- with the lock --------------------------------------------------------------------------------------------
+    # --- while the lock is held -----------------------------------------------------------------------------------
 
     def _attend(self, hold: Hold, wish: Wish) -> int | None:
         """Start the command, and wait until it exits or must be terminated. Returns ``None`` if the lock is lost."""
         hold.grant.on_lost(lambda _: self._events.put(_Event.LOST))
         disconnect(self._front.pipes)
-        if _safe_for(hold) > 0:  # a claim may have taken long
+        if _safe_for(hold) > 0:  # a slow claim may have used up the lease
             self._front.turn = Turn.STARTED
             self._front.report(running=True)
             self._watchdog.command_runs = True
@@ -190,8 +190,9 @@ class Keeper:
             self._command.send(signum)
 
     def _await_background(self, hold: Hold, status: int) -> int | None:
-        """Let processes such as the ``gzip`` of ``exec > >(gzip > log)`` finish: shells do not wait for them. Returns
-        the command's ``status``, unless a shutdown or the loss of the lock interrupts them."""
+        """Wait for background processes, such as the ``gzip`` of ``exec > >(gzip > log)``, which shells do not wait
+        for. Return the command's ``status``, unless a shutdown or the loss of the lock interrupts them.
+        """
         if self._front.shutdown.is_requested():
             return status
         self._hold_until(hold, time.monotonic() + _BACKGROUND_GRACE, done=lambda: not running_names())
@@ -214,11 +215,11 @@ class Keeper:
             self._next(left)
 
     def _end_everybody(self, hold: Hold) -> None:
-        """When this returns, nothing that the command has started is alive."""
+        """Terminate the command and all its descendants, and wait until they have exited."""
         timeout = hold.session_timeout
         tidy_until = time.monotonic() + timeout * _TO_TIDY_UP
         self._command.send_to_all(signal.SIGTERM)
-        self._command.send_to_all(signal.SIGCONT)  # what is stopped would not hear it
+        self._command.send_to_all(signal.SIGCONT)  # a stopped process cannot handle SIGTERM
         killed = 0
         while True:
             list(reap())

@@ -1,4 +1,4 @@
-"""What a command starts, and its certain end."""
+"""Starts the command, and tracks and signals its descendants."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from typing import Final, NoReturn
 NOT_STARTED: Final = 126
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
-_FIRST_ARGUMENT: Final = 45  # of the fields in /proc/self/stat behind the name: where the arguments begin in memory
+_FIRST_ARGUMENT: Final = 45  # index of arg_start among the fields of /proc/self/stat after the name
 
 
 def _prctl(option: int, value: int) -> None:
@@ -27,12 +27,12 @@ def _prctl(option: int, value: int) -> None:
 
 
 def adopt_orphans() -> None:
-    """Become the parent of every process below whose own parent ends, so that none gets out of sight (Linux)."""
+    """Become a subreaper, so that orphaned descendants can still be found (Linux only)."""
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
 def rename(name: str, title: str) -> None:
-    """What ``ps`` shows, and what ``killall`` and ``pkill -f`` look for (Linux)."""
+    """Set the process name and title that ``ps``, ``killall`` and ``pkill -f`` see (Linux only)."""
     if sys.platform == "linux":
         Path("/proc/self/comm").write_text(name)
         fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
@@ -41,17 +41,17 @@ def rename(name: str, title: str) -> None:
 
 
 def inherited_pipes() -> list[int]:
-    """The pipes and sockets that the command inherits, except stderr, which is needed for messages."""
+    """Return the pipes and sockets that the command inherits, except stderr, which is needed for messages."""
     found = []
     for entry in Path("/dev/fd").glob("*"):
-        with contextlib.suppress(OSError):  # the descriptor of this listing
+        with contextlib.suppress(OSError):  # the descriptor used for this listing is already closed
             if (fd := int(entry.name)) != 2 and os.get_inheritable(fd) and (entry.is_fifo() or entry.is_socket()):
                 found.append(fd)
     return found
 
 
 def disconnect(pipes: Iterable[int]) -> None:
-    """Drop this process's copies, so that the other end notices when the command closes its own."""
+    """Close this process's copies of ``pipes``, so that the peer sees EOF when the command closes its copies."""
     null = os.open(os.devnull, os.O_RDWR)
     for fd in pipes:
         os.dup2(null, fd)
@@ -59,18 +59,19 @@ def disconnect(pipes: Iterable[int]) -> None:
 
 
 def reap() -> Iterator[tuple[int, int]]:
-    """The children that have ended or stopped since the last call, each with its status as ``os.waitpid`` gives it."""
+    """Yield the pid and wait status of each child that has exited or stopped since the last call."""
     with contextlib.suppress(ChildProcessError):
         while (found := os.waitpid(-1, os.WNOHANG | os.WUNTRACED)) != (0, 0):
             yield found
 
 
 def descendants(but: Set[int] = frozenset()) -> set[int]:
-    """All processes that this one has started, and they in turn, without those of ``but`` and theirs; also what has
-    ended and was not waited for. Nobody where there is no ``/proc``."""
+    """Return the pids of all descendants, including zombies, except the subtrees of ``exclude``. The result is empty
+    on systems without ``/proc``.
+    """
     children = defaultdict(set)
     for entry in Path("/proc").glob("[0-9]*/stat"):
-        with contextlib.suppress(OSError):  # it has ended meanwhile
+        with contextlib.suppress(OSError):  # the process has just exited
             parent = entry.read_text(errors="replace").rpartition(")")[2].split()[1]
             children[int(parent)].add(int(entry.parent.name))
     found, unseen = set[int](), {os.getpid()}
@@ -85,7 +86,7 @@ def running_names() -> list[str]:
     list(reap())
     names = set()
     for pid in descendants():
-        with contextlib.suppress(OSError):  # it has just exited
+        with contextlib.suppress(OSError):  # the process has just exited
             names.add(Path(f"/proc/{pid}/comm").read_text(errors="replace").strip())
     return sorted(names)
 
@@ -97,34 +98,34 @@ def signal_each(pids: Iterable[int], signum: int) -> None:
 
 
 class Command:
-    """The command's process, which begins as a fork that waits until the lock is held: a process that has threads by
-    then could not fork safely.
+    """The command's process. It is forked before any thread starts, when forking is still safe, and waits until the
+    lock is held before it executes the command.
 
-    It leads a process group of its own, and is killed when this process is (Linux).
+    It leads a new process group, and on Linux it is killed when this process dies.
     """
 
     def __init__(self, words: list[str], mask: Iterable[int]) -> None:
-        """``mask``: the signals that the command is to have blocked."""
+        """Fork the process. ``mask`` is the signal mask for the command."""
         go, self._go = os.pipe()
         self.pid = os.fork()
         if self.pid == 0:
             os.close(self._go)
             _wait_and_become(words, go, mask)
         os.close(go)
-        with contextlib.suppress(PermissionError):  # it has done so itself, and is the command already
+        with contextlib.suppress(PermissionError):  # the child has already called setpgid and exec
             os.setpgid(self.pid, self.pid)
 
     def start(self, environment: dict[str, str]) -> None:
-        with contextlib.suppress(BrokenPipeError), os.fdopen(self._go, "w") as pipe:  # somebody has killed it
+        with contextlib.suppress(BrokenPipeError), os.fdopen(self._go, "w") as pipe:  # the child was killed
             json.dump(environment, pipe)
 
     def send(self, signum: int) -> None:
-        """To the whole group, as a terminal does."""
+        """Send a signal to the command's process group, as a terminal does."""
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(self.pid, signum)
 
     def send_to_all(self, signum: int) -> bool:
-        """To the group, and to what its processes have started outside of it. ``False``: nobody is left."""
+        """Send a signal to the process group and to descendants outside it. Return whether any process remains."""
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(self.pid, signum)
             if sys.platform != "linux":
@@ -151,9 +152,9 @@ def _wait_and_become(words: list[str], go: int, mask: Iterable[int]) -> NoReturn
             os._exit(0)
         variables = json.loads(environment)
         os.environ.update(variables)
-        if "LISTEN_PID" in variables:  # newer systemd versions also name the front in this optional variable
+        if "LISTEN_PID" in variables:  # newer systemd versions also identify the launcher in LISTEN_PIDFDID
             os.environ.pop("LISTEN_PIDFDID", None)
-        for signum in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
+        for signum in (signal.SIGPIPE, signal.SIGXFSZ):  # undo Python's SIG_IGN, which exec would preserve
             signal.signal(signum, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         _execute(words)
@@ -166,9 +167,9 @@ def _wait_and_become(words: list[str], go: int, mask: Iterable[int]) -> NoReturn
 
 def _execute(words: list[str]) -> None:
     try:
-        os.execvp(words[0], words)  # noqa: S606  # it has no shell on purpose
+        os.execvp(words[0], words)  # noqa: S606  # deliberately without a shell
     except OSError as error:
         if error.errno != errno.ENOEXEC:
             raise
-        # A script without a first line that says what runs it. Shells do the same.
+        # Run a script without a shebang line with sh, as shells do.
         os.execv("/bin/sh", ["sh", shutil.which(words[0]) or words[0], *words[1:]])  # noqa: S606

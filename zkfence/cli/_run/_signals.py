@@ -1,4 +1,4 @@
-"""Which signals are forwarded, and which request a shutdown."""
+"""The signals that ``zkfence run`` forwards, and the detection of shutdown requests."""
 
 from __future__ import annotations
 
@@ -30,5 +30,8 @@ class Shutdown:
             self._until = max(self._until, time.monotonic() + _SHUTDOWN_WINDOW.get(signum, _DEFAULT_WINDOW))
 
     def is_requested(self, *, lock_lost: bool = False) -> bool:
-        """Call after the command has exited. After a lock loss, its exit says nothing about what a signal meant."""
+        """Return whether a shutdown was requested. Call this after the command has exited.
+
+        After a lock loss, only SIGTERM and SIGINT count, because the exit was not caused by the signal.
+        """
         return self._until == math.inf if lock_lost else time.monotonic() < self._until

@@ -1,4 +1,4 @@
-"""systemd's socket activation and watchdog, which address the process that systemd has started."""
+"""Passes systemd's socket activation and watchdog on from the launcher to the command."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ _PINGS_PER_TIMEOUT: Final = 4
 
 
 def handed_over(front: int, command: int) -> dict[str, str]:
-    """The variables that name the front, for the command: a service ignores its sockets and watchdog otherwise."""
+    """Return systemd's PID variables with the command's pid, without which it ignores its sockets and watchdog."""
     return {name: str(command) for name in ("LISTEN_PID", "WATCHDOG_PID") if os.environ.get(name) == str(front)}
 
 
 class Watchdog:
-    """Keeps systemd from killing a service whose command is not running, such as a standby."""
+    """Sends watchdog pings while the command is not running, so that systemd does not kill a standby."""
 
     def __init__(self, front: int) -> None:
-        self.command_runs = False  # then its own pings count, so that systemd notices if it hangs
+        self.command_runs = False  # a running command sends the pings, so that systemd detects a hang
         address, timeout = os.environ.get("NOTIFY_SOCKET"), os.environ.get("WATCHDOG_USEC", "")
         if address and timeout.isdecimal() and int(timeout) and os.environ.get("WATCHDOG_PID") in (None, str(front)):
             address = "\0" + address[1:] if address.startswith("@") else address

@@ -1,4 +1,4 @@
-"""Who reads from the terminal."""
+"""Job control: moves the terminal's foreground between the launcher and the command."""
 
 from __future__ import annotations
 
@@ -13,12 +13,14 @@ _WANTS_IT: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
 
 
 class Terminal:
-    """The command begins in the background, and gets the terminal when it wants to read: who is beside us in a pipeline
-    may want to, too. So a shell sees one job, which Ctrl-C and Ctrl-Z reach.
+    """The controlling terminal. The shell sees a single job, which Ctrl-C and Ctrl-Z reach.
+
+    The command starts in the background and gets the terminal on demand, because other processes in the pipeline may
+    need it too.
     """
 
     def __init__(self, command: Command, front: int) -> None:
-        """``front``: the front's process group, which the shell knows."""
+        """``launcher`` is the launcher's process group, which the shell treats as the job."""
         self._command, self._front = command, front
         self._wanted = False
         try:
@@ -27,13 +29,13 @@ class Terminal:
             self._tty = None
 
     def stopped(self, signum: int) -> bool:
-        """Handle a stop of the command. Returns whether it was resumed."""
+        """Handle the command being stopped by ``signum``, and return whether it was resumed."""
         if signum in _WANTS_IT and self._tty is not None:
             self._wanted = True
             if self._give():
                 self._command.send(signal.SIGCONT)
                 return True
-            os.killpg(self._front, signum)  # we are in the background ourselves
+            os.killpg(self._front, signum)  # the whole job is in the background, so stop it
         elif self.take_back():
             os.killpg(self._front, signal.SIGTSTP)
         return False
@@ -44,14 +46,14 @@ class Terminal:
         self._command.send(signal.SIGCONT)
 
     def take_back(self) -> bool:
-        """Tells whether the command had it."""
+        """Give the terminal back to the launcher, and return whether the command had it."""
         return self._hand_over(self._command.pid, self._front)
 
     def _give(self) -> bool:
         return self._hand_over(self._front, self._command.pid)
 
     def is_foreground(self, group: int | None = None) -> bool:
-        """Whether keyboard signals go to ``group``, by default the front's."""
+        """Return whether keyboard signals go to ``group``, by default the launcher's."""
         with contextlib.suppress(OSError):  # the terminal was closed
             return self._tty is not None and os.tcgetpgrp(self._tty) == (group or self._front)
         return False

@@ -41,9 +41,6 @@ Address = Annotated[
 
 
 def store_at(address: Address) -> Store:
-    """The store that ``address`` leads to: ``with store_at(address).open() as (receiver, where)``.
-
-    Raises `AddressError`, which says what to type.
-    """
+    """Return the adapter for the store at ``address``. Raises `AddressError` if the address is invalid."""
     with address_errors():
         return STORES.get(kind_of(address), GatewayStore)(address)

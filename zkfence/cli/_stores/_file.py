@@ -1,4 +1,4 @@
-"""Folders with plain files."""
+"""Command-line support for file stores."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class FileStore(Store):
 
     @property
     def _is_new(self) -> bool:
-        """A folder that no receiver has used yet."""
+        """Whether the directory exists but has never been opened by a receiver."""
         return self._folder.is_dir() and not (self._folder / _OURS).is_dir()
 
     def open(self, *, as_it_is: bool = False) -> AbstractContextManager[Opened]:
@@ -51,7 +51,7 @@ class FileStore(Store):
             pass
 
     def preview(self) -> AbstractContextManager[Opened]:
-        if self._is_new:  # it has no marks, and `instead` tells of the data
+        if self._is_new:  # a new store has no marks, and `describe_data` reports its files
             return nullcontext(Opened(MemoryReceiver(), str(self._folder)))
         return self.open(as_it_is=True)
 
@@ -59,7 +59,7 @@ class FileStore(Store):
     def _trial(self) -> Iterator[Opened]:
         with trial_in(self._folder) if self._is_new else nullcontext(self._folder) as folder:
             store = FileStore(str(folder))
-            store.url.options = self.url.options | {"durability": "asserted"}  # `inspect` reports the file system
+            store.url.options = self.url.options | {"durability": "asserted"}  # `inspect` checks the file system
             with store.open() as opened:
                 yield opened
 

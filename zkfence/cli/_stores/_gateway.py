@@ -1,4 +1,4 @@
-"""A store behind a gateway."""
+"""Command-line support for a store behind an HTTP gateway."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ class GatewayStore(Store):
     kind = "gateway"
 
     def inspect(self) -> Findings:
-        """The gateway checks the settings of its store."""
+        """Return an empty report, because the gateway checks its store's settings itself."""
         return Findings(self.url.where, {})

@@ -1,4 +1,4 @@
-"""Databases of MariaDB and MySQL."""
+"""Command-line support for MariaDB and MySQL."""
 
 from __future__ import annotations
 

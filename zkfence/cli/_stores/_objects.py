@@ -1,4 +1,4 @@
-"""Containers of Azure Blob Storage, buckets of Google Cloud Storage."""
+"""Command-line support for Azure Blob Storage and Google Cloud Storage."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class ObjectsStore(BucketStore):
     summary = "ObjectStoreReceiver: an Azure Blob Storage container or a Google Cloud Storage bucket."
     example = "az://my-container/reports"
 
-    def __init__(self, url: Url, endpoint: Endpoint = None) -> None:  # for the help of `Url`
+    def __init__(self, url: Url, endpoint: Endpoint = None) -> None:  # overridden for the help text of `Url`
         super().__init__(url, endpoint)
 
     def inspect(self) -> Findings:

@@ -1,4 +1,4 @@
-"""Databases of PostgreSQL."""
+"""Command-line support for PostgreSQL."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ._store import AddressError, Findings, Opened, Store, address_errors
 if TYPE_CHECKING:
     import psycopg
 
-_PATIENCE: Final = 10  # seconds for a connection
+_PATIENCE: Final = 10  # seconds
 _NO_TABLES: Final = "schema {} has no zkfence tables: run the SQL from `zkfence receiver postgres migration`"
 
 Url = Annotated[
@@ -58,7 +58,7 @@ class PostgresStore(Store):
 
     def open(self, *, as_it_is: bool = False) -> AbstractContextManager[Opened]:
         with self._connected() as connection:
-            self.url.where = _where(connection)  # the address may leave everything to PG* variables
+            self.url.where = _where(connection)  # the host and database may come from PG* variables
         return super().open(as_it_is=as_it_is)
 
     def inspect(self) -> Findings:
@@ -77,7 +77,7 @@ class PostgresStore(Store):
 
     @contextmanager
     def _connected(self) -> Iterator[psycopg.Connection]:
-        from zkfence_receivers import PostgresReceiver  # noqa: F401  # says which extra is missing
+        from zkfence_receivers import PostgresReceiver  # noqa: F401  # its ImportError names the missing extra
 
         import psycopg  # isort: skip
         from zkfence_receivers._postgres._connections import check_conninfo

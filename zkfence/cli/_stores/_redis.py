@@ -1,4 +1,4 @@
-"""Servers of Redis and Valkey, and clusters of them."""
+"""Command-line support for Redis and Valkey, including clusters."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def _described(survey: Survey) -> str:
 
 @contextmanager
 def _connected(store: RedisStore) -> Iterator[redis.Redis | RedisCluster]:
-    from zkfence_receivers import RedisReceiver  # first: it reports which extra is missing
+    from zkfence_receivers import RedisReceiver  # first, because its ImportError names the missing extra
     from zkfence_receivers._redis._errors import explain
 
     from redis.exceptions import RedisClusterException, RedisError  # isort: skip

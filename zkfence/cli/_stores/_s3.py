@@ -1,4 +1,4 @@
-"""Buckets of S3-style object stores."""
+"""Command-line support for S3 and compatible object stores."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Database files of SQLite."""
+"""Command-line support for SQLite."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import typer
 
 from ._store import AddressError, Findings, Opened, Store, absent, on_disk, trial_in
 
-_SOUND: Final = ((3, 44, 6), (3, 50, 7), (3, 51, 3))  # the first ones without the WAL-reset bug, in their lines
+_SOUND: Final = ((3, 44, 6), (3, 50, 7), (3, 51, 3))  # first release of each branch without the WAL-reset bug
 _UNSOUND: Final = (
     "SQLite {} can damage a database in rare cases when several connections write to it: "
     "https://sqlite.org/wal.html#walresetbug. Use 3.51.3 or later (or 3.50.7, 3.44.6), unless your distribution has "
@@ -74,7 +74,7 @@ class SqliteStore(Store):
         return found
 
     def _is_new(self) -> bool:
-        """A database without a receiver's tables. What is none, or not there, is for `open` to tell."""
+        """Return whether the file is a database without zkfence's tables. `open` reports a missing or invalid file."""
         import sqlite3
 
         try:

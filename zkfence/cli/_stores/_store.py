@@ -1,4 +1,4 @@
-"""Store: what the commands need from each kind of store."""
+"""The base class that adapts each kind of store to the commands, and its helpers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from zkfence_receivers._urls._parse import masked as masked
 
 
 class AddressError(Exception):
-    """An address that does not lead to a store. The message contains no secret."""
+    """The address is invalid, or its store cannot be opened. The message contains no secrets."""
 
 
 @contextmanager
@@ -31,7 +31,7 @@ def address_errors() -> Iterator[None]:
 
 
 class Opened(NamedTuple):
-    """``where``: the store for people, without passwords."""
+    """An open receiver. ``where`` describes the store for display, without passwords."""
 
     receiver: Receiver
     where: str
@@ -39,8 +39,9 @@ class Opened(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Findings:
-    """What `Store.check` has found out. ``problems`` make a store unsafe; ``unknown`` is what it did not let itself be
-    asked; ``hints`` are worth a thought; ``warnings`` are ways to lose data that depend on how clients use it."""
+    """The result of `StoreAdapter.check`. ``problems`` make the store unsafe, ``unknown`` lists what could not be
+    verified, ``warnings`` are data loss risks that depend on the clients, and ``hints`` are recommendations.
+    """
 
     where: str
     facts: dict[str, str]
@@ -51,11 +52,11 @@ class Findings:
 
 
 class Store(ABC):
-    """A store as people name it. The arguments of a subclass are those that its commands take: the address first, then
-    options, which all have defaults.
+    """A store given on the command line. A subclass's constructor parameters become those of its commands: the address
+    first, then options with defaults.
 
-    ``summary`` and ``example``, an address, are for the help. ``adopts``: the data of others that can be put under a
-    lock. ``protects``: whether it has protected tables. ``commands``: what only this kind of store has.
+    ``summary`` and the ``example`` address appear in the help. ``adopts`` describes the existing data that can be
+    adopted, ``protects`` is whether protected tables are supported, and ``commands`` are store-specific commands.
     """
 
     kind: ClassVar[str]
@@ -71,9 +72,9 @@ class Store(ABC):
         self._asserted = self.url.options.get("durability") == "asserted"
 
     def open(self, *, as_it_is: bool = False) -> AbstractContextManager[Opened]:
-        """Raises `AddressError`, `ImportError` if an extra is missing, and the receiver's errors.
+        """Open the store. Raises `AddressError`, `ImportError` if an extra is missing, and the receiver's errors.
 
-        ``as_it_is`` is for repairs: no store is created, and none is rejected for its settings.
+        ``unchecked`` is for repairs: no store is created, and none is rejected for its settings.
         """
         return self._open(as_it_is)
 
@@ -90,15 +91,15 @@ class Store(ABC):
         for_reading(self.url)
         return self.open(as_it_is=True)
 
-    def make(self) -> None:  # noqa: B027  # most have nothing to make
-        """Make a store of what is none yet, where a receiver does that by itself when it is first opened."""
+    def make(self) -> None:  # noqa: B027  # most stores need no initialization
+        """Initialize a new store, if its receiver would do so when first opened."""
 
     def preview(self) -> AbstractContextManager[Opened]:
-        """To look at what `open` finds after a `make`, without making it."""
+        """Open the store as it would be after `initialize`, without initializing it."""
         return self.open(as_it_is=True)
 
     def check(self) -> Findings:
-        """Inspect the settings, then try a claim. Raises what `open` raises."""
+        """Inspect the settings, then try a claim. Raises the same errors as `open`."""
         found = self.inspect()
         if self._asserted:
             found.unknown.append("the durability settings were not checked, because durability is asserted")
@@ -117,11 +118,11 @@ class Store(ABC):
         """Report on the store's settings. The docstring is the help of its ``check`` command."""
 
     def _trial(self) -> AbstractContextManager[Opened]:
-        """The receiver for the test claim."""
+        """Open the receiver for the test claim."""
         return self.open(as_it_is=True)
 
     def instead(self, resource: str) -> str | None:
-        """What ``resource`` has in the place of plain data, for people."""
+        """Describe the resource's data if the receiver cannot report its size, or return ``None``."""
         return None
 
 
@@ -145,7 +146,7 @@ def for_reading(url: StoreUrl) -> StoreUrl:
 
 
 def absent(path: Path) -> AddressError:
-    """The error for a store that does not exist."""
+    """Return the error for a store that does not exist."""
     parent = path.absolute().parent
     if not parent.is_dir():
         return AddressError(f"{path} does not exist, and neither does {parent}")
@@ -154,7 +155,7 @@ def absent(path: Path) -> AddressError:
 
 @contextmanager
 def trial_in(folder: Path) -> Iterator[Path]:
-    """A folder in that one, to try what its file system can do; it is gone afterwards. Raises `AddressError`."""
+    """Yield a temporary subdirectory for testing the file system. Raises `AddressError` if it cannot be created."""
     try:
         trial = TemporaryDirectory(prefix=".zkfence-check-", dir=folder)
     except OSError as error:
@@ -164,7 +165,7 @@ def trial_in(folder: Path) -> Iterator[Path]:
 
 
 def on_disk(path: Path, *, sqlite: bool, asserted: bool) -> Findings:
-    """Findings about the file system that ``path`` is on."""
+    """Check the file system that contains ``path``."""
     real = str(path.resolve())
     found = Findings(str(path), {"file" if sqlite else "folder": real})
     if kind := mount_of(real).kind:
