@@ -79,17 +79,17 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a reader waits for the reader in front",
-        {_queue.Queue._blockers_in: {"kind.compatible": "frozenset()"}},
+        {_queue.Queue._blockers_from_listing: {"kind.compatible": "frozenset()"}},
     ),
     Mutant(
         "waits for the one in front of its predecessor",
-        {_queue.Queue._blockers_in: {"nearest[-kind.capacity :]": "nearest[:-1]"}},
+        {_queue.Queue._blockers_from_listing: {"nearest[-kind.capacity :]": "nearest[:-1]"}},
     ),
     Mutant(
         "takes the predecessor's leaving for its turn",
         {
             _queue.Queue.run: {
-                "was_there = yield from self._wait_behind(blockers)": (
+                "wakeup = yield from self._wait_behind(blockers)": (
                     "yield from self._wait_behind(blockers); return (yield from self._grant())"
                 )
             }
@@ -111,7 +111,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "trusts a watermark from a deleted namespace",
-        {_queue.Queue._blockers_in: {", look.stat.czxid": ""}},
+        {_queue.Queue._blockers_from_stat: {", counter.stat.czxid": ""}},
     ),
     Mutant(
         "takes a lock that is not free",
@@ -132,8 +132,8 @@ MUTANTS: Final = (
     Mutant(
         "takes a place in line that it has lost",
         {
-            _queue.Queue._blockers_in: {
-                'if not look.order.has(attempt.path.rpartition("/")[2], self._number):': "if False:"
+            _queue.Queue._blockers_from_listing: {
+                'if not listing.order.has(attempt.path.rpartition("/")[2], self._number):': "if False:"
             }
         },
     ),
@@ -160,7 +160,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "does not look at older epochs",
-        {_queue.Queue._look: {"() if facts.older_epochs_empty else": "() if True else"}},
+        {_queue.Queue._read_snapshot: {"() if facts.older_epochs_empty else": "() if True else"}},
     ),
     Mutant(
         "a namespace that is made again has its old id",
@@ -207,7 +207,7 @@ MUTANTS: Final = (
     Mutant(
         "cache: a listing is trusted after the seal broke",
         {
-            _queue.Queue._look: {
+            _queue.Queue._read_snapshot: {
                 " and facts.is_sealed(self._session)": "",
                 "elif not facts.is_sealed(self._session):": "elif False:",
             }
@@ -219,7 +219,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "handoff: from a contender that was not first",
-        {_queue.Queue._is_handed_over: {" and self._is_next": ""}},
+        {_queue.Queue._is_handed_over: {" and blockers.is_only": ""}},
     ),
     Mutant(
         "handoff: on any event",
@@ -248,11 +248,11 @@ MUTANTS: Final = (
     ),
     Mutant(
         "handoff: counts a predecessor that may have left",
-        {_queue.Queue._blockers_in: {" and front not in self._watched": ""}},
+        {_queue.Queue._blockers_from_stat: {" and path not in self._watched": ""}},
     ),
     Mutant(
         "handoff: to a deleted node",
-        {vars(_queue.Queue)["_inherits"].fget: {" and self._is_watched": ""}},
+        {_queue.Queue._wait_for: {" and self._is_watched": ""}},
     ),
     Mutant(
         "handoff: a downgrade looks like a release",

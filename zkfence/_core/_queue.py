@@ -1,4 +1,44 @@
-"""Queue: a contender's wait for its turn in one counter path."""
+"""Waiting in a lock's queue until no other contender blocks the grant.
+
+`Queue.run` starts once the contender's node exists, and moves through these states::
+
+      ┌────────┬──────────┬────────┐
+      ▼        │          │        │
+    READ ──► DECIDE ──► WATCH ──► WAIT
+               │                   │
+    no blocker └──────► PROVE ◄────┘ handoff
+                          └──► granted
+
+READ (`_read_snapshot`) takes a *snapshot* of the counter path: a `Listing` of its children, or only its `Node` (data
+and stat), whose size does not depend on the length of the queue. The contender's own node is confirmed *after* the
+snapshot. It therefore existed at that time, and contenders that join later queue behind it.
+
+DECIDE (`_blockers_from_listing`, `_blockers_from_stat`) finds the `Blockers`.
+
+- No blockers: go to PROVE. The exception is the first snapshot, which was sent with the create. It does not confirm
+  the own node, so go to READ.
+- A `Node` is inconclusive: go to READ, for a listing.
+- Blockers: go to WATCH. A non-blocking acquisition raises `WouldBlock` instead, but only on the evidence of a listing.
+
+WATCH (`_watch`) watches the blockers and the own node, but not the whole queue, to avoid a thundering herd. If a
+blocker no longer exists, the snapshot is outdated, so go to READ.
+
+WAIT (`_wait_for`) sleeps until a watched node or the connection changes. It then goes to READ, because a blocker may
+have given up while others remain ahead. The exception is a *handoff*, which goes to PROVE and saves a round trip: the
+events show that the last blocker has left and that the own node outlived it (`_is_handed_over`).
+
+PROVE (`_prove`) requires a recent quorum write, because a server that is partitioned from its leader still serves
+reads. Every state raises `StartOver` if it finds the own node deleted, and `SessionLost` if the session has expired.
+
+A `Node` has no names, so an exclusive contender in a long queue infers its `Predecessor`, which has its own states::
+
+    PRESUMED ──► DEPARTED    its watch fired, or it was not found
+    PRESUMED ──► UNKNOWN     it was not found and the watermark did not cover it, or `WouldBlock` needs evidence
+    DEPARTED ──► UNKNOWN     neither the watermark nor the child count shows that the contender is first
+    any      ──► PRESUMED    a listing gave its number
+
+docs/internals/protocol.md, "Acquiring a lock", states the rules and their rationale.
+"""
 
 from __future__ import annotations
 
@@ -11,14 +51,7 @@ from zkfence_receivers.words import Token
 from .._errors import ForeignNode, MixedKinds, WouldDeadlock
 from ._attempt import Attempt
 from ._cache import LockFacts
-from ._layout import (
-    allows_handoff,
-    contender_name,
-    counter_path,
-    epochs_in,
-    load_watermark,
-    sequence_of,
-)
+from ._layout import allows_handoff, contender_name, counter_path, epochs_in, load_watermark, sequence_of
 from ._operations import (
     Backoff,
     Check,
@@ -45,8 +78,8 @@ from ._operations import (
 from ._ordering import ContenderOrder
 from ._release import guid_of
 
-_MIN_LEASE_DIVISOR: Final = 3  # a grant starts with at least this share of the session timeout to live
-_CROWD: Final = 16  # a listing of so many contenders costs less than to do without one
+_MIN_LEASE_DIVISOR: Final = 3  # a grant starts with at least a third of the session timeout remaining
+_CROWD: Final = 16  # up to this queue length, a listing is cheaper than the reads that avoid it
 
 
 class Granted(NamedTuple):
@@ -57,60 +90,57 @@ class Granted(NamedTuple):
 
 
 class StartOver(Exception):
-    """The own node is gone, or what was remembered is not true any more: queue anew."""
+    """The contender's node was deleted or the cache is stale, so the acquisition must restart."""
 
 
 class WouldBlock(Exception):
-    """Somebody else has to leave first, and waiting is not wanted."""
+    """The lock is busy and the acquisition is non-blocking."""
 
 
 class Segment(NamedTuple):
-    """A part of the lock's whole line: those of one counter path whose numbers are lower than ``before``."""
+    """The part of a lock's queue that is in one counter path and has numbers below ``before``."""
 
     counter: str
     order: ContenderOrder
     before: int
 
-    def last(self, limit: int, ignored: Set[str]) -> list[str]:
-        """The paths of the last ones, up to so many; those with a prefix of ``beside`` do not count."""
-        return [f"{self.counter}/{each.name}" for each in self.order.ahead(self.before, limit, ignored)]
+
+class Predecessor(Enum):
+    """The state of the contender directly ahead, as far as it is known without a listing."""
+
+    PRESUMED = auto()  # its name can be computed from its number
+    DEPARTED = auto()  # it has probably left, and the watermark may show that all others have too
+    UNKNOWN = auto()  # the next snapshot must be a listing
 
 
-class Front(Enum):
-    """What is known of the contender right in front, while only the counter path's data and stat are looked at."""
+class Blockers(NamedTuple):
+    """The contenders of which one must leave before the lock can be granted. ``paths`` is empty if it can be now."""
 
-    NAMED = auto()  # its name follows from its number: the one before ours, or what the last listing said
-    GONE = auto()  # it is not there (any more): a watermark may say that nobody else is, else only a listing can
-    UNKNOWN = auto()  # only a listing can tell
+    paths: Sequence[str] = ()
+    is_only: bool = False  # no other contender can block, so a handoff is possible
+    second: str = ""  # the contender ahead of the blocker, whose departure may make a handoff possible
+
+
+class Wakeup(Enum):
+    """The outcome of waiting for the blockers."""
+
+    MISSING = auto()  # a blocker did not exist when the watch was set
+    RECHECK = auto()  # the queue may have changed
+    HANDOFF = auto()  # the lock can be granted without another read
 
 
 class Watched(NamedTuple):
-    """A contender ahead. ``hands_off``: its deletion event can be acted on without a read."""
+    """A watched contender. If ``hands_off`` is true, its deletion event can be trusted without a read."""
 
     czxid: int
     hands_off: bool
 
 
 class Queue:
-    """One contender in one counter path.
-
-    A *look* is a listing of the counter path, or for an exclusive contender its data and stat alone, which stay small
-    however many wait: an only child has nobody in front, a watermark says who is gone, and the predecessor's name is
-    known.
-
-    The own node is always seen *after* the look, and watched: so it was there at the look, and nobody who was in front
-    then can come back.
-    """
+    """The state machine of one waiting contender. See the module's docstring for its states."""
 
     def __init__(
-        self,
-        attempt: Attempt,
-        session: SessionView,
-        facts: LockFacts,
-        number: int,
-        *,
-        wait: bool,
-        ceiling: int,
+        self, attempt: Attempt, session: SessionView, facts: LockFacts, number: int, *, wait: bool, ceiling: int
     ) -> None:
         self._attempt = attempt
         self._session = session
@@ -119,111 +149,85 @@ class Queue:
         self._wait = wait
         self._ceiling = ceiling
         self._counter = attempt.counter
-        self._front = Front.NAMED
-        self._front_number = number - 1  # between it and the own number there is nobody
-        self._older: Sequence[Segment] = ()  # where somebody stands
-        self._watched: dict[str, Watched] = {}
-        self._watched_on = attempt.connection
-        self._length = 0  # of the queue at the last look
-        self._is_next = False  # the last look showed that only one contender can block
-        self._second = ""  # otherwise the one ahead of it, if any: its departure is the time to look again
-        self._is_heir = False
-        # A predecessor in this session reports its release directly.
+        # A predecessor in the same session reports its release directly, so it needs no handoff by event.
         self._expects_handoff = attempt.kind.capacity == 1 and not facts.prediction.is_alone
+        self._predecessor = Predecessor.PRESUMED
+        self._predecessor_number = number - 1  # no contender has a number between this one and `number`
+        self._length = 0  # the number of children in the last snapshot
+        self._older: Sequence[Segment] = ()  # the older epochs that had contenders at the last snapshot
+        self._watched: dict[str, Watched] = {}
+        self._watched_on = attempt.connection  # the connection on which those watches were set
 
-    def run(self, first_look: Node | None) -> Steps[Granted]:
-        """Wait until no contender blocks, and prove that the session is alive. ``first_look``: the read that followed
-        the create.
-
-        1. Presume that the predecessor has the previous number, and wait for it. If that is wrong, list the queue.
-        2. Grant on a confirmed look, after which the own node still existed, or on a handoff (`_inherits`).
-
-        Raises `StartOver`, `WouldWait`, `SessionLost`.
-        """
-        look: Node | Listing | None = first_look if self._facts.older_epochs_empty else None
+    def run(self, first_snapshot: Node | None) -> Steps[Granted]:
+        """Wait for the grant. ``first_snapshot`` is the read of the counter path that was sent with the create."""
+        snapshot: Node | Listing | None = first_snapshot if self._facts.older_epochs_empty else None
         if self._attempt.runners and self._wait:
             yield from self._check_runners()
         is_confirmed = False
         while True:
-            if look is None:
-                look = yield from self._look()
+            if snapshot is None:
+                snapshot = yield from self._read_snapshot()
                 is_confirmed = True
-            blockers = self._blockers_in(look)
+            self._length = snapshot.stat.numChildren
+            if isinstance(snapshot, Node):
+                is_listed, blockers = False, self._blockers_from_stat(snapshot)
+            else:
+                is_listed, blockers = True, self._blockers_from_listing(snapshot)
+            snapshot = None  # free the listing before waiting, or every waiter would retain one
             if blockers is None:
-                self._front = Front.UNKNOWN
-            elif not blockers:
+                self._predecessor = Predecessor.UNKNOWN
+            elif not blockers.paths:
                 if is_confirmed:
                     return (yield from self._grant())
             elif self._wait:
-                is_listed, look = isinstance(look, Listing), None  # a crowd that waits must not keep a listing each
-                was_there = yield from self._wait_behind(blockers)
-                if self._inherits:
+                wakeup = yield from self._wait_behind(blockers)
+                if wakeup is Wakeup.HANDOFF:
                     return (yield from self._grant())
-                if not was_there and not is_listed:
-                    self._front = Front.UNKNOWN  # this look's watermark was not enough
-            elif isinstance(look, Listing):
+                if wakeup is Wakeup.MISSING and not is_listed:
+                    self._predecessor = Predecessor.UNKNOWN
+            elif is_listed:
                 raise WouldBlock
             else:
-                self._front = Front.UNKNOWN  # who blocks is a guess
-            look = None
+                self._predecessor = Predecessor.UNKNOWN  # the presumed blocker may not exist
 
-    def _wait_behind(self, blockers: Sequence[str]) -> Steps[bool]:
-        """Wait for a change, if those who block are all still there; tells whether they were."""
-        self._is_heir = False
-        are_there = yield from self._watch(blockers)
-        if are_there:
-            second = self._second if self._watched[blockers[-1]].hands_off else ""
-            if not second or second in self._watched or self._length > _CROWD:  # otherwise the look is outdated
-                yield from self._wait_for(blockers, second)
-        self._front = Front.NAMED if blockers[-1] in self._watched else Front.GONE
-        return are_there
-
-    @property
-    def _inherits(self) -> bool:
-        """The only contender that blocked has left, and the own node was not deleted before it."""
-        return self._is_heir and self._is_watched and self._facts.older_epochs_empty
-
-    def _presumed(self, number: int) -> str:
-        return f"{self._counter}/{contender_name(self._attempt.kind.prefix, number)}"
-
-    # --- looking ------------------------------------------------------------------------------------------------
+    # --- READ -------------------------------------------------------------------------------------------------------
 
     @property
     def _is_watched(self) -> bool:
         return self._attempt.connection == self._session.connection
 
-    def _look(self) -> Steps[Node | Listing]:
-        """Look at the counter path, and at the own node behind it."""
+    def _read_snapshot(self) -> Steps[Node | Listing]:
+        """Read the counter path, and then the contender's own node unless the listing is enough to confirm it."""
         attempt, facts = self._attempt, self._facts
-        self._older = () if facts.older_epochs_empty else (yield from self._in_older_epochs())
+        self._older = () if facts.older_epochs_empty else (yield from self._read_older_epochs())
         lists = (
             not attempt.kind.is_exclusive
             or self._length <= _CROWD
             or not facts.older_epochs_empty
-            or self._front is Front.UNKNOWN
+            or self._predecessor is Predecessor.UNKNOWN
         )
         reads: list[Read] = [Children(self._counter, shared=True) if lists else Get(self._counter)]
         connection = self._session.connection
         if not (self._is_watched and lists and facts.is_sealed(self._session)):
             reads.append(Get(attempt.path, watch=True))
-        look, *own = yield from read(*reads)
-        if isinstance(look, NoNode):
+        snapshot, *own = yield from read(*reads)
+        if isinstance(snapshot, NoNode):
             raise StartOver
-        unwrap(look)
+        unwrap(snapshot)
         if own:
             self._check_own(own[0], connection)
-        elif not facts.is_sealed(self._session):  # the own name in the listing may be another client's node
-            return (yield from self._look())
-        return look  # type: ignore[no-any-return]
+        elif not facts.is_sealed(self._session):  # the listed name may now belong to another client's node
+            return (yield from self._read_snapshot())
+        return snapshot  # type: ignore[no-any-return]
 
     def _check_own(self, node: object, connection: int) -> None:
-        """The own node was read, and is watched since."""
+        """Record that the contender's own node is watched, or raise `StartOver` if it was deleted or replaced."""
         if isinstance(node, NoNode) or unwrap(node).stat.czxid != self._attempt.czxid:
-            raise StartOver  # gone, or somebody else's in a namespace that was made anew
+            raise StartOver
         self._attempt.connection = connection
 
-    def _in_older_epochs(self) -> Steps[Sequence[Segment]]:
-        """Those who still stand in older epochs of the lock, the first one first."""
+    def _read_older_epochs(self) -> Steps[Sequence[Segment]]:
+        """Return the lock's older counter paths that still have contenders, oldest first."""
         lock = self._attempt.lock_path
         (found,) = yield from read(Children(lock))
         if isinstance(found, NoNode):
@@ -239,50 +243,76 @@ class Queue:
         self._facts.older_epochs_empty = not older
         return older
 
-    # --- deciding -----------------------------------------------------------------------------------------------
-
-    def _blockers_in(self, look: Node | Listing) -> Sequence[str] | None:
-        """The paths of those of whom one has to leave before it is our turn; without names, who is presumed to.
-        ``None``: only a listing tells."""
-        attempt = self._attempt
-        kind = attempt.kind
-        self._length = look.stat.numChildren
-        if isinstance(look, Node):
-            gone = load_watermark(look.data, look.stat.czxid)
-            if self._length == 1 or gone >= self._front_number:
-                return ()
-            if self._front is not Front.NAMED or not kind.is_exclusive:
-                return None
-            front = self._presumed(self._front_number)
-            # The other one of two children is the predecessor only if that is found after this look.
-            self._is_next = gone == self._front_number - 1 or (self._length == 2 and front not in self._watched)
-            self._second = "" if self._is_next else self._presumed(self._front_number - 1)
-            return [front]
-        self._front = Front.NAMED
-        if not look.order.has(attempt.path.rpartition("/")[2], self._number):
+    def _check_runners(self) -> Steps[None]:
+        """Raise `WouldDeadlock` if every holder is an enclosing `zkfence run`, which exits only after this program."""
+        attempt, capacity = self._attempt, self._attempt.kind.capacity
+        older = yield from self._read_older_epochs()
+        (listing,) = yield from read(Children(self._counter, shared=True))
+        if isinstance(listing, NoNode):
             raise StartOver
-        for predecessor in look.order.ahead(self._number, 1):
-            self._front_number = predecessor.number
-        ahead = (*self._older, Segment(self._counter, look.order, self._number))
-        for stranger in _last(ahead, 1, kind.family):
-            raise MixedKinds(attempt.lock_name, stranger)
+        ahead = (*older, Segment(self._counter, unwrap(listing).order, self._number))
+        holders = _last(ahead, self._ceiling, frozenset())[:capacity]
+        nodes = yield from read_many([Get(path) for path in holders])
+        if sum(isinstance(node, Node) and guid_of(node.data) in attempt.runners for node in nodes) == capacity:
+            token = Token.of(self._facts.epoch, sequence_of(holders[0])).dotted
+            advice = "an enclosing `zkfence run` holds this lock, so do not acquire it again in the command"
+            raise WouldDeadlock(attempt.lock_name, f"token {token}", advice)
+
+    # --- DECIDE -----------------------------------------------------------------------------------------------------
+
+    def _blockers_from_stat(self, counter: Node) -> Blockers | None:
+        """Infer the blocker from the child count and the watermark. Return ``None`` if a listing is needed."""
+        watermark, number = load_watermark(counter.data, counter.stat.czxid), self._predecessor_number
+        if self._length == 1 or watermark >= number:
+            return Blockers()
+        if self._predecessor is not Predecessor.PRESUMED or not self._attempt.kind.is_exclusive:
+            return None
+        path = self._presumed_path(number)
+        # With two children, the other one is the predecessor only if a watch set after this snapshot finds it.
+        is_only = watermark == number - 1 or (self._length == 2 and path not in self._watched)
+        return Blockers([path], is_only, "" if is_only else self._presumed_path(number - 1))
+
+    def _presumed_path(self, number: int) -> str:
+        return f"{self._counter}/{contender_name(self._attempt.kind.prefix, number)}"
+
+    def _blockers_from_listing(self, listing: Listing) -> Blockers:
+        """Return the blockers in this and older epochs. Raises `MixedKinds` for a contender of another lock type."""
+        attempt, kind = self._attempt, self._attempt.kind
+        self._predecessor = Predecessor.PRESUMED
+        if not listing.order.has(attempt.path.rpartition("/")[2], self._number):
+            raise StartOver
+        for predecessor in listing.order.ahead(self._number, 1):
+            self._predecessor_number = predecessor.number
+        ahead = (*self._older, Segment(self._counter, listing.order, self._number))
+        for foreign in _last(ahead, 1, kind.family):
+            raise MixedKinds(attempt.lock_name, foreign)
         nearest = _last(ahead, kind.capacity + 1, kind.compatible)
-        blockers = nearest[-kind.capacity :]
-        self._is_next = len(nearest) == 1
-        self._second = nearest[0] if kind.is_exclusive and len(nearest) == 2 else ""
-        return blockers if len(blockers) == kind.capacity else ()
+        paths = nearest[-kind.capacity :]
+        second = nearest[0] if kind.is_exclusive and len(nearest) == 2 else ""
+        return Blockers(paths, len(nearest) == 1, second) if len(paths) == kind.capacity else Blockers()
 
-    def _watch(self, blockers: Sequence[str]) -> Steps[bool]:
-        """Watch the own node and those who block. Tells whether they are all still there.
+    # --- WATCH and WAIT ---------------------------------------------------------------------------------------------
 
-        With get and not exists: a node that is not there leaves no watch behind.
-        """
+    def _wait_behind(self, blockers: Blockers) -> Steps[Wakeup]:
+        """Watch the blockers and, if they all still exist, wait for a change."""
+        nearest, wakeup = blockers.paths[-1], Wakeup.MISSING
+        if (yield from self._watch(blockers)):
+            second = blockers.second if self._watched[nearest].hands_off else ""
+            # If the second contender has already left, a short queue is listed again to enable the handoff.
+            is_outdated = second and second not in self._watched and self._length <= _CROWD
+            wakeup = Wakeup.RECHECK if is_outdated else (yield from self._wait_for(blockers, second))
+        self._predecessor = Predecessor.PRESUMED if nearest in self._watched else Predecessor.DEPARTED
+        return wakeup
+
+    def _watch(self, blockers: Blockers) -> Steps[bool]:
+        """Watch the blockers and the contender's own node. Return whether all blockers still exist."""
         connection, own_watched = self._session.connection, self._is_watched
         if self._watched_on != connection:
             self._watched, self._watched_on = {}, connection
         seal = self._facts.namespace.seal if self._expects_handoff else None
-        ahead = [*blockers, self._second] if seal and self._second else blockers
+        ahead = [*blockers.paths, blockers.second] if seal and blockers.second else blockers.paths
         paths = [path for path in ahead if path not in self._watched]
+        # Unlike Exists, Get leaves no watch on a missing node.
         reads = [Get(path, watch=True, under=seal) for path in paths]
         if not own_watched:
             reads.append(Get(self._attempt.path, watch=True))
@@ -294,48 +324,39 @@ class Queue:
                 continue
             owner = unwrap(node).stat.ephemeralOwner
             if not owner:
-                raise ForeignNode(path)  # no contender: it would never leave
-            # When the own session closes, all its nodes are deleted together.
+                raise ForeignNode(path)  # a persistent node would block the lock indefinitely
+            # A deletion in the same session may mean that the session is closing, which deletes the waiter's node too.
             hands_off = seal is not None and owner != self._attempt.session_id and allows_handoff(node.data)
             self._watched[path] = Watched(node.stat.czxid, hands_off)
-        return all(path in self._watched for path in blockers)
+        return all(path in self._watched for path in blockers.paths)
 
-    def _check_runners(self) -> Steps[None]:
-        """Raise `WouldDeadlock` if every holder is an enclosing `zkfence run`, which exits only after this program."""
-        attempt, places = self._attempt, self._attempt.kind.capacity
-        older = yield from self._in_older_epochs()
-        (listing,) = yield from read(Children(self._counter, shared=True))
-        if isinstance(listing, NoNode):
-            raise StartOver
-        ahead = (*older, Segment(self._counter, unwrap(listing).order, self._number))
-        holders = _last(ahead, self._ceiling, frozenset())[:places]
-        nodes = yield from read_many([Get(path) for path in holders])
-        if sum(isinstance(node, Node) and guid_of(node.data) in attempt.runners for node in nodes) == places:
-            token = Token.of(self._facts.epoch, sequence_of(holders[0])).dotted
-            advice = "an enclosing `zkfence run` holds this lock, so do not acquire it again in the command"
-            raise WouldDeadlock(attempt.lock_name, f"token {token}", advice)
-
-    def _wait_for(self, blockers: Sequence[str], second: str) -> Steps[None]:
-        """Wait for a change of a blocker, ``second``, the own node or the connection. Ignores other watches."""
-        awaited = {"", self._attempt.path, second, *blockers}
+    def _wait_for(self, blockers: Blockers, second: str) -> Steps[Wakeup]:
+        """Wait until a blocker, ``second``, the contender's own node or the connection changes."""
+        awaited = {"", self._attempt.path, second, *blockers.paths}  # the empty path stands for the connection
         fired: Set[str | Departure] = yield WaitChanged()
         while fired and awaited.isdisjoint(fired):
-            self._watched = {path: each for path, each in self._watched.items() if path not in fired}
+            self._forget_watches(fired)
             fired = yield WaitChanged()
-        self._is_heir = len(blockers) == 1 and self._is_handed_over(blockers[0], fired)
-        self._watched = {path: each for path, each in self._watched.items() if path not in fired}  # a watch fires once
+        is_handed_over = len(blockers.paths) == 1 and self._is_handed_over(blockers, fired)
+        self._forget_watches(fired)
         if self._attempt.path in fired:
             self._attempt.connection = None
+        is_handoff = is_handed_over and self._is_watched and self._facts.older_epochs_empty
+        return Wakeup.HANDOFF if is_handoff else Wakeup.RECHECK
 
-    def _is_handed_over(self, path: str, fired: Set[str | Departure]) -> bool:
-        """Whether the events prove that the blocker at ``path`` has left, and that it was the last one."""
+    def _forget_watches(self, fired: Set[str | Departure]) -> None:
+        self._watched = {path: each for path, each in self._watched.items() if path not in fired}
+
+    def _is_handed_over(self, blockers: Blockers, fired: Set[str | Departure]) -> bool:
+        """Return whether the events prove that the single blocker has left and that no other contender can block."""
+        (path,) = blockers.paths
         blocker, namespace = self._watched[path], self._facts.namespace
         if PastHolder(path, blocker.czxid, namespace.id) in fired:
             return True
         has_left = blocker.hands_off and Deleted(path, namespace.seal) in fired
-        return has_left and self._is_next and self._facts.is_sealed(self._session)
+        return has_left and blockers.is_only and self._facts.is_sealed(self._session)
 
-    # --- being granted ------------------------------------------------------------------------------------------
+    # --- PROVE ------------------------------------------------------------------------------------------------------
 
     def _grant(self) -> Steps[Granted]:
         yield from self._prove()
@@ -345,13 +366,10 @@ class Queue:
         return granted
 
     def _prove(self) -> Steps[None]:
-        """See to it that a quorum write of this session is young enough to build a grant on.
-
-        Reads prove nothing: a server that is cut off from its leader goes on answering them.
-        """
+        """Send quorum writes until the session's lease is long enough for a grant."""
         tries = 0
         while not is_proved(self._session):
-            if tries:  # the process stood still: one write is not enough then, but some more in half a tick are
+            if tries:  # after a process pause, only a further write half a tick later extends the lease
                 yield Backoff(tries)
             tries += 1
             replies = yield from send(Multi((Check(self._attempt.path),)))
@@ -363,21 +381,21 @@ class Queue:
 
 
 def grant(attempt: Attempt, session: SessionView, facts: LockFacts, number: int) -> Granted:
-    """Once nobody blocks and the session is proved. Raises `SessionLost`."""
+    """Build the grant, once no contender blocks and `is_proved` is true. Raises `SessionLost`."""
     if attempt.session_id != session.session_id:
-        raise SessionLost  # a server that lags may still show the node
+        raise SessionLost  # a lagging server may still show the expired session's node
     attempt.facts = facts
     return Granted(Token.of(facts.epoch, number), attempt, facts.namespace.id)
 
 
 def is_proved(session: SessionView) -> bool:
-    """A quorum write of this session is young enough to build a grant on."""
+    """Return whether a recent quorum write has left the session enough lease for a grant."""
     return session.remaining() >= session.session_timeout / _MIN_LEASE_DIVISOR
 
 
-def _last(order: Sequence[Segment], limit: int, ignored: Set[str]) -> Sequence[str]:
-    """The paths of the last ones in all of the line, the first one first: see `Stretch.last`."""
+def _last(segments: Sequence[Segment], limit: int, ignored: Set[str]) -> Sequence[str]:
+    """Return the paths of the last ``limit`` contenders in queue order, skipping those with ``ignored`` prefixes."""
     found: list[str] = []
-    for segment in reversed(order):
-        found[:0] = segment.last(limit - len(found), ignored)
+    for counter, order, before in reversed(segments):
+        found[:0] = [f"{counter}/{each.name}" for each in order.ahead(before, limit - len(found), ignored)]
     return found
