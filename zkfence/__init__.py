@@ -101,8 +101,8 @@ __all__ = [
     "retire_marks",
 ]
 
-# What needs kazoo is imported when it is asked for: everybody's pytest loads zkfence's plugin, and must neither wait
-# for kazoo nor have the ssl module imported before gevent could patch it.
+# Names that need kazoo are imported lazily. Every pytest run loads zkfence's plugin, which must not slow it down or
+# import the ssl module before gevent can patch it.
 _ON_KAZOO = {
     "Client": "._connect",
     "FencedLock": "._locks._lock",

@@ -1,4 +1,4 @@
-"""Pending: something that is awaited, or entered with ``async with``."""
+"""An awaitable that also supports ``async with``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ C = TypeVar("C", contravariant=True)
 
 
 class Leave(Protocol[C]):
-    """``__aexit__`` of the result."""
+    """The signature of the result's ``__aexit__`` method."""
 
     def __call__(
         self, result: C, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, /
@@ -39,7 +39,7 @@ class Pending(Coroutine[Any, Any, T], Generic[T]):
     ) -> None:
         await self._leave(self._result, kind, error, trace)
 
-    # A coroutine, so that asyncio.create_task and a TaskGroup take it.
+    # The coroutine protocol, required by asyncio.create_task and TaskGroup.
 
     def __await__(self) -> Generator[Any, Any, T]:
         return self._coroutine.__await__()

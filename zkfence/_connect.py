@@ -1,4 +1,4 @@
-"""`zkfence.connect`: a started client with which locks are fastest. Any other started KazooClient works too."""
+"""`zkfence.connect`, which returns a started client optimized for locks. Any other started KazooClient works too."""
 
 from __future__ import annotations
 
@@ -31,15 +31,15 @@ from ._session._session import Session
 
 __all__ = ["Client", "connect"]
 
-# kazoo's own pauses grow to a minute: a session of ten seconds would be lost although the servers are back. And they
-# double: the servers would be back after an election, and the clients after twice that time.
+# kazoo's default backoff doubles up to a minute. Clients would then take up to twice as long as a leader election to
+# reconnect, and a ten-second session could expire although the servers have recovered.
 _RECONNECT: Final = {"max_tries": -1, "delay": 0.1, "backoff": 1.3, "max_delay": 1.0}
 
 _CLOSED: Final = (
     "A server closes the connection immediately if it is not serving yet, if its TLS settings do not match the "
     "client's, or if this host has reached its maxClientCnxns limit."
 )
-_OTHER_NAMES: Final = {  # what KazooClient calls it: what connect() does
+_OTHER_NAMES: Final = {  # KazooClient's argument names, and their equivalents in connect()
     "auth_data": "auth",
     "sasl_options": "sasl",
     "timeout": "session_timeout",
@@ -119,7 +119,7 @@ def open_client(config: Config, ip: str = "", /, **options: Any) -> Client:
     """Like `connect`, with settings that are already loaded. ``ip`` selects one address of the host."""
     context = config.tls_context()
     options = {"connection_retry": _RECONNECT, "default_acl": config.acl, **options}
-    sasl = config.sasl and dict(config.sasl)  # kazoo modifies it
+    sasl = config.sasl and dict(config.sasl)  # copied because kazoo modifies it
     try:
         client = Client(
             config.hosts, config.session_timeout, tls=context, auth_data=config.auth, sasl_options=sasl, **options
@@ -129,7 +129,7 @@ def open_client(config: Config, ip: str = "", /, **options: Any) -> Client:
         raise
     client._zkfence_namespace = config.namespace
     client._configure(CredentialReloader(config, config.auth), ip)
-    Session.of(client)  # which sees when the session begins
+    Session.of(client)  # before start(), so that it observes the first connection
     try:
         client.start(timeout=config.connect_timeout)
     except (KazooTimeoutError, AuthFailedError, ConnectionLoss, SessionExpiredError) as error:
@@ -149,7 +149,7 @@ def open_client(config: Config, ip: str = "", /, **options: Any) -> Client:
 
 
 def _tries(failures: Mapping[str, Exception]) -> str:
-    """What the last try of each server has met, as the end of an error message."""
+    """Describe the last failure of each server, as a suffix for an error message."""
     met, hints = [], []
     for server, error in failures.items():
         why: BaseException = error.__context__ if isinstance(error.__context__, OSError) else error

@@ -1,4 +1,4 @@
-"""`zkfence.aio.connect`: a started client, without blocking the event loop."""
+"""`zkfence.aio.connect`, which starts a client without blocking the event loop."""
 
 from __future__ import annotations
 
@@ -58,12 +58,12 @@ async def _end(client: Client, *_: object) -> None:
 
 def _end_unwanted(connected: Future[Client]) -> None:
     if not connected.cancelled() and connected.exception() is None:
-        # In a thread of its own, for this may be the event loop's.
+        # Close the client in a new thread, because this callback may run in the event loop.
         threading.Thread(target=connected.result().__exit__, args=(None, None, None)).start()
 
 
 def _in_thread(function: Callable[[], T]) -> Future[T]:
-    """Not in the loop's own executor, for whose threads the end of the loop would wait."""
+    """Run ``function`` in a new thread. The loop's default executor would delay the loop's shutdown."""
     executor = ThreadPoolExecutor(1, thread_name_prefix="zkfence-connect")
     try:
         return executor.submit(function)

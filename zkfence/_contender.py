@@ -1,4 +1,4 @@
-"""Contender: one who holds a lock or waits for it, as people are shown it."""
+"""The public description of a lock holder or waiter."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ class Contender:
 
     holds: bool
     token: Token | None
-    """Its current or future token. ``None`` for a semaphore waiter, whose slot is not known yet."""
+    """The current or future token. ``None`` for a semaphore waiter, whose slot is not known yet."""
     holder: str
     """The GUID of the acquisition: ``grant.holder``."""
     mode: str
@@ -25,7 +25,7 @@ class Contender:
     """When the acquisition started, as a Unix timestamp from the contender's clock."""
     session_id: int
     path: str
-    """Its node. Deleting the node revokes the lock or the position in the queue."""
+    """The path of the contender's node. Deleting it revokes the lock or the position in the queue."""
     held_since: float | None = None
     """When the lock was granted, as a Unix timestamp from the holder's clock. ``None`` for a waiter, and until the
     holder publishes it, which takes between one second and a third of the session timeout.
@@ -35,5 +35,5 @@ class Contender:
     def described(self) -> str:
         """A description for use in messages."""
         info = f" ({self.info})" if self.info else ""
-        who = f"process {self.pid} on {self.host}{info}" if self.host else self.info  # a repair does not say more
+        who = f"process {self.pid} on {self.host}{info}" if self.host else self.info  # a repair's node has only info
         return f"{who}, token {self.token.dotted}" if self.token else who

@@ -27,7 +27,7 @@ _POLL: Final = 0.002  # seconds
 
 
 class BackgroundLogger(logging.Logger):
-    """Creates records on the calling thread, and passes them to ``target`` in the background."""
+    """A logger that creates records on the calling thread and passes them to ``target`` in the background."""
 
     def __init__(self, target: logging.Logger) -> None:
         super().__init__(target.name)
@@ -49,12 +49,12 @@ class BackgroundLogger(logging.Logger):
 
 
 def get_logger(name: str = "zkfence") -> logging.Logger:
-    """Use this instead of `logging.getLogger` in all code that can run while a lock is held."""
+    """Return a non-blocking logger. Use it instead of `logging.getLogger` in code that can run while a lock is held."""
     return BackgroundLogger(logging.getLogger(name))
 
 
 def in_background(logger: L) -> L:
-    """A non-blocking equivalent of a user's logger or adapter. Other logger-like objects are returned unchanged."""
+    """Return a non-blocking equivalent of a logger or adapter. Other logger-like objects are returned unchanged."""
     result: Any = logger
     if isinstance(logger, logging.Logger):
         result = BackgroundLogger(logger)
@@ -70,7 +70,7 @@ def flush_log(timeout: float = 1.0) -> None:
 
 
 class _Backlog:
-    """The queued records. `put` takes no lock, so it is safe in signal handlers and after an interrupt."""
+    """The queue of log records. `put` takes no lock, so it is safe in signal handlers and after an interrupt."""
 
     def __init__(self) -> None:
         self.reset()
@@ -78,7 +78,7 @@ class _Backlog:
     def reset(self) -> None:
         self._records: deque[tuple[Context, logging.Logger, logging.LogRecord]] = deque()
         self._draining = threading.Lock()
-        self._busy_since = math.inf  # with the current record
+        self._busy_since = math.inf  # when handling of the current record started
         self._dropped = 0
 
     def put(self, target: logging.Logger, record: logging.LogRecord) -> None:
@@ -91,7 +91,7 @@ class _Backlog:
     def flush(self, timeout: float) -> None:
         started = time.monotonic()
         self._start()
-        # A handler that is already stuck does not cost every caller another timeout.
+        # If a handler is already stuck, count the timeout from then, so that not every caller waits in full.
         while (self._records or self._draining.locked()) and time.monotonic() < min(
             started, self._busy_since
         ) + timeout:
@@ -107,7 +107,7 @@ class _Backlog:
                 threading.Thread(target=self._drain, name="zkfence-log", daemon=True).start()
 
     def _drain(self) -> None:
-        # Check again after the release: a record that was queued just before it has started no thread.
+        # Check again after releasing the lock, since a record queued just before that did not start a thread.
         while self._records and self._draining.acquire(blocking=False):
             try:
                 while self._records:

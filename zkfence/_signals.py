@@ -1,4 +1,4 @@
-"""A worker that is told to end gives its locks back first."""
+"""Graceful shutdown: releasing all locks when the process receives a termination signal."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ from ._logging import get_logger
 from ._session._session import Session
 
 _log: Final = get_logger()
-_GRACE_OF_SERVER: Final = 0.5  # seconds that a server has to confirm the end of a session
+_GRACE_OF_SERVER: Final = 0.5  # seconds to wait for the server to confirm that a session is closed
 _CLOSING: Final = 1.0  # seconds for all sessions to be closed
 _UNWINDING: Final = 1.0  # seconds for the last `finally` blocks
-_PAUSE: Final = 0.01  # seconds until a main thread that could not be interrupted is tried again
+_PAUSE: Final = 0.01  # seconds before retrying an interrupt that had to be postponed
 _TICK: Final = 0.2  # seconds; see `_Task._tick`
 
 
@@ -74,22 +74,22 @@ def exit_on_signals(*signals: signal.Signals, grace: Duration = 7.0, interrupt: 
 
 class _State(Enum):
     LISTENING = auto()
-    SIGNALLED = auto()  # a signal has come; the main thread may go on
-    UNWINDING = auto()  # it was interrupted, or has left the block by itself
-    HURRIED = auto()  # another signal has come
+    SIGNALLED = auto()  # a signal was received; the main thread is not interrupted yet
+    UNWINDING = auto()  # the main thread was interrupted, or has left the block
+    HURRIED = auto()  # a second signal was received
 
 
 class _Event(Enum):
-    """What the watchdog is told."""
+    """Messages for the watchdog thread."""
 
     SIGNALLED = auto()
-    POSTPONED = auto()  # the main thread could not be interrupted where it was
+    POSTPONED = auto()  # the main thread could not be interrupted at its current line
     HURRIED = auto()
-    LEFT = auto()  # the block was left without need to end
+    LEFT = auto()  # the block exited and the process keeps running
 
 
 class ExitOnSignals:
-    """What `exit_on_signals` returns; to be entered once."""
+    """The context manager returned by `exit_on_signals`. Enter it only once."""
 
     def __init__(self, signals: tuple[signal.Signals, ...], grace: float, interrupt: bool) -> None:
         self._signals = signals
@@ -97,16 +97,16 @@ class ExitOnSignals:
         self._interrupts = interrupt
         self._state = _State.LISTENING
         self._signal = signals[0]
-        self._hosted = False  # a host handles the signal, and decides when the process ends
+        self._hosted = False  # a framework handles the signal, and decides when the process exits
         self._interrupt_requested = False  # the next signal comes from the watchdog
         self._pid = os.getpid()
         self._before: dict[signal.Signals, Any] = {}
         self._stopping = threading.Event()
-        # The one thing a handler may use: it can have interrupted the very thread that has the lock of an event.
+        # SimpleQueue is safe in a signal handler. Event.set() could deadlock with the interrupted thread.
         self._events: SimpleQueue[_Event] = SimpleQueue()
         self._task: _Task | None = None
 
-    # --- the main thread ----------------------------------------------------------------------------------------
+    # --- main thread -------------------------------------------------------------------------------------------------
 
     def __enter__(self) -> threading.Event:
         self._install()
@@ -155,18 +155,18 @@ class ExitOnSignals:
                     signal.signal(signum, self._handle)
             self._closer = Closer()
             threading.Thread(target=self._watch, name="zkfence-keeper", daemon=True).start()
-        except BaseException:  # SIGKILL, say, which nobody can handle: the block is not entered, and so never left
+        except BaseException:  # for example for SIGKILL; __exit__ will not run, so restore the handlers here
             for signum, before in self._before.items():
                 if signal.getsignal(signum) == self._handle:
                     signal.signal(signum, before)
             raise
 
     def _must_end(self) -> bool:
-        """The block is being left; tells whether the process has to end."""
+        """Handle the end of the block, and return whether the process must exit."""
         if self._state is _State.LISTENING or self._hosted:
             for signum, before in self._before.items():
                 signal.signal(signum, before)
-        if self._state is _State.LISTENING or self._hosted:  # still: no signal can come any more
+        if self._state is _State.LISTENING or self._hosted:  # check again, now that no more signals can arrive
             self._events.put(_Event.LEFT)
             return False
         if self._state is _State.SIGNALLED:
@@ -205,12 +205,12 @@ class ExitOnSignals:
             self._signal = signal.Signals(signum)
             self._events.put(_Event.SIGNALLED)
             if not self._hosted:
-                atexit.register(self._close_at_exit)  # so late that it is called before kazoo stops its threads
+                atexit.register(self._close_at_exit)  # registered late, so it runs before kazoo stops its threads
             if self._task is not None:
                 self._task.tell()
 
     def _interrupt(self, frame: FrameType | None) -> None:
-        """End the block by an exception, at once or soon, unless it is being left already."""
+        """Raise SystemExit or cancel the task, now or shortly, unless the block is already exiting."""
         if self._state is not _State.SIGNALLED:
             return
         if _is_swallowed(frame) and self._task is None:
@@ -221,10 +221,10 @@ class ExitOnSignals:
             raise SystemExit(self._status)
         self._task.cancel()
 
-    # --- the watchdog's thread ------------------------------------------------------------------------------------
+    # --- watchdog thread ---------------------------------------------------------------------------------------------
 
     def _watch(self) -> None:
-        """See that the process ends in time, whatever the other threads do."""
+        """Enforce the grace period, regardless of what the other threads are doing."""
         if self._events.get() is _Event.LEFT:
             self._closer.cancel()
             return
@@ -247,7 +247,7 @@ class ExitOnSignals:
         os._exit(self._status)
 
     def _await_end(self, deadline: float) -> _Event | None:
-        """Wait for `HURRIED` or `LEFT`, until the deadline: then ``None``."""
+        """Wait for a `FORCED` or `LEFT` event and return it, or return ``None`` at the deadline."""
         while True:
             try:
                 event = self._events.get(timeout=max(0.0, deadline - time.monotonic()))
@@ -259,7 +259,7 @@ class ExitOnSignals:
             self._request_interrupt()
 
     def _request_interrupt(self) -> None:
-        """Let the handler interrupt the main thread, if that has not been done."""
+        """Signal the main thread so that the handler interrupts it, unless it was already interrupted."""
         main = threading.main_thread().ident
         if self._state is _State.SIGNALLED and main is not None:
             self._interrupt_requested = True
@@ -267,7 +267,7 @@ class ExitOnSignals:
 
 
 class _Task:
-    """The task that is in the ``async with`` block, for a signal handler, which may not touch it directly."""
+    """A signal-safe handle to the task that runs the ``async with`` block."""
 
     def __init__(self) -> None:
         task = asyncio.current_task()
@@ -279,8 +279,7 @@ class _Task:
         self.stopping = asyncio.Event()
 
     def _tick(self) -> None:
-        """Keep the loop from sleeping for long: Python runs no handler for a signal that comes just before the loop
-        falls asleep, until it wakes up."""
+        """Wake the loop periodically. A signal that arrives just before it sleeps is not handled until it wakes."""
         self._ticking = self._loop.call_later(_TICK, self._tick)
 
     def close(self) -> None:
@@ -294,20 +293,22 @@ class _Task:
         self._soon(self._task.cancel)
 
     def was_cancelled(self, error: BaseException) -> bool:
-        """Whether ``error`` is our cancellation, arrived."""
+        """Return whether ``error`` results from `cancel`, and if so, uncancel the task."""
         if not (self._cancelled and isinstance(error, asyncio.CancelledError)):
             return False
         self._task.uncancel()
         return True
 
     def _soon(self, call: Callable[[], object]) -> None:
-        with contextlib.suppress(RuntimeError):  # the loop is closed: nobody is left to be told
+        with contextlib.suppress(RuntimeError):  # the loop is already closed
             self._loop.call_soon_threadsafe(call)
 
 
 class Closer:
-    """A thread that waits until it is needed: a process that is about to end cannot start threads any more, and nobody
-    should have to wait for a client that takes long to stop because it has lost its servers."""
+    """A standby thread that closes all clients on request.
+
+    It starts early, since an exiting process cannot start threads. Callers can time out if a client is slow to stop.
+    """
 
     def __init__(self) -> None:
         self._wanted = threading.Event()
@@ -316,12 +317,12 @@ class Closer:
         threading.Thread(target=self._run, name="zkfence-closer", daemon=True).start()
 
     def close_sessions(self, within: float) -> None:
-        """Close the session of every client that a lock was made with; give up waiting after ``within`` seconds."""
+        """Close the session of every client that was used for a lock, waiting at most ``within`` seconds."""
         self._wanted.set()
         self._done.wait(within)
 
     def cancel(self) -> None:
-        """It is not needed; nothing is closed."""
+        """Stop the thread without closing any client."""
         self._cancelled = True
         self._wanted.set()
 
@@ -329,8 +330,8 @@ class Closer:
         self._wanted.wait()
         if self._cancelled:
             return
-        # First ask those that can be asked without waiting: one silent server must not keep the locks on the others.
-        # Then stop each of them, the connected ones first.
+        # Start all non-blocking closes first, so that one unresponsive server does not delay the release of other
+        # locks. Then stop each client, connected ones first.
         clients = [session.client for session in Session.all()]
         deadline = time.monotonic() + _GRACE_OF_SERVER
         asked = [client for client in clients if isinstance(client, Client) and client.ask_to_end(_GRACE_OF_SERVER)]
@@ -348,8 +349,10 @@ class Closer:
 
 
 def _is_swallowed(frame: FrameType | None) -> bool:
-    """Whether an exception that is raised here would not get through: Python ignores those of a ``__del__``, and kazoo,
-    while it wakes its connection, takes every one for a closed connection."""
+    """Return whether an exception raised in ``frame`` would be swallowed.
+
+    Python ignores exceptions in ``__del__``, and kazoo's ``_call`` reports any exception as a closed connection.
+    """
     while frame is not None:
         if frame.f_code.co_name == "__del__" or frame.f_code is KazooClient._call.__code__:
             return True
@@ -358,7 +361,7 @@ def _is_swallowed(frame: FrameType | None) -> bool:
 
 
 def _do_as_before(signum: int, before: Any, frame: FrameType | None) -> None:
-    """What a forked child does: it is not the process that this was asked for."""
+    """Apply the previous signal handler. Used in forked children, which do not inherit the graceful shutdown."""
     if callable(before):
         before(signum, frame)
     else:

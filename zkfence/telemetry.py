@@ -22,7 +22,8 @@ except ImportError as error:
 
 __all__ = ["start"]
 
-# Seconds. Locks are held for milliseconds and for hours; requests are as OpenTelemetry has them for databases.
+# Histogram buckets in seconds. Locks are held from milliseconds to hours; requests use OpenTelemetry's database
+# buckets.
 _OF_LOCKS: Final = (0.001, 0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
 _OF_REQUESTS: Final = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0)
 
@@ -67,7 +68,7 @@ class _Metrics:
     def __init__(self, meter: metrics.Meter, group: Callable[[str], str]) -> None:
         self._group = group
         self._open: dict[str, events.LockEvent] = {}  # the last event of each waiter and holder
-        os.register_at_fork(after_in_child=self.forget)  # it holds nothing
+        os.register_at_fork(after_in_child=self.forget)  # a forked child holds no locks
         self._waits = meter.create_histogram(
             "zkfence.lock.wait.duration",
             "s",
@@ -134,7 +135,7 @@ class _Metrics:
         return observe
 
     def forget(self) -> None:
-        """Nothing more will be heard of what is held."""
+        """Discard all tracked waiters and holders."""
         self._open.clear()
 
 
@@ -145,7 +146,7 @@ def _count_sessions(_: metrics.CallbackOptions) -> Iterable[metrics.Observation]
 
 
 class _Spans:
-    """Made when they are over. Each belongs to the span in which its caller was."""
+    """Creates a span when an operation completes, as a child of the span that was current in its caller."""
 
     def __init__(self, tracer: trace.Tracer) -> None:
         self._tracer = tracer

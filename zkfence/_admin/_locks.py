@@ -1,7 +1,4 @@
-"""Administration: who is in which lock, taking one away, removing names. What ``zkfence locks`` runs.
-
-No function here needs the lock object of anybody: a client and a name are enough.
-"""
+"""Listing locks, evicting holders and deleting idle locks. Implements ``zkfence locks``."""
 
 from __future__ import annotations
 
@@ -29,12 +26,12 @@ from .._locks._lock import ask
 from .._session._session import Session
 from ._repair import Progress, audit, in_batches, name_of, no_progress
 
-_NOW: Final = 2**63 - 1  # later than any transaction
+_NOW: Final = 2**63 - 1  # higher than any zxid
 
 
 @dataclass(frozen=True, slots=True)
 class LockInUse:
-    """A lock that somebody holds or waits for. A snapshot: ``holders`` is empty where it was changing hands."""
+    """A snapshot of a lock that has contenders. ``holders`` is empty if the lock was being handed over."""
 
     lock_name: str
     holders: Sequence[Contender]
@@ -43,7 +40,7 @@ class LockInUse:
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """``names`` is how many locks there are, in use or not, and ``denied`` how many of them may not be read."""
+    """The locks of a namespace. ``names`` counts all locks, including idle ones, and ``denied`` the unreadable ones."""
 
     names: int
     denied: int
@@ -53,11 +50,10 @@ class Overview:
 def overview(
     client: KazooClient, *, namespace: str | None = None, pattern: str = "*", on_progress: Progress = no_progress
 ) -> Overview:
-    """Who holds which lock, and how many wait for it; of the locks whose names fit the pattern (``report-*``).
+    """Return the holders and the number of waiters of each lock whose name matches ``pattern``, such as ``report-*``.
 
-    First comes the lock that keeps most others waiting, and of several the one that is held for longest.
-
-    Raises `NotConnected` if ZooKeeper does not answer within the session timeout, `NamespaceDamaged`.
+    Locks with the most waiters come first, and among those the longest held. Raises `NamespaceDamaged`, or
+    `NotConnected` if ZooKeeper does not respond within the session timeout.
     """
     session, layout = _session_of(client), Layout(namespace_of(client, namespace))
     names = denied = 0
@@ -76,14 +72,14 @@ def overview(
 
 
 def held_since(holder: Contender) -> float:
-    """In seconds since 1970. One that has not written it down yet has held for no longer than it has contended."""
+    """Return the Unix time of the grant, or the start of the acquisition if the holder has not published it yet."""
     return holder.since if holder.held_since is None else holder.held_since
 
 
 def line_of(client: KazooClient, lock_name: str, *, namespace: str | None = None) -> Sequence[Contender]:
-    """Who holds the lock and who waits for it, whatever its kind, in the order in which they are served.
+    """Return the holders and waiters of a lock of any kind, in queue order.
 
-    The name of a semaphore's slot, as in messages, stands for the semaphore. Raises `NotConnected`, `InvalidName`.
+    The name of a semaphore slot, as shown in messages, refers to its semaphore. Raises `NotConnected` or `InvalidName`.
     """
     session, layout = _session_of(client), Layout(namespace_of(client, namespace))
     name = _name_in_use(session, layout, lock_name)
@@ -91,13 +87,12 @@ def line_of(client: KazooClient, lock_name: str, *, namespace: str | None = None
 
 
 def break_lock(client: KazooClient, lock_name: str, expect: Token, *, namespace: str | None = None) -> Contender:
-    """Take the lock away from the one who holds it with the token ``expect``, and from nobody else.
+    """Evict the holder whose token is ``expect``, and return it.
 
-    The next one in line is served at once. The former holder is told (`Grant.lost`), if it is awake; what it still
-    writes is refused from the moment on at which the next one has claimed the resource.
+    The next waiter is granted the lock immediately. The evicted holder is notified through `Grant.lost` unless it is
+    paused, and its writes are rejected once the next holder has claimed the resource.
 
-    Returns the former holder. Raises `RepairRefused` where nobody holds with this token, `AccessDenied`,
-    `NotConnected`, `InvalidName`.
+    Raises `RepairRefused` if no holder has this token, `AccessDenied`, `NotConnected` or `InvalidName`.
     """
     session, layout = _session_of(client), Layout(namespace_of(client, namespace))
     name = _name_in_use(session, layout, lock_name)
@@ -132,7 +127,7 @@ def _name_in_use(session: Session, layout: Layout, lock_name: str) -> str:
 
 
 def holder_with(line: Sequence[Contender], lock_name: str, expect: Token) -> Contender:
-    """Raises `RepairRefused` where none of the line holds with this token."""
+    """Return the holder whose token is ``expect``. Raises `RepairRefused` if there is none."""
     holders = [each for each in line if each.holds]
     for each in holders:
         if each.token == expect:
@@ -143,15 +138,15 @@ def holder_with(line: Sequence[Contender], lock_name: str, expect: Token) -> Con
     )
 
 
-# --- names that nobody uses -------------------------------------------------------------------------------------
+# --- idle locks ------------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class IdleLocks:
-    """The locks of a namespace that nobody has used for a while: ``lock_names``, of ``names`` in all.
+    """The result of `find_idle`. ``lock_names`` lists the idle locks, and ``names`` counts all locks.
 
-    ``last`` is the transaction since which nobody has. Of the ``undated`` nothing in ZooKeeper tells how long ago it
-    was; ``oldest_undated`` has been idle for longest. The ``unreadable`` ones may or may not be idle.
+    No idle lock was used after the zxid ``last``. The idle time of ``undated`` locks cannot be derived from ZooKeeper;
+    ``oldest_undated`` is the least recently used of them. ``unreadable`` locks may or may not be idle.
     """
 
     namespace: str
@@ -165,7 +160,7 @@ class IdleLocks:
 
 @dataclass(frozen=True, slots=True)
 class Tidied:
-    """How many locks were ``removed``, and why others could not be, by name. The rest are in use again."""
+    """The result of `tidy`: the number of locks ``removed``, and errors by lock name. Other locks were used again."""
 
     removed: int
     refused: Mapping[str, LockError]
@@ -179,16 +174,16 @@ def find_idle(
     pattern: str = "*",
     on_progress: Progress = no_progress,
 ) -> IdleLocks:
-    """Which locks nobody is in, nor was for ``idle`` seconds. Changes nothing.
+    """Find the locks that have had no contenders for ``idle`` seconds, without changing anything.
 
-    None is among them that was used since. One that was not may be missing the first time: see `tidy`. Raises
-    `NotConnected`, `NamespaceDamaged`.
+    The result never includes a lock that was used since, but a first run may miss idle ones (see `tidy`). Raises
+    `NotConnected` or `NamespaceDamaged`.
     """
     session, layout = _session_of(client), Layout(namespace_of(client, namespace))
     dates = Dates(time() - idle)
     names = 0
     free: list[str] = []
-    last_used = array("q")  # of each free lock; a list of pairs would double the memory
+    last_used = array("q")  # one zxid per free lock; a list of pairs would double the memory
     unreadable = []
     for name, lock in _read_locks(session, layout, "*", on_progress):
         names += 1
@@ -207,12 +202,12 @@ def find_idle(
 
 
 def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = no_progress) -> Tidied:
-    """Remove what `find_idle` has found, but for locks that were used since. Workers may go on meanwhile.
+    """Remove the locks that `find_idle` found, unless they were used since. Workers can keep running.
 
-    A removed lock comes back when somebody uses it, with higher tokens, and then uses up one of the namespace's 2**32
-    epochs. Where the time of a last use is not known, this leaves a date in ZooKeeper, so that it is known next time.
+    A removed lock is recreated on its next use, with higher tokens, which consumes one of the namespace's 2**32 epochs.
+    If some locks are undated, this writes a timestamp to ZooKeeper so that the next run can date them.
 
-    Raises `NotConnected`, `NamespaceDamaged`. It may be interrupted, and run again.
+    Safe to interrupt and to repeat. Raises `NotConnected` or `NamespaceDamaged`.
     """
     session, layout = _session_of(client), Layout(found.namespace)
     if found.oldest_undated is not None:
@@ -231,7 +226,7 @@ def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = no_pr
     return Tidied(removed, refused)
 
 
-# --- asking -----------------------------------------------------------------------------------------------------
+# --- helpers ---------------------------------------------------------------------------------------------------------
 
 
 def _read_locks(

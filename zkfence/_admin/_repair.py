@@ -1,4 +1,4 @@
-"""Repair: a namespace goes on above a token that ZooKeeper has forgotten. What the command line's repairs run."""
+"""Raising a namespace's tokens above a given one after ZooKeeper has lost data. Implements the repair commands."""
 
 from __future__ import annotations
 
@@ -41,12 +41,12 @@ from .._session._inherited_acl import AclSource, with_acl
 from .._session._session import Session
 
 _log: Final = logging.getLogger("zkfence")
-_LEAST_SHARE: Final = 0.2  # seconds that each busy lock is waited for
+_LEAST_SHARE: Final = 0.2  # minimum wait for each busy lock, in seconds
 
 T = TypeVar("T")
 
 Progress = Callable[[int, int], object]
-"""Told how many locks of how many are done."""
+"""A progress callback, called with the number of processed locks and the total."""
 
 
 def no_progress(done: int, total: int) -> None:
@@ -54,7 +54,7 @@ def no_progress(done: int, total: int) -> None:
 
 
 def in_batches(names: Sequence[str], on_progress: Progress) -> Iterator[Sequence[str]]:
-    """Report progress after the caller has processed each batch."""
+    """Yield ``names`` in batches, and report progress after the caller has processed each one."""
     for start in range(0, len(names), BATCH):
         yield names[start : start + BATCH]
         on_progress(min(start + BATCH, len(names)), len(names))
@@ -62,7 +62,7 @@ def in_batches(names: Sequence[str], on_progress: Progress) -> Iterator[Sequence
 
 @dataclass(frozen=True, slots=True)
 class Remaining:
-    """A lock that is still to be raised. ``path`` is the node that keeps it from that, ``why`` is for people."""
+    """A lock that could not be raised yet. ``path`` is the blocking node, and ``why`` a human-readable reason."""
 
     lock_name: str
     path: str
@@ -71,12 +71,12 @@ class Remaining:
 
 @dataclass(frozen=True, slots=True)
 class Repair:
-    """What a repair has done; for a plan, what it would do.
+    """The result of a repair, or the expected result of a planned one.
 
-    ``above`` is the token that was asked for. ``former_id`` and ``former_epoch`` are what was found (``None``: there
-    was no namespace), ``namespace_id`` and ``epoch`` (the last one that counts as issued) what stands now. ``retired``
-    counts the locks whose next token is above because of this run. ``remaining`` keep their tokens until their
-    contenders have left and the repair was run once more. ``objections`` say why the plan is probably a mistake.
+    ``above`` is the requested token. ``former_id`` and ``former_epoch`` are the previous values, or ``None`` if the
+    namespace did not exist. ``namespace_id`` and ``epoch`` (the last one considered issued) are the new ones.
+    ``retired`` counts the locks that this run raised. ``remaining`` locks keep their tokens until their contenders have
+    left and the repair is repeated. ``objections`` are reasons why the plan is probably a mistake.
     """
 
     above: Token
@@ -105,7 +105,7 @@ def plan(
     namespace_id: str | None = None,
     on_progress: Progress = no_progress,
 ) -> Repair:
-    """What `repair` would do; changes nothing. Raises what it raises, but for objections, which are told."""
+    """Return what `repair` would do, without changing anything. Objections are returned instead of raised."""
     layout, session = Layout(namespace), _session_of(client, namespace_id)
     before = _run(session, lambda: survey(layout))
     after = raised(layout, before, above.epoch, namespace_id)
@@ -125,14 +125,14 @@ def repair(
     on_waiting: Callable[[Remaining], object] = lambda _: None,
     on_progress: Progress = no_progress,
 ) -> Repair:
-    """See to it that each lock's next token is larger than ``above``; with a ``namespace_id``, that stamps carry it.
+    """Ensure that every lock's next token is larger than ``above``, and optionally set the namespace's id.
 
-    Nothing is ever lowered, and nobody's lock is taken away: what is held is waited for, ``wait`` seconds in all, in
-    line; `Repair.remaining` tells what is left then. It may be interrupted, and run again, at any time, while workers
-    work. With a ``namespace_id``, the namespace is made where it is missing.
+    Nothing is lowered and no holder is evicted. The repair queues for busy locks, for ``wait`` seconds in total, and
+    reports those still busy in `Repair.remaining`. It is safe to interrupt and to repeat while workers are running.
+    With a ``namespace_id``, a missing namespace is created.
 
-    Raises `RepairRefused` where it would rather do harm (``force``: no matter), `EpochExhausted` where no epoch is
-    above, `NamespaceDamaged`, `AccessDenied`, `NotConnected`.
+    Raises `RepairRefused` if the repair is probably harmful (unless ``force``), `EpochExhausted` if there is no higher
+    epoch, `NamespaceDamaged`, `AccessDenied` or `NotConnected`.
     """
     layout, session = Layout(namespace), _session_of(client, namespace_id)
     before = _run(session, lambda: survey(layout))
@@ -145,7 +145,7 @@ def repair(
     busy: list[Remaining] = []
     remaining: list[Remaining] = []
     for node, each in obstructed.items():
-        is_lock = encode_component(each.lock_name) == node  # of a stranger's node there is no line to stand in
+        is_lock = encode_component(each.lock_name) == node  # a foreign node has no queue to join
         (busy if is_lock else remaining).append(each)
     deadline = session.now() + wait
     held: dict[str, Remaining] = {}
@@ -174,7 +174,7 @@ def repair(
 
 
 def audit(what: str, *values: object) -> None:
-    """Log what an operator has done, and who that was."""
+    """Log an operator's action with the user ID, process ID and host."""
     _log.warning(f"audit: {what}; by uid %d, pid %d on %s", *values, os.getuid(), os.getpid(), socket.gethostname())
 
 
@@ -215,7 +215,7 @@ def _report(
 
 
 def _run(session: Session, steps: Callable[[], Steps[T]], acl: AclSource = None) -> T:
-    """Run steps that may be begun anew, over the ends of sessions."""
+    """Run idempotent steps, and restart them if the session is lost."""
     while True:
         try:
             with Driver(session, None, acl) as driver:
@@ -249,7 +249,7 @@ def _retire_all(
 def _retire(
     session: Session, locks: Sequence[str], floor: int, *, look_only: bool = False
 ) -> list[Finding | Remaining]:
-    """One lock's trouble is told, and does not keep the others from being raised."""
+    """Retire the given locks. An error in one lock is returned as `Remaining` and does not affect the others."""
 
     def steps(lock: str) -> Steps[Finding | Remaining]:
         return (yield from _told(lock, (yield from retire(lock, floor, look_only=look_only))))
@@ -264,7 +264,7 @@ def _retire(
 def _retire_as_holder(
     session: Session, layout: Layout, busy: Remaining, floor: int, deadline: float
 ) -> Finding | Remaining:
-    """Stand in line for the lock, and retire it while it is held. ``busy`` again where that takes too long."""
+    """Acquire the lock and retire it while holding it. Return ``busy`` if the deadline passes first."""
     guid = fresh_id()
     # An operator's default_acl may not include the workers, which must be able to read this node.
     acl = session.inherited_acl(layout) or READ_ACL_UNSAFE
@@ -289,7 +289,7 @@ def _retire_as_holder(
     except BaseException:
         leave_later(session, [attempt])
         raise
-    if found is None:  # there was no line to stand in any more
+    if found is None:  # the lock's queue no longer exists
         return _retire(session, [lock], floor)[0]
     return found if isinstance(found, Remaining) else _run(session, partial(_told, lock, found))
 
@@ -316,7 +316,7 @@ def _when(since: float) -> str:
 
 
 def name_of(lock: str) -> str:
-    """The name of a lock, given its path or its node name."""
+    """Return the name of a lock, given its path or its node name."""
     component = lock.rpartition("/")[2]
     try:
         return decode_component(component)

@@ -71,7 +71,7 @@ def retire(
     on_locks: Callable[[int, int], object] = lambda done, total: None,
     on_marks: Callable[[int], object] = lambda done: None,
 ) -> Retirement:
-    """`retire_marks`, with reports of progress."""
+    """Like `retire_marks`, with progress callbacks."""
     if not isinstance(client, KazooClient):
         raise TypeError(f"client must be a KazooClient, as returned by zkfence.connect(), got {type(client).__name__}")
     if not isinstance(store, Receiver):

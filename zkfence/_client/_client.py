@@ -1,4 +1,4 @@
-"""The client that `zkfence.connect` returns: kazoo's, with a connection of ours."""
+"""The client that `zkfence.connect` returns: a KazooClient with zkfence's connection loop."""
 
 from __future__ import annotations
 
@@ -41,11 +41,11 @@ from ._session_timeout import Negotiation, follow
 
 _log: Final = get_logger()
 
-_GRACE: Final = 2.0  # seconds that a server has to confirm the end of a session
-_MARGIN: Final = 1.0  # and the client's own thread to notice
-_GRACE_AT_EXIT: Final = 1.0  # seconds that all servers together have when the process ends
+_GRACE: Final = 2.0  # seconds to wait for the server to confirm that the session is closed
+_MARGIN: Final = 1.0  # additional seconds to wait for the connection thread to exit
+_GRACE_AT_EXIT: Final = 1.0  # seconds, shared by all clients, at process exit
 
-# kazoo's client gives these a result of its own, and passes the answer on to that of the user.
+# For these requests, kazoo creates an internal result whose callback completes the user's result.
 _WRAPPED: Final = (Create, Create2, Sync)
 
 _REFUSALS: Final[dict[str, Callable[[], Exception]]] = {
@@ -96,7 +96,7 @@ class Client(KazooClient):
 
     @property
     def _failures(self) -> dict[str, Exception]:
-        """The last error of each server since the last connection."""
+        """The last error from each server since the last successful connection."""
         return self._connection.failures
 
     def _configure(self, credentials: CredentialReloader, pinned_ip: str) -> None:
@@ -126,7 +126,7 @@ class Client(KazooClient):
         finally:
             self.close()
 
-    # --- beginning ------------------------------------------------------------------------------------------------
+    # --- startup -----------------------------------------------------------------------------------------------------
 
     def start(self, timeout: float = 15.0) -> None:
         """Connect. Raises the handler's timeout exception after ``timeout`` seconds without success, and kazoo's
@@ -147,13 +147,15 @@ class Client(KazooClient):
             self._connection.start_timeout = math.inf
 
     def _first_answer(self, deadline: float) -> object:
-        """What is at the root. Only with an answer it is certain that the servers take this client: kazoo says that it
-        is connected, and authenticates then, and servers that want SASL refuse the first request without it."""
+        """Check that the servers accept this client, and return the stat of the root node.
+
+        kazoo reports CONNECTED before it authenticates, and servers that require SASL only reject the first request.
+        """
         while True:
             try:
-                with suppress(ConnectionLoss, ThrottledOpError):  # another server will do, or another moment
+                with suppress(ConnectionLoss, ThrottledOpError):  # transient errors: retry
                     return self.exists_async("/").get(timeout=max(deadline - time.monotonic(), 0))
-            except SessionExpiredError as error:  # after a pause or an outage; a new session will do
+            except SessionExpiredError as error:  # after a pause or an outage: retry in a new session
                 if isinstance(error, ConnectionClosedError) or not self._live.wait(max(deadline - time.monotonic(), 0)):
                     raise
 
@@ -165,14 +167,13 @@ class Client(KazooClient):
     # --- requests -------------------------------------------------------------------------------------------------
 
     def _call(self, request: Any, async_object: Any) -> bool | None:
-        """Put a request into the queue, as kazoo does. A signal handler may raise at any of these lines; kazoo's own
-        method would take that for the end of the connection."""
+        """Queue a request. Unlike kazoo's method, never mistake an exception from a signal handler for a disconnect."""
         if self._has_own_loop and type(request) in _WRAPPED and isinstance(async_object, Result):
             async_object.is_internal = True
         return None if self.call_all([(request, async_object)]) else False
 
     def call_all(self, calls: Sequence[tuple[Any, Any]]) -> bool:
-        """Queue several requests with their results, to be sent together. Returns whether they were accepted."""
+        """Queue several (request, result) pairs to be sent together. Return whether they were accepted."""
         refusal = _REFUSALS.get(self._state)
         if refusal is None:
             try:
@@ -183,9 +184,9 @@ class Client(KazooClient):
             refusal = _REFUSALS.get(self._state)
             if refusal is None:
                 return True
-            for call in calls:  # since the first look: whoever answers what is queued may have been there before
+            for call in calls:  # the state has just changed, and kazoo may already have failed the queued requests
                 with suppress(ValueError, IndexError):
-                    self._queue.remove(call)  # nor is it to be sent in the next session
+                    self._queue.remove(call)  # so that it is not sent in the next session
         _refuse(calls, refusal)
         return False
 
@@ -194,7 +195,7 @@ class Client(KazooClient):
         return isinstance(connection, Connection) and connection.send_now()
 
     def _wake_connection(self, requests: int = 1) -> bool:
-        """kazoo's own loop, the fallback, sends one request per byte."""
+        """Wake the connection thread, with one byte per request for kazoo's own loop. Return whether that worked."""
         wakeup = self._connection._write_sock
         if wakeup is None:
             return False
@@ -205,8 +206,10 @@ class Client(KazooClient):
         return True
 
     def _observe(self, on_response: Callable[[float], None], is_holding: Callable[[], bool]) -> bool:
-        """Report each response with the time at which its request was sent, and skip silent servers sooner while
-        ``is_holding``. Returns ``False`` with an unknown kazoo version, whose loop reports no responses."""
+        """Pass the send time of each completed request to ``on_response``, and fail over sooner while ``is_holding``.
+
+        Return ``False`` with an unknown kazoo version, whose loop does not report responses.
+        """
         connection = self._connection
         connection.is_holding = is_holding
         if isinstance(connection, Connection):
@@ -218,7 +221,7 @@ class Client(KazooClient):
         if self._connection.has_choice:
             self._call(_CONNECTION_DROP, None)
 
-    # --- ending ---------------------------------------------------------------------------------------------------
+    # --- shutdown ----------------------------------------------------------------------------------------------------
 
     def stop(self) -> None:
         """Close the session, which releases its locks immediately, and stop the client.
@@ -246,7 +249,7 @@ class Client(KazooClient):
         try:
             self._stopped.set()
         finally:
-            # Where there has never been a session, there is nothing to tell the servers.
+            # Without a session, there is no close request to wait for.
             self.handler.shutdown.set(grace if self._session_id else 0)
             self._queue.append((CloseInstance, None))
             self._wake_connection()
@@ -278,7 +281,7 @@ class Client(KazooClient):
 
 def _refuse(calls: Sequence[tuple[Any, Any]], refusal: Callable[[], Exception]) -> None:
     for _, result in calls:
-        if result is not None and not result.ready():  # nobody waits for the server to be left
+        if result is not None and not result.ready():  # the request from leave_server() has no result
             result.set_exception(refusal())
 
 
@@ -297,7 +300,7 @@ _HIDDEN: Final = "…"
 _HIDDEN_BYTES: Final = b"..."
 
 
-# Kazoo has them for each try to connect, several a second; `Outage` tells what is worth a line.
+# kazoo logs these for every connection attempt, several times per second. `Outage` logs a summary instead.
 _OF_EACH_TRY: Final = (
     "Connecting to %s(%s):%s, use_ssl: %r",
     "Connection dropped: %s",
@@ -307,8 +310,7 @@ _OF_EACH_TRY: Final = (
 
 
 class RedactingLogger(logging.LoggerAdapter[logging.Logger]):
-    """The logger of a client. Kazoo logs each request whole, credentials and the password of the session among them:
-    here they are hidden, at every level. What it says of each try to connect is for level DEBUG."""
+    """Logger adapter that redacts the secrets in kazoo's records and demotes per-attempt messages to DEBUG."""
 
     def __init__(self, logger: logging.Logger) -> None:
         super().__init__(logger, {})
@@ -317,9 +319,9 @@ class RedactingLogger(logging.LoggerAdapter[logging.Logger]):
         level = logging.DEBUG if msg in _OF_EACH_TRY else level
         if not self.isEnabledFor(level):
             return
-        if "passwd" in str(msg):  # the session's, in a line of its own
+        if "passwd" in str(msg):  # kazoo logs the session password in a separate record
             return
-        kwargs["stacklevel"] = kwargs.get("stacklevel", 1) + 1  # kazoo's line, not this one
+        kwargs["stacklevel"] = kwargs.get("stacklevel", 1) + 1  # attribute the record to kazoo's line
         super().log(level, msg, *(_redacted(arg) for arg in args), **kwargs)
 
 
@@ -337,7 +339,7 @@ _started: Final[WeakSet[Client]] = WeakSet()
 
 
 def _end_sessions() -> None:
-    """At the end of the process: end the sessions that nobody has ended. Their locks would wait for the timeout."""
+    """Close all open sessions at process exit, so that their locks do not remain until the session timeout."""
     deadline = time.monotonic() + _GRACE_AT_EXIT
     ending = [client for client in list(_started) if client.ask_to_end(_GRACE_AT_EXIT)]
     for client in ending:
@@ -345,7 +347,7 @@ def _end_sessions() -> None:
 
 
 def _forget_sessions() -> None:
-    """In a forked child: the sessions are the parent's."""
+    """Detach all clients from the parent's sessions in a forked child."""
     for client in list(_started):
         client.forget()
     _started.clear()

@@ -10,7 +10,7 @@ import kazoo
 from kazoo.client import KazooClient
 from kazoo.protocol import connection, serialization
 
-# Read line by line, and tested. The loop of any other version is unknown, even if all its names match.
+# Versions whose source was reviewed and tested. Any other version may behave differently, even if its names match.
 KNOWN_VERSIONS: Final = ("2.11",)
 
 _METHODS: Final[dict[str, tuple[str, ...]]] = {
@@ -42,7 +42,7 @@ _OF_CLIENT: Final = (
 
 
 def incompatibilities() -> list[str]:
-    """The reasons to use kazoo's loop instead of `Connection`."""
+    """Return the reasons to use kazoo's loop instead of `Connection`."""
     found = _changed(_LOOP_METHODS)
     version = str(kazoo.__version__)
     if not any(version == known or version.startswith(f"{known}.") for known in KNOWN_VERSIONS):
@@ -62,7 +62,7 @@ def _changed(methods: dict[str, tuple[str, ...]]) -> list[str]:
 
 
 def _removes_fired_watches(client: KazooClient) -> bool:
-    """Seals rely on this: a watch leaves the table when its event is read, not later, when its callback runs."""
+    """Return whether a watch is removed when its event is read, before its callback runs. Seals rely on this."""
     client._stopped.clear()
     client._data_watchers["/"].add(lambda event: None)
     deleted, connected = 2, 3
@@ -71,7 +71,7 @@ def _removes_fired_watches(client: KazooClient) -> bool:
 
 
 def check_kazoo() -> None:
-    """Raise `ImportError` if kazoo lacks something that even the fallback, or a plain client, needs."""
+    """Raise `ImportError` if kazoo lacks an attribute that is required even with kazoo's own loop."""
     client = KazooClient()  # never started
     missing = _changed(_METHODS)
     for label, owner, names in (

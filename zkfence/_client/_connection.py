@@ -1,4 +1,4 @@
-"""The connection to a server: kazoo's, with a faster loop that sends requests, reads answers and pings."""
+"""The server connection, with a faster replacement for kazoo's loop that sends requests, reads responses and pings."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ _REQUEST: Final = struct.Struct("!iii")  # length, xid, type
 _REPLY: Final = struct.Struct("!iqi")  # xid, zxid, err
 _WANTS_SASL: Final = SessionClosedRequireSaslError.code
 _LAST_XID: Final = 2**31 - 1
-_SIMPLE: Final = {Create2, Delete, GetChildren2, GetData}  # their answers need no more than to be read
+_SIMPLE: Final = {Create2, Delete, GetChildren2, GetData}  # handled by the fast path in `_read_reply`
 
 
 class StoppableConnection(SearchingConnection):
-    """Kazoo's connection, which ends in bounded time; so does a session that no server takes up any more."""
+    """A kazoo connection that stops in bounded time, and abandons a session that the servers can no longer resume."""
 
     _orphan = False
     credentials: CredentialReloader | None = None
@@ -50,10 +50,9 @@ class StoppableConnection(SearchingConnection):
         self._outage = Outage(self.client)
 
     def stop(self, timeout: float | None = None) -> bool:
-        """Wait until the connection's thread has ended, for ``timeout`` seconds at most; tells whether it has.
+        """Wait up to ``timeout`` seconds for the connection thread to exit, and return whether it did.
 
-        It may be looking up a host name, which nobody can stop, or be telling a listener that blocks. Called in that
-        very thread (by a listener), it does not wait.
+        The thread may be blocked in a DNS lookup or in a listener. A call from that thread itself does not wait.
         """
         routine = self._connection_routine
         if routine is None:
@@ -69,10 +68,10 @@ class StoppableConnection(SearchingConnection):
         return True
 
     def close(self) -> None:
-        """Release what the connection has open; a thread that could not be waited for does it in the end."""
+        """Close the sockets. If the connection thread is still running, it closes them when it exits."""
         routine = self._connection_routine
         if routine is not None:
-            self._orphan = True  # before the look at the thread: so at least one of the two closes
+            self._orphan = True  # set before is_alive(), so that at least one of the two threads closes
             if routine.is_alive():
                 return
         super().close()
@@ -81,27 +80,27 @@ class StoppableConnection(SearchingConnection):
         try:
             super().zk_loop()
         finally:
-            self._outage = Outage(self.client)  # it may be started again
+            self._outage = Outage(self.client)  # the client may be restarted
             if self._orphan:
                 super().close()
 
     def forget(self) -> None:
-        """In a forked child: close the copies of the parent's descriptors, and say nothing to anybody."""
+        """Close the inherited file descriptors in a forked child, without sending anything."""
         for thing in (self._socket, self._read_sock, self._write_sock):
             if thing is not None:
                 thing.close()
 
     def _connect(self, host: str, hostip: str, port: int) -> tuple[float, float]:
         self._outage.begins()
-        if self.credentials is not None and self._last is not None:  # the first attempt has fresh ones
+        if self.credentials is not None and self._last is not None:  # the first attempt uses freshly loaded ones
             self.credentials.reload(self)
         try:
             timeouts = self._connect_or_end_session(host, hostip, port)
-        except SessionClosedRequireSaslError as error:  # kazoo's thread would die of it
+        except SessionClosedRequireSaslError as error:  # would crash kazoo's thread
             raise AuthFailedError("the server rejected the SASL credentials") from error
         except AuthFailedError as error:
-            # Kazoo takes a disconnect during SASL for a wrong password, and closes the client permanently. Supported
-            # servers respond with an error code instead.
+            # kazoo treats a disconnect during SASL as a wrong password, and closes the client permanently. Supported
+            # servers report a wrong password with an error code instead.
             if isinstance(error.__cause__, ConnectionDropped):
                 self._failed(host, port, error.__cause__)
                 raise error.__cause__ from None
@@ -125,32 +124,31 @@ class StoppableConnection(SearchingConnection):
 
 
 class Connection(StoppableConnection):
-    """Kazoo's connection, with a loop of its own between the connecting and the end.
+    """A kazoo connection whose I/O loop batches requests and responses.
 
-    Connecting, authenticating, the states, the retries and what an answer means are kazoo's. Kazoo's loop, however,
-    takes a request from the queue, sends it, and looks again; this one sends all that is queued at once, and reads all
-    that has come at once. `_compat` tells what it relies on.
+    kazoo still handles connecting, authentication, states, retries and most responses. Its loop sends one request per
+    iteration, whereas this one sends all queued requests and reads all available responses. `_compat` lists the kazoo
+    internals that it relies on.
     """
 
     _socket: BufferedSocket
     _read_sock: WakeupSocketpair
-    _connect_timeout = 0.0  # seconds, as told at the last connect
+    _connect_timeout = 0.0  # seconds, updated on every connect
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._sending = threading.Lock()
-        self._is_served = False  # the loop runs
-        self._sent_at: float | None = None  # when another thread than the connection's did so, until that one knows
-        # When each unanswered request or ping was sent. Credentials are left out: they do not touch the session.
+        self._is_served = False  # the I/O loop is running
+        self._sent_at: float | None = None  # time of a send that the ping timer has not recorded yet
+        # Send times of pending requests and pings. Auth requests are excluded, because they do not renew the session.
         self._send_times: deque[float] = deque()
         self.on_response: Callable[[float], None] = lambda sent_at: None  # must not block
 
     def send_now(self) -> bool:
-        """Send what is queued on the calling thread, if the connection's sleeps: that one need not be woken then. Tells
-        whether all is on its way.
+        """Send queued requests from the calling thread if the connection thread is asleep, which saves a wakeup.
 
-        Not on the main thread, where a signal handler may raise at any line, and not over TLS, which is for one thread
-        at a time.
+        Return whether everything was sent. Does nothing on the main thread, where a signal handler can raise at any
+        line, or over TLS, whose sockets are not thread-safe.
         """
         if threading.current_thread() is threading.main_thread() or not self._sending.acquire(blocking=False):
             return False
@@ -163,24 +161,24 @@ class Connection(StoppableConnection):
             sock.flush()
             return not self.client._queue and not sock.has_output
         except (ConnectionDropped, SessionExpiredError, OSError):
-            return False  # the connection's thread will meet the same
+            return False  # the connection thread will hit the same error and handle it
         finally:
             self._sending.release()
 
-    # --- where kazoo's loop would be ------------------------------------------------------------------------------
+    # --- replacement for kazoo's loop --------------------------------------------------------------------------------
 
     def _connect(self, host: str, hostip: str, port: int) -> tuple[float, float]:
         read_timeout, connect_timeout = super()._connect(host, hostip, port)
         self._connect_timeout = connect_timeout / 1000
-        self._socket.announce()  # so that kazoo's loop calls _read_socket in its first round
+        self._socket.announce()  # so that kazoo's loop calls _read_socket in its first iteration
         return read_timeout, connect_timeout
 
     def _read_socket(self, read_timeout: float) -> object:
-        """Kazoo's own loop calls this to read one answer; it comes back only when the session is closed.
+        """Run the I/O loop until the session is closed. kazoo calls this method to read a single response.
 
-        Raises what kazoo's method raises, so that kazoo connects again, or gives up.
+        Raises the same exceptions as kazoo's method, so that kazoo reconnects or stops.
         """
-        self._sent_at = None  # what was sent over the last connection is not owed on this one
+        self._sent_at = None  # requests from the previous connection get no response on this one
         self._send_times.clear()
         self._is_served = True
         try:
@@ -189,7 +187,7 @@ class Connection(StoppableConnection):
             self._outage.goes_on(str(error))
             raise
         finally:
-            with self._sending:  # whoever sends is through, before kazoo tells all that wait that they have lost
+            with self._sending:  # wait for send_now() to finish before kazoo fails the pending requests
                 self._is_served = False
 
     def _loop(self, read_timeout: float) -> object:
@@ -201,9 +199,9 @@ class Connection(StoppableConnection):
         wants = 0
         while True:
             now = time.monotonic()
-            if now >= timer.due:  # and all that has come is read
+            if now >= timer.due:  # all available input has been read by now
                 self._ping(timer, now)
-            wakeup.drain()  # before the look at the queue: what is queued later wakes the poll below
+            wakeup.drain()  # before checking the queue, so that later requests wake the poll below
             if client._queue or sock.has_output:
                 with self._sending:
                     if self._enqueue(sock):
@@ -215,7 +213,7 @@ class Connection(StoppableConnection):
                 wants = sock.wants
                 poller.register(sock, wants)
             wait = self.handler.shutdown.limit(max(timer.due - now, 0))
-            # What TLS or an earlier read has taken from the system makes no event any more.
+            # Data that is already buffered, by TLS or by an earlier read, triggers no poll event.
             has_input = sock.has_input
             busy = has_input or (client._queue and sock.has_room)
             events: list[tuple[int, int]] = []
@@ -225,19 +223,19 @@ class Connection(StoppableConnection):
             finally:
                 was_woken = woken in events
                 wakeup.end_sleep(woken=was_woken)
-            if self._sent_at is not None:  # before the answer is read: then the server owes none any more
+            if self._sent_at is not None:  # record the send before its response is read
                 self._note_sent(timer)
             if (has_input or len(events) > was_woken) and self._receive(sock, frames, timer):
                 return CLOSE_RESPONSE
 
     def _note_sent(self, timer: PingTimer) -> None:
         sent_at, self._sent_at = self._sent_at, None
-        # While only reads are answered, pings also look for a server that can write: no request puts them off.
+        # On a read-only server, pings also search for a writable one, so requests must not postpone them.
         if sent_at is not None and not self._ro_mode:
             timer.sent(sent_at)
 
     def _receive(self, sock: BufferedSocket, frames: Frames, timer: PingTimer) -> bool:
-        """Read what has come; tells whether it closes the session."""
+        """Read and handle the available input. Return whether the session was closed."""
         while (piece := sock.receive()) is not None:
             if not piece:
                 raise ConnectionDropped("socket connection broken")
@@ -249,7 +247,7 @@ class Connection(StoppableConnection):
         return False
 
     def _ping(self, timer: PingTimer, now: float) -> None:
-        """Ping, or give up a server that is gone."""
+        """Send a ping, or raise ConnectionDropped if the server has timed out."""
         if timer.gone(now):
             self.ping_outstanding.clear()
             raise ConnectionDropped("outstanding heartbeat ping not received")
@@ -259,21 +257,21 @@ class Connection(StoppableConnection):
         timer.sent(now, ping=True)
 
     def _enqueue(self, sock: BufferedSocket) -> bool:
-        """Write all that is queued; tells whether there was anything."""
+        """Move queued requests to the socket's send buffer. Return whether there were any."""
         client = self.client
         queue, pending = client._queue, client._pending
         verbose = self.logger.isEnabledFor(logging.DEBUG)
         anything = False
         while queue and sock.has_room:
             request, result = queue[0]
-            # The special requests of kazoo's tests, the second one also of `Client.leave_server`.
+            # Sentinel requests from kazoo's test harness. `Client.leave_server` also uses the second one.
             if request is _SESSION_EXPIRED:
                 raise SessionExpiredError("Session expired: Testing")
             if request is _CONNECTION_DROP:
                 raise ConnectionDropped("switching to another server")
             try:
                 body = request.serialize()
-            except Exception as error:  # nothing that can be sent: the fault of this one request
+            except Exception as error:  # a serialization error fails only this request
                 queue.popleft()
                 result.set_exception(error)
                 continue
@@ -291,11 +289,11 @@ class Connection(StoppableConnection):
         return anything
 
     def _handle_messages(self, data: bytes, beginnings: list[int]) -> object:
-        """Handle the messages that begin at these places; comes back early when the session is closed."""
+        """Handle the messages at the given offsets. Return CLOSE_RESPONSE as soon as the session is closed."""
         verbose = self.logger.isEnabledFor(logging.DEBUG)
         for beginning in beginnings:
             xid, zxid, err = _REPLY.unpack_from(data, beginning)
-            if err == _WANTS_SASL:  # and closes the session, as it would each further one
+            if err == _WANTS_SASL:  # the server also closes the session, so reconnecting would not help
                 raise AuthFailedError("the server requires authentication")
             body = beginning + _REPLY.size
             if xid not in (WATCH_XID, AUTH_XID) and self._send_times:
@@ -314,14 +312,14 @@ class Connection(StoppableConnection):
         client = self.client
         pending = client._pending
         if not pending or pending[0][2] != header.xid:
-            # The server has left out an answer. What became of that request is unknown, as where a connection is lost;
-            # kazoo would call it a RuntimeError.
+            # The server skipped a response. The outcome of that request is unknown, as after a connection loss. kazoo
+            # would raise RuntimeError.
             raise ConnectionDropped("invalid server response: it does not match the pending request")
         request, result, _ = pending[0]
         try:
             if header.err or verbose or result is None or type(request) not in _SIMPLE:
                 return self._read_response(header, data, body)
-            # What kazoo's method comes to for these: it takes three times as long.
+            # Fast path: equivalent to kazoo's method for these requests, and three times as fast.
             pending.popleft()
             client.last_zxid = header.zxid or client.last_zxid
             answer = request.deserialize(data, body)
@@ -331,14 +329,14 @@ class Connection(StoppableConnection):
             result.set(answer)
             return None
         except Exception as error:
-            # Kazoo does not know the error: with its own loop this would be the end of the client.
+            # For example, an error code that kazoo does not know. In kazoo's own loop, this would kill the client.
             self.logger.exception("cannot parse a server response")
             if result is not None and not result.ready():
                 result.set_exception(error)
             raise ConnectionDropped("invalid server response") from error
 
     def _read_auth(self, err: int) -> None:
-        """The answer to credentials, which a server gives at once, before those to earlier requests."""
+        """Handle an authentication response, which can arrive before the responses to earlier requests."""
         pending = self.client._pending
         place = next((place for place, (_, _, xid) in enumerate(pending) if xid == AUTH_XID), None)
         if place is None:
@@ -347,7 +345,7 @@ class Connection(StoppableConnection):
         del pending[place]
         if err:
             result.set_exception(AuthFailedError())
-            raise AuthFailedError  # for which kazoo ends the client
+            raise AuthFailedError  # makes kazoo close the client
         result.set(True)
 
 
@@ -356,11 +354,11 @@ _JITTER: Final = (1.02, 1.1)
 
 
 class PingTimer:
-    """When to ping a server, and when a silent one counts as gone. Times are those of one monotonic clock, in seconds.
+    """Schedules pings and detects an unresponsive server. Times are in seconds on a monotonic clock.
 
-    ``read_timeout`` is two thirds of the session timeout. A ping follows a quarter of it without a request, twice as
-    often as in kazoo, because the lease after idle time starts at a ping. A server is gone if it is silent for half of
-    ``read_timeout`` after a ping, or, as in Java's client, for all of it while it owes any response.
+    ``read_timeout`` is two thirds of the session timeout. A ping is due after a quarter of it without a request, twice
+    as often as in kazoo, because an idle session's lease starts at a ping. The server times out after half of
+    ``read_timeout`` following a ping or, as in the Java client, after all of it while any response is pending.
     """
 
     def __init__(self, read_timeout: float, now: float, *, read_only: bool = False) -> None:
@@ -368,19 +366,19 @@ class PingTimer:
         self._owing_since: float | None = None
         self._pinged = False
         self._sent_at = now
-        # A read-only server grants no lease, and each ping to it delays reads by a search for a better one.
-        self._pause = read_timeout / (2 if read_only else 4) * random.uniform(*_JITTER)  # noqa: S311  # no secret
+        # A read-only server grants no lease, and each ping delays reads with a search for a writable server.
+        self._pause = read_timeout / (2 if read_only else 4) * random.uniform(*_JITTER)  # noqa: S311
         self._ping_at = self.due = now + self._pause
-        """``due``: when to look again at the latest."""
+        """``due`` is the latest time at which the timer must be checked again."""
 
     def gone(self, now: float) -> bool:
-        """Whether the server counts as gone, if it has been listened to until ``now``."""
+        """Return whether the server has timed out, provided that all input up to ``now`` has been read."""
         if self._owing_since is None:
             return False
         return now >= self._owing_since + self._patience or (self._pinged and now >= self._ping_at)
 
     def sent(self, now: float, *, ping: bool = False) -> None:
-        """Something was sent that has to be answered; it tells the server that the session is alive, too."""
+        """Record that a request or ping was sent. Either one keeps the session alive."""
         self._sent_at = now
         self._pinged = self._pinged or ping
         self._ping_at = now + (self._patience / 2 if self._pinged else self._pause)
@@ -389,30 +387,28 @@ class PingTimer:
         self.due = min(self._ping_at, self._owing_since + self._patience)
 
     def heard(self, now: float, *, owing: bool) -> None:
-        """Something has come; ``owing``: more has to."""
+        """Record that data was received. ``pending`` is true if more responses are expected."""
         self._pinged = False
         self._owing_since = now if owing else None
         self.due = self._ping_at = self._sent_at + self._pause
 
 
 _LENGTH: Final = struct.Struct("!i")
-_LEAST: Final = 16  # the header of a reply: xid, zxid, err
+_LEAST: Final = 16  # size of a reply header: xid, zxid, err
 
 
 class Frames:
-    """Finds the messages in a stream that comes in pieces of any size. Each is a length of four bytes and so many
-    bytes."""
+    """Splits a byte stream into messages, each prefixed with a four-byte length."""
 
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
-        self._size = 0  # of all pieces together
-        self._enough = _LENGTH.size  # from so many bytes on there is something to find
+        self._size = 0  # total bytes buffered
+        self._enough = _LENGTH.size  # bytes required before parsing can continue
 
     def find(self, piece: bytes) -> tuple[bytes, list[int]]:
-        """Bytes, and where in them a complete message begins (behind its length), in order.
+        """Add a chunk. Return the buffered data and the offsets of its complete messages, after their length prefixes.
 
-        A large message is put together once, when all of it is there. Raises kazoo's ConnectionDropped for what no
-        ZooKeeper server sends.
+        The chunks of a large message are joined only once. Raises ConnectionDropped for an invalid length.
         """
         self._pieces.append(piece)
         self._size += len(piece)

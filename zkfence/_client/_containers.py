@@ -14,7 +14,7 @@ class CreateContainer(wire.Create):
 
 
 class Transaction(wire.Transaction):
-    """Returns the errors of a failed transaction, and an empty list for a successful one.
+    """A transaction whose response is parsed only if it failed. A successful one yields an empty list.
 
     The result for a container includes a stat, which kazoo does not expect. A parse error would stop a plain client.
     """

@@ -1,4 +1,4 @@
-"""Rereads certificates and secret files before each reconnect, because they are renewed while a client runs."""
+"""Reloading of certificates and secret files before each reconnect, since they can be rotated while a client runs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ._server_search import SearchingConnection
 
 
 class CredentialSource(Protocol):
-    """Both methods read their files on every call."""
+    """A provider of TLS and authentication settings. Both methods reread their files on every call."""
 
     def tls_context(self) -> SSLContext | None: ...
 
@@ -24,7 +24,7 @@ class CredentialReloader:
         self._last_error = ""
 
     def reload(self, connection: SearchingConnection) -> None:
-        """Keeps the previous credentials if a file is unusable: a renewal may have replaced only some of them yet."""
+        """Reload the credentials. Keep the previous ones if a file is unusable, as it can be during a rotation."""
         try:
             tls, (auth, sasl) = self._source.tls_context(), self._source.credentials()
         except (OSError, ValueError) as error:
@@ -35,8 +35,8 @@ class CredentialReloader:
         self._last_error = ""
         connection.handler.tls = tls
         if sasl:
-            connection.sasl_options = dict(sasl)  # kazoo modifies it
-        if auth != self._auth:  # credentials from add_auth() stay
+            connection.sasl_options = dict(sasl)  # copied because kazoo modifies it
+        if auth != self._auth:  # preserve credentials that were added with add_auth()
             connection.client.auth_data.difference_update(self._auth)
             connection.client.auth_data.update(each for each in auth if each[0] != "sasl")
             self._auth = auth

@@ -1,4 +1,4 @@
-"""What kazoo lets a client choose: how it waits, connects, runs callbacks and ends; and what wakes its connection."""
+"""The kazoo handler, which creates sockets, polls them and runs callbacks, and the connection thread's wakeup."""
 
 from __future__ import annotations
 
@@ -23,15 +23,14 @@ from ._socket import STOP_CHECK_INTERVAL, BufferedSocket, ShutdownDeadline, conn
 F = TypeVar("F", bound=Callable[..., object])
 
 _log: Final = get_logger()
-_CONNECT_TIMEOUT: Final = 2.0  # where kazoo names none: when it looks for a server that can write
-_JOIN_TIMEOUT: Final = 1.0  # a callback that blocks does not keep a client from being stopped
+_CONNECT_TIMEOUT: Final = 2.0  # seconds; used when kazoo passes no timeout, as in its search for a writable server
+_JOIN_TIMEOUT: Final = 1.0  # seconds; a blocked callback must not prevent the client from stopping
 
 
 class Handler(SequentialThreadingHandler):
-    """Kazoo's handler for threads, with cheap waits, quick endings and a TLS that checks.
+    """kazoo's threading handler with cheaper polling, fast shutdown and TLS hostname verification.
 
-    It is all that kazoo's *public* extension point can do, and enough for any version of kazoo. One handler serves one
-    client.
+    It uses only kazoo's public extension point, so it works with any kazoo version. Each client needs its own handler.
     """
 
     def __init__(self, tls: ssl.SSLContext | None = None) -> None:
@@ -48,13 +47,14 @@ class Handler(SequentialThreadingHandler):
         return wakeup, wakeup
 
     def expect(self, address: tuple[str, int], name: str, within: float) -> None:
-        """The server at ``address`` has to prove that it is ``name``, and has ``within`` seconds to take a connection.
-        Kazoo tells `create_connection` a wrong name for four-letter words, and would wait for a session timeout."""
+        """Set the TLS host name and the connect timeout, in seconds, for ``address``.
+
+        kazoo passes the wrong name for four-letter words, and would wait for a whole session timeout.
+        """
         self._expected[address] = name, within
 
     def create_connection(self, address: tuple[str, int], timeout: float | None = None, **_: object) -> BufferedSocket:
-        """A connection to ``address``, whose server has ``timeout`` seconds for each answer. What kazoo says about TLS
-        is not needed: the context knows it all."""
+        """Connect to ``address``, with a socket timeout in seconds. kazoo's TLS arguments are ignored."""
         address = (address[0], address[1])
         timeout = _CONNECT_TIMEOUT if timeout is None else timeout
         name, within = self._expected.get(address, (address[0], timeout))
@@ -65,13 +65,12 @@ class Handler(SequentialThreadingHandler):
     def select(
         self, rlist: Sequence[Any], wlist: Sequence[Any], xlist: Sequence[Any], timeout: float | None = None
     ) -> tuple[list[Any], list[Any], list[Any]]:
-        """As `select.select`, without a new epoll object for each call. Raises OSError once the client has been
-        stopped and its time is over."""
+        """Like `select.select`, without a new epoll object per call. Raises OSError after the shutdown deadline."""
         known = all(isinstance(thing, BufferedSocket | WakeupSocketpair) for thing in (*rlist, *wlist))
         if not known or xlist or not (rlist or wlist):
             readable, writable, exceptional = super().select(rlist, wlist, xlist, timeout)
             return readable, writable, exceptional
-        if not rlist and all(sock.has_room for sock in wlist):  # before each send
+        if not rlist and all(sock.has_room for sock in wlist):  # fast path: kazoo calls this before each send
             return [], list(wlist), []
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         wakeups = [thing for thing in rlist if isinstance(thing, WakeupSocketpair)]
@@ -79,7 +78,7 @@ class Handler(SequentialThreadingHandler):
             for thing in (*rlist, *wlist):
                 if isinstance(thing, BufferedSocket):
                     thing.flush()
-            # Only a wakeup ends the wait. Without one, look every now and then whether the client was stopped.
+            # Without a wakeup socket to interrupt the wait, check periodically whether the client was stopped.
             wait = deadline - time.monotonic() if wakeups else min(deadline - time.monotonic(), STOP_CHECK_INTERVAL)
             ready = self._poll(rlist, wlist, wakeups, max(self.shutdown.limit(min(wait, 3600.0)), 0))
             if ready[0] or ready[1] or time.monotonic() >= deadline:
@@ -92,7 +91,7 @@ class Handler(SequentialThreadingHandler):
         for thing in {id(thing): thing for thing in (*rlist, *wlist)}.values():
             poller.register(thing, thing.wants if isinstance(thing, BufferedSocket) else select.POLLIN)
         has_input = any(thing.has_input for thing in rlist)
-        may_sleep = [wakeup.begin_sleep() for wakeup in wakeups]  # each one has to be asked
+        may_sleep = [wakeup.begin_sleep() for wakeup in wakeups]  # a list, because all() would short-circuit
         events: dict[int, int] = {}
         try:
             events.update(poller.poll(0 if has_input or not all(may_sleep) else math.ceil(timeout * 1000)))
@@ -103,7 +102,7 @@ class Handler(SequentialThreadingHandler):
         return readable, [sock for sock in wlist if sock.has_room], []
 
     def dispatch_callback(self, callback: Callback) -> None:
-        """Call a watcher: at once where it never blocks, otherwise in kazoo's thread for callbacks."""
+        """Run a watch callback inline if it never blocks, and otherwise in kazoo's callback thread."""
         if may_block(callback.func):
             super().dispatch_callback(callback)
             return
@@ -115,10 +114,10 @@ class Handler(SequentialThreadingHandler):
     def start(self) -> None:
         self.shutdown.clear()
         super().start()
-        atexit.unregister(self.stop)  # `_client` has one that waits for no callback
+        atexit.unregister(self.stop)  # the exit hook in `_client` replaces it and does not wait for callbacks
 
     def stop(self) -> None:
-        """Stop the threads that run callbacks. One that is in the middle of a callback may go on for a while."""
+        """Stop the callback threads. A callback that is already running may finish after this returns."""
         if self.running:
             inside = threading.current_thread() in self._workers
             stopping = self.spawn(super().stop)
@@ -126,13 +125,12 @@ class Handler(SequentialThreadingHandler):
                 stopping.join(_JOIN_TIMEOUT)
 
     def forget(self) -> None:
-        """In a forked child: the threads are the parent's, and a lock may be held by one of them for ever."""
-        self.__init__(self.tls)  # type: ignore[misc]  # a fresh one, which the client already has
+        """Reinitialize in a forked child, where the threads do not exist and their locks may stay held forever."""
+        self.__init__(self.tls)  # type: ignore[misc]  # in place, because the client refers to this object
 
 
 def never_blocks(callback: F) -> F:
-    """Say that a watch callback never blocks: our handler calls it on the connection's thread, before any later answer
-    is told. (Kazoo's own handler goes on calling it on its callback thread.)"""
+    """Mark a watch callback as non-blocking. `Handler` runs it inline, before later responses; kazoo's does not."""
     callback.never_blocks = True  # type: ignore[attr-defined]
     return callback
 
@@ -145,13 +143,13 @@ _WAKEUP: Final = b"\0"
 
 
 class WakeupSocketpair:
-    """Wakes the connection's thread when a request was queued: both ends of what kazoo has a pair of sockets for.
+    """Wakes the connection thread when a request is queued. Replaces both ends of kazoo's socket pair.
 
-    Wakeups are only counted. A byte is sent only where the thread sleeps, or is about to: so a wakeup costs next to
-    nothing while the thread is busy, and never blocks, however long nobody reads.
+    Wakeups are counted in memory, and a byte is sent only if the thread is asleep or about to sleep. A wakeup is
+    therefore almost free while the thread is busy, and never blocks.
 
-    No wakeup is lost: it is counted *before* it is looked whether the thread sleeps, and the thread says that it sleeps
-    *before* it looks at the count. Whichever comes first, one of the two sees the other.
+    No wakeup is lost: the sender increments the count *before* it reads the sleep flag, and the thread sets the flag
+    *before* it reads the count, so at least one of them sees the other's write.
     """
 
     def __init__(self) -> None:
@@ -163,33 +161,33 @@ class WakeupSocketpair:
 
     @property
     def sleeps(self) -> bool:
-        """The thread is in its poll, or about to be, and has seen all that was queued before."""
+        """Whether the thread is in poll(), or about to enter it, and has seen all earlier requests."""
         return self._asleep
 
     def send(self, data: bytes) -> int:
-        """Wake the thread. Any thread may; raises OSError when the pair is closed.
+        """Wake the connection thread. Thread-safe. Raises OSError if the sockets are closed.
 
-        A signal handler may raise at any of these lines: either the wakeup is whole then, or there is none.
+        If a signal handler raises during this call, the wakeup either happens completely or not at all.
         """
         try:
             self._wakeups.extend(data)
         finally:
             if self._asleep:
-                try:  # noqa: SIM105  # with each request; suppress() costs more than the rest
+                try:  # noqa: SIM105  # suppress() is too slow for this hot path
                     self._outside.send(_WAKEUP)
-                except BlockingIOError:  # full: one byte is enough
+                except BlockingIOError:  # the buffer is full, so the thread will wake anyway
                     pass
         return len(data)
 
-    # --- the connection's thread ---------------------------------------------------------------------------------
+    # --- called by the connection thread -----------------------------------------------------------------------------
 
     @property
     def has_input(self) -> bool:
-        """There was a wakeup."""
+        """Whether a wakeup is pending."""
         return bool(self._wakeups)
 
     def recv(self, size: int) -> bytes:
-        """Take one wakeup; as with a socket that does not block, OSError where there is none."""
+        """Consume one wakeup. Like a non-blocking socket, raise BlockingIOError if there is none."""
         try:
             self._wakeups.popleft()
         except IndexError:
@@ -197,19 +195,19 @@ class WakeupSocketpair:
         return _WAKEUP
 
     def drain(self) -> None:
-        """Take all wakeups. Look for what is queued afterwards, never before."""
+        """Consume all wakeups. Always check the request queue after this call, not before."""
         self._wakeups.clear()
 
     def begin_sleep(self) -> bool:
-        """Say that the thread is going to sleep on `fileno`; tells whether it may. `end_sleep` must follow."""
+        """Set the sleep flag, and return whether the thread may block on `fileno`. `end_sleep` must follow."""
         self._asleep = True
         return not self._wakeups
 
     def end_sleep(self, *, woken: bool) -> None:
-        """The thread is awake; ``woken``: a byte was sent."""
+        """Clear the sleep flag. If ``woken``, also read the wakeup bytes from the socket."""
         self._asleep = False
         if woken:
-            try:  # noqa: SIM105  # with each request, as above
+            try:  # noqa: SIM105  # suppress() is too slow for this hot path
                 self._inside.recv(4096)
             except BlockingIOError:
                 pass
@@ -218,6 +216,6 @@ class WakeupSocketpair:
         return self._inside.fileno()
 
     def close(self) -> None:
-        """As each end of a pair is closed."""
+        """Close both sockets. kazoo calls this twice, once for each end."""
         self._inside.close()
         self._outside.close()

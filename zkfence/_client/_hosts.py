@@ -1,4 +1,4 @@
-"""The connection string, as people type it and as kazoo reads it."""
+"""Parsing and validation of the connection string."""
 
 from __future__ import annotations
 
@@ -12,10 +12,9 @@ _FORM: Final = "expected host:port,host:port/chroot, with IPv6 addresses in brac
 
 
 def read_hosts(hosts: str) -> str:
-    """The connection string without what has no meaning in it: ``zk://`` in front, blanks and line ends around its
-    parts, commas too many.
+    """Normalize a connection string by removing a ``zk://`` prefix, surrounding whitespace and extra commas.
 
-    Raises ValueError, or TypeError, for what cannot mean anything. The message has no password.
+    Raises ValueError or TypeError if it is invalid. The message never contains a password.
     """
     if not isinstance(hosts, str):
         raise TypeError(f"hosts must be a string such as 'zk1:2181,zk2:2181', got {type(hosts).__name__}")
@@ -24,7 +23,7 @@ def read_hosts(hosts: str) -> str:
     objection = _objection(servers, chroot)
     if not objection:
         return ",".join(servers) + slash + chroot
-    if "@" in hosts:  # then any part of it may be one of a password
+    if "@" in hosts:  # do not quote the string, since any part of it may be a password
         raise ValueError(
             'hosts= must not contain credentials: use auth=[("digest", "user:password")], sasl= or ZKFENCE_ZK_AUTH'
         )
@@ -32,12 +31,12 @@ def read_hosts(hosts: str) -> str:
 
 
 def host_and_port(host: str, port: int) -> str:
-    """As the connection string and URLs have them."""
+    """Format an address as ``host:port``, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _objection(servers: Sequence[str], chroot: str) -> str:
-    """What is wrong; empty: nothing."""
+    """Return a description of the first problem, or an empty string if there is none."""
     if not servers:
         return "no server is given"
     for server in servers:
@@ -52,7 +51,7 @@ def _objection_to(server: str) -> str:
     try:
         place = urlsplit(f"zk://{server}")
         name, port = place.hostname or "", place.port
-        name.encode("idna")  # as each lookup does
+        name.encode("idna")  # getaddrinfo() encodes it the same way
     except ValueError as error:
         return f"is not a valid address ({error})"
     if not name or "@" in server or place.path or place.query or place.fragment or any(map(str.isspace, server)):

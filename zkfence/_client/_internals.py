@@ -1,4 +1,4 @@
-"""What sessions need from any KazooClient beyond its public API. `_compat` checks that these attributes exist."""
+"""Accessors for the private KazooClient attributes that sessions need. `_compat` checks that they exist."""
 
 from __future__ import annotations
 
@@ -24,20 +24,20 @@ def was_stopped(client: KazooClient) -> bool:
 
 
 def thread_started_at(client: KazooClient) -> float:
-    """A time before the client's connection thread started; ``-inf`` if it is unknown."""
+    """Return a lower bound for the start time of the client's connection thread, or ``-inf`` if it is unknown."""
     return started_at(client._connection._connection_routine)
 
 
 def watchers_of(client: KazooClient, path: str) -> Collection[object]:
-    """The data watches on a server path whose event has not been read yet."""
+    """Return the data watches on a server path whose event has not been read yet."""
     return client._data_watchers.get(path, ())
 
 
 def xid_listener(client: KazooClient) -> Callable[[str], None]:
-    """A state listener that continues request numbers across connections, although kazoo restarts them for each one.
+    """Return a state listener that preserves the request counter (xid), which kazoo resets for each connection.
 
-    A server matches a commit to a pending write by session and number. A write from the previous connection may be
-    committed late, and a create would then return another node's path.
+    A server matches a commit to a pending write by session and xid. A write from the previous connection may be
+    committed late, and a create with the same xid would then return another node's path.
     """
     last = 0
 
@@ -63,10 +63,10 @@ def nudge(client: KazooClient) -> None:
 
 
 def unread_wakeups(client: KazooClient) -> int:
-    """How many of those bytes a plain client has not read yet. At about 270, the next request would block."""
+    """Return the number of wakeup bytes that a plain client has not read. At about 270, the next request blocks."""
     socket = client._connection._read_sock
     unread = array("i", [0])
     if socket is not None:
-        with suppress(OSError, ValueError):  # it is being closed
+        with suppress(OSError, ValueError):  # the socket is being closed
             fcntl.ioctl(socket, termios.FIONREAD, unread)
     return unread[0]

@@ -1,4 +1,4 @@
-"""A client without a connection: what its log says of it, and how its session is given up."""
+"""Logging during connection outages, and abandoning a session after ZooKeeper was rolled back."""
 
 from __future__ import annotations
 
@@ -16,14 +16,13 @@ from .._logging import get_logger
 from ._session_timeout import session_timeout_of
 
 _log: Final = get_logger()
-_REMINDER: Final = 60.0  # seconds from one line of the log to the next
-_UNREST: Final = 5.0  # seconds after an outage in which the next one is no news
-PATIENCE: Final = 4 / 3  # session timeouts without a connection; as Java's client has it
+_REMINDER: Final = 60.0  # seconds between log messages during an outage
+_UNREST: Final = 5.0  # seconds after a logged outage during which a new one is not logged
+PATIENCE: Final = 4 / 3  # session timeouts without a connection, as in the Java client
 
 
 class Outage:
-    """The time without a connection. The log has a line when it begins, one when it ends, and one now and then; kazoo
-    would write one for each try, several a second."""
+    """Tracks a connection outage. Logs its start, its end and periodic reminders instead of every failed attempt."""
 
     def __init__(self, client: KazooClient) -> None:
         self._client = client
@@ -33,18 +32,18 @@ class Outage:
 
     @property
     def seconds(self) -> float:
-        """How long it has lasted."""
+        """The duration of the outage so far."""
         return 0.0 if self._since is None else time.monotonic() - self._since
 
     def begins(self) -> None:
-        """There is no connection, or none any more."""
+        """Record the start of an outage, unless one is already in progress."""
         if self._since is None:
             self._since = time.monotonic()
-            if not self._client._session_id:  # whoever starts the client waits, and will be told
+            if not self._client._session_id:  # at startup, the caller gets an exception instead
                 self._next_line = self._since + _REMINDER
 
     def goes_on(self, why: str, *, is_tls_error: bool = False) -> None:
-        """The connection was lost, or an attempt has failed. A TLS error rarely passes, so the first is not delayed."""
+        """Record a lost connection or failed attempt. TLS errors are rarely transient, so the first is logged early."""
         self.begins()
         is_news = is_tls_error and not self._has_tls_error and bool(self._client._session_id)
         self._has_tls_error |= is_tls_error
@@ -62,18 +61,20 @@ class Outage:
 
     @property
     def outlasts_session(self) -> bool:
-        """Nothing can be held in the client's session any more, whether it lives or not."""
+        """Whether the outage is too long for any grant to remain valid, even if the session still exists."""
         client = self._client
         return bool(client._session_id) and self.seconds > session_timeout_of(client, None).seconds * PATIENCE
 
 
 def end_session(connection: ConnectionHandler, host: str, address: tuple[str, int]) -> None:
-    """End the session of a client that this server has just refused. Raises SessionExpiredError once it is over, or
-    what keeps the server from telling; ConnectionDropped, too, where it was only not serving yet.
+    """Close the session of a client whose handshake this server has just rejected.
 
-    Servers refuse whoever has seen a later transaction than they know. One of them may only lag; but where ZooKeeper
-    was restored or made anew, all of them do so, for good. So this one is asked by somebody who has seen nothing. A
-    session that lives is not taken up again: in a backup it may own nodes that its client has deleted since.
+    A server rejects clients that have seen a newer zxid than its own. One server may just lag, but after a restore or
+    rebuild all of them reject the client permanently. This function therefore connects with a zxid of 0. A live session
+    is not resumed, because in a backup it may own nodes that its client has since deleted.
+
+    Raises SessionExpiredError once the session is closed, and ConnectionDropped if the server was merely not serving
+    yet. Connection errors propagate.
     """
     client = connection.client
     timeout = client._session_timeout / 1000 / len(client.hosts)
@@ -91,8 +92,8 @@ def end_session(connection: ConnectionHandler, host: str, address: tuple[str, in
             connection._invoke(timeout, Auth(0, scheme, credential), xid=AUTH_XID)
         client.last_zxid = seen
         if (connection._invoke(timeout, PingInstance, xid=PING_XID) or 0) >= seen:
-            raise ConnectionDropped("the server has just started serving")  # and takes the session up next time
-        with suppress(Exception):  # whatever keeps it from being ended: left alone, it ends by itself
+            raise ConnectionDropped("the server has just started serving")  # the next attempt resumes the session
+        with suppress(Exception):  # if closing fails, the session expires anyway
             connection._invoke(timeout, CloseInstance, xid=1)
     _log.warning(
         "ZooKeeper's data is older than what this client has seen, so it was probably restored or rebuilt. Starting a "

@@ -1,4 +1,4 @@
-"""The answer to one request, to be waited for."""
+"""A lock-free implementation of kazoo's asynchronous result."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _log: Final = get_logger()
 
 
 class Completions(Protocol):
-    """The handler: it runs users' callbacks in a thread of their own."""
+    """The part of the handler that runs user callbacks in a separate thread."""
 
     completion_queue: Queue[Any]
 
@@ -27,13 +27,13 @@ class Completions(Protocol):
 
 
 class Result:
-    """The answer to one request, a value or an exception: kazoo's ``IAsyncResult``.
+    """The value or exception of one request. Implements kazoo's ``IAsyncResult``.
 
-    One is made and awaited for every request, so it has no lock of its own: each step is one that no other thread can
-    come into. A waiter enters itself *before* it looks whether the answer is there, and the answer is stored *before*
-    the waiters are looked for: whichever comes first, one of the two sees the other. So with callbacks.
+    Every request creates one, so it uses only atomic operations instead of a lock. A waiter registers *before* it
+    checks for the response, and the response is stored *before* waiters are woken, so no wakeup is lost. The same holds
+    for callbacks.
 
-    ``is_internal``: its callbacks are not a user's, and never block; they need no thread of their own.
+    If ``is_internal`` is set, the callbacks never block, and run inline instead of in the completion thread.
     """
 
     __slots__ = ("_callbacks", "_error", "_handler", "_ready", "_waiters", "is_internal", "value")
@@ -58,18 +58,18 @@ class Result:
         return self._error
 
     def set(self, value: Any = None) -> None:
-        """Store the value, and wake who waits for it."""
+        """Store the value and wake all waiters."""
         self.value = value
         self._error = None
         self._finish()
 
     def set_exception(self, exception: BaseException) -> None:
-        """Store the exception, and wake who waits for it."""
+        """Store the exception and wake all waiters."""
         self._error = exception
         self._finish()
 
     def get(self, block: bool = True, timeout: float | None = None) -> Any:
-        """The value, or the exception raised; kazoo's timeout exception if neither is there in ``timeout`` seconds."""
+        """Return the value or raise the exception. Raises KazooTimeoutError after ``timeout`` seconds."""
         if not (self._ready or (block and self.wait(timeout))):
             raise KazooTimeoutError
         if self._error is not None:
@@ -80,7 +80,7 @@ class Result:
         return self.get(block=False)
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Block until there is an answer; tells whether there is one."""
+        """Block until the result is ready or the timeout expires. Return whether it is ready."""
         if not self._ready:
             waiter = allocate_lock()
             waiter.acquire()
@@ -90,14 +90,14 @@ class Result:
         return self._ready
 
     def rawlink(self, callback: Callable[[Any], object]) -> None:
-        """Call ``callback(self)`` when there is an answer, in the handler's thread for completions."""
+        """Call ``callback(self)`` in the handler's completion thread when the result is ready."""
         if callback not in self._callbacks:
             self._callbacks.append(callback)
         if self._ready:
             self._call_back()
 
     def unlink(self, callback: Callable[[Any], object]) -> None:
-        """Do not call ``callback``, unless it is too late for that."""
+        """Remove ``callback``, unless it has already been dispatched."""
         with suppress(ValueError):
             self._callbacks.remove(callback)
 
@@ -113,7 +113,7 @@ class Result:
         while True:
             try:
                 callback = self._callbacks.popleft()
-            except IndexError:  # all are called, or another thread is calling them
+            except IndexError:  # all callbacks were dispatched, possibly by another thread
                 return
             if self._handler.running and not self.is_internal:
                 self._handler.completion_queue.put(partial(callback, self))

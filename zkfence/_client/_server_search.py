@@ -1,4 +1,4 @@
-"""Finding a server: which address is tried when, for how long, and what each of them has answered."""
+"""Server selection and failover: DNS lookups, the order of connection attempts, their timeouts and their errors."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from ._handler import Handler
 from ._session_timeout import session_timeout_of
 from ._socket import Stopped
 
-_PATIENCE: Final = 3.0  # seconds for a first try: a packet that was lost is sent again after one
-_HOLDING_SHARE: Final = 1 / 12  # of the session timeout: three attempts fit into the last quarter of a lease
+_PATIENCE: Final = 3.0  # seconds; allows for a lost packet, which is retransmitted after one second
+_HOLDING_SHARE: Final = 1 / 12  # of the session timeout, so that three attempts fit into the last quarter of a lease
 _HOLDING_LEAST: Final = 0.5  # seconds
-_HANDSHAKES: Final = 3  # a slow link gets this multiple of its last handshake
-_LOOK: Final = 1.0  # seconds for which those who read may have to wait while a server that can write is looked for
+_HANDSHAKES: Final = 3  # a slow link gets this multiple of its last handshake time
+_LOOK: Final = 1.0  # seconds for which the search for a writable server may delay reads
 
 
 class Place(NamedTuple):
-    """One address of a server that ``hosts`` names."""
+    """One resolved address of a server in ``hosts``."""
 
     host: str
     ip: str
@@ -34,15 +34,15 @@ class Place(NamedTuple):
 
 
 class SearchingConnection(ConnectionHandler):
-    """Kazoo's connection, which wastes no session on machines that have vanished or hang.
+    """A kazoo connection that skips unreachable or hung servers before the session expires.
 
-    Whoever says nothing is left soon for the next one. With each such try the others get more time, until each has its
-    equal share of the session timeout, as with Java's client: so a session outlives a minority of the servers.
+    The first attempt has a short timeout. Each timeout doubles it, up to an equal share of the session timeout per
+    address, as in the Java client. A session therefore survives the failure of a minority of the servers.
     """
 
     handler: Handler
-    start_timeout = math.inf  # seconds for which somebody waits for the first connection
-    has_choice = False  # of several addresses
+    start_timeout = math.inf  # seconds that start() waits for the first connection
+    has_choice = False  # there is more than one address
     pinned_ip = ""  # used instead of DNS; TLS and Kerberos still see the host name
     _give_up_at = 0.0
     _last: Place | None = None
@@ -56,10 +56,10 @@ class SearchingConnection(ConnectionHandler):
         self._silent: set[Place] = set()  # timed out since the last connection
         self.is_holding: Callable[[], bool] = lambda: False
         self._known: dict[tuple[str, int], list[Place]] = {}
-        self.failures: Final[dict[str, Exception]] = {}  # of each server since the last connection
+        self.failures: Final[dict[str, Exception]] = {}  # last error per server since the last connection
 
     def _expand_client_hosts(self) -> list[Place]:
-        """The addresses for one round of tries."""
+        """Return the addresses for one round of connection attempts."""
         places, unknown = self._look_up()
         for host, port, error in unknown:
             if f"{host}:{port}" not in self.failures:
@@ -67,7 +67,7 @@ class SearchingConnection(ConnectionHandler):
             self._failed(host, port, error)
         if self.client.randomize_hosts:
             random.shuffle(places)
-        places.sort(key=lambda place: place == self._last)  # the one that was just lost comes last
+        places.sort(key=lambda place: place == self._last)  # try the previous server last
         self.has_choice = len(places) > 1
         available = min(session_timeout_of(self.client, None).seconds, self.start_timeout)
         self._share = available / max(len(places), 1)
@@ -75,14 +75,14 @@ class SearchingConnection(ConnectionHandler):
         return places
 
     def _look_up(self) -> tuple[list[Place], list[tuple[str, int, Exception]]]:
-        """All addresses, and the names that have none. Those may have one later, as containers that start together."""
+        """Return all addresses, and the names that did not resolve. Container names, for example, can resolve later."""
         places, unknown = list[Place](), list[tuple[str, int, Exception]]()
         for host, port in self.client.hosts:
             try:
                 found = socket.getaddrinfo(self.pinned_ip or host, port, 0, 0, socket.IPPROTO_TCP)
             except (OSError, UnicodeError) as error:
                 unknown.append((host, port, error))
-                if isinstance(error, OSError) and error.errno == socket.EAI_AGAIN:  # name servers fail, not ZooKeeper
+                if isinstance(error, OSError) and error.errno == socket.EAI_AGAIN:  # DNS outage: use cached addresses
                     places += self._known.get((host, port), [])
             else:
                 self._known[host, port] = [Place(host, str(address[0]), int(address[1])) for *_, address in found]
@@ -91,7 +91,7 @@ class SearchingConnection(ConnectionHandler):
 
     def _connect_attempt(self, host: str, hostip: str, port: int, retry: KazooRetry) -> object:
         place, self._writer = self._writer or Place(host, hostip, port), None
-        self._rw_server = None  # at which kazoo would go to this port of that address
+        self._rw_server = None  # otherwise kazoo would combine that server's port with this IP address
         return super()._connect_attempt(*place, retry)
 
     def _connect(self, host: str, hostip: str, port: int) -> tuple[float, float]:
@@ -102,7 +102,7 @@ class SearchingConnection(ConnectionHandler):
         try:
             timeouts = super()._connect(host, hostip, port)
         except Exception as error:
-            if time.monotonic() >= self._give_up_at:  # it may have been slow; who refuses at once needs no more time
+            if time.monotonic() >= self._give_up_at:  # only a timeout justifies more time for the next attempt
                 self._patience = min(2 * self._patience, self._share)
                 self._silent.add(self._last)
             self._failed(host, port, error)
@@ -114,7 +114,10 @@ class SearchingConnection(ConnectionHandler):
         return timeouts
 
     def _attempt_timeout(self) -> float:
-        """Short while a lease is running out. One silent server probably hangs; several are more likely overloaded."""
+        """Return the connect timeout, which is shorter while a lock is held.
+
+        It grows with each server that times out: one is probably hung, but several are more likely overloaded.
+        """
         if not (self.has_choice and self.is_holding()):
             return self._patience
         share = session_timeout_of(self.client, None).seconds * _HOLDING_SHARE
@@ -127,14 +130,17 @@ class SearchingConnection(ConnectionHandler):
         return super()._invoke(timeout, request, xid)
 
     def _failed(self, host: str, port: int, error: Exception) -> None:
-        # One address of a server may refuse (localhost has two of them), and the other one tell what is wrong.
+        # A host can have several addresses, as localhost does. A refused connection must not hide a more useful error.
         server = f"{host}:{port}"
-        has_no_answer = isinstance(self.failures.get(server), OSError | UnicodeError | None)  # not even an address
+        # no error yet, or a DNS error
+        has_no_answer = isinstance(self.failures.get(server), OSError | UnicodeError | None)
         if has_no_answer or not isinstance(error.__context__, Stopped | ConnectionRefusedError):
             self.failures[server] = error
 
     def _server_pinger(self) -> Iterator[tuple[str, int] | None]:
-        """Kazoo asks this with each ping while its server cannot write: finds one that can, in turns."""
+        """Probe the other servers in turn for a writable one. kazoo advances this on each ping to a read-only
+        server.
+        """
         while True:
             look_until = time.monotonic() + _LOOK
             for place in self._look_up()[0]:

@@ -1,4 +1,4 @@
-"""The session timeout that the servers have agreed to; kazoo learns it and does not tell."""
+"""Discovery of the negotiated session timeout, which kazoo does not expose."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from .._logging import get_logger
 from ._compat import incompatibilities
 
 _log: Final = get_logger()
-_READ_SHARE: Final = 2.0 / 3.0  # kazoo's read timeout, as a share of the negotiated one
+_READ_SHARE: Final = 2.0 / 3.0  # kazoo's read timeout, as a fraction of the negotiated session timeout
 
 
 class Negotiation:
-    """What the servers say to the session timeout that one client wishes."""
+    """The result of one client's session timeout negotiation."""
 
     def __init__(self, *, warn: bool = False) -> None:
         self.timeout: float | None = None
@@ -30,7 +30,7 @@ class Negotiation:
         self._told: set[int] = set()
 
     def agreed(self, wish: int, answer: int) -> None:
-        """Both in milliseconds, as they go over the wire."""
+        """Record the requested and the granted timeout, both in milliseconds."""
         self.timeout = answer / 1000
         if self._warn and answer != wish and answer not in self._told:
             self._told.add(answer)
@@ -46,7 +46,7 @@ _negotiations: Final[WeakKeyDictionary[KazooClient, Negotiation]] = WeakKeyDicti
 
 
 def follow(client: KazooClient, negotiation: Negotiation) -> None:
-    """Tell ``negotiation`` at every connect of the client's present connection, before anybody hears of it."""
+    """Update ``negotiation`` on every handshake of the client's current connection, before listeners are notified."""
     _negotiations[client] = negotiation
     connection = client._connection
     invoke: Callable[..., Any] = connection._invoke
@@ -54,7 +54,7 @@ def follow(client: KazooClient, negotiation: Negotiation) -> None:
     def listening(timeout: float, request: object, xid: int | None = None) -> Any:
         sent_at = now()
         answer = invoke(timeout, request, xid)
-        if isinstance(request, Connect) and answer[0].time_out > 0:  # 0: this session is expired
+        if isinstance(request, Connect) and answer[0].time_out > 0:  # a timeout of 0 means that the session expired
             negotiation.requested_at = sent_at
             negotiation.agreed(request.time_out, answer[0].time_out)
         return answer
@@ -63,57 +63,56 @@ def follow(client: KazooClient, negotiation: Negotiation) -> None:
 
 
 def handshake_sent_at(client: KazooClient) -> float:
-    """A time just before the client's last successful handshake; ``-inf`` if none was observed."""
+    """Return a time just before the client's last successful handshake, or ``-inf`` if none was observed."""
     negotiation = _negotiations.get(client)
     return float("-inf") if negotiation is None else negotiation.requested_at
 
 
 def negotiated_timeout_of(client: KazooClient) -> float | None:
-    """The session timeout, in seconds, that the servers have agreed to with ``client``; ``None`` where it is unknown.
+    """Return the negotiated session timeout of ``client`` in seconds, or ``None`` if it is unknown.
 
-    Exact for every client of `zkfence.connect` since it was first connected. Kazoo's own client does not keep it: it
-    is read from the running loop of its connection where that can be done, and told at each connect from the first
-    call of this function on.
+    It is always known for a client from `zkfence.connect` that has connected. A plain KazooClient does not store it, so
+    the first call reads it from the running connection loop if possible, and later handshakes update it.
     """
     negotiation = _negotiations.get(client)
     if negotiation is None:
         negotiation = Negotiation()
         follow(client, negotiation)
         present = _from_loop(client._connection)
-        if negotiation.timeout is None:  # it has not been told in this moment
+        if negotiation.timeout is None:  # unless a concurrent handshake has just set it
             negotiation.timeout = present
     return negotiation.timeout
 
 
 def _from_loop(connection: ConnectionHandler) -> float | None:
-    """What the loop of a connection that was made before knows in a local variable."""
+    """Read the timeout of an established connection from a local variable in kazoo's loop."""
     thread = getattr(connection._connection_routine, "ident", None)
     frame: FrameType | None = sys._current_frames().get(thread) if isinstance(thread, int) else None
     inside = None
     while frame is not None and frame.f_code is not ConnectionHandler._connect_attempt.__code__:
         inside, frame = frame, frame.f_back
-    # In a call from the loop, the variable is in seconds; while it is being made, it is in milliseconds.
+    # The variable is in seconds during calls from the loop, but briefly in milliseconds before the loop starts.
     if frame is None or inside is None:
         return None
     read_timeout = frame.f_locals.get("read_timeout")
     if not isinstance(read_timeout, float):
         return None
     timeout = round(read_timeout / _READ_SHARE, 3)
-    # An unknown version may use another share, and a lease must not be overestimated.
+    # An unknown kazoo version may use another fraction, and a lease must not be overestimated.
     return min(timeout, connection.client._session_timeout / 1000) if incompatibilities() else timeout
 
 
 class SessionTimeout(NamedTuple):
-    """How long a session may be silent before the servers end it."""
+    """The time without contact after which the servers expire a session."""
 
     seconds: float
-    is_verified: bool  # it is what the servers have granted, and not only what they were asked for
+    is_verified: bool  # the servers granted this value; otherwise it was only requested
 
 
 def session_timeout_of(client: KazooClient, told: float | None) -> SessionTimeout:
-    """``told`` is what the user says that the servers grant, in seconds.
+    """Return the negotiated timeout if it is known, or else ``declared``, or else the requested timeout.
 
-    Servers clamp the timeout that they are asked for, and kazoo keeps the answer to itself.
+    ``declared`` is the value, in seconds, that the servers grant according to the user.
     """
     negotiated = negotiated_timeout_of(client)
     if negotiated is not None:

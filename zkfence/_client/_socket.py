@@ -1,4 +1,4 @@
-"""The socket to a server: how it is connected, buffered, and given up when the client is stopped."""
+"""Server sockets: connecting with a timeout, buffering, and the shutdown deadline."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ import time
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-STOP_CHECK_INTERVAL: Final = 0.1  # seconds after which each wait looks whether the client was stopped
+STOP_CHECK_INTERVAL: Final = 0.1  # seconds between checks for a stopped client during a wait
 _CHUNK: Final = 64 * 1024
-_BACKLOG: Final = 1024 * 1024  # bytes written behind; more has to wait until the server takes them
+_BACKLOG: Final = 1024 * 1024  # size of the send buffer in bytes; further requests stay queued
 
 _EVENTS: Final = (select.POLLIN, select.POLLOUT)
 
@@ -23,11 +23,10 @@ class Pollable(Protocol):
 
 
 class BufferedSocket:
-    """A connected socket, plain or TLS, as kazoo's connection uses one: what has come waits in it to be read, and what
-    is to be sent waits for `flush`, many requests at once.
+    """A connected plain or TLS socket with read and write buffers. Writes are batched until `flush`.
 
-    For one thread at a time; without TLS, one may read while another one sends. Until ``setblocking(False)`` it is an
-    ordinary socket: kazoo also asks servers four-letter words on one.
+    Not thread-safe, except that without TLS one thread may read while another sends. Until ``setblocking(False)`` it
+    works like an ordinary socket, which kazoo needs for four-letter words.
     """
 
     def __init__(self, sock: socket.socket) -> None:
@@ -39,7 +38,7 @@ class BufferedSocket:
         self._reading_wants: int = select.POLLIN
         self._writing_wants: int = select.POLLOUT
 
-    # --- a socket, as kazoo's own loop wants one ------------------------------------------------------------------
+    # --- socket interface for kazoo's own loop -----------------------------------------------------------------------
 
     def fileno(self) -> int:
         return self._sock.fileno()
@@ -51,11 +50,11 @@ class BufferedSocket:
         self._sock.setblocking(blocking)
 
     def pending(self) -> int:
-        """How many bytes can be read without asking the system."""
+        """Return the number of bytes that can be read without a system call."""
         return len(self._in) or (self._tls.pending() if self._tls else 0)
 
     def recv(self, size: int) -> bytes:
-        """Up to ``size`` bytes. They are read ahead; raises BlockingIOError or ssl.SSLWantReadError like a socket."""
+        """Return up to ``size`` bytes, reading ahead. Raises BlockingIOError or ssl.SSLWantReadError like a socket."""
         self._announced = False
         if not self._in:
             self._in = self._sock.recv(_CHUNK)
@@ -63,7 +62,7 @@ class BufferedSocket:
         return taken
 
     def send(self, data: Any) -> int:
-        """Take all of ``data``, to be sent by `flush`."""
+        """Buffer all of ``data`` until the next `flush`."""
         self._out += data
         return len(data)
 
@@ -73,11 +72,11 @@ class BufferedSocket:
     def close(self) -> None:
         self._sock.close()
 
-    # --- what a loop needs ----------------------------------------------------------------------------------------
+    # --- interface for polling loops ---------------------------------------------------------------------------------
 
     @property
     def has_input(self) -> bool:
-        """There is something to read without asking the system."""
+        """Whether input is available without a system call."""
         return self._announced or self.pending() > 0
 
     @property
@@ -86,12 +85,12 @@ class BufferedSocket:
 
     @property
     def has_output(self) -> bool:
-        """The system has not taken all that is to be sent."""
+        """Whether the send buffer contains unsent data."""
         return bool(self._out)
 
     @property
     def has_room(self) -> bool:
-        """More may be sent."""
+        """Whether the send buffer is below its size limit."""
         return len(self._out) < _BACKLOG
 
     @property
@@ -100,11 +99,11 @@ class BufferedSocket:
         return self._reading_wants | self._writing_wants if self._out else self._reading_wants
 
     def announce(self) -> None:
-        """Pass for readable until it is read."""
+        """Make `has_input` true until the next read."""
         self._announced = True
 
     def flush(self) -> None:
-        """Send what the system takes now. Raises OSError when the connection is broken."""
+        """Send as much as possible without blocking. Raises OSError if the connection is broken."""
         while self._out:
             try:
                 sent = self._sock.send(self._out)
@@ -117,8 +116,7 @@ class BufferedSocket:
             del self._out[:sent]
 
     def receive(self) -> bytes | None:
-        """All that was read ahead, or one chunk of what has come; b"" at the end of the stream, ``None``: nothing
-        yet. Raises OSError when the connection is broken."""
+        """Return buffered data or one new chunk, b"" at EOF, or ``None`` if the read would block. May raise OSError."""
         self._announced = False
         if self._in:
             ahead, self._in = self._in, b""
@@ -134,8 +132,7 @@ class BufferedSocket:
 
 
 class SelectPoller:
-    """What is needed of a `select.poll` object, made of `select.select`: eventlet leaves no more of that module when it
-    patches the standard library."""
+    """A minimal `select.poll` replacement based on `select.select`, since eventlet's monkey patching removes poll."""
 
     def __init__(self) -> None:
         self._events: dict[int, int] = {}
@@ -144,7 +141,7 @@ class SelectPoller:
         self._events[thing.fileno()] = events
 
     def poll(self, timeout: float) -> list[tuple[int, int]]:
-        """``timeout`` is in milliseconds."""
+        """Wait up to ``timeout`` milliseconds, and return the ready descriptors with their events."""
         to_read, to_write = ([fd for fd, events in self._events.items() if events & each] for each in _EVENTS)
         readable, writable, _ = select.select(to_read, to_write, [], timeout / 1000)
         return [(fd, select.POLLIN) for fd in readable] + [(fd, select.POLLOUT) for fd in writable]
@@ -155,28 +152,28 @@ def new_poller() -> select.poll | SelectPoller:
 
 
 class Stopped(OSError):
-    """The client was stopped, and the time that was left to its connection is over."""
+    """The client was stopped and its shutdown deadline has passed."""
 
     def __init__(self) -> None:
         super().__init__(errno.ECANCELED, "the client was stopped")
 
 
 class ShutdownDeadline:
-    """Until when a connection may go on once it was told to end. Every wait of the connection's thread asks it."""
+    """The deadline by which a stopping connection must be closed. It limits every wait in the connection thread."""
 
     def __init__(self) -> None:
         self._at: float | None = None
 
     def set(self, grace: float) -> None:
-        """Be through in ``grace`` seconds: what is being said may be said, then the connection is dropped."""
+        """Allow ``grace`` seconds for pending requests, after which the connection is dropped."""
         self._at = time.monotonic() + grace
 
     def clear(self) -> None:
-        """The connection starts anew."""
+        """Remove the deadline when the client restarts."""
         self._at = None
 
     def limit(self, seconds: float) -> float:
-        """How long to wait of ``seconds``. Raises `Stopped` where there is no time left."""
+        """Return ``seconds``, capped at the remaining time. Raises `Stopped` if the deadline has passed."""
         if self._at is None:
             return seconds
         left = self._at - time.monotonic()
@@ -188,10 +185,9 @@ class ShutdownDeadline:
 def connect_socket(
     address: tuple[str, int], name: str, timeout: float, tls: ssl.SSLContext | None, shutdown: ShutdownDeadline
 ) -> socket.socket:
-    """A connected socket; with ``tls`` one whose server has proved to be ``name``.
+    """Return a connected socket. With ``tls``, also perform the handshake with ``name`` as the server's host name.
 
-    Everything together takes ``timeout`` seconds at most, and less when the client is stopped; only looking up a host
-    name is the system's affair. Raises OSError.
+    Apart from the DNS lookup, this takes at most ``timeout`` seconds, and less after a stop. Raises OSError.
     """
     deadline = time.monotonic() + timeout
     failure: OSError | None = None
@@ -211,12 +207,12 @@ def connect_socket(
         except BaseException:
             sock.close()
             raise
-    assert failure is not None  # getaddrinfo knows an address, or raises
+    assert failure is not None  # getaddrinfo returns at least one address, or raises
     raise failure
 
 
 def _connect(sock: socket.socket, place: object, deadline: float, shutdown: ShutdownDeadline) -> None:
-    error = sock.connect_ex(place)  # type: ignore[arg-type]  # as getaddrinfo says it
+    error = sock.connect_ex(place)  # type: ignore[arg-type]  # an address from getaddrinfo
     if error == errno.EINPROGRESS:
         _wait(sock, select.POLLOUT, deadline, shutdown)
         error = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)

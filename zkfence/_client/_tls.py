@@ -1,4 +1,4 @@
-"""How a client proves itself to the servers, and they to it."""
+"""TLS contexts for server verification and client certificates."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ def tls_context(
     check_hostname: bool = True,
     verify: bool = True,
 ) -> ssl.SSLContext:
-    """A context for clients: TLS 1.2 or later. The files are read here, and the password is not kept.
+    """Create a client context for TLS 1.2 or later. The files are read immediately, and the password is not stored.
 
-    Raises ValueError for what does not fit together or cannot be used, FileNotFoundError for a file that is missing.
+    Raises ValueError for conflicting options or unusable files, and FileNotFoundError for a missing file.
     """
     if check_hostname and not verify:
         raise ValueError("verify=False also requires check_hostname=False")
@@ -35,7 +35,7 @@ def tls_context(
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if ca is None:
         context.load_default_certs(ssl.Purpose.SERVER_AUTH)
-    else:  # this authority, and none of those that the whole world trusts
+    else:  # trust only this CA, not the system's
         folder = ca.is_dir()
         try:
             context.load_verify_locations(cafile=None if folder else ca, capath=ca if folder else None)
@@ -56,5 +56,5 @@ def tls_context(
 
 
 def _no_password() -> NoReturn:
-    # Without this OpenSSL would ask for it on the terminal.
+    # Without this callback, OpenSSL would prompt for the password on the terminal.
     raise ValueError("the key is encrypted: set keyfile_password= or ZKFENCE_ZK_KEYFILE_PASSWORD")

@@ -21,7 +21,7 @@ _DIGEST: Final = re.compile(r"[^:]+:[A-Za-z0-9+/]{27,}={0,2}")
 
 
 def parse_acl(text: str) -> list[ACL]:
-    """Errors do not quote the text, which may contain a password by mistake."""
+    """Parse an ACL string. Errors do not quote the text, which may contain a password by mistake."""
     acl = []
     for entry in _SEPARATOR.split(text):
         match = _ENTRY.fullmatch(entry.strip())

@@ -1,4 +1,4 @@
-"""Arguments that people type wrong."""
+"""Helpful errors for unknown keyword arguments."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _WAITING: Final = "pass the timeout to lock.acquire(timeout=5)"
 _LASTING: Final = "a lock is held until it is released or its session expires: zkfence.connect(session_timeout=10)"
 _PERMITS: Final = "to allow several holders, use FencedSemaphore(…, permits=3)"
 
-# What the locks of kazoo, redis-py, etcd and the standard library are given, and what it is here.
+# Hints for arguments of the locks in kazoo, redis-py, etcd and the standard library.
 OF_OTHER_LOCKS: Final = {
     "timeout": _WAITING,
     "blocking_timeout": _WAITING,
@@ -30,9 +30,9 @@ OF_OTHER_LOCKS: Final = {
 def check_arguments(
     call: str, given: Iterable[str], known: Collection[str], elsewhere: Mapping[str, str] | None = None
 ) -> None:
-    """Raise `TypeError` for a name that ``call`` does not know: with the one that was meant, or else with all.
+    """Raise `TypeError` for an argument that ``call`` does not accept, suggesting a close match or listing all names.
 
-    ``elsewhere``: what to do instead, for names that other libraries have.
+    ``hints`` maps the argument names of other libraries to specific advice.
     """
     for name in given:
         if name not in known:
@@ -43,7 +43,7 @@ def check_arguments(
 
 @lru_cache(maxsize=64)
 def arguments_of(function: Callable[..., object]) -> frozenset[str]:
-    """The names that can be given to a function, without those of ``self``, ``*arguments`` and ``**options``."""
+    """Return the parameter names of a function, excluding ``self``, ``*args`` and ``**kwargs``."""
     several = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
     parameters = inspect.signature(function).parameters.values()
     return frozenset(each.name for each in parameters if each.kind not in several and each.name != "self")

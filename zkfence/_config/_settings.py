@@ -68,7 +68,7 @@ class Config:
         return self._current("auth"), self._current("sasl")
 
     def tls_context(self) -> SSLContext | None:
-        """Reads the files on every call, and raises `ValueError` or `OSError` if one is unusable."""
+        """Create the TLS context. Reads the files on every call, and raises `ValueError` or `OSError` for a bad one."""
         files = {name: self._current(name) for name in _NEED_TLS if getattr(self, name) is not None}
         if isinstance(self.tls, SSLContext):
             if unused := [*files, *(name for name in ("check_hostname", "verify") if not getattr(self, name))]:
@@ -83,7 +83,7 @@ class Config:
 
 
 def load(arguments: Mapping[str, Any], *, environment: bool) -> Config:
-    """Settings that are missing or ``None`` come from the environment, if it is enabled, and then from the defaults."""
+    """Build a `Config`. Missing or ``None`` settings come from the environment, if enabled, and then the defaults."""
     values = {name: _validate(name, value) for name, value in arguments.items() if value is not None}
     overridden = {*values, *(() if values.get("tls", True) is True else (*_NEED_TLS, "check_hostname"))}
     secrets = {}
@@ -109,7 +109,7 @@ def parse(name: str, text: str, source: str) -> Any:
         input_file(text, source)
     elif name == "namespace":
         check_text(text, source)
-    elif name not in _SECRETS:  # whitespace has never had a meaning in these
+    elif name not in _SECRETS:  # whitespace is not significant in these settings
         check_text(" ".join(trimmed(text).split()), source)
     try:
         return _validate(name, _from_text(name, text))
@@ -143,7 +143,7 @@ def _validate(name: str, value: Any) -> Any:
         case "tls" | "check_hostname" | "verify":
             return boolean(value, name)
         case "ca" | "certfile" | "keyfile":
-            return local_path(value).absolute()  # it is read again later, perhaps from another directory
+            return local_path(value).absolute()  # the file is reread later, perhaps after a chdir
         case "namespace":
             return Layout(value).namespace
         case "session_timeout" | "connect_timeout":
@@ -179,7 +179,7 @@ def _validate_auth(auth: object) -> list[tuple[str, str]]:
 
 
 def _validate_sasl(sasl: object) -> dict[str, str]:
-    """With invalid options, kazoo drops the connection silently, and only after it has reached a server."""
+    """Validate SASL options early. With invalid ones, kazoo would connect and then silently drop the connection."""
     if not isinstance(sasl, Mapping):
         raise TypeError('sasl must be a dict such as {"mechanism": "GSSAPI"}')
     try:

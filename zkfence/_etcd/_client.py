@@ -1,4 +1,4 @@
-"""EtcdClient: requests to an etcd cluster, over the JSON gateway of its servers."""
+"""The etcd client, which sends requests to the cluster's JSON gateway with retries and failover."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from . import clients
 
 _log: Final = get_logger()
 _PORT: Final = 2379
-_SILENCE: Final = 5.0  # seconds; a server that says nothing for so long is left for the next one
+_SILENCE: Final = 5.0  # seconds without a response before failing over to the next server
 _PAUSE: Final = 0.2  # seconds, after all servers were tried
 _CLOSING: Final = 2.0  # seconds for close() to revoke leases
 CLOSED: Final = "the EtcdClient is closed"
@@ -42,8 +42,8 @@ _UNAUTHENTICATED: Final = 16
 # CANCELLED, UNKNOWN ("raft proposal dropped"), DEADLINE_EXCEEDED, INTERNAL (a broken stream), UNAVAILABLE
 _TRANSIENT_CODES: Final = frozenset({1, 2, 4, 13, 14})
 _TRANSIENT_MESSAGES: Final = ("etcdserver: not leader", "etcdserver: too many requests")  # their codes are ambiguous
-_NO_USER: Final = "etcdserver: user name is empty"  # when authentication is switched on
-_OLD_TOKEN: Final = "revision of auth store is old"  # a JWT counts until any user or role is changed
+_NO_USER: Final = "etcdserver: user name is empty"  # returned once authentication is enabled
+_OLD_TOKEN: Final = "revision of auth store is old"  # a JWT is invalidated by any change to a user or role
 
 
 class EtcdFailed(LockError):
@@ -81,18 +81,20 @@ class EtcdClient:
         self._tls = tls
         self._login = None if user is None else {"name": user, "password": password}
         self._token: str | None = None
-        self._turn = 0  # of the servers, whose is asked first
+        self._turn = 0  # index of the server to try first, modulo their number
         self._owner = 0
         self._connect()
         clients[id(self)] = self
 
     def _connect(self) -> None:
-        """Once per process: a forked child holds nothing, and must not read its parent's responses."""
+        """Set up connections once per process. A forked child holds no locks and must not read its parent's
+        responses.
+        """
         if self._owner == os.getpid():
             return
         self._is_closed = False
-        self._leases: dict[str, Callable[[str], None]] = {}  # by id: how to report the loss to the holder
-        self.held: dict[str, Thread] = {}  # the keys of grants, and who has acquired them
+        self._leases: dict[str, Callable[[str], None]] = {}  # the loss callback of each lease, by id
+        self.held: dict[str, Thread] = {}  # the acquiring thread of each grant, by key
         self._connections = [
             open_connections(host, port, (self._tls or ssl.create_default_context()) if secure else None)
             for secure, host, port in self._endpoints
@@ -119,9 +121,9 @@ class EtcdClient:
         self._connect()
         self._is_closed = True
         leases, until = self._leases.copy(), now() + within
-        for lose in leases.values():  # first, so that holders know before a successor is granted
+        for lose in leases.values():  # notify holders first, before the locks can be granted to others
             lose(CLOSED)
-        with contextlib.suppress(LockError):  # the rest expire
+        with contextlib.suppress(LockError):  # leases that cannot be revoked will expire
             for lease in leases:
                 self.ask("lease/revoke", {"ID": lease}, until, unless=NOT_FOUND)
         for connections in self._connections:
@@ -152,13 +154,13 @@ class EtcdClient:
                     return None
                 text = str(error)
                 if error.code == _UNAUTHENTICATED or _OLD_TOKEN in text or (self._token == "" and _NO_USER in text):
-                    self._token = None  # it has expired
+                    self._token = None  # the auth token has expired
                 elif _NO_USER in text:
                     raise AccessDenied("etcd requires authentication: pass user= and password= to EtcdClient") from None
                 else:
                     raise
                 failure = error
-            if self._turn == turn:  # no other thread has found out the same
+            if self._turn == turn:  # unless another thread has already failed over
                 self._turn += 1
             if attempt == len(self._connections):
                 _log.warning("no etcd server responds (%r): %s", self, failure)
@@ -174,7 +176,7 @@ class EtcdClient:
         # Not revision + 1: a compaction at exactly the start revision drops its deletion without cancelling the watch.
         request = {"create_request": {"key": key, "start_revision": str(revision), "filters": ["NOPUT"]}}
         with (
-            contextlib.suppress(HTTPError, ValueError),  # a proxy's answer may be no JSON
+            contextlib.suppress(HTTPError, ValueError),  # a proxy's response may not be JSON
             self._post("watch", request, until - now(), stream=True) as answer,
         ):
             for message in answer:
@@ -194,7 +196,7 @@ class EtcdClient:
         try:
             token: str = _read(self._post("auth/authenticate", login, timeout))["token"]
         except EtcdFailed as error:
-            if error.code == FAILED_PRECONDITION:  # authentication is off, as yet
+            if error.code == FAILED_PRECONDITION:  # authentication is not enabled yet
                 return ""
             raise AccessDenied(f"etcd authentication failed for user {login['name']!r}: {error}") from None
         return token
@@ -215,7 +217,9 @@ class EtcdClient:
 
 
 def _interruptibly(call: Callable[..., Any], *arguments: object) -> Any:
-    """Keep I/O out of the main thread, where urllib3 would take a signal handler's `TimeoutError` for its own."""
+    """Run ``call`` outside the main thread, where urllib3 would mistake a signal handler's `TimeoutError` for its
+    own.
+    """
     if current_thread() is not main_thread() or sys.is_finalizing():
         return call(*arguments)
     outcomes: SimpleQueue[Any] = SimpleQueue()
@@ -236,15 +240,15 @@ def _interruptibly(call: Callable[..., Any], *arguments: object) -> Any:
 
 
 def _read(answer: urllib3.BaseHTTPResponse) -> Any:
-    """The fields of an answer. Raises `EtcdFailed`, `AccessDenied`, and `HTTPError` for what should be retried."""
+    """Parse a response. Raises `EtcdFailed`, `AccessDenied`, or `HTTPError` for an error that should be retried."""
     try:
         fields = json.loads(answer.data)
         if answer.status == 200 and "error" not in fields:
             return fields
-        error = fields["error"] if isinstance(fields.get("error"), dict) else fields  # in streams it is an object
+        error = fields["error"] if isinstance(fields.get("error"), dict) else fields  # streams nest the error object
         code, message = error.get("grpc_code", error.get("code")), error["message"]
     except (ValueError, KeyError, TypeError, AttributeError):
-        if answer.status >= 500:  # a proxy's
+        if answer.status >= 500:  # an error page from a proxy
             raise HTTPError(f"{answer.status} {answer.reason}") from None
         text = answer.data[:200].decode(errors="replace").strip()
         raise LockError(
@@ -259,8 +263,8 @@ def _read(answer: urllib3.BaseHTTPResponse) -> Any:
 
 
 def _parse(endpoint: str, has_tls: bool) -> tuple[bool, str, int]:
-    """Whether it is to be TLS, host and port."""
-    with contextlib.suppress(ValueError):  # a port that is none
+    """Parse an endpoint into (uses TLS, host, port)."""
+    with contextlib.suppress(ValueError):  # invalid port
         scheme = "https" if has_tls else "http"
         parts = urlsplit(endpoint if "://" in endpoint else f"{scheme}://{endpoint}")
         right = parts.scheme == "https" or (parts.scheme == "http" and not has_tls)
@@ -273,5 +277,5 @@ def _parse(endpoint: str, has_tls: bool) -> tuple[bool, str, int]:
 
 
 def encode(text: str) -> str:
-    """A key or a value, as the gateway takes it."""
+    """Encode a key or value in base64, as the gateway requires."""
     return b64encode(text.encode()).decode()

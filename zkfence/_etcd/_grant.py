@@ -1,4 +1,4 @@
-"""EtcdGrant: a lock on etcd that is held, and the lease that it lives on."""
+"""The grant of an etcd lock, and the renewal of its lease."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ from .._session._lock_events import LockEvents
 from ._client import CLOSED, FAILED_PRECONDITION, NOT_FOUND, EtcdClient, encode
 
 _log: Final = get_logger()
-_SURE_SHARE: Final = 0.95  # of a lease: clocks differ, and the thread that tells of its end may wake up late
+_SURE_SHARE: Final = 0.95  # fraction of the TTL to rely on, allowing for clock drift and late thread wakeups
 _BEAT_SHARE: Final = 1 / 3
-_PATIENCE: Final = 5.0  # seconds; a lease that cannot be revoked ends by itself
+_PATIENCE: Final = 5.0  # seconds; a lease that cannot be revoked will expire
 
 
 class Lease:
-    """The lease of one acquisition; with it, etcd deletes the acquisition's ``key``.
+    """The lease of one acquisition. etcd deletes the acquisition's ``key`` when the lease ends.
 
-    Its id is ours, and not etcd's choice: so it can be revoked even if the answer to its grant was lost.
+    The client chooses the lease ID, so the lease can be revoked even if the response to its creation was lost.
     """
 
     def __init__(self, client: EtcdClient, ttl: int, folder: str) -> None:
@@ -42,7 +42,7 @@ class Lease:
         self._ttl = ttl
 
     def begin(self, until: float) -> None:
-        """Let etcd grant it; also anew, when it has ended."""
+        """Create the lease in etcd, or recreate it after it has expired."""
         sent_at = now()
         self._client._connect()
         self._client._leases[self.id] = lambda _: None  # there is no holder to notify yet
@@ -50,12 +50,12 @@ class Lease:
         self._proved(sent_at)
 
     def renew(self, until: float) -> bool:
-        """Tells whether lease and key were still there.
+        """Renew the lease, and return whether both the lease and the key still exist.
 
-        A leader that was replaced while it stood still goes on renewing leases, which its successor lets end. But reads
-        are answered by real leaders only. So a renewal counts if a later read was answered in the same term.
+        A leader that was replaced while paused keeps renewing leases that its successor lets expire. Only the current
+        leader can confirm a read, so a renewal counts only if a later read succeeds in the same Raft term.
         """
-        while True:  # after an election, the next beat may be too late
+        while True:  # retry immediately after an election, since the next heartbeat may be too late
             sent_at = now()
             kept = self._client.ask("lease/keepalive", {"ID": self.id}, until)["result"]
             found = self._client.ask("kv/range", {"key": encode(self.key), "count_only": True}, until)
@@ -74,11 +74,11 @@ class Lease:
         self._client._leases.pop(self.id, None)
 
     def revoke_later(self) -> None:
-        """In the background; the process does not end before that is done."""
+        """Revoke the lease in a background thread. The process waits for that thread before it exits."""
         threading.Thread(target=self.revoke, name="zkfence-etcd-revoke").start()
 
     def _proved(self, sent_at: float) -> None:
-        """etcd counts from when it had the request, which was later than its sending."""
+        """Extend the local deadline, counting from the send time. etcd counts from the later time of receipt."""
         self.ends_at = max(self.ends_at, sent_at + self._ttl * _SURE_SHARE)
         self.beat_at = sent_at + self.interval
 
@@ -119,7 +119,7 @@ class EtcdGrant(BlockingGrant):
         self._pid = os.getpid()
         client.held[lease.key] = threading.current_thread()
         client._leases[lease.id] = self._lose
-        if client._is_closed:  # since etcd's last response
+        if client._is_closed:  # closed since etcd's last response
             self._lose(CLOSED)
         threading.Thread(target=self._keep, name="zkfence-etcd-lease", daemon=True).start()
 
@@ -146,7 +146,7 @@ class EtcdGrant(BlockingGrant):
         if os.getpid() != self._pid:
             self._lost = threading.Event()
             self._lost.set()
-        elif now() >= self._lease.ends_at:  # a process that was paused comes here before its threads do
+        elif now() >= self._lease.ends_at:  # after a pause, this check can run before the renewal thread does
             self._lose()
         return self._lost
 
@@ -178,7 +178,7 @@ class EtcdGrant(BlockingGrant):
         return 0.0 if self._is_released or self.lost.is_set() else max(0.0, self._lease.ends_at - now())
 
     def delegate(self) -> Stamp:
-        """A picklable stand-in for this grant, for tasks in other processes: see `zkfence.Grant.delegate`."""
+        """Return a picklable stand-in for this grant, for tasks in other processes. See `zkfence.Grant.delegate`."""
         self.check()
         return replace(self._stamp, op=None)
 
@@ -217,7 +217,7 @@ class EtcdGrant(BlockingGrant):
             if was_held:
                 self._events.released()
             revoke()
-        except BaseException:  # Ctrl-C, say, at any of these lines
+        except BaseException:  # for example KeyboardInterrupt, at any of the lines above
             self._lease.revoke_later()
             raise
 
@@ -248,15 +248,17 @@ class EtcdGrant(BlockingGrant):
         self._events.lost(reason)
 
     def _keep(self) -> None:
-        """Renew the lease until the grant is over, and tell of its end in time: requests have threads of their own, so
-        that one that hangs, in a look-up of a name for instance, holds up neither."""
+        """Renew the lease until the grant is released or lost, and report its expiry on time.
+
+        Each renewal runs in a separate thread, so a hung request or DNS lookup delays neither.
+        """
         beat_at = self._lease.beat_at
         while not self._over.wait(max(0.0, min(beat_at, self._lease.ends_at) - now())):
             if now() >= self._lease.ends_at:
                 self._lose()
             elif now() >= beat_at:
                 beat_at = now() + self._lease.interval
-                with contextlib.suppress(RuntimeError):  # no thread to be had: the next beat tries again
+                with contextlib.suppress(RuntimeError):  # no thread is available; the next heartbeat retries
                     until = self._lease.ends_at
                     threading.Thread(target=self._renew, args=(until,), name="zkfence-etcd-beat", daemon=True).start()
 

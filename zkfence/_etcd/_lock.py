@@ -1,4 +1,4 @@
-"""EtcdLock: the exclusive lock on etcd."""
+"""The exclusive lock on etcd."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ _MOMENT: Final = 1.0  # seconds
 
 
 class _Line(NamedTuple):
-    """The line of contenders, as one transaction has seen it."""
+    """A snapshot of the lock's queue, read in one transaction."""
 
     first: Contender
     place: Token
-    """The create revision of our own key."""
+    """The create revision of this contender's key."""
     lock_id: str
-    """What stamps call the lock."""
+    """The lock's identifier in stamps."""
 
 
 class EtcdLock:
@@ -73,7 +73,7 @@ class EtcdLock:
         self._namespace = namespace.rstrip("/")
         self._folder = f"{self._namespace}/locks/{encode_component(name)}/"
         self._info = str(info or "")
-        self._entered: list[tuple[threading.Thread, EtcdGrant]] = []  # a `with` releases what its thread was granted
+        self._entered: list[tuple[threading.Thread, EtcdGrant]] = []  # the grant of each `with` block, by thread
 
     def __repr__(self) -> str:
         return f"<EtcdLock {self.name!r} in {self._namespace} of {self._client!r}>"
@@ -102,15 +102,15 @@ class EtcdLock:
         grant = self.acquire()
         try:
             self._entered.append((threading.current_thread(), grant))
-        except BaseException:  # Ctrl-C: the block is not entered, and so never left
+        except BaseException:  # KeyboardInterrupt: __exit__ will not run
             grant.release()
             raise
         return grant
 
     def __exit__(self, *exception: Any) -> None:
-        """A web framework may leave in another thread than the one that has entered."""
+        """Release the block's grant. A web framework may exit the block in a different thread than it entered."""
         own = [entered for entered in self._entered if entered[0] is threading.current_thread()]
-        left = own[-1] if own else self._entered[0]  # where there are newer ones, the oldest was lost
+        left = own[-1] if own else self._entered[0]  # otherwise the oldest, which was lost if newer grants exist
         self._entered.remove(left)
         left[1].__exit__(*exception)
 
@@ -140,7 +140,7 @@ class EtcdLock:
         return None
 
     def _line_up(self, lease: Lease, timeout: float | None, *, wait: bool) -> _Line | None:
-        """Return when it is our turn; ``None`` where it is not, and we are not to wait."""
+        """Join the queue and wait until the lock is held. Return ``None`` if it is busy and ``wait`` is false."""
         until = float("inf") if timeout is None else now() + timeout
         line = None
         try:
@@ -158,17 +158,18 @@ class EtcdLock:
         except NotConnected as error:
             if timeout is None or not wait or self._client._is_closed:
                 raise
-            if line is not None and now() < lease.beat_at + lease.interval:  # etcd has answered lately
+            if line is not None and now() < lease.beat_at + lease.interval:  # etcd responded recently
                 raise LockTimeout(self.name, timeout, self._holder_now(line)) from None
             raise NoAnswer(self.name, timeout, servers="etcd") from error
 
     def _look(self, lease: Lease, until: float) -> _Line:
-        """Put our key into the line, if it is not there, and see who is the first. One transaction, so that it may
-        arrive twice."""
+        """Create this contender's key if it is missing, and read the head of the queue, in one idempotent
+        transaction.
+        """
         own, identity = encode(lease.key), encode(f"{self._namespace}/id")
         about = {"host": _HOST, "pid": os.getpid(), "info": self._info, "since": time.time()}
         put = {"key": own, "value": encode(json.dumps(about)), "lease": lease.id}
-        name = {"key": identity, "value": encode(f"etcd-{secrets.token_hex(16)}")}  # only the first one is kept
+        name = {"key": identity, "value": encode(f"etcd-{secrets.token_hex(16)}")}  # stored only if absent
         look = [
             {"request_txn": {"compare": [_absent(identity)], "success": [{"request_put": name}]}},
             {"request_range": {"key": own}},
@@ -177,15 +178,15 @@ class EtcdLock:
         ]
         request = {"compare": [_absent(own)], "success": [{"request_put": put}, *look], "failure": look}
         while (answer := self._client.ask("kv/txn", request, until, unless=NOT_FOUND)) is None:
-            lease.begin(until)  # it has ended while we waited: we begin anew, at the end of the line
+            lease.begin(until)  # the lease expired while waiting, so rejoin at the back of the queue
         [mine], [first], [identified] = (each["response_range"]["kvs"] for each in answer["responses"][-3:])
         lock_id = f"{b64decode(identified['value']).decode()}/{self.name}"
         return _Line(_read_contender(first, holds=True), Token(int(mine["create_revision"])), lock_id)
 
     def _wait_behind(self, line: _Line, lease: Lease, until: float) -> None:
-        """Wait until the contender before us is gone, or our own place is. Nobody else is woken by its end.
+        """Wait until the predecessor's key or this contender's key is deleted. Only one waiter watches each key.
 
-        Hundreds may wait, so each asks for no more than its lease needs.
+        There may be hundreds of waiters, so each polls only as often as its lease must be renewed.
         """
         if self._client.held.get(line.first.path) is threading.current_thread():
             assert line.first.token is not None
@@ -201,7 +202,7 @@ class EtcdLock:
             answer = self._client.ask("kv/range", {"key": key} | older, until)  # a watch can miss the deletion
 
     def _holder_now(self, line: _Line) -> Contender:
-        """Who has kept us waiting to the end: ``line`` may be old."""
+        """Return the current holder for a timeout error. Fall back to the one in ``queue``, which may be outdated."""
         with contextlib.suppress(LockError):
             found = self._client.ask("kv/range", self._keys("ASCEND", limit=1), now() + _MOMENT)
             for first in found.get("kvs", []):
@@ -210,8 +211,8 @@ class EtcdLock:
         return line.first
 
     def _keys(self, order: str, limit: int = 0) -> dict[str, object]:
-        """The request for the keys of the line, by their age."""
-        end = self._folder[:-1] + "0"  # the character behind the slash
+        """Build a range request for the contenders' keys, sorted by create revision."""
+        end = self._folder[:-1] + "0"  # "0" follows "/" in ASCII
         keys = {"key": encode(self._folder), "range_end": encode(end)}
         return {**keys, "sort_target": "CREATE", "sort_order": order, "limit": str(limit)}
 
@@ -223,7 +224,7 @@ def _absent(key: str) -> dict[str, object]:
 def _read_contender(key: Mapping[str, str], *, holds: bool) -> Contender:
     path = b64decode(key["key"]).decode()
     about: dict[str, Any] = {"host": "", "pid": 0, "info": f"another program, with the key {path}", "since": 0.0}
-    with contextlib.suppress(ValueError, TypeError):  # etcdctl lock, say, whose keys have no value
+    with contextlib.suppress(ValueError, TypeError):  # keys from `etcdctl lock`, for example, have no value
         about |= json.loads(b64decode(key.get("value", "")))
     return Contender(
         holds=holds,

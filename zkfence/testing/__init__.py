@@ -14,9 +14,6 @@ Source layout, for maintainers:
 - ``_zombie``: pauses and resumes workers.
 """
 
-# `_ensemble` starts servers, each a `_node` of what `_installation` has found; `_etcd` is etcd; `_memory` is the test
-# double; `_zombie` pauses workers; `plugin` has the pytest fixtures.
-
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
@@ -64,7 +61,7 @@ __all__ = [
     "waiting",
 ]
 
-# Everybody's pytest loads the plugin, and this with it. Only who uses a server has to wait for it.
+# Imported lazily, because every pytest run loads this package through the plugin.
 _LATER: Final = {
     "FindNode": "._zombie",
     "LocalEnsemble": "._ensemble",

@@ -1,4 +1,4 @@
-"""LocalEnsemble: a real ZooKeeper of one's own."""
+"""A local ZooKeeper server or ensemble for tests."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ from ._node import LocalNode
 if TYPE_CHECKING:
     from kazoo.client import KazooClient
 
-# Small and quick to start: a server of a test lives for seconds.
+# Tuned for low memory use and fast startup, since test servers are short-lived.
 _JVM_OPTIONS: Final = (
     "-XX:+UseSerialGC",
     "-XX:TieredStopAtLevel=1",
     "-XX:-UsePerfData",
     "-Djava.io.tmpdir=.",
     "-Dznode.container.checkIntervalMs=200",  # so that tests see temporary locks removed; the default is a minute
-    "-Dzookeeper.nio.numWorkerThreads=0",  # the thread that reads a request handles it: a fifth less work for each
+    "-Dzookeeper.nio.numWorkerThreads=0",  # handle requests in the I/O thread, which saves about 20% of the work
 )
-_LOCALE: Final = ("/usr/bin/env", "LC_ALL=C.UTF-8")  # in C, Java finds no path with letters beyond ASCII
+_LOCALE: Final = ("/usr/bin/env", "LC_ALL=C.UTF-8")  # in the C locale, Java cannot open non-ASCII paths
 _START_TIMEOUT: Final = 60.0
 
 
@@ -90,7 +90,7 @@ class LocalEnsemble:
             "syncLimit": sync_limit,
             "minSessionTimeout": _milliseconds(min_session_timeout),
             "maxSessionTimeout": _milliseconds(max_session_timeout),
-            "maxClientCnxns": 0,  # every client of a test comes from one address
+            "maxClientCnxns": 0,  # unlimited, because all test clients share one address
             "forceSync": "yes" if boolean(durable, "durable") else "no",
             "admin.enableServer": "false",
             "4lw.commands.whitelist": "*",
@@ -203,7 +203,7 @@ class LocalEnsemble:
             node.wait_until_serving(_START_TIMEOUT)
 
     def _lay_out(self, workspace: Workspace, installation: Installation) -> list[LocalNode]:
-        """A folder with a configuration for each server."""
+        """Create a directory and a configuration file for each server."""
         ports = free_ports(3 * self._size)
         client_ports, peer_ports = ports[: self._size], ports[self._size :]
         peers = {
@@ -236,17 +236,17 @@ class LocalEnsemble:
 
     def _find_leader(self) -> LocalNode | None:
         leaders = [node for node in self.nodes if node.role() in ("leader", "standalone")]
-        # One that was deposed while it was paused still says that it leads, with an older epoch.
+        # A leader that was replaced while paused still reports itself as leader, but with an older epoch.
         return max(leaders, key=LocalNode.epoch, default=None)
 
     def _serves_a_client(self, timeout: float) -> bool:
-        """One attempt, which asks only servers that answer: a paused one would keep the client waiting."""
+        """Try once to open a session. Skip unresponsive servers, since a paused one would stall the client."""
         serving = wait_until(lambda: [node.address for node in self.nodes if node.role() is not None], timeout)
         if not serving:
             return False
         from kazoo.handlers.threading import KazooTimeoutError
 
-        silent = logging.Logger("zkfence.testing", logging.CRITICAL)  # failing is what an attempt may do
+        silent = logging.Logger("zkfence.testing", logging.CRITICAL)  # failed attempts are expected
         client = self.client(hosts=",".join(serving), connect_timeout=timeout, logger=silent)
         with contextlib.suppress(KazooTimeoutError), client:
             return True
@@ -258,7 +258,7 @@ class LocalEnsemble:
 
 @contextlib.contextmanager
 def started_client(session_timeout: float, connect_timeout: float, options: Mapping[str, Any]) -> Iterator[KazooClient]:
-    """See `LocalEnsemble.client`."""
+    """Yield a started KazooClient, and close it on exit. See `LocalEnsemble.client`."""
     from kazoo.client import KazooClient
 
     patience = {"max_tries": -1, "delay": 0.05, "max_delay": 0.5}
@@ -276,5 +276,5 @@ def _milliseconds(seconds: float) -> int:
 
 
 def _write_properties(path: Path, properties: Mapping[str, object]) -> None:
-    """Java has the same escapes as JSON for a backslash, and for letters beyond ASCII."""
+    """Write a Java properties file. Backslashes and non-ASCII characters are escaped as in JSON."""
     path.write_text("".join(f"{name}={json.dumps(str(value))[1:-1]}\n" for name, value in properties.items()))

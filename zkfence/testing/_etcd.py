@@ -1,4 +1,4 @@
-"""LocalEtcd: a real etcd server of one's own."""
+"""A local etcd server for tests."""
 
 from __future__ import annotations
 
@@ -72,9 +72,9 @@ class LocalEtcd(LocalServer):
         ]
 
     def _answers(self, pid: int) -> bool:
-        """Whether it has a leader, and so can write."""
-        del pid  # one that did not get its port ends by itself
-        import http.client  # loads ssl: not for everybody whose pytest loads our plugin
+        """Return whether the server is healthy, which means that it has a leader and accepts writes."""
+        del pid  # etcd exits if its port is taken
+        import http.client  # deferred, because it imports ssl and every pytest run loads the plugin
 
         connection = http.client.HTTPConnection(self.host, self.port, timeout=_PROBE_TIMEOUT)
         with contextlib.closing(connection), contextlib.suppress(OSError, http.client.HTTPException):

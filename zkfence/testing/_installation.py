@@ -1,4 +1,4 @@
-"""Installation: the ZooKeeper and the Java that this machine has."""
+"""Locating the installed ZooKeeper and Java."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ release from https://zookeeper.apache.org/releases.html, and set {HOME_VARIABLE}
 
 @dataclass(frozen=True, slots=True)
 class Installation:
-    """How to run a ZooKeeper server: the ``java`` binary, and the classpath as ``java -cp`` takes it."""
+    """The ``java`` binary and the classpath (as for ``java -cp``) that run a ZooKeeper server."""
 
     java: str
     classpath: str
 
 
 def find_installation(classpath: str | None = None) -> Installation:
-    """What the machine has; raises `ServerNotFound` with what was looked for and what to install.
+    """Locate ZooKeeper and Java, or raise `ServerNotFound` with installation instructions.
 
-    ZooKeeper: ``classpath``, else the environment's ``ZKFENCE_ZOOKEEPER_CLASSPATH``, else the release in
-    ``ZOOKEEPER_HOME``, else Debian's package. The first of them that is set has to work: no other version is tried in
-    its place. Java: in ``JAVA_HOME``, else on the ``PATH``.
+    ZooKeeper comes from ``classpath``, ``ZKFENCE_ZOOKEEPER_CLASSPATH``, ``ZOOKEEPER_HOME`` or Debian's package, in that
+    order. The first one that is set must work; there is no fallback to another version. Java comes from ``JAVA_HOME``
+    or the ``PATH``.
     """
     java = _find_java()
     found, looked_for = _find_classpath(classpath)
@@ -53,7 +53,7 @@ def _find_java() -> str | None:
 
 
 def _find_classpath(given: str | None) -> tuple[str | None, str]:
-    """The classpath, or ``None`` and what was looked for."""
+    """Return the classpath or ``None``, and the message to show if it was not found."""
     if given:
         return _checked(given), f"no file matches classpath={given!r}"
     if named := variable(CLASSPATH_VARIABLE):
@@ -74,12 +74,12 @@ def _checked(classpath: str) -> str | None:
 def _of_release(home: Path) -> str | None:
     if not any(jar for folder in (home / "lib", home) for jar in folder.glob("zookeeper*.jar")):
         return None
-    return os.pathsep.join(map(str, [home / "conf", home / "lib" / "*", home / "*"]))  # conf: how to log
+    return os.pathsep.join(map(str, [home / "conf", home / "lib" / "*", home / "*"]))  # conf has the logging settings
 
 
 def _of_debian() -> str | None:
     jar = DEBIAN_JARS / "zookeeper.jar"
     if not jar.exists():
         return None
-    # Its manifest names every other jar but the one that writes the log.
+    # The jar's manifest lists all dependencies except the logging backend.
     return os.pathsep.join(map(str, [jar, DEBIAN_JARS / "slf4j-simple.jar"]))

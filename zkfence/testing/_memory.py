@@ -1,4 +1,4 @@
-"""MemoryZooKeeper: a test double of ZooKeeper, in this process."""
+"""An in-process test double for ZooKeeper."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kazoo.client import KazooClient
 
 
-_PATIENCE: Final = 10.0  # with a client that has no connection, or a busy machine
+_PATIENCE: Final = 10.0  # seconds to wait for a disconnected or slow client to notice an expiry
 
 
 class MemoryZooKeeper:
@@ -65,7 +65,8 @@ class MemoryZooKeeper:
         if self._loop:
             raise ServerFailed("this MemoryZooKeeper was already started; call stop() first")
         listener = self._listen()
-        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # asyncio only does it for sockets of its own
+        # asyncio sets it only on sockets that it creates
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         runner, stopped = asyncio.Runner(loop_factory=asyncio.new_event_loop), asyncio.Event()
         self._loop, self._stopped = runner.get_loop(), stopped
 
@@ -108,7 +109,7 @@ class MemoryZooKeeper:
             holding.when_lost(told.set)
         for session in sessions:
             self._call(partial(self._server.expire, session))
-        until = time.monotonic() + _PATIENCE if self._loop else 0.0  # a stopped server tells nobody
+        until = time.monotonic() + _PATIENCE if self._loop else 0.0  # a stopped server cannot notify clients
         for holding, told in losses:
             while holding.state is not State.RELEASED and not told.wait(0.01) and time.monotonic() < until:
                 pass
@@ -143,7 +144,7 @@ class MemoryZooKeeper:
         return session
 
     def _call(self, function: Callable[[], object]) -> None:
-        """Call it in the server's thread, unless that has ended."""
+        """Call ``function`` in the server's thread, or directly if the server is stopped."""
 
         async def call() -> None:
             function()
@@ -158,13 +159,13 @@ class MemoryZooKeeper:
             return socket.create_server((LOOPBACK, self._port))
         while True:
             port = free_ports(1)[0]
-            with suppress(OSError):  # somebody was faster
+            with suppress(OSError):  # another process took the port first
                 listener = socket.create_server((LOOPBACK, port))
                 self._port = port
                 return listener
 
 
 def _held_on(session_ids: set[int]) -> list[Holding]:
-    """What this process holds on these sessions."""
+    """Return the locks that this process holds in the given sessions."""
     ours = [session for session in ClientSession.all() if session.session_id in session_ids]
     return [holding for session in ours for holding in HeldLocks.of(session).all()]

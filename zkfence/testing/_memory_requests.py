@@ -1,4 +1,4 @@
-"""ZooKeeper's requests and answers as bytes: which there are, what they are made of, what they do to the nodes."""
+"""The wire format of `MemoryZooKeeper`: decoding requests, applying them to nodes and encoding responses."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from ._memory_tree import Node, Transaction, Watch
 
 _INT: Final = struct.Struct("!i")
 _STAT: Final = struct.Struct("!qqqqiiiqiiq")
-_PART: Final = struct.Struct("!i?i")  # of a transaction: type, whether it is the end, error
+_PART: Final = struct.Struct("!i?i")  # header of each operation in a multi request: type, done flag, error
 _END: Final = _PART.pack(-1, True, -1)
 
 
 class Fields:
-    """Reads the fields of a message one after another."""
+    """A sequential reader for the fields of a message."""
 
     def __init__(self, message: bytes) -> None:
         self._message = message
@@ -49,7 +49,7 @@ class Fields:
         return (self.buffer() or b"").decode()
 
     def acl(self) -> bytes:
-        """Not understood, only kept."""
+        """Return an ACL as opaque bytes."""
         beginning = self._place
         for _ in range(self.integer()):
             self.integer(), self.buffer(), self.buffer()
@@ -85,7 +85,7 @@ def texts(values: Collection[str]) -> bytes:
 
 
 class Read(NamedTuple):
-    """A request for one node."""
+    """A read request type: its response encoder, and the kind of watch that it can set."""
 
     answer: Callable[[Node], bytes]
     watches: Watch | None
@@ -129,7 +129,7 @@ _WRITES[_CREATE_CONTAINER] = _WRITES[_CREATE2]
 
 
 def write(kind: int, fields: Fields, transaction: Transaction) -> bytes:
-    """Do in ``transaction`` what a request of type ``kind`` asks for; returns the answer. Raises a ZookeeperError."""
+    """Apply a write request of type ``kind`` to ``transaction`` and return the response. May raise ZookeeperError."""
     if kind == _MULTI:
         return _write_all(fields, transaction)
     known = _known(kind)

@@ -1,4 +1,4 @@
-"""The sessions and connections of a `MemoryZooKeeper`. All of it runs in one thread, that of its event loop."""
+"""The sessions and connections of a `MemoryZooKeeper`. All of this code runs in its event loop thread."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ class Session:
     id: int
     password: bytes
     timeout: int  # in milliseconds
-    heard_at: float = 0.0  # by the loop's clock
-    connection: Connection | None = None  # the last one, be it broken
+    heard_at: float = 0.0  # on the event loop's clock
+    connection: Connection | None = None  # the most recent one, even if it is closed
 
     def hang_up(self) -> None:
         if self.connection:
@@ -49,14 +49,14 @@ class Session:
 
 
 class Server:
-    """What outlasts an outage: the nodes and the sessions."""
+    """The nodes and sessions of the server, which are preserved across a simulated outage."""
 
     def __init__(self) -> None:
         self.nodes: dict[str, Node] = first_nodes()
         self.sessions: dict[int, Session] = {}
         self.connections: set[Connection] = set()
         self.zxid = 0
-        self._emptied: set[str] = set()  # containers
+        self._emptied: set[str] = set()  # paths of empty containers to remove
 
     async def serve(self, listener: socket.socket, stopped: asyncio.Event) -> None:
         for session in self.sessions.values():
@@ -68,7 +68,7 @@ class Server:
         accepting.close()
         for connection in self.connections:
             connection.close()
-        await asyncio.sleep(0)  # so that they are closed
+        await asyncio.sleep(0)  # let the transports finish closing
 
     def open_session(self, timeout: int) -> Session:
         session = Session(secrets.randbits(55) + 1, secrets.token_bytes(16), timeout)
@@ -89,13 +89,13 @@ class Server:
         session.hang_up()
 
     def expire_unnoticed(self, session: Session) -> None:
-        """Its client is told at the next `Session.hang_up`."""
+        """Expire a session without notifying its client until the next `MemorySession.disconnect`."""
         if session.connection:
             session.connection.fall_silent()
         self.end_session(session)
 
     def end_session(self, session: Session) -> None:
-        """Its ephemeral nodes go with it."""
+        """Remove a session and delete its ephemeral nodes."""
         if self.sessions.pop(session.id, None) is None:
             return
         transaction = self._begin(session)
@@ -113,7 +113,7 @@ class Server:
         return answer
 
     def _remove_containers(self) -> None:
-        """Runs periodically. As in ZooKeeper, a container that this pass empties stays until the next one."""
+        """Periodically remove empty containers. As in ZooKeeper, a parent emptied by this pass waits for the next."""
         paths, self._emptied = self._emptied, set()
         for path in paths:
             if path in self.nodes and self.nodes[path].is_removable:
@@ -140,7 +140,7 @@ class Server:
             for connection in self.connections:
                 if not connection.watches.isdisjoint(fired):
                     connection.tell(event, path)
-                    connection.watches -= fired  # a watch tells once
+                    connection.watches -= fired  # watches fire only once
 
     def _begin_timeout(self, session: Session) -> None:
         session.heard_at = asyncio.get_running_loop().time()
@@ -166,7 +166,7 @@ class Connection(asyncio.Protocol):
         self._unread = bytearray()
         self.watches: set[tuple[Watch, str]] = set()
 
-    # --- what the event loop calls --------------------------------------------------------------------------------
+    # --- event loop callbacks ----------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -192,13 +192,13 @@ class Connection(asyncio.Protocol):
             _log.warning("MemoryZooKeeper closed a connection after a malformed request: %s", error)
             self.close()
 
-    # --- what the server calls ------------------------------------------------------------------------------------
+    # --- called by the server ----------------------------------------------------------------------------------------
 
     def tell(self, event: Event, path: str) -> None:
         self._send(_EVENT_XID, 0, _EVENT.pack(event.number, _STATE_CONNECTED) + text(path))
 
     def fall_silent(self) -> None:
-        """Stay open, and neither hear nor tell anything any more."""
+        """Stop reading requests and sending events, but keep the connection open."""
         self._transport.pause_reading()
         self.watches.clear()
 
@@ -228,7 +228,7 @@ class Connection(asyncio.Protocol):
         _, _, timeout, session_id = message.unpack(_CONNECT)
         server, password = self._server, message.buffer()
         session = server.resume_session(session_id, password) if session_id else server.open_session(timeout)
-        if session is None:  # it has expired
+        if session is None:  # the session has expired
             self._write(_CONNECTED.pack(0, 0, 0) + buffer(bytes(16)) + b"\0")
             self._transport.close()
             return
@@ -267,6 +267,6 @@ class Connection(asyncio.Protocol):
 
 
 def _shut_down(connected: socket.socket) -> None:
-    """A forked child may have a copy, with which the mere closing would tell nobody."""
+    """Shut down a socket. close() alone would not disconnect the peer if a forked child has a copy of it."""
     with suppress(OSError):
         connected.shutdown(socket.SHUT_RDWR)

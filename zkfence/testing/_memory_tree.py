@@ -1,4 +1,4 @@
-"""The nodes of a `MemoryZooKeeper`, and what a transaction does to them. Errors are kazoo's, for their codes."""
+"""The node tree of a `MemoryZooKeeper`, and transactions on it. kazoo's exceptions supply the error codes."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ _PATH: Final = re.compile(rf"/|(?:{_PART})+")
 
 
 class Watch(Enum):
-    DATA = auto()  # of a node that is there, or not yet
+    DATA = auto()  # can also be set on a node that does not exist yet
     CHILDREN = auto()
 
 
 class Event(Enum):
-    """What has happened to a node: ZooKeeper's number for it, and which watches it fires."""
+    """A type of watch event, with ZooKeeper's number for it and the kinds of watches that it fires."""
 
     CREATED = 1, Watch.DATA
     DELETED = 2, Watch.DATA, Watch.CHILDREN
@@ -44,8 +44,8 @@ class Event(Enum):
 
 class Node(NamedTuple):
     data: bytes | None
-    acl: bytes  # as the client has sent it
-    owner: int  # the session that an ephemeral node ends with; 0 for others
+    acl: bytes  # serialized, as sent by the client
+    owner: int  # the session of an ephemeral node, otherwise 0
     czxid: int
     ctime: int
     mzxid: int
@@ -53,23 +53,23 @@ class Node(NamedTuple):
     pzxid: int
     version: int = 0
     aversion: int = 0
-    births: int = 0  # children that there ever were: the number of the next sequential one
-    children: frozenset[str] = frozenset()  # in no order, as in ZooKeeper: no test is to rely on one
+    births: int = 0  # also the next sequence number
+    children: frozenset[str] = frozenset()  # unordered as in ZooKeeper, so that tests cannot rely on an order
     is_container: bool = False
 
     @property
     def is_removable(self) -> bool:
-        """A container whose last child was deleted. ZooKeeper keeps one that never had a child."""
+        """Whether this is a container whose last child was deleted. ZooKeeper keeps one that never had a child."""
         return self.is_container and self.births > 0 and not self.children
 
     @property
     def cversion(self) -> int:
-        """Changes of the children: each birth, and each death."""
+        """The number of child creations and deletions."""
         return 2 * self.births - len(self.children)
 
 
 def first_nodes() -> dict[str, Node]:
-    """The nodes of an empty ZooKeeper."""
+    """Return the nodes of an empty ZooKeeper."""
     empty = Node(b"", b"\0\0\0\0", 0, 0, 0, 0, 0, 0)
     return {
         "/": empty._replace(children=frozenset({"zookeeper"})),
@@ -80,7 +80,7 @@ def first_nodes() -> dict[str, Node]:
 
 
 class Transaction:
-    """Changes that come to pass all together, once somebody takes over ``changes``, or not at all."""
+    """A set of pending changes to the tree. They take effect atomically when the server commits ``changes``."""
 
     def __init__(self, nodes: Mapping[str, Node], zxid: int, session: int) -> None:
         self.changes: dict[str, Node | None] = {}

@@ -1,4 +1,4 @@
-"""LocalNode: one ZooKeeper server of a local ensemble."""
+"""One ZooKeeper server of a local ensemble."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class LocalNode:
         return self._process.pid
 
     def role(self) -> Role | None:
-        """The role that the server reports: ``"leader"``, ``"follower"`` or ``"standalone"``.
+        """Return the role that the server reports: ``"leader"``, ``"follower"`` or ``"standalone"``.
 
         ``None`` if it is paused, down or without a quorum. A former leader can briefly report a stale role after a
         pause or partition; `LocalEnsemble.leader` returns the current leader.
@@ -100,7 +100,7 @@ class LocalNode:
 
     def wait_until_up(self, timeout: float = 60.0) -> None:
         """Wait until the server responds, with or without a quorum. Raises `ServerFailed` if it exits or times out."""
-        # Another server that has taken the port would answer too, but not from this folder.
+        # Compare the working directory, because another server that took the port would also respond.
         self._process.wait_until_ready(lambda _: self._says("envi", "user.dir=") == str(self.folder), timeout)
 
     def log_tail(self) -> str:
@@ -108,12 +108,12 @@ class LocalNode:
         return self._process.log_tail()
 
     def epoch(self) -> int:
-        """The latest leader epoch known to the server, or 0 if it does not respond."""
+        """Return the latest leader epoch known to the server, or 0 if it does not respond."""
         zxid = self._says("srvr", "Zxid: ")
         return int(zxid, 16) >> 32 if zxid else 0
 
     def _says(self, word: str, label: str) -> str:
-        """What follows ``label`` in its answer to a four-letter word; empty where there is nothing of the kind."""
+        """Send a four-letter word and return the value after ``label`` in the response, or an empty string."""
         for line in self._ask(word).splitlines():
             if line.startswith(label):
                 return line.removeprefix(label).strip()

@@ -1,4 +1,4 @@
-"""A worker process that is paused past the end of its session, and wakes up too late; and how to find its node."""
+"""Pausing a worker process until its session expires, and finding the worker's lock node."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from zkfence_receivers.words import ZkfenceError
 if TYPE_CHECKING:
     from kazoo.client import KazooClient
 
-_EVERY: Final = 0.05  # seconds between two looks at ZooKeeper
+_EVERY: Final = 0.05  # seconds
 
 FindNode: TypeAlias = "Callable[[KazooClient, int], str | None]"
-"""Finds the path of an ephemeral node of the process with this pid; ``None`` while there is none."""
+"""A function that returns the path of an ephemeral node of the process with a given pid, or ``None``."""
 
 
 class HasPid(Protocol):
-    """A ``subprocess.Popen``, a ``multiprocessing.Process``, a ``psutil.Process`` …"""
+    """An object with a process ID, such as ``subprocess.Popen``, ``multiprocessing.Process`` or ``psutil.Process``."""
 
     @property
     def pid(self) -> int | None: ...
@@ -67,7 +67,7 @@ class Zombie:
         return self
 
     def __exit__(self, *exception: object) -> None:
-        with contextlib.suppress(ZombieError):  # it has ended meanwhile: so much the better
+        with contextlib.suppress(ZombieError):  # the process has already exited
             self.resume()
 
     def pause(self) -> None:
@@ -115,7 +115,7 @@ class Zombie:
         return path
 
     def _pause_with_node(self, zk: KazooClient, find: FindNode, settle: float, deadline: float) -> tuple[str, int]:
-        """Pause it while it has the node; the node's path, and the session that owns it."""
+        """Pause the process while it owns a matching node. Return the node's path and session ID."""
         while (left := deadline - time.monotonic()) > 0:
             path = wait_until(lambda: self._look_for(zk, find), left, every=_EVERY)
             time.sleep(settle)
@@ -135,7 +135,7 @@ class Zombie:
 
         if has_ended(self.pid):
             raise self._has_ended()
-        with contextlib.suppress(ConnectionLoss):  # the servers are being tried too: look again
+        with contextlib.suppress(ConnectionLoss):  # the test may also be disrupting the servers; the caller retries
             zk.sync("/")
             return find(zk, self.pid)
         return None
@@ -148,12 +148,12 @@ def _is_over(zk: KazooClient, path: str, session: int) -> bool:
     from kazoo.exceptions import ConnectionLoss
 
     with contextlib.suppress(ConnectionLoss):
-        return _owner(zk, path) != session  # the path may already be another session's
+        return _owner(zk, path) != session  # another session may have recreated the path
     return False
 
 
 def _owner(zk: KazooClient, path: str) -> int | None:
-    """The session that owns a node, 0 where none does; ``None`` where there is no such node."""
+    """Return the ID of the session that owns a node, 0 for a persistent node, or ``None`` if it does not exist."""
     zk.sync("/")
     stat = zk.exists(path)
     return None if stat is None else stat.ephemeralOwner
@@ -184,7 +184,7 @@ def waiting(lock_name: str, *, namespace: str = "/zkfence") -> FindNode:
 
 
 def _contenders(zk: KazooClient, lock_name: str, namespace: str) -> Iterator[str]:
-    """The paths of a lock's contenders in line: by epoch, and by number in each."""
+    """Yield the paths of a lock's contenders in queue order: by epoch, then by sequence number."""
     from kazoo.exceptions import NoNodeError
 
     from zkfence._core._layout import CEILING, Layout, contenders_in, counter_path, epochs_in
@@ -201,7 +201,7 @@ def _contenders(zk: KazooClient, lock_name: str, namespace: str) -> Iterator[str
 
 
 def _pid_of(zk: KazooClient, path: str) -> object:
-    """The pid in a contender's data; ``None`` where the node has gone meanwhile or says nothing of the kind."""
+    """Return the pid in a contender's data, or ``None`` if the node was deleted or contains no pid."""
     from kazoo.exceptions import NoNodeError
 
     try:

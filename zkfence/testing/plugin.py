@@ -78,7 +78,7 @@ def zkfence_redis() -> Iterator[LocalRedis]:
 
 @pytest.fixture(scope="session")
 def zkfence_s3() -> Iterator[LocalS3]:
-    """A SeaweedFS server, which speaks S3, for the whole test session."""
+    """A SeaweedFS S3 server for the whole test session."""
     from . import LocalS3
 
     yield from _served(LocalS3())
@@ -162,7 +162,7 @@ Server = TypeVar(
 
 
 def _served(server: Server) -> Iterator[Server]:
-    """Start ``server`` for a fixture; tell a missing one in its own words."""
+    """Run ``server`` for a fixture. If it is not installed, fail or skip the test with installation instructions."""
     from zkfence_receivers._shared._settings_text import variable
 
     from . import ServerNotFound

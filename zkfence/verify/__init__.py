@@ -11,10 +11,6 @@ Source layout, for maintainers:
 - ``_zookeeper_log``: parses ZooKeeper's transaction log.
 """
 
-# `_recorder` records, with the stand-ins of `_recorded_locks` and `_recorded_receivers`; `_history` and `_operation`
-# read it. `_check` is the checker: `_grants` looks at tokens and turns, `_resource` at marks and data, `_zookeeper_log`
-# tells what ZooKeeper did.
-
 from zkfence_receivers._shared import _exports
 
 from ._check import Report, check

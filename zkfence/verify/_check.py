@@ -1,4 +1,4 @@
-"""The checker: what a history proves to have gone wrong."""
+"""The checker, which finds the violations that a history proves."""
 
 from __future__ import annotations
 

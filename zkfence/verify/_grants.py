@@ -1,4 +1,4 @@
-"""Mint: what was granted, and whether its tokens are unique and rising."""
+"""Lock invariants: unique and increasing tokens, mutual exclusion and deadlines."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from zkfence_receivers.words import Token
 from ._operation import Invariant, Operation, Violation, violation
 from ._zookeeper_log import ALWAYS, Node, Nodes
 
-GUARDED: Final = frozenset({"check", "stamp"})  # they fail when the grant is known to be over
+GUARDED: Final = frozenset({"check", "stamp"})  # these calls fail once the grant is known to be lost or released
 
 Grants: TypeAlias = dict[str, dict[int, Operation]]
 """The acquisition that each token comes from, by lock."""
 
 
 def collect_grants(operations: Sequence[Operation]) -> tuple[Grants, list[Violation]]:
-    """Every grant once, however often a reentrant holder has acquired it, and tokens that were granted twice."""
+    """Return the grants, counting reentrant acquisitions once, and a violation for each token granted twice."""
     grants: Grants = {}
     found = []
     for operation in operations:
@@ -40,8 +40,7 @@ def collect_grants(operations: Sequence[Operation]) -> tuple[Grants, list[Violat
 
 
 def falling_tokens(lock: str, grants: Sequence[Operation]) -> Iterator[Violation]:
-    """Grants whose acquisition began after a higher token had been granted: its node is younger, so its number cannot
-    be lower."""
+    """Yield a violation for each grant whose acquisition started after a higher token had been granted."""
     by_end = sorted(grants, key=attrgetter("completed"))
     ends = [grant.completed for grant in by_end]
     highest = list(accumulate(by_end, _higher))
@@ -58,8 +57,10 @@ def _higher(one: Operation, other: Operation) -> Operation:
 
 
 def count_late(grants: Sequence[Operation]) -> int:
-    """Grants that returned after a newer one which they exclude: rightly, if they had lost their nodes before. Only
-    ZooKeeper's log can tell."""
+    """Count the grants that returned after a newer, conflicting grant.
+
+    That is legitimate if their nodes were already deleted, which only ZooKeeper's log can show.
+    """
     late = highest = highest_writer = 0
     for grant in sorted(grants, key=attrgetter("completed")):
         late += grant.token < (highest_writer if grant.reads else highest)
@@ -70,7 +71,7 @@ def count_late(grants: Sequence[Operation]) -> int:
 
 
 def trusted_too_long(lock: str, calls: Sequence[Operation]) -> Iterator[Violation]:
-    """Acquisitions and guarded calls that succeeded although the grant's deadline had passed before they began."""
+    """Yield a violation for each acquisition or guarded call that started after the grant's deadline and succeeded."""
     for call in calls:
         late = call.invoked - call.fields.get("deadline", call.invoked)
         if late > 0:
@@ -88,13 +89,15 @@ _WRITER = "x-"
 def check_queue(
     lock: str, grants: Sequence[Operation], guarded: Sequence[Operation], nodes: Nodes
 ) -> Iterator[Violation]:
-    """Each token is the number of a node that its own session made, whoever was in its way had left in time, and whose
-    session had expired knew it. ``guarded``: the calls that tell a holder whether it may go on."""
+    """Check grants against ZooKeeper's log, for node ownership, mutual exclusion and detection of session expiry.
+
+    ``guarded`` contains the successful ``check`` and ``stamp`` calls.
+    """
     owned: list[tuple[Operation, Node]] = []
     for grant in grants:
         path = grant.fields.get("node")
         if path is None or path.rpartition("/")[0] not in nodes.counters:
-            continue  # the log does not go back so far
+            continue  # older than the start of the log
         node = nodes.by_owner.get((path, int(grant.fields["session"], 16)))
         if node is None or node.token != grant.token:
             text = f"token {dotted(grant.token)} does not match any node created by its session"
@@ -107,8 +110,10 @@ def check_queue(
 
 
 def _survivors(lock: str, owned: Sequence[tuple[Operation, Node]], guarded: Sequence[Operation]) -> Iterator[Violation]:
-    """Holders that were told to go on when their session had expired, and somebody behind them had got the lock. They
-    have to know by their own clock; of a node that somebody has deleted, nobody can know at once."""
+    """Yield a violation for each guarded call that succeeded after its session expired and a successor was granted.
+
+    A holder must detect expiry by its own clock. Deleted nodes are exempt, since their holders are notified late.
+    """
     expired = {grant.token for grant, node in owned if node.expired}
     writers = sorted((grant for grant, _ in owned if not grant.reads), key=lambda grant: grant.token)
     tokens = [grant.token for grant in writers]
@@ -136,7 +141,7 @@ def _not_alone(lock: str, owned: Sequence[tuple[Operation, Node]], nodes: Nodes)
         blocker = (last_writer if grant.reads else last_to_leave)[before] if before >= 0 else None
         if blocker is None or blocker.deleted < node.created:
             continue
-        # A node that was made before the blocker left proves that it was still there when that acquisition began.
+        # A node created before the blocker's deletion proves that the blocker existed when that acquisition started.
         witness = bisect_left(creations, blocker.deleted) - 1
         proof = youngest[witness] if witness >= 0 else None
         is_late = proof is not None and proof.invoked > grant.completed

@@ -1,4 +1,4 @@
-"""Histories, written and read. ``zkfence docs verify`` has the format."""
+"""Reading and writing history files. ``zkfence docs verify`` describes the format."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from ._operation import Operation, Outcome
 
 FORMAT: Final = 1
 SUFFIX: Final = ".jsonl"
-_BATCH: Final = 500  # lines that are parsed at once: cheaper than one by one, and more do not fit into the cache
+_BATCH: Final = 500  # lines parsed per call; faster than one at a time, and small enough for the CPU cache
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
@@ -49,7 +49,7 @@ def read_history(*sources: str | os.PathLike[str]) -> History:
     history = History()
     clocks: dict[object, Path] = {}
     was_enabled = gc.isenabled()
-    gc.disable()  # millions of objects are made, and none of them is garbage
+    gc.disable()  # this creates millions of objects and no garbage
     try:
         for path in _files(sources):
             history.files.append(path)
@@ -74,7 +74,7 @@ def _files(sources: Iterable[str | os.PathLike[str]]) -> list[Path]:
 
 
 def _read_file(path: Path, history: History) -> object:
-    """Add the operations of one file; tells by which clock they were recorded."""
+    """Add the operations of one file to ``history``, and return the identifier of the clock that timed them."""
     with path.open("rb") as file:
         start = _start(path, file.readline())
         process = start["process"]
@@ -121,12 +121,12 @@ def _start(path: Path, line: bytes) -> dict[str, Any]:
 
 
 def _parse(lines: list[bytes]) -> Iterator[dict[str, Any] | None]:
-    """The event of each line; ``None`` for a blank one."""
+    """Return an iterator over the parsed events, with ``None`` for each blank line."""
     try:
         events = json.loads(b"[" + b",".join(lines) + b"]", parse_float=_number)
     except ValueError:
         events = []
-    return iter(events) if len(events) == len(lines) else map(_event, lines)  # one by one: which line is it?
+    return iter(events) if len(events) == len(lines) else map(_event, lines)  # per line, to locate the error
 
 
 def _event(line: bytes) -> dict[str, Any] | None:
@@ -139,13 +139,13 @@ def _event(line: bytes) -> dict[str, Any] | None:
 
 
 def _number(text: str) -> float:
-    """Other programs write 94.0 for 94."""
+    """Parse a JSON float, converting whole numbers to int. Other programs may write 94.0 for 94."""
     number = float(text)
     return int(number) if number.is_integer() else number
 
 
 def _is_torn(line: bytes) -> bool:
-    """Whether more was to come than the end of the line."""
+    """Return whether an unterminated last line is incomplete JSON."""
     try:
         _event(line)
     except ValueError:
@@ -154,21 +154,21 @@ def _is_torn(line: bytes) -> bool:
 
 
 def moment(seconds: float) -> int:
-    """A moment of zkfence's clock as histories have it, in microseconds."""
+    """Convert a time on zkfence's clock from seconds to microseconds, the unit of histories."""
     return int(seconds * 1e6)
 
 
 class Journal:
-    """Appends events. Threads may share it.
+    """A thread-safe writer that appends events to a history file.
 
-    Each event is with the operating system before anything goes on, so that SIGKILL loses at most the line that was
-    being written. (The end of the whole machine may lose more.) Raises `OSError` where an event cannot be recorded.
+    Events are written without buffering, so SIGKILL loses at most the line being written. A machine crash may lose
+    more. Raises `OSError` if an event cannot be recorded.
     """
 
     def __init__(self, folder: Path, name: str) -> None:
         self.pid: Final = os.getpid()
         self._numbers = count(1)
-        self._writing = threading.Lock()  # a killed thread's half line must be the last one
+        self._writing = threading.Lock()  # a partially written line must be the last one in the file
         self._size = 0
         process = f"{name}-{self.pid}"
         folder.mkdir(parents=True, exist_ok=True)
@@ -181,7 +181,7 @@ class Journal:
         )  # fmt: skip
 
     def begin(self, action: str, fields: dict[str, object]) -> int:
-        """Record an invocation; returns its number."""
+        """Record an invocation and return its id."""
         number = next(self._numbers)
         self._write({"event": "invoke", "time": moment(_lease.now()), "id": number, "action": action, **fields})
         return number
@@ -222,6 +222,6 @@ class Invocation:
 
 
 class Invoke(Protocol):
-    """`Recorder.invoke`: records that an operation begins."""
+    """The signature of `Recorder.invoke`, which records the start of an operation."""
 
     def __call__(self, action: str, **fields: object) -> Invocation: ...

@@ -1,4 +1,4 @@
-"""Operation: one thing that a process did, from its invocation to its outcome."""
+"""The checker's data types: operations, invariants and violations."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any, Final, Literal, TypeAlias
 
 from zkfence_receivers.words import MAX_TOKEN
 
-FOREVER: Final = 2**63  # microseconds; when something ends whose end is not known
+FOREVER: Final = 2**63  # the completion time, in microseconds, of an operation whose outcome is unknown
 NOTHING: Final = "-"  # the value of a resource without data
 
 Outcome: TypeAlias = Literal["ok", "fail", "info"]
@@ -29,7 +29,7 @@ _TYPES: Final = {
 
 
 def _check_types(event: dict[str, Any]) -> None:
-    """Raise ValueError for a field that is not what the format says."""
+    """Raise ValueError if a field has the wrong type for the history format."""
     for name, value in event.items():
         if name in _TYPES and type(value) not in _TYPES[name]:
             raise ValueError(
@@ -38,7 +38,7 @@ def _check_types(event: dict[str, Any]) -> None:
 
 
 def _token(event: dict[str, Any], name: str) -> int:
-    """0 where there is none. Raises ValueError for what is no token."""
+    """Return the token in the field ``name``, or 0 if it is absent. Raises ValueError if it is invalid."""
     value = event.get(name)
     if value is None:
         return 0
@@ -79,9 +79,9 @@ class Operation:
         self.op: int = get("op", 0)
         self.value: str | None = get("value")
         self.reads = get("mode") == "read"
-        self.base: str | None = get("base")  # of an append
+        self.base: str | None = get("base")  # for an append, the value that it extends
         self.added: str | None = get("added")
-        self.fields: dict[str, Any] = _NONE  # the completion's, where it has more than is common
+        self.fields: dict[str, Any] = _NONE  # the completion event, if it has additional fields
         numbers = type(self.id) is type(self.invoked) is type(self.op) is int
         texts = type(self.value) in _TEXT and type(self.base) in _TEXT and type(self.added) in _TEXT
         if not (numbers and texts) and self.action in _JUDGED:
@@ -98,7 +98,7 @@ class Operation:
                 _check_types(completion)
         if len(completion) == _BARE:
             return
-        if self.action in _JUDGED:  # here, where the line is known, and not when they are needed
+        if self.action in _JUDGED:  # validate now, while the line number is still known
             _check_types(completion)
             _token(completion, "mark")
             _token(completion, "floor")
@@ -108,7 +108,7 @@ class Operation:
             self.value = completion["value"]
         else:
             self.fields = completion
-        if "token" in completion:  # an acquisition's
+        if "token" in completion:  # only acquisitions return a token
             self.token, self.lock = _token(completion, "token"), completion["lock"]
             self.holder, self.reads = completion.get("holder", ""), completion.get("mode") == "read"
 
@@ -136,7 +136,7 @@ class Operation:
 _NONE: Final[dict[str, Any]] = {}
 _OUTCOMES: Final = ("ok", "fail", "info")
 _OF_COMPLETIONS: Final = ("mark", "floor", "deadline", "session", "node")
-_BARE: Final = 3  # event, time, id
+_BARE: Final = 3  # number of fields in a minimal completion: event, time, id
 
 
 class Invariant(StrEnum):

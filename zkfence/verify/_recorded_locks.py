@@ -1,4 +1,4 @@
-"""Stand-ins for locks and grants that record."""
+"""Recording proxies for locks and grants."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class _Grant:
-    """What grants for threads and for tasks have in common."""
+    """Base class for the blocking and asyncio grant proxies."""
 
     def __init__(self, invoke: Invoke, grant: Any) -> None:
         self._invoke = invoke
@@ -47,7 +47,7 @@ class _Grant:
         delegate: Stamp = self._guarded("stamp", self._grant.delegate)
         return delegate
 
-    # Receivers look for these two before they ask.
+    # Defined explicitly, because receivers check for these two methods before calling them.
 
     def stamps(self, resource: str) -> Stamps:
         return self._grant.stamps(resource)  # type: ignore[no-any-return]
@@ -106,7 +106,7 @@ class RecordedAsyncGrant(_Grant):
 
 
 class _Lock:
-    """What locks for threads and for tasks have in common."""
+    """Base class for the blocking and asyncio lock proxies."""
 
     def __init__(self, invoke: Invoke, lock: Any) -> None:
         self._invoke = invoke
@@ -129,7 +129,7 @@ class _Lock:
             raise
 
     def _leave(self, owner: object) -> Any:
-        """A `with` block may be left in another thread than it was entered in."""
+        """Pop the grant of a `with` block, which may exit in a different thread than it was entered in."""
         grants = self._entered.get(owner) or next(iter(self._entered.values()))
         grant = grants.pop()
         self._entered = {owner: grants for owner, grants in self._entered.items() if grants}
@@ -195,7 +195,7 @@ class RecordedAsyncLock(_Lock):
 
 def _granted(grant: Any) -> dict[str, object]:
     fields: dict[str, object] = {"lock": _lock_id(grant), "token": str(grant.token), "holder": grant.holder}
-    if isinstance(grant, GrantBase):  # on ZooKeeper
+    if isinstance(grant, GrantBase):  # a ZooKeeper grant, not an etcd grant
         attempt = grant._holding.granted.attempt
         fields["session"] = f"{attempt.session_id:#x}"
         fields["node"] = (grant._holding.session.client.chroot or "") + grant.path
@@ -205,16 +205,17 @@ def _granted(grant: Any) -> dict[str, object]:
 
 
 def _lock_id(grant: Any) -> str:
-    """As stamps have it."""
+    """Return the lock's identifier as it appears in stamps."""
     if isinstance(grant, GrantBase):
         return f"{grant._holding.granted.namespace_id}/{grant.lock_name}"
     return grant._stamp.lock  # type: ignore[no-any-return]
 
 
 def _deadline(grant: Any) -> dict[str, object]:
-    """The grant's deadline, which may have passed. It only moves on: what it is after a call, it was at most before.
+    """Return the grant's deadline as a history field. It never decreases, so it also bounds the deadline before a call.
 
-    Nothing where the grant is over: the deadline may be that of the client's next session."""
+    Return no field for a lost or released grant, since the deadline may belong to the client's next session.
+    """
     if isinstance(grant, GrantBase):
         deadline, is_held = grant._holding.session.deadline, grant._holding.state is State.HELD
     else:

@@ -1,4 +1,4 @@
-"""Stand-ins for receivers that record."""
+"""Recording proxies for receivers."""
 
 from __future__ import annotations
 
@@ -25,26 +25,26 @@ from zkfence_receivers.words._token import SEQUENCES_PER_EPOCH
 from ._history import Invocation, Invoke
 from ._operation import NOTHING
 
-_HOLDERS: Final = 64  # whose last state is remembered, of those that append
+_HOLDERS: Final = 64  # number of appending holders whose last data is cached
 
 
 def value_of(data: bytes | None) -> str:
-    """How a history names a resource's data: by its size and a digest."""
+    """Return the representation of a resource's data in a history: its size and a digest."""
     return NOTHING if data is None else f"{len(data)}:{hashlib.blake2b(data, digest_size=8).hexdigest()}"
 
 
 class _Requests:
-    """What both stand-ins record of a request."""
+    """The recording logic shared by the blocking and asyncio receiver proxies."""
 
     def __init__(self, invoke: Invoke, store: str, appending: bool) -> None:
         self._invoke = invoke
         self._prefix = f"{store}:" if store else ""
         self._appending = appending
-        self._last: dict[tuple[str, int], bytes | None] = {}  # what each holder has read or written last
+        self._last: dict[tuple[str, int], bytes | None] = {}  # the data that each holder last read or wrote
 
     @contextmanager
     def recorded(self, request: Request) -> Iterator[Callable[[Reply], None]]:
-        """Record the request that is made in the block; what it gives takes the reply."""
+        """Record the request that the block makes. Yields a callback that takes the reply."""
         invocation = self._invoke(request.action.value, **self._fields(request))
 
         def answered(reply: Reply) -> None:
@@ -94,7 +94,7 @@ class _Requests:
             "base": value_of(self._last[key]),
             "added": payload[len(base) :].decode(errors="backslashreplace"),
         }
-        self._remember(request, payload)  # whatever comes of it: the next one may build on it
+        self._remember(request, payload)  # regardless of the outcome, since the next append may build on it
         return fields
 
     def _remember(self, request: Request, data: bytes | None) -> None:
@@ -108,7 +108,7 @@ class _Requests:
 
 @contextmanager
 def _told(invocation: Invocation) -> Iterator[None]:
-    """Record what an error says of the outcome."""
+    """Record the outcome that an exception in the block implies, and re-raise it."""
     try:
         yield
     except AlreadyApplied:
@@ -130,7 +130,7 @@ def _told(invocation: Invocation) -> Iterator[None]:
 
 
 def _floor_behind(error: Refused) -> int | None:
-    """The floor that may explain a rejection. A mark that is created under one is ``written`` just below it."""
+    """Return the floor that may explain a rejection. A mark created under a floor has ``written`` just below it."""
     if error.mark is None:
         return error.floor if isinstance(error, StaleToken) else None
     after = (error.mark.written or 0) + 1

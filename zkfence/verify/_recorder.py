@@ -1,4 +1,4 @@
-"""Recorder: lets a process record what it does with locks and receivers."""
+"""The recorder, which logs a process's lock and receiver operations to a history file."""
 
 from __future__ import annotations
 

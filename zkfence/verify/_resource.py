@@ -1,7 +1,7 @@
-"""Resource: whether a receiver has kept the rule for one resource.
+"""Store invariants: checks that a receiver enforced the admission rule for one resource.
 
-Requests overlap, and some have no known outcome. So each is only judged by what is certain: it is bound by what had
-been acknowledged before it was sent, and excused by whatever was sent before it was answered.
+Requests overlap, and some have an unknown outcome. A request must respect everything acknowledged before it was sent,
+and its result may be explained by anything sent before its response.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from ._operation import FOREVER, NOTHING, Invariant, Operation, Violation, viola
 
 CHANGES: Final = frozenset({"write", "delete", "change"})
 ACTIONS: Final = CHANGES | {"claim", "adopt", "read", "mark"}
-_RAISING: Final = CHANGES | {"claim", "adopt"}  # the mark
+_RAISING: Final = CHANGES | {"claim", "adopt"}  # actions that can raise the mark
 
 _OP_BITS: Final = MAX_OP.bit_length()
 _STALE: Final = frozenset({"StaleToken", "TokenRegressed"})
@@ -32,11 +32,11 @@ REFUSALS: Final = _STALE | {
 
 
 class _Known(NamedTuple):
-    """What was certain at some moment. A *number* is a token and an op: it orders all requests of a resource."""
+    """The proven state of a resource at some time. A *number* combines a token and an op, and orders all requests."""
 
-    mark: int = 0  # the store's mark has this number, or a higher one
+    mark: int = 0  # lower bound for the number of the store's mark
     marked_by: Operation | None = None
-    change: int = 0  # the data is that of this change, or of a later one
+    change: int = 0  # lower bound for the number of the last applied change
     changed_by: Operation | None = None
 
 
@@ -49,7 +49,7 @@ def _floor(operation: Operation) -> int:
 
 
 class ResourceCheck:
-    """All requests of one resource, in the order of time."""
+    """The checker for the requests on one resource."""
 
     def __init__(self, resource: str, operations: Sequence[Operation]) -> None:
         self._resource = resource
@@ -59,13 +59,13 @@ class ResourceCheck:
         self._found: list[Violation] = []
 
     def run(self) -> list[Violation]:
-        """Judge each request when its outcome is known."""
+        """Check the requests in order of completion, and return the violations."""
         known = self._known
-        ends, states = [-1], [known]  # what was known from when on
+        ends, states = [-1], [known]  # each proven state, and the time from which it holds
         for request in sorted(self._operations, key=attrgetter("completed")):
             if request.completed == FOREVER:
                 break
-            # What has ended in the microsecond in which it was sent had not ended before.
+            # A request that completed in the same microsecond as this one was sent counts as concurrent.
             before = known if request.invoked > ends[-1] else states[bisect_left(ends, request.invoked) - 1]
             if request.outcome == "ok":
                 self._accepted(request, before)
@@ -131,7 +131,7 @@ class ResourceCheck:
     # --- marks --------------------------------------------------------------------------------------------------
 
     def _observed_mark(self, observer: Operation, before: _Known) -> None:
-        """A mark that was asked for, or named by a refusal."""
+        """Check a mark that was returned by a query or reported in a rejection."""
         token = int(observer.fields.get("mark") or 0)
         is_retired = not token and before.mark >> _OP_BITS < _floor(observer)
         if token < before.mark >> _OP_BITS and not is_retired:
@@ -139,7 +139,7 @@ class ResourceCheck:
             self._tell(Invariant.MARK_KEPT, text, before.marked_by, observer)
         self._raise_mark(token << _OP_BITS, observer)
 
-    # --- refused requests ---------------------------------------------------------------------------------------
+    # --- rejected requests -------------------------------------------------------------------------------------------
 
     def _failed(self, request: Operation, before: _Known) -> None:
         if request.error == "MarkCorrupt":
@@ -152,7 +152,7 @@ class ResourceCheck:
                 self._observed_mark(request, before)
 
     def _has_reason(self, request: Operation) -> bool:
-        """Whether anything that was sent by now can be the reason for a refusal."""
+        """Return whether any request sent before this one completed can explain its rejection."""
         if request.error in _STALE:
             if request.token < _floor(request):
                 return True
@@ -161,7 +161,7 @@ class ResourceCheck:
             return sent > 0 and request.token < highest[sent - 1]
         if request.error == "ReadOnlyStamp":
             return request.reads
-        if request.error == "Unfenced":  # by whom the data was brought, no history tells
+        if request.error == "Unfenced":  # histories do not record writes that bypass the receiver
             return True
         if request.error in ("WrongLock", "WrongNamespace"):
             return any(lock != request.lock and at <= request.completed for lock, at in self._locks_sent.items())
@@ -173,17 +173,17 @@ class ResourceCheck:
 
     @cached_property
     def _claimed(self) -> tuple[Sequence[int], Sequence[int]]:
-        """When requests were sent that may have raised the mark, and the highest token until then."""
+        """The send times of requests that may have raised the mark, and the highest token sent up to each time."""
         return _highest_sent(each for requests in self._sent.values() for each in requests)
 
     @cached_property
     def _changed(self) -> tuple[Sequence[int], Sequence[int]]:
-        """The same of those that may have changed the data."""
+        """Like `_claimed`, for requests that may have changed the data."""
         return _highest_sent(each for requests in self._sent.values() for each in requests if each.action in CHANGES)
 
     @cached_property
     def _sent(self) -> Mapping[int, Sequence[Operation]]:
-        """All that may have raised the mark, by token."""
+        """The requests that may have raised the mark, by token."""
         sent = defaultdict(list)
         for each in self._operations:
             if each.error not in REFUSALS and each.action in _RAISING:
@@ -192,19 +192,19 @@ class ResourceCheck:
 
     @cached_property
     def _locks_sent(self) -> Mapping[str, int]:
-        """When each lock was first used for the resource."""
+        """The time at which each lock was first used for the resource."""
         first: dict[str, int] = {}
         for requests in self._sent.values():
             for each in requests:
                 first[each.lock] = min(each.invoked, first.get(each.lock, each.invoked))
         return first
 
-    # --- what was read ------------------------------------------------------------------------------------------
+    # --- reads -------------------------------------------------------------------------------------------------------
 
     def _read(self, read: Operation, before: _Known) -> None:
-        """The data has to be that of the last change that is certain, or of a later one that was under way."""
+        """Check that a read returned the data of the last confirmed change, or of a later one that was in flight."""
         if before.changed_by is not None and read.value == before.changed_by.value:
-            return  # as usual
+            return  # the common case
         if read.value is None or self._versions is None:
             return
         versions = self._versions.get(read.value, ())
@@ -221,12 +221,14 @@ class ResourceCheck:
             text = f"a read with token {dotted(read.token)} was accepted, and found {_what(source)}"
             self._tell(Invariant.FENCED, text, source, read)
         elif len(versions) == 1 and (before.change or self._initial not in (None, read.value)):
-            self._raise_change(_number(source), source)  # it was applied, whatever its writer was told
+            self._raise_change(_number(source), source)  # the read proves that this change was applied
 
     @cached_property
     def _versions(self) -> Mapping[str, Sequence[tuple[int, int, Operation]]] | None:
-        """All changes that may have been applied, by the data that they left, with their highest possible numbers in
-        order. ``None`` where it was not recorded what some of them left."""
+        """The changes that may have been applied, by resulting value, sorted by their highest possible number.
+
+        ``None`` if the value of any such change was not recorded.
+        """
         versions = defaultdict(list)
         for index, each in enumerate(self._operations):
             if each.action in CHANGES and each.outcome != "fail":
@@ -251,7 +253,7 @@ class ResourceCheck:
 
     @cached_property
     def _failures(self) -> Mapping[str, Operation]:
-        """Changes that were refused or have failed, by what they would have written."""
+        """The rejected and failed changes, by the value that they would have written."""
         return {each.value: each for each in self._operations if each.outcome == "fail" and each.value is not None}
 
 
@@ -269,7 +271,7 @@ def _what(operation: Operation | None) -> str:
 
 
 def unminted(operations: Sequence[Operation], grants: Grants) -> Iterator[Violation]:
-    """Accepted requests whose stamp comes from no grant. Locks of which no grant was recorded are not judged."""
+    """Yield a violation for each accepted stamp that matches no grant. Locks with no recorded grant are skipped."""
     told: set[tuple[str, int]] = set()
     for request in operations:
         of_lock = grants.get(request.lock)
@@ -286,12 +288,12 @@ def unminted(operations: Sequence[Operation], grants: Grants) -> Iterator[Violat
 
 
 def check_appends(resource: str, operations: Sequence[Operation]) -> Iterator[Violation]:
-    """Whether a resource to which everybody only appends has kept every line, once, in the order of tokens.
+    """Check that an append-only resource contains every line exactly once, in token order.
 
-    Each append says which data its writer had read, so the data's whole past can be told from its last state, link by
-    link. An update that was lost is on no link.
+    Each append records the data that its writer read, so the chain of appends can be traced back from the final state.
+    A lost update is not part of that chain.
 
-    ``operations``: all that have read or changed the resource. Nothing, unless all changes were appends.
+    ``operations`` must include all reads and changes of the resource. Yields nothing unless all changes are appends.
     """
     appends, certain = [], []
     for each in operations:
@@ -313,7 +315,7 @@ def check_appends(resource: str, operations: Sequence[Operation]) -> Iterator[Vi
     ends = list(accumulate((link.completed for link in links), max)) if lost else []
     for each in lost:
         text = f"{each.added!r}, appended with token {dotted(each.token)}, is lost"
-        after = bisect_right(ends, each.completed)  # the first that has written the data anew, without it
+        after = bisect_right(ends, each.completed)  # the first later append, which overwrote the lost one
         yield violation(Invariant.APPENDS_KEPT, resource, text, each, *links[after : after + 1])
     for each in missing:
         if each.added is None:
@@ -327,8 +329,10 @@ def check_appends(resource: str, operations: Sequence[Operation]) -> Iterator[Vi
 
 
 def _last_state(certain: Sequence[Operation]) -> str:
-    """What was read or written when all else was over; where there is no such moment, the longest state that is known:
-    in a right history, there is none behind it."""
+    """Return the value of the last operation, or the longest known value if that operation overlapped another.
+
+    In a correct history, the longest value is the latest.
+    """
     last, *before = nlargest(2, certain, key=attrgetter("completed"))
     if before and before[0].completed >= last.invoked:
         last = max(certain, key=lambda each: _size(each.value or NOTHING))
@@ -340,7 +344,7 @@ def _size(value: str) -> int:
 
 
 def _links_to(state: str, appends: Sequence[Operation]) -> list[Operation]:
-    """The appends that have led to a state, from the first to the last."""
+    """Return the chain of appends that produced ``state``, oldest first."""
     made_by = {each.value: each for each in reversed(appends) if each.value != each.base}
     links = []
     at: str | None = state
