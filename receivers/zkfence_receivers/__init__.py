@@ -142,7 +142,7 @@ __all__ = [
 
 # Stores are imported lazily: their client libraries are optional, and importing them would slow down every pytest run
 # that loads zkfence's plugin.
-_LATER: Final = {
+_LAZY_IMPORTS: Final = {
     "FileReceiver": "._files._receiver",
     "Folder": "._files._folder",
     "HttpReceiver": "._http._receiver",
@@ -172,4 +172,4 @@ def __dir__() -> list[str]:
 
 
 def __getattr__(name: str) -> object:
-    return _exports.import_later(__name__, _LATER, name)
+    return _exports.import_later(__name__, _LAZY_IMPORTS, name)

@@ -17,7 +17,7 @@ class MemoryReceiver(Receiver):
         self._marks: dict[str, Mark] = {}
         self._data: dict[str, bytes] = {}
         self._floor_by_prefix: dict[str, Token] = {}
-        self._step = threading.Lock()
+        self._lock = threading.Lock()
         self.resets: list[str] = []
 
     def mark(self, resource: str) -> Mark | None:
@@ -28,7 +28,7 @@ class MemoryReceiver(Receiver):
         return None if data is None else len(data)
 
     def perform(self, request: Request) -> Reply:
-        with self._step:
+        with self._lock:
             data = self._data.get(request.resource)
             floor = floor_of(self._floor_by_prefix, request.stamp.lock)
             decision = request.judge(self._marks.get(request.resource), data_present=data is not None, floor=floor)
@@ -47,7 +47,7 @@ class MemoryReceiver(Receiver):
             return Reply(data=data if request.action is Action.READ else None, existed=data is not None)
 
     def put_reset(self, reset: Reset) -> None:
-        with self._step:
+        with self._lock:
             if self._marks.get(reset.resource) != reset.before:
                 raise ReceiverError(
                     reset.resource, f"{reset.resource!r}: the mark was changed concurrently; read it again"
@@ -62,19 +62,19 @@ class MemoryReceiver(Receiver):
         return self._floor_by_prefix.copy()
 
     def _raise_floor(self, prefix: str, floor: Token, *, all_upgraded: bool) -> Token:
-        with self._step:
+        with self._lock:
             floor = self._floor_by_prefix[prefix] = max(floor, self._floor_by_prefix.get(prefix, floor))
         return floor
 
     def _retire(self, prefix: str) -> Iterator[int]:
-        with self._step:
+        with self._lock:
             retired = self._retirable(prefix, self._floor_by_prefix.get(prefix, 0))
             for resource in retired:
                 del self._marks[resource]
         yield len(retired)
 
     def _count_retirable(self, prefix: str, floor: Token) -> int:
-        with self._step:
+        with self._lock:
             return len(self._retirable(prefix, floor))
 
     def _retirable(self, prefix: str, floor: int) -> list[str]:

@@ -230,13 +230,13 @@ class Receiver(ABC):
         stamps = stamps_at(self, grant, check_name(resource, "resource"))
         stamps.check()
         if not _listeners.listeners:
-            self._announce(action, resource, grant, stamps)
+            self._perform_claim(action, resource, grant, stamps)
         else:
             with telling(self, resource, action, stamps):
-                self._announce(action, resource, grant, stamps)
+                self._perform_claim(action, resource, grant, stamps)
         return stamps
 
-    def _announce(self, action: Action, resource: str, grant: Claimant | Stamp, stamps: Stamps) -> None:
+    def _perform_claim(self, action: Action, resource: str, grant: Claimant | Stamp, stamps: Stamps) -> None:
         with diagnosing({resource: grant}), stamps.turn:
             self.perform(Request(resource, action, stamps.claiming()))
 
@@ -493,7 +493,9 @@ class Reset:
         written = None if mark.written is None else min(mark.written, to)
         # Clear the holder, so that even requests with the token ``to`` are rejected and a new grant is required.
         after = Mark(to, written, mark.lock)
-        return cls(resource, mark, after, reason.strip(), _who(), datetime.now(UTC).isoformat(timespec="seconds"))
+        return cls(
+            resource, mark, after, reason.strip(), _user_at_host(), datetime.now(UTC).isoformat(timespec="seconds")
+        )
 
     def to_json(self) -> str:
         """Return the audit record as versioned JSON, with tokens encoded as strings."""
@@ -509,7 +511,7 @@ class Reset:
         return json.dumps(fields, ensure_ascii=False, separators=(",", ":"))
 
 
-def _who() -> str:
+def _user_at_host() -> str:
     try:
         user = getpass.getuser()
     except (OSError, KeyError):  # containers may run under a UID that has no name

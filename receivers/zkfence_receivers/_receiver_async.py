@@ -121,13 +121,13 @@ class Receiver(ABC):
         stamps = stamps_at(self, grant, check_name(resource, "resource"))
         stamps.check()
         if not _listeners.listeners:
-            await self._announce(action, resource, grant, stamps)
+            await self._perform_claim(action, resource, grant, stamps)
         else:
             with telling(self, resource, action, stamps):
-                await self._announce(action, resource, grant, stamps)
+                await self._perform_claim(action, resource, grant, stamps)
         return stamps
 
-    async def _announce(self, action: Action, resource: str, grant: Claimant | Stamp, stamps: Stamps) -> None:
+    async def _perform_claim(self, action: Action, resource: str, grant: Claimant | Stamp, stamps: Stamps) -> None:
         async with diagnosing({resource: grant}), turn_of(stamps):
             await self.perform(Request(resource, action, stamps.claiming()))
 
@@ -176,8 +176,8 @@ class Handle:
             return reply
 
 
-_FIRST_DELAY: Final = 0.001  # seconds; exponential backoff while a thread or another loop holds the lock
-_LAST_DELAY: Final = 0.02
+_MIN_POLL_DELAY: Final = 0.001  # seconds; exponential backoff while a thread or another loop holds the lock
+_MAX_POLL_DELAY: Final = 0.02
 _queues: Final[WeakKeyDictionary[Stamps, WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Lock]]] = (
     WeakKeyDictionary()
 )
@@ -196,10 +196,10 @@ async def turn_of(stamps: Stamps) -> AsyncIterator[None]:
     stamps.check_task()
     queue = _queues.setdefault(stamps, WeakKeyDictionary()).setdefault(asyncio.get_running_loop(), asyncio.Lock())
     async with queue:
-        delay = _FIRST_DELAY
+        delay = _MIN_POLL_DELAY
         while not (turn := stamps.turn).acquire(blocking=False):
             await asyncio.sleep(delay)
-            delay = min(2 * delay, _LAST_DELAY)
+            delay = min(2 * delay, _MAX_POLL_DELAY)
         try:
             with stamps.held_by_task():
                 yield
@@ -246,32 +246,32 @@ def in_threads(receiver: _blocking.Receiver) -> ThreadedReceiver:
 
 
 async def _in_thread(call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-    undecided = threading.Lock()  # acquired by the thread or by the cancellation, whichever comes first
+    start_gate = threading.Lock()  # acquired by the thread or by the cancellation, whichever comes first
 
-    def begin() -> T:
-        if not undecided.acquire(blocking=False):
-            raise _NeverBegun
+    def run_unless_cancelled() -> T:
+        if not start_gate.acquire(blocking=False):
+            raise _CancelledBeforeStart
         return call(*args, **kwargs)
 
     # Not asyncio.to_thread, which needs a task: asyncio.run cancels all tasks on exit, which would orphan the thread.
-    running = asyncio.get_running_loop().run_in_executor(None, contextvars.copy_context().run, begin)
-    running.add_done_callback(_seen)
+    future = asyncio.get_running_loop().run_in_executor(None, contextvars.copy_context().run, run_unless_cancelled)
+    future.add_done_callback(_retrieve_exception)
     try:
-        return await asyncio.shield(running)
+        return await asyncio.shield(future)
     except asyncio.CancelledError:
-        if undecided.acquire(blocking=False):
+        if start_gate.acquire(blocking=False):
             raise
-        while not running.done():
+        while not future.done():
             with suppress(asyncio.CancelledError):
-                await asyncio.wait([running])
+                await asyncio.wait([future])
         raise
 
 
-class _NeverBegun(Exception):
+class _CancelledBeforeStart(Exception):
     """Raised in the worker thread if the call was cancelled before it started."""
 
 
-def _seen(running: asyncio.Future[T]) -> None:
+def _retrieve_exception(future: asyncio.Future[T]) -> None:
     """Retrieve the future's exception, so that asyncio does not log it as never retrieved."""
-    if not running.cancelled():
-        running.exception()
+    if not future.cancelled():
+        future.exception()

@@ -11,22 +11,22 @@ from ._shared import _listeners
 from .events import Requested
 from .words import Action, Refused, Stamp, Stamps
 
-_NOBODY_LISTENS: Final = nullcontext()
+_NO_EVENT: Final = nullcontext()
 
 
 def telling(store: object, resource: str, action: Action, stamp: Stamp | Stamps) -> AbstractContextManager[object]:
     """Return a context manager that emits a `Requested` event with the block's duration and outcome."""
-    return _Telling(store, resource, action, stamp) if _listeners.listeners else _NOBODY_LISTENS
+    return _RequestTimer(store, resource, action, stamp) if _listeners.listeners else _NO_EVENT
 
 
-def _kind_of(store: object) -> str:
+def _store_name(store: object) -> str:
     """Return the receiver's class name, unwrapping adapters such as `ThreadedReceiver`."""
     while hasattr(store, "_receiver"):
         store = store._receiver
     return type(store).__name__
 
 
-class _Telling:
+class _RequestTimer:
     def __init__(self, store: object, resource: str, action: Action, stamp: Stamp | Stamps) -> None:
         self._store = store
         self._resource = resource
@@ -34,18 +34,18 @@ class _Telling:
         self._stamp = stamp
 
     def __enter__(self) -> Self:
-        self._began = time.monotonic()
+        self._started = time.monotonic()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        seconds = time.monotonic() - self._began
+        seconds = time.monotonic() - self._started
         mark = error.mark if isinstance(error, Refused) else None
         _listeners.tell(
             Requested(
                 time.time(),
-                _kind_of(self._store),
+                _store_name(self._store),
                 self._resource,
                 self._action,
                 self._stamp.token,

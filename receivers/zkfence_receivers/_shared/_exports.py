@@ -18,11 +18,11 @@ def publish(package: str, names: Iterable[str]) -> None:
         value = vars(sys.modules[package]).get(name)
         if isinstance(value, type | FunctionType) and _root(value.__module__) == _root(package):
             if isinstance(value, type):
-                _keep_hints(value)
+                _bind_annotations(value)
             value.__module__ = package
 
 
-def _keep_hints(public: type) -> None:
+def _bind_annotations(public: type) -> None:
     """Bind string annotations to the defining module, so `typing.get_type_hints` works after ``__module__`` changes."""
     annotations = vars(public).get("__annotations__", {})
     for name, hint in annotations.items():

@@ -10,14 +10,14 @@ import urllib3
 from urllib3.connection import HTTPSConnection
 from urllib3.exceptions import NewConnectionError
 
-_IDLE_KEPT: Final = 16
+_MAX_IDLE: Final = 16
 
 
 class _IdleConnections(queue.LifoQueue[Any]):
     """A lock-free queue of idle connections. A KeyboardInterrupt could leave the base class's lock held."""
 
     def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
-        if len(self.queue) < _IDLE_KEPT:
+        if len(self.queue) < _MAX_IDLE:
             self.queue.append(item)
         elif item is not None:
             item.close()

@@ -15,8 +15,8 @@ from typing import Final
 
 _log: Final = logging.getLogger("zkfence")
 _MOST: Final = 10_000  # per listener; further events are dropped
-_PAUSE: Final = 0.02  # seconds; waking the thread for every event would cost more than the event itself
-_PATIENCE: Final = 1.0  # seconds to deliver queued events on unsubscribe or at exit
+_BATCH_DELAY: Final = 0.02  # seconds; waking the thread for every event would cost more than the event itself
+_DRAIN_TIMEOUT: Final = 1.0  # seconds to deliver queued events on unsubscribe or at exit
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,19 +41,19 @@ def listen(listener: Callable[[Event], object]) -> Callable[[], None]:
     return attach(Listener(listener))
 
 
-def attach(heard: Listener) -> Callable[[], None]:
+def attach(listener: Listener) -> Callable[[], None]:
     global listeners
-    heard.start()
-    with _changing:
-        listeners = (*listeners, heard)
+    listener.start()
+    with _listeners_lock:
+        listeners = (*listeners, listener)
 
-    def end() -> None:
+    def unsubscribe() -> None:
         global listeners
-        with _changing:
-            listeners = tuple(each for each in listeners if each is not heard)
-        heard.finish()
+        with _listeners_lock:
+            listeners = tuple(each for each in listeners if each is not listener)
+        listener.stop()
 
-    return end
+    return unsubscribe
 
 
 def tell(event: Event) -> None:
@@ -65,8 +65,8 @@ def tell(event: Event) -> None:
 class Listener:
     """An event callback with its queue and delivery thread."""
 
-    def __init__(self, call: Callable[[Event], object]) -> None:
-        self._call = call
+    def __init__(self, callback: Callable[[Event], object]) -> None:
+        self._callback = callback
         self._dropped = 0
 
     def start(self) -> None:
@@ -80,39 +80,39 @@ class Listener:
         else:
             self._dropped += 1
 
-    def finish(self) -> None:
+    def stop(self) -> None:
         self._events.put(None)
         if threading.current_thread() is not self._thread:
-            self._thread.join(_PATIENCE)
+            self._thread.join(_DRAIN_TIMEOUT)
 
     def _run(self) -> None:
-        while (told := self._events.get()) is not None:
-            context, event = told
+        while (item := self._events.get()) is not None:
+            context, event = item
             try:
-                context.run(self._call, event)
+                context.run(self._callback, event)
             except Exception:
-                _log.exception("event listener %r failed", self._call)
+                _log.exception("event listener %r failed", self._callback)
             if self._events.empty():
-                time.sleep(_PAUSE)
+                time.sleep(_BATCH_DELAY)
             if self._dropped:
-                _log.warning("%r is too slow: %d events were dropped", self._call, self._dropped)
+                _log.warning("%r is too slow: %d events were dropped", self._callback, self._dropped)
                 self._dropped = 0
 
 
-_changing = threading.Lock()
+_listeners_lock = threading.Lock()
 
 
-def _go_on_in_child() -> None:
-    global _changing
-    _changing = threading.Lock()
+def _restart_after_fork() -> None:
+    global _listeners_lock
+    _listeners_lock = threading.Lock()
     for listener in listeners:
         listener.start()
 
 
-def _finish_all() -> None:
+def _stop_all() -> None:
     for listener in listeners:
-        listener.finish()
+        listener.stop()
 
 
-os.register_at_fork(after_in_child=_go_on_in_child)
-atexit.register(_finish_all)
+os.register_at_fork(after_in_child=_restart_after_fork)
+atexit.register(_stop_all)

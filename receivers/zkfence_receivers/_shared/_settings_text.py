@@ -11,7 +11,7 @@ import os
 import re
 from typing import Final
 
-_STRAY: Final = {
+_INVALID_PATTERNS: Final = {
     "quotes": re.compile(r"""^["'\u2018\u201c]|["'\u2019\u201d]\Z"""),
     "a comment": re.compile(r"\s[#;]"),
     "a newline": re.compile(r"[\r\n]"),
@@ -34,9 +34,9 @@ def variable(name: str) -> str | None:
 
 def check_text(text: str, what: str, advice: str = "") -> str:
     """Return a non-secret setting, or raise `ValueError` if it has stray characters. The message omits the value."""
-    for stray, pattern in _STRAY.items():
+    for problem, pattern in _INVALID_PATTERNS.items():
         if pattern.search(text):
-            raise ValueError(f"{what} contains {stray}, which would be part of the value: remove that{advice}")
+            raise ValueError(f"{what} contains {problem}, which would be part of the value: remove that{advice}")
     return text
 
 

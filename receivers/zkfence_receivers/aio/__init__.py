@@ -28,7 +28,7 @@ __all__ = [
 ]
 
 # These stores are imported lazily, because their client libraries are optional.
-_LATER: Final = {
+_LAZY_IMPORTS: Final = {
     "PostgresHandle": ".._postgres._receiver_async",
     "PostgresReceiver": ".._postgres._receiver_async",
     "RedisHandle": ".._redis._receiver_async",
@@ -43,4 +43,4 @@ def __dir__() -> list[str]:
 
 
 def __getattr__(name: str) -> object:
-    return _exports.import_later(__name__, _LATER, name)
+    return _exports.import_later(__name__, _LAZY_IMPORTS, name)

@@ -35,9 +35,9 @@ detect a store that acknowledges writes before they reach the disk.
 
 Source layout, for maintainers:
 
-``_checks`` contains the tests, ``_harness`` the interface to the store, and ``_grant`` and
-``_vectors`` the test inputs. ``_interleaving`` interleaves two clients line by line, ``_load`` generates concurrent
-load, and ``_child`` runs ``_process`` as a client that can be killed. ``_blocking`` adapts asyncio receivers.
+- ``_checks`` contains the tests, ``_harness`` the interface to the store, and ``_grant`` and ``_vectors`` the inputs.
+- ``_interleaving`` interleaves two clients line by line, and ``_load`` generates concurrent load.
+- ``_child`` runs ``_child_main`` as a client that can be killed, and ``_async_adapter`` wraps asyncio receivers.
 """
 
 from __future__ import annotations

@@ -24,40 +24,40 @@ class Child:
 
     def __init__(self, opener: Callable[[], Opened], task: str, *arguments: object) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "zkfence_receivers.conformance._process"],
+            [sys.executable, "-m", "zkfence_receivers.conformance._child_main"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
         )
         assert self._process.stdin is not None
         assert self._process.stdout is not None
-        self._orders, self._answers = self._process.stdin, self._process.stdout
-        pickle.dump(_modules(opener), self._orders)
+        self._stdin, self._stdout = self._process.stdin, self._process.stdout
+        pickle.dump(_modules(opener), self._stdin)
         # Pickled twice, because the child must import those modules before it can unpickle the opener.
-        pickle.dump(pickle.dumps((opener, task, arguments)), self._orders)
-        self._orders.flush()
+        pickle.dump(pickle.dumps((opener, task, arguments)), self._stdin)
+        self._stdin.flush()
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *exception: object) -> None:
         self.kill()
-        self._answers.close()
+        self._stdout.close()
         with contextlib.suppress(BrokenPipeError):
-            self._orders.close()
+            self._stdin.close()
 
     def wait_until_ready(self) -> None:
         """Wait until the child has opened its receiver."""
-        if self._answers.readline() != b'"ready"\n':
+        if self._stdout.readline() != b'"ready"\n':
             raise AssertionError("a child process could not open a receiver; see its standard error for the cause")
 
-    def go(self) -> None:
-        self._orders.write(b"go\n")
-        self._orders.flush()
+    def start_task(self) -> None:
+        self._stdin.write(b"go\n")
+        self._stdin.flush()
 
-    def answers(self) -> Iterator[Any]:
+    def results(self) -> Iterator[Any]:
         """Yield the child's JSON results until it exits, skipping a last line that was truncated by a kill."""
-        return (json.loads(line) for line in self._answers if line.endswith(b"\n"))
+        return (json.loads(line) for line in self._stdout if line.endswith(b"\n"))
 
     def kill(self) -> None:
         """Kill the child with SIGKILL and wait for it to exit."""

@@ -21,38 +21,38 @@ from typing import Any, Final, TypeVar
 T = TypeVar("T")
 S = TypeVar("S")
 
-_OWN: Final = str(Path(__file__).parent)
-_PYTHONS: Final = (sysconfig.get_path("stdlib"), sysconfig.get_path("platstdlib"))
-_PACKAGES: Final = (sysconfig.get_path("purelib"), sysconfig.get_path("platlib"))  # may be inside the stdlib path
+_SUITE_PATH: Final = str(Path(__file__).parent)
+_STDLIB_PATHS: Final = (sysconfig.get_path("stdlib"), sysconfig.get_path("platstdlib"))
+_SITE_PACKAGES: Final = (sysconfig.get_path("purelib"), sysconfig.get_path("platlib"))  # may be inside the stdlib path
 # Standard library modules that can access a store through files, sockets or databases.
-_WAYS_OUT: Final = frozenset({"_io", "_socket", "_sqlite3", "_ssl", "fcntl", "mmap", "posix", "select", "sqlite3"})
-_PATIENCE: Final = (0.01, 0.25)  # minimum and maximum seconds to wait for the other client, which may be blocked
-_LAST_PATIENCE: Final = 5.0  # upper limit if the other client is runnable but the machine is overloaded
+_IO_MODULES: Final = frozenset({"_io", "_socket", "_sqlite3", "_ssl", "fcntl", "mmap", "posix", "select", "sqlite3"})
+_WAIT_LIMITS: Final = (0.01, 0.25)  # minimum and maximum seconds to wait for the other client, which may be blocked
+_MAX_WAIT: Final = 5.0  # upper limit if the other client is runnable but the machine is overloaded
 _THREADS: Final = Path("/proc/self/task")
 
 
 @cache
-def _is_of_receiver(file: str) -> bool:
+def _is_receiver_code(file: str) -> bool:
     """Return whether ``file`` may be receiver code, rather than the standard library, this suite or generated code."""
-    if file.startswith(("<", _OWN)):
+    if file.startswith(("<", _SUITE_PATH)):
         return False
-    return file.startswith(_PACKAGES) or not file.startswith(_PYTHONS)
+    return file.startswith(_SITE_PACKAGES) or not file.startswith(_STDLIB_PATHS)
 
 
-def _may_reach_a_store(function: Any) -> bool:
+def _may_access_store(function: Any) -> bool:
     """Return whether a C function may perform I/O on the store."""
     module = getattr(function, "__module__", None) or type(getattr(function, "__self__", None)).__module__
     root = module.partition(".")[0]
-    return root in _WAYS_OUT or root not in sys.stdlib_module_names
+    return root in _IO_MODULES or root not in sys.stdlib_module_names
 
 
-def _evenly(steps: Sequence[int], most: int) -> list[int]:
-    """Return up to ``most`` evenly spaced items of ``steps``, including the first and the last."""
-    count = min(len(steps), most)
+def _spread_evenly(steps: Sequence[int], limit: int) -> list[int]:
+    """Return up to ``limit`` evenly spaced items of ``steps``, including the first and the last."""
+    count = min(len(steps), limit)
     return [steps[number * (len(steps) - 1) // max(1, count - 1)] for number in range(count)]
 
 
-def _others_are_at_work() -> bool:
+def _any_thread_busy() -> bool:
     """Return whether another thread of this process is running or runnable. Always false outside Linux."""
     me = str(threading.get_native_id())
     for thread in _THREADS.iterdir() if _THREADS.is_dir() else ():
@@ -71,12 +71,12 @@ class Stepper:
     def __init__(self) -> None:
         self._fast = ThreadPoolExecutor(1)
         self._fast.submit(int).result()  # start the thread now, so that it is not traced
-        self._patience = _PATIENCE[1]
+        self._timeout = _WAIT_LIMITS[1]
         self._counting = False
         self._steps = 0
         self._after_calls: set[int] = set()
         self._stop_at = 0
-        self._meanwhile: Callable[[], object] = lambda: None
+        self._on_pause: Callable[[], object] = lambda: None
         with self.watching():
             self._slow = ThreadPoolExecutor(1)
             self._slow.submit(int).result()
@@ -105,18 +105,18 @@ class Stepper:
         """Set the timeout for the fast client to a multiple of its uncontended run time."""
         started = time.monotonic()
         self._fast.submit(fast).result()
-        shortest, longest = _PATIENCE
-        self._patience = min(max(shortest, 5 * (time.monotonic() - started)), longest)
+        shortest, longest = _WAIT_LIMITS
+        self._timeout = min(max(shortest, 5 * (time.monotonic() - started)), longest)
 
-    def stops(self, slow: Callable[[], object], most: int) -> list[int]:
-        """Return up to ``most`` steps at which to pause ``slow``.
+    def stops(self, slow: Callable[[], object], limit: int) -> list[int]:
+        """Return up to ``limit`` steps at which to pause ``slow``.
 
         Half of them directly follow a possible call to the store, because a race window starts there and may be one
         line among hundreds. The others are evenly spaced.
         """
         self._run(slow, 0)
-        after_calls = _evenly(sorted(step for step in self._after_calls if step <= self._steps), most // 2)
-        return sorted({*after_calls, *_evenly(range(1, self._steps + 1), most - len(after_calls))})
+        after_calls = _spread_evenly(sorted(step for step in self._after_calls if step <= self._steps), limit // 2)
+        return sorted({*after_calls, *_spread_evenly(range(1, self._steps + 1), limit - len(after_calls))})
 
     def interleave(self, slow: Callable[[], S], fast: Callable[[], T], step: int) -> tuple[S, T]:
         """Run ``slow``, pausing it before line ``step`` until ``fast`` finishes or appears to be blocked.
@@ -125,16 +125,16 @@ class Stepper:
         """
         running: list[Future[T]] = []
 
-        def meanwhile() -> None:
+        def run_fast() -> None:
             running.append(self._fast.submit(fast))
-            last = time.monotonic() + _LAST_PATIENCE
-            while wait(running, self._patience).not_done and _others_are_at_work() and time.monotonic() < last:
+            deadline = time.monotonic() + _MAX_WAIT
+            while wait(running, self._timeout).not_done and _any_thread_busy() and time.monotonic() < deadline:
                 pass
 
-        self._meanwhile = meanwhile
+        self._on_pause = run_fast
         first = self._run(slow, step)
         if not running:
-            meanwhile()
+            run_fast()
         return first, running[0].result()
 
     def _run(self, slow: Callable[[], S], stop_at: int) -> S:
@@ -150,15 +150,15 @@ class Stepper:
         return self._slow.submit(counted).result()
 
     def _trace(self, frame: FrameType, event: str, argument: Any) -> Any:
-        return self._trace_lines if _is_of_receiver(frame.f_code.co_filename) else None
+        return self._trace_lines if _is_receiver_code(frame.f_code.co_filename) else None
 
     def _trace_lines(self, frame: FrameType, event: str, argument: Any) -> Any:
         if event == "line" and self._counting:
             self._steps += 1
             if self._steps == self._stop_at:
-                self._meanwhile()
+                self._on_pause()
         return self._trace_lines
 
     def _profile(self, frame: FrameType, event: str, argument: Any) -> None:
-        if event == "c_return" and self._counting and not self._stop_at and _may_reach_a_store(argument):
+        if event == "c_return" and self._counting and not self._stop_at and _may_access_store(argument):
             self._after_calls.add(self._steps + 1)

@@ -13,12 +13,12 @@ from .._receiver import Receiver
 from ..words import Mark, OutcomeUnknown, StaleToken, Stamp, StoreBusy, StoreFailed, Token, TokenCollision
 from ._grant import LOCK
 
-LOWEST: Final = 2**53 - 1000  # doubles cannot distinguish adjacent tokens above 2**53
-_RISE: Final = 3000  # total increase in tokens during one race
-_WINDOW: Final = 60
-_PATIENCE: Final = 30.0  # seconds
+LOWEST_TOKEN: Final = 2**53 - 1000  # doubles cannot distinguish adjacent tokens above 2**53
+_TOKEN_RANGE: Final = 3000  # total increase in tokens during one race
+_TOKEN_WINDOW: Final = 60
+_FIRST_WRITE_TIMEOUT: Final = 30.0  # seconds
 
-Answer = Literal["accepted", "refused", "unknown", "nothing"]
+Outcome = Literal["accepted", "refused", "unknown", "failed"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,8 +30,8 @@ class Event:
     write: bool
     invoked: float
     returned: float
-    answer: Answer
-    refused_for: int | None = None  # the mark's token, if the request was rejected
+    outcome: Outcome
+    mark_token: int | None = None  # the mark's token, if the request was rejected
 
     @property
     def data(self) -> bytes:
@@ -43,33 +43,33 @@ def race(store: Receiver, resource: str, seed: int, seconds: float) -> list[Even
 
     On a busy machine, continue past ``seconds`` until the first write is accepted.
     """
-    chance = random.Random(seed)  # noqa: S311  # seeded for reproducibility
+    rng = random.Random(seed)  # noqa: S311  # seeded for reproducibility
     events = []
     started, writes = time.monotonic(), 0
-    while (invoked := time.monotonic()) < started + (seconds if writes else _PATIENCE):
-        token = Token(LOWEST + int((invoked - started) / seconds * _RISE) + chance.randrange(_WINDOW))
-        holder, write = f"{chance.getrandbits(64):016x}", chance.random() < 0.7
+    while (invoked := time.monotonic()) < started + (seconds if writes else _FIRST_WRITE_TIMEOUT):
+        token = Token(LOWEST_TOKEN + int((invoked - started) / seconds * _TOKEN_RANGE) + rng.randrange(_TOKEN_WINDOW))
+        holder, write = f"{rng.getrandbits(64):016x}", rng.random() < 0.7
         stamp = Stamp(token, LOCK, holder, op=1)
-        answer: Answer = "accepted"
-        refused_for: int | None = None
+        outcome: Outcome = "accepted"
+        mark_token: int | None = None
         try:
             if write:
                 store.apply_stamped(resource, f"{token} {holder}".encode(), stamp)
             else:
                 store.claim(resource, stamp)
         except (StaleToken, TokenCollision) as refusal:
-            answer = "refused"
-            refused_for = None if refusal.mark is None else refusal.mark.token
+            outcome = "refused"
+            mark_token = None if refusal.mark is None else refusal.mark.token
         except OutcomeUnknown:
-            answer = "unknown"
+            outcome = "unknown"
         except (StoreBusy, StoreFailed):
-            answer = "nothing"
-        writes += write and answer == "accepted"
-        events.append(Event(int(token), holder, write, invoked, time.monotonic(), answer, refused_for))
+            outcome = "failed"
+        writes += write and outcome == "accepted"
+        events.append(Event(int(token), holder, write, invoked, time.monotonic(), outcome, mark_token))
     return events
 
 
-def late_ones(accepted: Iterable[Event]) -> list[Event]:
+def stale_acceptances(accepted: Iterable[Event]) -> list[Event]:
     """Return the requests that were accepted although they started after one with a higher token had succeeded."""
     late = []
     highest = 0
@@ -84,34 +84,34 @@ def late_ones(accepted: Iterable[Event]) -> list[Event]:
     return late
 
 
-def unjustified(events: Iterable[Event]) -> list[Event]:
+def unjustified_rejections(events: Iterable[Event]) -> list[Event]:
     """Return the rejections whose mark was missing, below the request's token, or not yet sent by any client."""
     sent: dict[int, float] = {}
     for event in events:
         sent[event.token] = min(event.invoked, sent.get(event.token, event.invoked))
-    refused = [event for event in events if event.answer == "refused"]
+    refused = [event for event in events if event.outcome == "refused"]
     return [
         event
         for event in refused
-        if event.refused_for is None
-        or event.refused_for < event.token
-        or sent.get(event.refused_for, event.returned) >= event.returned
+        if event.mark_token is None
+        or event.mark_token < event.token
+        or sent.get(event.mark_token, event.returned) >= event.returned
     ]
 
 
 def check_race(events: list[Event], mark: Mark | None, data: bytes | None) -> None:
     """Assert that the recorded requests, the final mark and the final data are consistent with fencing."""
-    accepted = [event for event in events if event.answer == "accepted"]
-    maybe = [event for event in events if event.answer == "unknown"]
+    accepted = [event for event in events if event.outcome == "accepted"]
+    unknown = [event for event in events if event.outcome == "unknown"]
     writes = [event for event in accepted if event.write]
     assert writes, "no request was accepted"
-    assert late_ones(accepted) == [], "a stale request was accepted after a newer one"
-    assert unjustified(events) == [], "a valid request was rejected"
+    assert stale_acceptances(accepted) == [], "a stale request was accepted after a newer one"
+    assert unjustified_rejections(events) == [], "a valid request was rejected"
     assert mark is not None
     highest = max(event.token for event in accepted)
-    assert mark.token in {highest, *(event.token for event in maybe if event.token > highest)}
+    assert mark.token in {highest, *(event.token for event in unknown if event.token > highest)}
     last = max(writes, key=lambda event: event.token)
-    possible = [last, *(event for event in maybe if event.write and event.token > last.token)]
+    possible = [last, *(event for event in unknown if event.write and event.token > last.token)]
     assert (mark.written, data) in [(event.token, event.data) for event in possible]
 
 
@@ -132,21 +132,21 @@ class Acknowledged:
             if op > 1:
                 self.written = max(self.written, (token, op))
 
-    def look(self) -> tuple[int, tuple[int, int]]:
+    def snapshot(self) -> tuple[int, tuple[int, int]]:
         with self._lock:
             return self.claimed, self.written
 
 
-def work(
+def run_writer(
     store: Receiver,
     resource: str,
-    take_token: Callable[[], int],
+    next_token: Callable[[], int],
     acknowledged: Callable[[int, int], object],
     stop: threading.Event,
 ) -> None:
     """Repeatedly claim with a new token and write a few times until ``stop`` is set, ignoring store failures."""
     while not stop.is_set():
-        token = take_token()
+        token = next_token()
         try:
             handle = store.claim(resource, Stamp(Token(token), LOCK, f"guid-{token}", op=1))
             acknowledged(token, 1)
@@ -159,7 +159,7 @@ def work(
             stop.wait(0.01)  # the store is down
 
 
-def check_kept(claimed: int, written: tuple[int, int], mark: Mark | None, data: bytes | None) -> None:
+def check_durable(claimed: int, written: tuple[int, int], mark: Mark | None, data: bytes | None) -> None:
     """Assert that no acknowledged claim or write was lost. ``mark`` must have been read after ``data``."""
     assert mark is not None, "an acknowledged mark was lost"
     assert mark.token >= claimed, "an acknowledged claim was lost"
@@ -172,6 +172,6 @@ def check_kept(claimed: int, written: tuple[int, int], mark: Mark | None, data: 
     assert mark.written >= token, "the store has data that the mark does not record"
 
 
-def rising_token(index: int) -> Callable[[], int]:
+def token_source(index: int) -> Callable[[], int]:
     """Return a source of tokens that increase with time across processes. ``index`` (0-15) identifies the client."""
     return lambda: time.monotonic_ns() * 16 + index

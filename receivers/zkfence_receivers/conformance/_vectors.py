@@ -85,7 +85,7 @@ class History:
     planted: bytes | None
     requests: list[Request]
 
-    def end(self) -> Oracle:
+    def replay(self) -> Oracle:
         """Replay the history and return the resulting state."""
         oracle = Oracle(data=self.planted)
         for request in self.requests:
@@ -102,14 +102,14 @@ def history(vector: Vector, resource: str) -> History:
     """
     if vector.mark is None:
         return History(b"data" if vector.data_present else None, [])
-    for near in (False, True):
-        for found in _histories(vector.mark, resource):
-            end = found.end()
-            if end.mark is None or (end.data is not None) != vector.data_present:
+    for relaxed in (False, True):
+        for candidate in _histories(vector.mark, resource):
+            state = candidate.replay()
+            if state.mark is None or (state.data is not None) != vector.data_present:
                 continue
-            like = replace(end.mark, digest=vector.mark.digest, reply=vector.mark.reply) if near else end.mark
-            if like == vector.mark and _verdict(vector, end) is vector.verdict:
-                return found
+            mark = replace(state.mark, digest=vector.mark.digest, reply=vector.mark.reply) if relaxed else state.mark
+            if mark == vector.mark and _verdict(vector, state) is vector.verdict:
+                return candidate
     raise LookupError(f"no known sequence of requests reaches the initial state of {vector.name!r}")
 
 
@@ -122,17 +122,17 @@ def _histories(mark: Mark, resource: str) -> Iterator[History]:
     """Yield candidate histories: an older holder's changes, the current holder's last request, an unnumbered write."""
     first = Stamp(mark.written or Token(1), mark.lock, "guid-of-an-older-one")
     own = Stamp(mark.token, mark.lock, mark.holder, op=mark.op or None)
-    uncounted = replace(own, op=None)
-    earliest = uncounted if first.token == mark.token else first
+    unnumbered = replace(own, op=None)
+    earliest = unnumbered if first.token == mark.token else first
     write = Request(resource, Action.WRITE, earliest, b"data")
     delete = Request(resource, Action.DELETE, earliest)
     starts: list[list[Request]] = [[], [write], [write, delete], [delete]]
     if mark.token > 1 and mark.written is None:
         starts.append([Request(resource, Action.CLAIM, first)])
-    reader = Request(resource, Action.CLAIM, replace(uncounted, mode=Mode.READ))
+    reader = Request(resource, Action.CLAIM, replace(unnumbered, mode=Mode.READ))
     last = [[Request(resource, action, own, payload)] for action, payload in product(Action, _PAYLOADS)]
     for start, own_last, after in product(
-        starts, [[], [reader], *last], [[], [Request(resource, Action.WRITE, uncounted)]]
+        starts, [[], [reader], *last], [[], [Request(resource, Action.WRITE, unnumbered)]]
     ):
         if start or own_last:
             yield History(None, [*start, *own_last, *after])

@@ -20,8 +20,8 @@ USER: Final = "root"
 DATABASE: Final = "test"
 
 # Install locations on Debian and with Homebrew.
-_FOLDERS: Final = (Path("/usr/sbin"), Path("/usr/libexec"), Path("/opt/homebrew/bin"), Path("/usr/local/bin"))
-_ADVICE: Final = (
+_BIN_DIRS: Final = (Path("/usr/sbin"), Path("/usr/libexec"), Path("/opt/homebrew/bin"), Path("/usr/local/bin"))
+_INSTALL_HINT: Final = (
     "Install it (Debian, Ubuntu: `apt install mariadb-server-core mariadb-client-core`, which start no service), "
     f"or set {EXECUTABLE_VARIABLE} to its path"
 )
@@ -104,25 +104,27 @@ class LocalMariaDB(UnprivilegedServer):
         return pymysql.connect(**{**given, "ssl_disabled": True, **options})
 
     def _find(self) -> str:
-        return find_binary("mariadbd", self._executable or variable(EXECUTABLE_VARIABLE), [*_FOLDERS], _ADVICE)
+        return find_binary("mariadbd", self._executable or variable(EXECUTABLE_VARIABLE), [*_BIN_DIRS], _INSTALL_HINT)
 
     def _prepare(self, binary: str) -> list[str]:
         mariadb = "MariaDB" in self._run([binary, "--no-defaults", "--version"])
-        places = {"datadir": self._data, "tmpdir": self.folder, "socket": self.folder / "socket"}
-        lines = {**places, "port": self.port, **(_MARIADB_CONFIG if mariadb else _MYSQL_CONFIG), **self._config}
-        file = self._private("my.cnf", "[mysqld]\n" + "".join(f"{name} = {value}\n" for name, value in lines.items()))
+        paths = {"datadir": self._data, "tmpdir": self.folder, "socket": self.folder / "socket"}
+        lines = {**paths, "port": self.port, **(_MARIADB_CONFIG if mariadb else _MYSQL_CONFIG), **self._config}
+        file = self._write_secret(
+            "my.cnf", "[mysqld]\n" + "".join(f"{name} = {value}\n" for name, value in lines.items())
+        )
         self._make_database(binary, file, mariadb=mariadb)
         return [binary, f"--defaults-file={file}"]
 
     def _make_database(self, binary: str, config: Path, *, mariadb: bool) -> None:
-        who = f"{USER}@'{LOOPBACK}'"
-        users = self._private(
+        login = f"{USER}@'{LOOPBACK}'"
+        users = self._write_secret(
             "users.sql",
-            f"FLUSH PRIVILEGES;\nDROP USER IF EXISTS {who};\nCREATE USER {who} IDENTIFIED BY '{self._password}';\n"
-            f"GRANT ALL ON *.* TO {who} WITH GRANT OPTION;\nCREATE DATABASE {DATABASE};\n",
+            f"FLUSH PRIVILEGES;\nDROP USER IF EXISTS {login};\nCREATE USER {login} IDENTIFIED BY '{self._password}';\n"
+            f"GRANT ALL ON *.* TO {login} WITH GRANT OPTION;\nCREATE DATABASE {DATABASE};\n",
         )
         if mariadb:
-            tool = find_binary("mariadb-install-db", None, [Path(binary).parent, *_FOLDERS], _ADVICE)
+            tool = find_binary("mariadb-install-db", None, [Path(binary).parent, *_BIN_DIRS], _INSTALL_HINT)
             options = ["--auth-root-authentication-method=socket", "--skip-test-db", f"--extra-file={users}"]
         else:
             tool, options = binary, ["--initialize", f"--init-file={users}"]

@@ -26,13 +26,13 @@ USER: Final = "postgres"
 DATABASE: Final = "postgres"
 
 # Debian, Red Hat and Homebrew install the server in these directories, which are not on the PATH.
-_FOLDERS: Final = ("/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/opt/homebrew/opt/postgresql@*/bin")
-_ADVICE: Final = (
+_BIN_DIRS: Final = ("/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/opt/homebrew/opt/postgresql@*/bin")
+_INSTALL_HINT: Final = (
     "Install one (Debian, Ubuntu: `apt install postgresql`), "
     f"or set {EXECUTABLE_VARIABLE} to the directory that contains its binaries"
 )
 
-_PGBOUNCER_ADVICE: Final = (
+_PGBOUNCER_HINT: Final = (
     f"Install it (Debian, Ubuntu: `apt install pgbouncer`), or set {PGBOUNCER_VARIABLE} to its path"
 )
 
@@ -131,7 +131,7 @@ class LocalPostgres(UnprivilegedServer):
         return [binary, "-D", str(self._data)]
 
     def _make_cluster(self, initdb: Path) -> None:
-        password = self._private("password", self._password)
+        password = self._write_secret("password", self._password)
         # --no-sync speeds up initdb and does not affect the durability of the running server.
         options = ["-A", "scram-sha-256", f"--pwfile={password}", "-U", USER, "-E", "UTF8", "--no-locale", "--no-sync"]
         self._run([initdb, "-D", self._data, *options])
@@ -186,14 +186,14 @@ class LocalPgBouncer(UnprivilegedServer):
         return self._server.dsn_at(self.port)
 
     def _find(self) -> str:
-        asked = self._executable or variable(PGBOUNCER_VARIABLE)
-        return find_binary("pgbouncer", asked, [Path("/usr/sbin"), Path("/usr/local/sbin")], _PGBOUNCER_ADVICE)
+        requested = self._executable or variable(PGBOUNCER_VARIABLE)
+        return find_binary("pgbouncer", requested, [Path("/usr/sbin"), Path("/usr/local/sbin")], _PGBOUNCER_HINT)
 
     def _make_process(self, workspace: Workspace) -> ServerProcess:
         return self._process_in(workspace, stop_signal=signal.SIGINT)
 
     def _prepare(self, binary: str) -> list[str]:
-        self._private("users.txt", f'"{USER}" "{self._server.password}"\n')
+        self._write_secret("users.txt", f'"{USER}" "{self._server.password}"\n')
         settings = {
             "listen_addr": self.host,
             "listen_port": self.port,
@@ -204,7 +204,7 @@ class LocalPgBouncer(UnprivilegedServer):
         }
         lines = "".join(f"{name} = {value}\n" for name, value in settings.items())
         database = f"{DATABASE} = host={self._server.host} port={self._server.port} dbname={DATABASE}"
-        return [binary, str(self._private("pgbouncer.ini", f"[databases]\n{database}\n[pgbouncer]\n{lines}"))]
+        return [binary, str(self._write_secret("pgbouncer.ini", f"[databases]\n{database}\n[pgbouncer]\n{lines}"))]
 
     def _answers(self, pid: int) -> bool:
         with contextlib.suppress(OSError), socket.create_connection((LOOPBACK, self.port), 1.0) as connection:
@@ -216,9 +216,9 @@ class LocalPgBouncer(UnprivilegedServer):
 def find_postgres(folder_of_binaries: str | os.PathLike[str] | None = None) -> str:
     """Return the path of the ``postgres`` binary, preferring the newest version. Raises `ServerNotFound`."""
     folder = folder_of_binaries or variable(EXECUTABLE_VARIABLE)
-    asked = Path(folder) / "postgres" if folder else None
-    found = [path for pattern in _FOLDERS for path in Path("/").glob(pattern.removeprefix("/"))]
-    return find_binary("postgres", asked, sorted(found, key=_version, reverse=True), _ADVICE)
+    requested = Path(folder) / "postgres" if folder else None
+    found = [path for pattern in _BIN_DIRS for path in Path("/").glob(pattern.removeprefix("/"))]
+    return find_binary("postgres", requested, sorted(found, key=_version, reverse=True), _INSTALL_HINT)
 
 
 def _version(folder: Path) -> list[int]:

@@ -34,15 +34,15 @@ from ._wait import wait_until
 # has already removed the directory, the write fails and the server is not started.
 _REGISTER_AND_RUN: Final = 'echo $$ >"$0" && exec "$@"'
 _TAIL_LINES: Final = 25
-_PATIENCE: Final = 5.0  # seconds to wait for a killed process to exit
-_HARMLESS: Final = ("postgres", "nobody")  # the first one that exists is used
+_EXIT_TIMEOUT: Final = 5.0  # seconds to wait for a killed process to exit
+_USERS: Final = ("postgres", "nobody")  # the first one that exists is used
 
-# The watchdog reads from a pipe that only this process holds open. A line means exit; EOF means this process died. It
-# then kills the servers listed in the PID files. Each is stopped first, so that it cannot fork while its children are
-# killed. A killed PostgreSQL leaks a shared memory segment, whose ID is in postmaster.pid. Removing the directory is
-# retried, because a dying server may still write a file. (Linux's PR_SET_PDEATHSIG is not a substitute: it fires when
-# the parent *thread* exits, and leaves the directory behind.)
-_GUARD: Final = """
+# The watchdog reads from a pipe that only this process holds open, and exits when it receives a line. EOF means that
+# this process died, so it kills the servers in the PID files, stopping each first so that it cannot fork. A killed
+# PostgreSQL leaks a shared memory segment, whose ID is in postmaster.pid. Removing the directory is retried, because a
+# dying server may still write a file. (Linux's PR_SET_PDEATHSIG is not a substitute: it fires when the parent *thread*
+# exits, and leaves the directory behind.)
+_WATCHDOG_SCRIPT: Final = """
 read -r _ && exit
 for file in "$1"/*/pid; do
     [ -e "$file" ] || continue
@@ -69,7 +69,7 @@ class State(enum.Enum):
 
     RUNNING = "running"
     PAUSED = "paused"
-    ENDED = "ended"
+    EXITED = "exited"
 
 
 class ServerProcess:
@@ -105,7 +105,7 @@ class ServerProcess:
         self.log = self.folder / "log"
         self._pid_file = self.folder / "pid"
         self._popen: subprocess.Popen[bytes] | None = None
-        self._state = State.ENDED
+        self._state = State.EXITED
         self._log_start = 0
         self._owner = os.getpid()
         workspace.add(self)
@@ -117,13 +117,13 @@ class ServerProcess:
             # A fork is not the server's parent, so poll() would report an exit and the PID file would be removed.
             raise ServerFailed(f"{self.name} belongs to process {self._owner}: a forked child cannot control it")
         if self._popen is not None and self._popen.poll() is not None:
-            self._ended()
+            self._mark_exited()
         return self._state
 
     @property
     def running(self) -> bool:
         """Whether the process exists, even if it is paused."""
-        return self.state is not State.ENDED
+        return self.state is not State.EXITED
 
     @property
     def pid(self) -> int:
@@ -160,7 +160,7 @@ class ServerProcess:
 
     def pause(self) -> None:
         """Send SIGSTOP and wait until the process has stopped. Connections stay open but get no response."""
-        self._put(State.PAUSED, freeze)
+        self._change_state(State.PAUSED, freeze)
         for child in children_of(self.pid):  # the stopped parent cannot fork any more
             with contextlib.suppress(ProcessLookupError):
                 freeze(child)
@@ -168,7 +168,7 @@ class ServerProcess:
     def resume(self) -> None:
         """Resume the process with SIGCONT. Has no effect if it is not paused."""
         self._thaw_children()
-        self._put(State.RUNNING, thaw)
+        self._change_state(State.RUNNING, thaw)
 
     def kill(self) -> None:
         """Send SIGKILL, even if the process is paused, and wait for it to exit. Does nothing if it has exited."""
@@ -181,8 +181,8 @@ class ServerProcess:
                     os.kill(child, signal.SIGKILL)
             popen.kill()
             popen.wait()
-            wait_until(lambda: all(map(has_ended, children)), _PATIENCE)
-            self._ended()
+            wait_until(lambda: all(map(has_ended, children)), _EXIT_TIMEOUT)
+            self._mark_exited()
 
     def discard(self) -> None:
         """Terminate the process without saving its data, but let it release resources outside its directory."""
@@ -192,7 +192,7 @@ class ServerProcess:
             popen.send_signal(self._discard_signal)
             popen.send_signal(signal.SIGCONT)
             with contextlib.suppress(subprocess.TimeoutExpired):
-                popen.wait(_PATIENCE)
+                popen.wait(_EXIT_TIMEOUT)
         self.kill()
 
     def stop(self, timeout: float = 10.0) -> None:
@@ -207,7 +207,7 @@ class ServerProcess:
             popen.wait(timeout)
         except subprocess.TimeoutExpired:
             self.kill()
-        self._ended()
+        self._mark_exited()
 
     def log_tail(self) -> str:
         """Return the last lines logged since the most recent start."""
@@ -215,7 +215,7 @@ class ServerProcess:
             log.seek(self._log_start)
             return b"\n".join(log.read().splitlines()[-_TAIL_LINES:]).decode(errors="replace")
 
-    def _put(self, state: State, change: Callable[[int], None]) -> None:
+    def _change_state(self, state: State, change: Callable[[int], None]) -> None:
         try:
             change(self._running_popen().pid)
         except ProcessLookupError:
@@ -233,10 +233,10 @@ class ServerProcess:
         assert self._popen is not None
         return self._popen
 
-    def _ended(self) -> None:
+    def _mark_exited(self) -> None:
         # The PID may now be reused, so the watchdog must not kill it.
         self._pid_file.unlink(missing_ok=True)
-        self._state = State.ENDED
+        self._state = State.EXITED
 
 
 class Workspace:
@@ -256,8 +256,8 @@ class Workspace:
         # Resolve symbolic links, to match the paths that servers report.
         self.path = Path(tempfile.mkdtemp(prefix=f"zkfence-{kind}-")).resolve()
         try:
-            self._guard = subprocess.Popen(
-                ["/bin/sh", "-c", _GUARD, "zkfence-guard", str(self.path)],
+            self._watchdog = subprocess.Popen(
+                ["/bin/sh", "-c", _WATCHDOG_SCRIPT, "zkfence-guard", str(self.path)],
                 bufsize=0,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
@@ -287,20 +287,20 @@ class Workspace:
             for path in listed.read_text().splitlines():
                 Path(path).unlink(missing_ok=True)
         shutil.rmtree(self.path, ignore_errors=True)
-        self._dismiss_guard()
+        self._stop_watchdog()
         _open_workspaces.discard(self)
         atexit.unregister(self.close)
 
-    def _dismiss_guard(self) -> None:
-        assert self._guard.stdin is not None
-        with contextlib.suppress(BrokenPipeError), self._guard.stdin as pipe:
+    def _stop_watchdog(self) -> None:
+        assert self._watchdog.stdin is not None
+        with contextlib.suppress(BrokenPipeError), self._watchdog.stdin as pipe:
             pipe.write(b"dismissed\n")
-        self._guard.wait()
+        self._watchdog.wait()
 
-    def _leave_to_parent(self) -> None:
+    def _close_watchdog_pipe(self) -> None:
         # If a forked child kept the pipe open, the watchdog would not see EOF when the parent dies.
-        assert self._guard.stdin is not None
-        self._guard.stdin.close()
+        assert self._watchdog.stdin is not None
+        self._watchdog.stdin.close()
 
 
 _open_workspaces: weakref.WeakSet[Workspace] = weakref.WeakSet()
@@ -308,7 +308,7 @@ _open_workspaces: weakref.WeakSet[Workspace] = weakref.WeakSet()
 
 def _after_fork_in_child() -> None:
     for workspace in list(_open_workspaces):
-        workspace._leave_to_parent()
+        workspace._close_watchdog_pipe()
     _open_workspaces.clear()
 
 
@@ -328,20 +328,20 @@ class User:
         return {"user": self.uid, "group": self.gid, "extra_groups": []}
 
 
-def unprivileged_user(asked: str | None) -> User | None:
+def unprivileged_user(requested: str | None) -> User | None:
     """Return the user for a server that cannot run as root, or ``None`` if the current user is not root.
 
     ``requested`` overrides the default user names. Raises `ServerFailed` if the user does not exist.
     """
     if os.geteuid() != 0:
         return None
-    for name in (asked,) if asked else _HARMLESS:
+    for name in (requested,) if requested else _USERS:
         try:
             entry = pwd.getpwnam(name)
         except KeyError:
             continue
         return User(entry.pw_name, entry.pw_uid, entry.pw_gid)
-    raise ServerFailed(f"this server cannot run as root, and there is no user {asked or ' or '.join(_HARMLESS)!r}")
+    raise ServerFailed(f"this server cannot run as root, and there is no user {requested or ' or '.join(_USERS)!r}")
 
 
 class LocalServerError(ZkfenceError):

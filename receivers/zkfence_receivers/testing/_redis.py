@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
 EXECUTABLE_VARIABLE: Final = "ZKFENCE_REDIS_SERVER"
 _PROBE_TIMEOUT: Final = 1.0
-_PATIENCE: Final = 20.0  # seconds for each step, such as forming a cluster or failing over
+_STEP_TIMEOUT: Final = 20.0  # seconds for each step, such as forming a cluster or failing over
 _SLOTS: Final = 16384  # hash slots in a Redis Cluster
 
 # The durability settings that RedisReceiver requires.
-_SAFE: Final[Mapping[str, str]] = {
+_DURABLE_CONFIG: Final[Mapping[str, str]] = {
     "appendonly": "yes",
     "appendfsync": "always",
     "maxmemory-policy": "noeviction",
@@ -61,7 +61,7 @@ class LocalRedis(LocalServer):
         self, *, config: Mapping[str, str | int] | None = None, executable: str | os.PathLike[str] | None = None
     ) -> None:
         super().__init__()
-        self._config: dict[str, str | int] = {**_SAFE, **(config or {})}
+        self._config: dict[str, str | int] = {**_DURABLE_CONFIG, **(config or {})}
         self._executable = executable
 
     @property
@@ -100,8 +100,8 @@ class LocalRedis(LocalServer):
     def _answers(self, pid: int) -> bool:
         """Return whether process ``pid`` is listening on the port and has finished loading its data."""
         authenticate = f"AUTH {self._password}\r\n" if self._password else ""
-        answer = ask(self.port, f"{authenticate}INFO\r\n")
-        return f"process_id:{pid}\r\n" in answer and "\nloading:0\r\n" in answer  # the \n excludes async_loading
+        response = _query(self.port, f"{authenticate}INFO\r\n")
+        return f"process_id:{pid}\r\n" in response and "\nloading:0\r\n" in response  # the \n excludes async_loading
 
 
 class LocalRedisCluster:
@@ -164,20 +164,20 @@ class LocalRedisCluster:
         share = _SLOTS // len(self.nodes)
         for number, node in enumerate(self.nodes):
             last = _SLOTS - 1 if node is self.nodes[-1] else (number + 1) * share - 1
-            ask(
+            _query(
                 node.port, f"CLUSTER SET-CONFIG-EPOCH {number + 1}\r\nCLUSTER ADDSLOTSRANGE {number * share} {last}\r\n"
             )
             if number:
-                ask(self.nodes[0].port, f"CLUSTER MEET {node.host} {node.port} {self._bus_ports[number]}\r\n")
+                _query(self.nodes[0].port, f"CLUSTER MEET {node.host} {node.port} {self._bus_ports[number]}\r\n")
         self.wait_until_ready()
 
     def wait_until_ready(self) -> None:
         """Wait until every node reports a complete cluster. Raises `ServerFailed` on timeout."""
-        if not wait_until(lambda: all(self._complete(node) for node in self.nodes), _PATIENCE):
-            raise ServerFailed(f"the nodes did not form a cluster within {_PATIENCE:g} s")
+        if not wait_until(lambda: all(self._sees_whole_cluster(node) for node in self.nodes), _STEP_TIMEOUT):
+            raise ServerFailed(f"the nodes did not form a cluster within {_STEP_TIMEOUT:g} s")
 
-    def _complete(self, node: LocalRedis) -> bool:
-        info = ask(node.port, "CLUSTER INFO\r\n")
+    def _sees_whole_cluster(self, node: LocalRedis) -> bool:
+        info = _query(node.port, "CLUSTER INFO\r\n")
         return "cluster_state:ok" in info and f"cluster_size:{len(self.nodes)}\r\n" in info
 
 
@@ -217,10 +217,10 @@ class LocalRedisSentinel:
         try:
             self.master.start()
             self.replica.start()
-            ask(self.replica.port, f"REPLICAOF {LOOPBACK} {self.master.port}\r\n")
+            _query(self.replica.port, f"REPLICAOF {LOOPBACK} {self.master.port}\r\n")
             self._wait("the replica did not connect", lambda: "master_link_status:up" in self._info(self.replica))
             with_free_ports(self._start_sentinel)
-            self._wait("the Sentinel did not find the replica", lambda: "slaves=1" in ask(self.port, "INFO\r\n"))
+            self._wait("the Sentinel did not find the replica", lambda: "slaves=1" in _query(self.port, "INFO\r\n"))
         except BaseException:
             self.close()
             raise
@@ -247,17 +247,17 @@ class LocalRedisSentinel:
 
     def fail_over(self) -> None:
         """Promote the replica, and wait until Sentinel reports it and the old master replicates from it."""
-        ask(self.port, f"SENTINEL FAILOVER {self.name}\r\n")
+        _query(self.port, f"SENTINEL FAILOVER {self.name}\r\n")
         self._wait("the failover did not complete", lambda: "role:master" in self._info(self.replica))
         # Sentinel would reconfigure the old master too, but only after 8 seconds.
-        ask(self.master.port, f"REPLICAOF {LOOPBACK} {self.replica.port}\r\n")
-        self._wait("the Sentinel did not see the failover", self._says_replica)
+        _query(self.master.port, f"REPLICAOF {LOOPBACK} {self.replica.port}\r\n")
+        self._wait("the Sentinel did not see the failover", self._sentinel_reports_new_master)
         self._wait(
             "the old master did not become a replica", lambda: "master_link_status:up" in self._info(self.master)
         )
 
-    def _says_replica(self) -> bool:
-        return f"{self.replica.port}\r\n" in ask(self.port, f"SENTINEL GET-MASTER-ADDR-BY-NAME {self.name}\r\n")
+    def _sentinel_reports_new_master(self) -> bool:
+        return f"{self.replica.port}\r\n" in _query(self.port, f"SENTINEL GET-MASTER-ADDR-BY-NAME {self.name}\r\n")
 
     def _start_sentinel(self) -> None:
         binary = find_redis_server(self._executable)
@@ -274,23 +274,23 @@ class LocalRedisSentinel:
             f"sentinel failover-timeout {self.name} 5000\n"
         )
         process.start([binary, str(configuration), "--sentinel"])
-        process.wait_until_ready(lambda pid: f"process_id:{pid}\r\n" in ask(self.port, "INFO\r\n"), _PATIENCE)
+        process.wait_until_ready(lambda pid: f"process_id:{pid}\r\n" in _query(self.port, "INFO\r\n"), _STEP_TIMEOUT)
 
     def _info(self, server: LocalRedis) -> str:
-        return ask(server.port, "INFO\r\n")
+        return _query(server.port, "INFO\r\n")
 
     def _wait(self, failure: str, condition: Callable[[], bool]) -> None:
-        if not wait_until(condition, _PATIENCE):
-            raise ServerFailed(f"{failure} within {_PATIENCE:g} s")
+        if not wait_until(condition, _STEP_TIMEOUT):
+            raise ServerFailed(f"{failure} within {_STEP_TIMEOUT:g} s")
 
 
 def find_redis_server(executable: str | os.PathLike[str] | None = None) -> str:
     """Return the path of the Redis or Valkey binary. Raises `ServerNotFound`."""
-    asked = executable or variable(EXECUTABLE_VARIABLE)
-    for name in [asked] if asked else ["redis-server", "valkey-server"]:
+    requested = executable or variable(EXECUTABLE_VARIABLE)
+    for name in [requested] if requested else ["redis-server", "valkey-server"]:
         if path := shutil.which(name):
             return path
-    looked_for = f"{os.fspath(asked)!r}" if asked else "'redis-server' or 'valkey-server'"
+    looked_for = f"{os.fspath(requested)!r}" if requested else "'redis-server' or 'valkey-server'"
     raise ServerNotFound(
         f"No Redis server: could not find {looked_for} on the PATH. Install one (Debian, Ubuntu: "
         f"`apt install redis-server`), or set {EXECUTABLE_VARIABLE} to its path"
@@ -301,13 +301,13 @@ def _quoted(value: str | int) -> str:
     return '""' if value == "" else str(value)
 
 
-def ask(port: int, request: str) -> str:
+def _query(port: int, request: str) -> str:
     """Send inline commands followed by QUIT and return the raw response. Does not need the optional redis-py."""
     if not request.endswith("QUIT\r\n"):
         request += "QUIT\r\n"
-    answer = b""
+    response = b""
     with contextlib.suppress(OSError), socket.create_connection((LOOPBACK, port), _PROBE_TIMEOUT) as connection:
         connection.sendall(request.encode())
         while chunk := connection.recv(65536):
-            answer += chunk
-    return answer.decode(errors="replace")
+            response += chunk
+    return response.decode(errors="replace")

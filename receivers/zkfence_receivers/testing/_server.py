@@ -17,8 +17,8 @@ from typing import ClassVar, Final, Self, TypeVar
 from ._process import ServerFailed, ServerNotFound, ServerProcess, User, Workspace, unprivileged_user
 
 LOOPBACK: Final = "127.0.0.1"
-_LOWEST: Final = 10_000
-_EPHEMERAL: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
+_MIN_PORT: Final = 10_000
+_EPHEMERAL_RANGE_FILE: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 _ATTEMPTS: Final = 5
 
 T = TypeVar("T")
@@ -53,7 +53,7 @@ class LocalServer(ABC):
         if self._workspace is not None:
             raise ServerFailed(f"this {self._kind} server was already started; use restart() to restart it")
         binary = self._find()
-        with_free_ports(lambda: self._start_anew(binary))
+        with_free_ports(lambda: self._start_on_new_ports(binary))
 
     def close(self) -> None:
         """Kill the server and delete its data. Safe to call twice; `start` then creates a new server."""
@@ -117,7 +117,7 @@ class LocalServer(ABC):
         process.start(self._command)
         self.wait_until_ready()
 
-    def _start_anew(self, binary: str) -> None:
+    def _start_on_new_ports(self, binary: str) -> None:
         self._workspace = Workspace(self._kind.lower())
         try:
             self._process = self._make_process(self._workspace)
@@ -156,17 +156,17 @@ class UnprivilegedServer(LocalServer):
 
     def __init__(self, user: str | None) -> None:
         super().__init__()
-        self._asked_user = user
+        self._requested_user = user
         self._user: User | None = None
 
     def _make_process(self, workspace: Workspace) -> ServerProcess:
         return self._process_in(workspace)
 
     def _process_in(self, workspace: Workspace, **signals: signal.Signals) -> ServerProcess:
-        self._user = unprivileged_user(self._asked_user)
+        self._user = unprivileged_user(self._requested_user)
         return ServerProcess(workspace, self._kind.lower(), user=self._user, **signals)
 
-    def _private(self, name: str, text: str) -> Path:
+    def _write_secret(self, name: str, text: str) -> Path:
         """Write a file that only the server's user can read into the server's directory."""
         file = self.folder / name
         file.touch(0o600)
@@ -184,15 +184,15 @@ class UnprivilegedServer(LocalServer):
         return str(done.stdout)
 
 
-def find_binary(name: str, asked: str | os.PathLike[str] | None, folders: list[Path], advice: str) -> str:
+def find_binary(name: str, requested: str | os.PathLike[str] | None, folders: list[Path], advice: str) -> str:
     """Return the path of ``requested``, or of ``name`` on the ``PATH`` or in ``folders``. Raises `ServerNotFound`."""
-    if path := shutil.which(asked or name):
+    if path := shutil.which(requested or name):
         return path
-    if not asked:
+    if not requested:
         for folder in folders:
             if path := shutil.which(name, path=folder):
                 return path
-    raise ServerNotFound(f"No {name}: {os.fspath(asked or name)!r} was not found. {advice}")
+    raise ServerNotFound(f"No {name}: {os.fspath(requested or name)!r} was not found. {advice}")
 
 
 def free_ports(count: int) -> list[int]:
@@ -218,9 +218,9 @@ def with_free_ports(start: Callable[[], T]) -> T:
 
 def _bound_socket() -> socket.socket:
     highest = _first_ephemeral() - 1
-    for _ in range(200 if highest > 2 * _LOWEST else 0):
+    for _ in range(200 if highest > 2 * _MIN_PORT else 0):
         with contextlib.suppress(OSError):
-            return _bind(random.randint(_LOWEST, highest))  # noqa: S311
+            return _bind(random.randint(_MIN_PORT, highest))  # noqa: S311
     return _bind(0)
 
 
@@ -236,6 +236,6 @@ def _bind(port: int) -> socket.socket:
 
 def _first_ephemeral() -> int:
     try:
-        return int(_EPHEMERAL.read_text().split()[0])
+        return int(_EPHEMERAL_RANGE_FILE.read_text().split()[0])
     except OSError:
         return 32768  # Linux's default; macOS starts at 49152

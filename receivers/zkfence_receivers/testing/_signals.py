@@ -12,8 +12,8 @@ from typing import Final
 from ._wait import wait_until
 
 _STOPPED: Final = frozenset("Tt")
-_ENDED: Final = frozenset("ZX")  # zombie or dead
-_PATIENCE: Final = 5.0  # seconds; a thread that is writing to a slow disk stops only after the write
+_EXITED: Final = frozenset("ZX")  # zombie or dead
+_STOP_TIMEOUT: Final = 5.0  # seconds; a thread that is writing to a slow disk stops only after the write
 
 
 def freeze(pid: int) -> None:
@@ -22,7 +22,7 @@ def freeze(pid: int) -> None:
     Raises ProcessLookupError if the process does not exist or has exited.
     """
     os.kill(pid, signal.SIGSTOP)
-    wait_until(lambda: _thread_states(pid) <= _STOPPED | _ENDED, _PATIENCE, every=0.001)
+    wait_until(lambda: _thread_states(pid) <= _STOPPED | _EXITED, _STOP_TIMEOUT, every=0.001)
     if has_ended(pid):
         raise ProcessLookupError(f"process {pid} has exited")
 
@@ -39,21 +39,21 @@ def children_of(pid: int) -> list[int]:
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # no /proc, or the process has just exited
         tasks = list(Path(f"/proc/{pid}/task").iterdir())
         return [int(child) for task in tasks for child in (task / "children").read_text().split()]
-    shown = subprocess.run(["ps", "-A", "-o", "pid=,ppid="], capture_output=True, check=False, text=True).stdout
-    pairs = [line.split() for line in shown.splitlines()]
+    output = subprocess.run(["ps", "-A", "-o", "pid=,ppid="], capture_output=True, check=False, text=True).stdout
+    pairs = [line.split() for line in output.splitlines()]
     return [int(child) for child, parent in pairs if parent == str(pid)]
 
 
 def has_ended(pid: int) -> bool:
     """Return whether the process no longer exists or is a zombie."""
-    return _thread_states(pid) <= _ENDED
+    return _thread_states(pid) <= _EXITED
 
 
 def _thread_states(pid: int) -> set[str]:
     """Return the ``ps`` state codes of the process's threads, or of the whole process if there is no ``/proc``."""
     if not Path("/proc/self/task").exists():
-        shown = subprocess.run(["ps", "-o", "state=", "-p", str(pid)], capture_output=True, check=False, text=True)
-        return set(shown.stdout.strip()[:1])
+        output = subprocess.run(["ps", "-o", "state=", "-p", str(pid)], capture_output=True, check=False, text=True)
+        return set(output.stdout.strip()[:1])
     try:
         tasks = list(Path(f"/proc/{pid}/task").iterdir())
     except FileNotFoundError:

@@ -16,8 +16,8 @@ def wait_until(condition: Callable[[], T], timeout: float, *, every: float = 0.0
     """
     deadline = time.monotonic() + timeout
     while True:
-        late = time.monotonic() >= deadline
-        answer = condition()
-        if answer or late:
-            return answer
+        expired = time.monotonic() >= deadline
+        result = condition()
+        if result or expired:
+            return result
         time.sleep(every)

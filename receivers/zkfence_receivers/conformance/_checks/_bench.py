@@ -11,14 +11,14 @@ import pytest
 
 from ..._receiver import Receiver, Reply, Request
 from ...words import Action, Mark, Refused, Stamp, ZkfenceError
-from .._blocking import behind, opened
+from .._async_adapter import open_blocking, unwrap
 from .._grant import Grant
 from .._harness import HOOKS, Harness
 
 Attempt = Callable[[], object]
 
 # Exceptions that retry helpers and connection pools catch. Only modules that are already imported are checked.
-_RETRIED: Final = (
+_RETRIED_ERRORS: Final = (
     ("redis.exceptions", "RedisError"),
     ("psycopg", "Error"),
     ("sqlite3", "Error"),
@@ -42,7 +42,7 @@ class Bench:
 
     def open(self) -> Receiver:
         """Open another receiver for the same store. It is closed with the bench."""
-        return self._receivers.enter_context(opened(self.harness.open))
+        return self._receivers.enter_context(open_blocking(self.harness.open))
 
     def renew(self) -> None:
         """Replace ``store`` with a new receiver. Needed after a restart, which invalidates an in-process store's
@@ -82,7 +82,7 @@ class Bench:
         if request.action is not Action.CHANGE:
             return receiver.perform(request)
         change = self.harness.change
-        return change(behind(receiver), request.resource, request.stamp, request.payload) or Reply()
+        return change(unwrap(receiver), request.resource, request.stamp, request.payload) or Reply()
 
     def refused(self, attempts: Sequence[Attempt], error: type[Exception], resource: str = "r") -> None:
         """Assert that each attempt raises exactly ``error``, with the right attributes, and leaves the store
@@ -113,7 +113,7 @@ def check_error(error: BaseException) -> None:
     if not isinstance(error, ZkfenceError):
         return
     assert not isinstance(error, OSError), "errors must not subclass OSError, which callers retry"
-    for module, name in _RETRIED:
+    for module, name in _RETRIED_ERRORS:
         kind = getattr(sys.modules.get(module), name, None)
         assert kind is None or not isinstance(error, kind), (
             f"errors must not subclass {module}.{name}, which callers retry"

@@ -90,14 +90,14 @@ class ClaimChecks(Checks):
 
     def test_a_handle_notices_that_the_store_has_forgotten_its_claim(self, bench: Bench) -> None:
         bench.need("forget")
-        for then in ("nobody", "an older one"):
+        for stale_claim in (False, True):
             handle = bench.store.claim("r", Grant(8))
             handle.write(b"acknowledged")
             bench.harness.forget("r")
-            if then == "an older one":
+            if stale_claim:
                 bench.store.claim("r", Grant(7))
             bench.refused([handle.read, partial(handle.write, b"more"), handle.delete], MarkCorrupt)
-            bench.store.claim("r", Grant(9)).write(b"a new claim goes on")
+            bench.store.claim("r", Grant(9)).write(b"after a new claim")
             bench.harness.forget("r")
 
     def test_data_that_was_there_before_is_refused_until_it_is_adopted(self, bench: Bench) -> None:

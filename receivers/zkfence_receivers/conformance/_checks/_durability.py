@@ -43,7 +43,7 @@ class DurabilityChecks(Checks):
         assert bench.state() == before
         bench.refused(bench.every_request(Grant(9), stamp(9, 9)), StaleToken)
         bench.refused([lambda: bench.store.claim("r", Grant(11, lock="0f3c9a1e/other"))], WrongLock)
-        bench.store.claim("r", Grant(11)).write(b"it goes on")
+        bench.store.claim("r", Grant(11)).write(b"still writable")
 
     def test_a_receiver_that_was_there_before_a_restart_accepts_nothing_stale_after_it(self, bench: Bench) -> None:
         bench.need("restart")
@@ -78,19 +78,19 @@ class DurabilityChecks(Checks):
         handle.write(b"data")
         mark = bench.mark()
         bench.harness.set_mark_version("r", version + newer)
-        self._refuses_everything(bench, handle)
+        self._assert_all_requests_fail(bench, handle)
         bench.harness.set_mark_version("r", version)
         assert bench.state() == (mark, b"data"), "no change was made during the test"
-        handle.write(b"it goes on")
+        handle.write(b"still writable")
 
     def test_a_mark_that_cannot_be_read_refuses_everything(self, bench: Bench) -> None:
         bench.need("corrupt_mark")
         handle = bench.store.claim("r", Grant(7))
         handle.write(b"data")
         bench.harness.corrupt_mark("r")
-        self._refuses_everything(bench, handle)
+        self._assert_all_requests_fail(bench, handle)
 
-    def _refuses_everything(self, bench: Bench, handle: Handle) -> None:
+    def _assert_all_requests_fail(self, bench: Bench, handle: Handle) -> None:
         data = bench.data()
         for store in (bench.store, bench.open()):
             attempts: list[Attempt] = [
@@ -136,7 +136,7 @@ class DurabilityChecks(Checks):
         assert record["after"] == json.loads(after.to_json())
         bench.refused(bench.every_request(Grant(4), stamp(4, 9)), StaleToken)
         bench.refused(bench.every_request(Grant(5), stamp(5, 9)), TokenCollision)
-        bench.store.claim("r", Grant(6)).write(b"it goes on")
+        bench.store.claim("r", Grant(6)).write(b"still writable")
 
     def test_a_reset_that_expects_something_else_changes_nothing(self, bench: Bench) -> None:
         bench.need("resets")
@@ -147,8 +147,8 @@ class DurabilityChecks(Checks):
                 bench.store.reset_mark("r", expect=Token(expect), to=Token(to), reason="a mistake")
             assert bench.state() == state
         with pytest.raises(ReceiverError):
-            bench.store.reset_mark("nobody's", expect=Token(7), to=Token(5), reason="a mistake")
-        assert bench.store.mark("nobody's") is None
+            bench.store.reset_mark("unclaimed", expect=Token(7), to=Token(5), reason="a mistake")
+        assert bench.store.mark("unclaimed") is None
         assert list(bench.harness.resets("r")) == []
 
     def test_a_reset_loses_to_a_claim_that_comes_between(self, bench: Bench) -> None:

@@ -20,16 +20,16 @@ from ...words import OutcomeUnknown, OutOfOrder, StaleToken, StoreBusy
 from .._child import Child
 from .._grant import Grant, stamp
 from .._interleaving import Stepper
-from .._load import LOWEST, Acknowledged, Event, check_kept, check_race, race, rising_token, work
+from .._load import LOWEST_TOKEN, Acknowledged, Event, check_durable, check_race, race, run_writer, token_source
 from ._base import Checks
 from ._bench import Bench
 
-_PATIENCE: Final = 30.0
+_TIMEOUT: Final = 30.0
 
 # The errors of a request that lost a race or timed out waiting for a lock.
-_LOST: Final = (StaleToken, OutOfOrder, StoreBusy, OutcomeUnknown)
+_RACE_ERRORS: Final = (StaleToken, OutOfOrder, StoreBusy, OutcomeUnknown)
 
-_OLD: Final[dict[str, Callable[[Receiver, Handle], object]]] = {
+_STALE_REQUESTS: Final[dict[str, Callable[[Receiver, Handle], object]]] = {
     "write": lambda store, handle: handle.write(b"late"),
     "delete": lambda store, handle: handle.delete(),
     "claim": lambda store, handle: store.claim(handle.resource, Grant(7, holder="guid-6")),
@@ -54,7 +54,7 @@ class RaceChecks(Checks):
         with contextlib.closing(Stepper()) as stepper:
             yield stepper
 
-    @pytest.mark.parametrize("action", _OLD)
+    @pytest.mark.parametrize("action", _STALE_REQUESTS)
     def test_no_older_request_gets_in_after_a_claim_at_whatever_line_it_was_stopped(
         self, bench: Bench, stepper: Stepper, action: str
     ) -> None:
@@ -68,8 +68,8 @@ class RaceChecks(Checks):
             return handle
 
         def late(handle: Handle) -> None:
-            with contextlib.suppress(*_LOST):
-                _OLD[action](slow_store, handle)
+            with contextlib.suppress(*_RACE_ERRORS):
+                _STALE_REQUESTS[action](slow_store, handle)
 
         def newer(resource: str) -> tuple[Handle, bytes | None]:
             handle = bench.store.claim(resource, Grant(8))
@@ -96,7 +96,7 @@ class RaceChecks(Checks):
             slow_store = bench.open()
 
         def older(resource: str) -> None:
-            with contextlib.suppress(*_LOST):
+            with contextlib.suppress(*_RACE_ERRORS):
                 slow_store.apply_stamped(resource, b"late", stamp(7))
 
         def newer(resource: str) -> bytes | None:
@@ -130,9 +130,9 @@ class RaceChecks(Checks):
         for step in stepper.stops(partial(send, slow_store, "copies"), self.stops):
             resource = stepper.prepare(partial(prepare, f"copies-{step}"))
             slow, fast = partial(send, slow_store, resource), partial(send, bench.store, resource)
-            answers = stepper.interleave(slow, fast, step)
-            assert answers.count(False) <= 1, f"both copies were applied, stopped before line {step}"
-            assert None in answers or sorted(map(bool, answers)) == [False, True]
+            duplicates = stepper.interleave(slow, fast, step)
+            assert duplicates.count(False) <= 1, f"both copies were applied, stopped before line {step}"
+            assert None in duplicates or sorted(map(bool, duplicates)) == [False, True]
             again = bench.store.apply_stamped(resource, None, stamp(7, 2))
             assert (again.duplicate, again.existed) == (True, True), f"stopped before line {step}"
 
@@ -143,7 +143,7 @@ class RaceChecks(Checks):
             slow_store = bench.open()
 
         def send(store: Receiver, resource: str, op: int) -> None:
-            with contextlib.suppress(*_LOST):
+            with contextlib.suppress(*_RACE_ERRORS):
                 store.apply_stamped(resource, b"%d" % op, stamp(7, op))
 
         def prepare(resource: str) -> str:
@@ -160,7 +160,7 @@ class RaceChecks(Checks):
 
     def test_threads_with_tokens_in_any_order_never_get_an_older_one_in(self, bench: Bench) -> None:
         stores = [bench.store, bench.open()]
-        with _hasty_threads(), ThreadPoolExecutor(8) as pool:
+        with _frequent_thread_switches(), ThreadPoolExecutor(8) as pool:
             runs = [pool.submit(race, stores[number % 2], "r", number, self.seconds) for number in range(8)]
             events = [event for run in runs for event in run.result()]
         check_race(events, *bench.state())
@@ -171,12 +171,12 @@ class RaceChecks(Checks):
         until = time.monotonic() + self.seconds
 
         def write(number: int, token: int) -> None:
-            start.wait(_PATIENCE)
-            with contextlib.suppress(*_LOST):
+            start.wait(_TIMEOUT)
+            with contextlib.suppress(*_RACE_ERRORS):
                 stores[number].apply_stamped("r", b"%d" % token, stamp(token))
 
-        with _hasty_threads(), ThreadPoolExecutor(2) as pool:
-            for token in itertools.count(LOWEST, 2):
+        with _frequent_thread_switches(), ThreadPoolExecutor(2) as pool:
+            for token in itertools.count(LOWEST_TOKEN, 2):
                 list(pool.map(write, (0, 1), (token, token + 1)))
                 assert (bench.mark().token, bench.mark().written) == (token + 1, token + 1)
                 assert bench.data() == b"%d" % (token + 1), "the older request was applied last"
@@ -193,8 +193,8 @@ class RaceChecks(Checks):
             for child in children:
                 child.wait_until_ready()
             for child in children:
-                child.go()
-            events = [Event(**fields) for child in children for fields in child.answers()]
+                child.start_task()
+            events = [Event(**fields) for child in children for fields in child.results()]
         check_race(events, *bench.state())
 
     def test_what_killed_clients_had_been_acknowledged_is_there_and_nothing_is_left_locked(self, bench: Bench) -> None:
@@ -208,20 +208,20 @@ class RaceChecks(Checks):
                 for child in children:
                     child.wait_until_ready()
                 for child in children:
-                    child.go()
+                    child.start_task()
                 for child in children:
-                    for token, op in itertools.islice(child.answers(), 25):
+                    for token, op in itertools.islice(child.results(), 25):
                         acknowledged(token, op)
                 for child in children:
                     child.kill()
                 for child in children:
-                    for token, op in child.answers():
+                    for token, op in child.results():
                         acknowledged(token, op)
-            claimed, written = acknowledged.look()
+            claimed, written = acknowledged.snapshot()
             mark, data = bench.state()
-            check_kept(claimed, written, mark, data)
-            _refuses_older_ones(bench.store, claimed)
-            newest = rising_token(0)()
+            check_durable(claimed, written, mark, data)
+            _assert_rejects_stale_tokens(bench.store, claimed)
+            newest = token_source(0)()
             bench.store.claim("r", Grant(newest)).write(f"{newest} 2".encode())
 
     def test_a_store_that_is_killed_under_load_has_all_that_it_has_acknowledged(self, bench: Bench) -> None:
@@ -229,26 +229,27 @@ class RaceChecks(Checks):
         acknowledged, stop = Acknowledged(), threading.Event()
         with ThreadPoolExecutor(3) as pool:
             workers = [
-                pool.submit(work, bench.open(), "r", rising_token(index), acknowledged, stop) for index in range(3)
+                pool.submit(run_writer, bench.open(), "r", token_source(index), acknowledged, stop)
+                for index in range(3)
             ]
             try:
                 for _ in range(self.kills):
                     enough = acknowledged.count + 30
-                    wait_until(partial(_is_over, workers, acknowledged, enough), _PATIENCE)
+                    wait_until(partial(_has_progressed, workers, acknowledged, enough), _TIMEOUT)
                     assert acknowledged.count >= enough, "no progress"
-                    claimed, written = acknowledged.look()
+                    claimed, written = acknowledged.snapshot()
                     bench.harness.restart()
                     bench.renew()
                     data = bench.data()  # read before the mark, because the workers are still writing
-                    check_kept(claimed, written, bench.store.mark("r"), data)
-                    _refuses_older_ones(bench.store, claimed)
+                    check_durable(claimed, written, bench.store.mark("r"), data)
+                    _assert_rejects_stale_tokens(bench.store, claimed)
             finally:
                 stop.set()
             for worker in workers:
-                worker.result(_PATIENCE)
+                worker.result(_TIMEOUT)
 
 
-def _is_over(workers: list[Future[None]], acknowledged: Acknowledged, enough: int) -> bool:
+def _has_progressed(workers: list[Future[None]], acknowledged: Acknowledged, enough: int) -> bool:
     """Return whether ``enough`` requests were acknowledged. Re-raise the exception of a worker that failed."""
     for worker in workers:
         if worker.done():
@@ -256,7 +257,7 @@ def _is_over(workers: list[Future[None]], acknowledged: Acknowledged, enough: in
     return acknowledged.count >= enough
 
 
-def _refuses_older_ones(store: Receiver, claimed: int) -> None:
+def _assert_rejects_stale_tokens(store: Receiver, claimed: int) -> None:
     with pytest.raises(StaleToken):
         store.apply_stamped("r", b"0 0", stamp(claimed - 1, 9))
     with pytest.raises(StaleToken):
@@ -264,7 +265,7 @@ def _refuses_older_ones(store: Receiver, claimed: int) -> None:
 
 
 @contextlib.contextmanager
-def _hasty_threads() -> Iterator[None]:
+def _frequent_thread_switches() -> Iterator[None]:
     """Make the interpreter switch threads as often as possible."""
     before = sys.getswitchinterval()
     sys.setswitchinterval(1e-6)

@@ -20,7 +20,7 @@ class ReaderChecks(Checks):
         second = bench.store.claim("r", Grant(8, mode=Mode.READ))
         third = bench.store.claim("r", Grant(7, mode=Mode.READ))
         assert first.read() == second.read() == third.read() == b"data"
-        bench.refused([lambda: writer.write(b"under their eyes"), writer.delete], StaleToken)
+        bench.refused([lambda: writer.write(b"late"), writer.delete], StaleToken)
         bench.store.claim("r", Grant(9)).write(b"new")
         for reader in (first, second, third):
             bench.refused([reader.read], StaleToken)

@@ -27,15 +27,15 @@ class RequestChecks(Checks):
             assert bench.state() == state
 
     def test_a_deletion_delivered_twice_has_the_same_reply(self, bench: Bench) -> None:
-        for op, there in ((1, False), (3, True)):
-            if there:
+        for op, existed in ((1, False), (3, True)):
+            if existed:
                 bench.store.apply_stamped("r", b"one", stamp(7, op - 1))
             first = bench.store.apply_stamped("r", None, stamp(7, op))
-            assert (first.duplicate, first.existed) == (False, there)
+            assert (first.duplicate, first.existed) == (False, existed)
             state = bench.state()
             for receiver in (bench.store, bench.open()):
                 again = receiver.apply_stamped("r", None, stamp(7, op))
-                assert (again.duplicate, again.existed) == (True, there)
+                assert (again.duplicate, again.existed) == (True, existed)
                 assert bench.state() == state
 
     def test_a_copy_is_not_applied_over_what_somebody_brought_meanwhile(self, bench: Bench) -> None:

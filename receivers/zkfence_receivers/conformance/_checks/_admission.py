@@ -16,77 +16,77 @@ from ._base import Checks
 from ._bench import Bench
 
 _TOKENS: Final = [1, 2, 9, 10, 2**53, 2**53 + 1, 2**53 + 2, 2**63 - 1]
-_LIKELY: Final = [Action.WRITE] * 4 + [Action.CLAIM] * 3 + [Action.READ, Action.DELETE, Action.DELETE, Action.ADOPT]
+_ACTIONS: Final = [Action.WRITE] * 4 + [Action.CLAIM] * 3 + [Action.READ, Action.DELETE, Action.DELETE, Action.ADOPT]
 
 
-class RuleChecks(Checks):
+class AdmissionChecks(Checks):
     """A receiver must reach the same verdict as `admit` for every request."""
 
     seeds: ClassVar[range] = range(8)
     """The number of random histories to test, each with 60 requests."""
 
     def test_the_shared_table(self, bench: Bench) -> None:
-        self._follow_the_table(bench, change=False)
+        self._check_vectors(bench, change=False)
 
     def test_the_shared_table_for_a_block_of_the_stores_own_operations(self, bench: Bench) -> None:
         bench.need("change")
-        self._follow_the_table(bench, change=True)
+        self._check_vectors(bench, change=True)
 
-    def _follow_the_table(self, bench: Bench, *, change: bool) -> None:
-        followed = 0
-        wrong = []
+    def _check_vectors(self, bench: Bench, *, change: bool) -> None:
+        checked = 0
+        failures = []
         for number, vector in enumerate(VECTORS):
             resource = f"vector-{number}"
-            way = history(vector, resource)
-            actions = [vector.action, *(request.action for request in way.requests)]
+            setup = history(vector, resource)
+            actions = [vector.action, *(request.action for request in setup.requests)]
             if (Action.CHANGE in actions) is not change:
                 continue
-            followed += 1
-            if way.planted is not None:
-                bench.harness.plant(resource, way.planted)
-            for request in way.requests:
+            checked += 1
+            if setup.planted is not None:
+                bench.harness.plant(resource, setup.planted)
+            for request in setup.requests:
                 bench.perform(bench.store, request)
-            oracle = way.end()
-            if problem := _differs(bench, oracle, vector.request(resource), blocks=change):
-                wrong.append(f"{vector.name}: {problem}")
-        assert wrong == []
-        assert followed > (5 if change else 200)
+            oracle = setup.replay()
+            if problem := _difference(bench, oracle, vector.request(resource), native=change):
+                failures.append(f"{vector.name}: {problem}")
+        assert failures == []
+        assert checked > (5 if change else 200)
 
     def test_random_requests_of_several_holders_are_judged_by_the_rule(self, bench: Bench) -> None:
         receivers = [bench.store, bench.open()]
         for seed in self.seeds:
-            chance = random.Random(seed)  # noqa: S311  # seeded for reproducibility
+            rng = random.Random(seed)  # noqa: S311  # seeded for reproducibility
             resource, oracle = f"random-{seed}", Oracle()
             sent: list[Request] = []
             for _ in range(60):
-                request = _repeated(chance, sent) if sent and chance.random() < 0.2 else _random(chance, resource)
+                request = _random_retry(rng, sent) if sent and rng.random() < 0.2 else _random_request(rng, resource)
                 sent.append(request)
-                problem = _differs(bench, oracle, request, receivers[chance.randrange(2)])
+                problem = _difference(bench, oracle, request, receivers[rng.randrange(2)])
                 if problem:
-                    shown = "\n".join(map(_shown, sent))
+                    shown = "\n".join(map(_describe_request, sent))
                     pytest.fail(f"seed {seed}: {problem}\nRequests up to and including the failing one:\n{shown}")
 
 
-def _random(chance: random.Random, resource: str) -> Request:
-    action = chance.choice(_LIKELY)
-    token = chance.choice(_TOKENS[: chance.randrange(1, len(_TOKENS) + 1)])
-    holder = f"guid-{token}" if chance.random() < 0.9 else "guid-of-another"
-    lock = LOCK if chance.random() < 0.95 else chance.choice(["0f3c9a1e/other", "77aa01bc/reports"])
-    mode = Mode.WRITE if chance.random() < 0.85 else Mode.READ
-    op = None if mode is Mode.READ or chance.random() < 0.15 else chance.choice([1, 2, 3, 4, 5, 9, 2**53 - 1])
-    payload = chance.choice([b"", b"one", b"two", b"x" * 5000]) if action is Action.WRITE else b""
-    claimed = action in (Action.READ, Action.WRITE, Action.DELETE) and chance.random() < 0.3
+def _random_request(rng: random.Random, resource: str) -> Request:
+    action = rng.choice(_ACTIONS)
+    token = rng.choice(_TOKENS[: rng.randrange(1, len(_TOKENS) + 1)])
+    holder = f"guid-{token}" if rng.random() < 0.9 else "guid-of-another"
+    lock = LOCK if rng.random() < 0.95 else rng.choice(["0f3c9a1e/other", "77aa01bc/reports"])
+    mode = Mode.WRITE if rng.random() < 0.85 else Mode.READ
+    op = None if mode is Mode.READ or rng.random() < 0.15 else rng.choice([1, 2, 3, 4, 5, 9, 2**53 - 1])
+    payload = rng.choice([b"", b"one", b"two", b"x" * 5000]) if action is Action.WRITE else b""
+    claimed = action in (Action.READ, Action.WRITE, Action.DELETE) and rng.random() < 0.3
     return Request(resource, action, Stamp(Token(token), lock, holder, mode, op), payload, claimed)
 
 
-def _repeated(chance: random.Random, sent: list[Request]) -> Request:
+def _random_retry(rng: random.Random, sent: list[Request]) -> Request:
     """Return a duplicate of an earlier request, usually the last one, sometimes with a different payload."""
-    request = sent[-1] if chance.random() < 0.7 else chance.choice(sent)
-    return request if chance.random() < 0.8 else replace(request, payload=request.payload and b"another")
+    request = sent[-1] if rng.random() < 0.7 else rng.choice(sent)
+    return request if rng.random() < 0.8 else replace(request, payload=request.payload and b"another")
 
 
-def _differs(
-    bench: Bench, oracle: Oracle, request: Request, receiver: Receiver | None = None, *, blocks: bool = False
+def _difference(
+    bench: Bench, oracle: Oracle, request: Request, receiver: Receiver | None = None, *, native: bool = False
 ) -> str:
     """Send ``request`` to the store and the oracle, and describe any difference. Return ``""`` if they agree.
 
@@ -94,27 +94,27 @@ def _differs(
     """
     try:
         data, existed, duplicate = oracle.perform(request)
-        expected = _told(Reply(data, existed, duplicate), request)
+        expected = _describe_reply(Reply(data, existed, duplicate), request)
     except ReceiverError as error:
-        expected = _refused(error, blocks)
+        expected = _describe_error(error, native)
     try:
-        got = _told(bench.perform(receiver or bench.store, request), request)
+        got = _describe_reply(bench.perform(receiver or bench.store, request), request)
     except ReceiverError as error:
-        got = _refused(error, blocks)
+        got = _describe_error(error, native)
     if got != expected:
         return f"{got} instead of {expected}"
     mark, stored = bench.state(request.resource)
-    if _comparable(mark, blocks) != _comparable(oracle.mark, blocks):
+    if _comparable(mark, native) != _comparable(oracle.mark, native):
         return f"the mark is {mark} instead of {oracle.mark}"
     return "" if stored == oracle.data else f"the data is {stored!r:.60} instead of {oracle.data!r:.60}"
 
 
-def _comparable(mark: Mark | None, blocks: bool) -> Mark | None:
+def _comparable(mark: Mark | None, native: bool) -> Mark | None:
     """Clear the digest and reply if ``native`` is set, because they are store-specific for native transactions."""
-    return replace(mark, digest="", reply=b"") if mark is not None and blocks else mark
+    return replace(mark, digest="", reply=b"") if mark is not None and native else mark
 
 
-def _told(reply: Reply, request: Request) -> str:
+def _describe_reply(reply: Reply, request: Request) -> str:
     match request.action:
         case Action.READ:
             return f"data {reply.data!r:.60}"
@@ -126,15 +126,15 @@ def _told(reply: Reply, request: Request) -> str:
             return f"duplicate {reply.duplicate}"
 
 
-def _refused(error: ReceiverError, blocks: bool) -> str:
+def _describe_error(error: ReceiverError, native: bool) -> str:
     values = []
     if hasattr(error, "stamp"):
         values.append(error.stamp)
     if hasattr(error, "mark"):
-        values.append(_comparable(error.mark, blocks))
+        values.append(_comparable(error.mark, native))
     return " ".join(map(str, [type(error).__name__, error.resource, *values]))
 
 
-def _shown(request: Request) -> str:
+def _describe_request(request: Request) -> str:
     claimed = ", claimed" if request.claimed else ""
     return f"  {request.action} {request.payload!r:.20} {request.stamp}{claimed}"

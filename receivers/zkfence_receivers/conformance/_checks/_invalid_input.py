@@ -17,7 +17,7 @@ from ._base import Checks
 from ._bench import Attempt, Bench
 
 _GUID: Final = "0f3c9a1e-5d0c-4f5e-9d53-0b7a3c1f2e4d"
-_NO_TOKENS: Final[list[Any]] = [
+_INVALID_TOKEN_VALUES: Final[list[Any]] = [
     0, -1, 2**63, 2**64 + 1, True, 1.0, float("nan"), None, "", "1_0", " 7", "٣", "7", "07", b"7", LOCK, _GUID, [7],
 ]  # fmt: skip
 
@@ -30,8 +30,8 @@ class InputChecks(Checks):
         store = bench.store
         if marked:
             store.claim("r", Grant(7)).write(b"data")
-        for wrong in _NO_TOKENS:
-            bench.refused(_with_token(store, wrong), InvalidToken)
+        for invalid in _INVALID_TOKEN_VALUES:
+            bench.refused(_with_token(store, invalid), InvalidToken)
 
     def test_what_is_no_token_on_the_wire_is_refused_before_anything_changes(self, bench: Bench) -> None:
         store = bench.store
@@ -48,13 +48,13 @@ class InputChecks(Checks):
     def test_what_is_no_stamp_is_refused_before_anything_changes(self, bench: Bench) -> None:
         bench.store.claim("r", Grant(7)).write(b"data")
         before = bench.state()
-        wrong: list[dict[str, Any]] = [
+        invalid: list[dict[str, Any]] = [
             *[{"op": op} for op in (0, -1, 2**53, True, 1.0, "1")],
             *[{"holder": holder} for holder in (7, None, b"h", "\ud800")],
             *[{"lock": lock} for lock in (7, None, b"l", "\udfff")],
             {"mode": "both"},
         ]
-        for changes in wrong:
+        for changes in invalid:
             with pytest.raises(InvalidStamp):
                 bench.store.apply_stamped("r", b"wrong", replace(stamp(7, 9), **changes))
             with pytest.raises(InvalidStamp):
@@ -63,20 +63,20 @@ class InputChecks(Checks):
 
     def test_what_is_no_stamp_at_all_is_refused_before_anything_changes(self, bench: Bench) -> None:
         bench.store.claim("r", Grant(7)).write(b"data")
-        wrong: list[Any] = [7, "7", None, stamp(8).to_json(), {"token": 8}, Token(8)]
-        bench.refused([partial(bench.store.apply_stamped, "r", b"wrong", stamp) for stamp in wrong], TypeError)
-        bench.refused([partial(bench.store.claim, "r", grant) for grant in wrong], TypeError)
+        invalid: list[Any] = [7, "7", None, stamp(8).to_json(), {"token": 8}, Token(8)]
+        bench.refused([partial(bench.store.apply_stamped, "r", b"wrong", stamp) for stamp in invalid], TypeError)
+        bench.refused([partial(bench.store.claim, "r", grant) for grant in invalid], TypeError)
 
     def test_what_is_no_payload_is_refused_before_anything_changes(self, bench: Bench) -> None:
         handle = bench.store.claim("r", Grant(7))
         handle.write(b"data")
-        wrong: list[Any] = ["text", 7, [1, 2], object()]
-        bench.refused([partial(handle.write, payload) for payload in wrong], TypeError)
-        bench.refused([partial(bench.store.apply_stamped, "r", payload, stamp(7, 9)) for payload in wrong], TypeError)
+        invalid: list[Any] = ["text", 7, [1, 2], object()]
+        bench.refused([partial(handle.write, payload) for payload in invalid], TypeError)
+        bench.refused([partial(bench.store.apply_stamped, "r", payload, stamp(7, 9)) for payload in invalid], TypeError)
 
     def test_what_is_no_name_is_refused(self, bench: Bench) -> None:
-        wrong: list[Any] = ["", "x" * 256, "é" * 128, 7, None, b"r", "\ud800"]
-        for name in wrong:
+        invalid: list[Any] = ["", "x" * 256, "é" * 128, 7, None, b"r", "\ud800"]
+        for name in invalid:
             attempts: list[Attempt] = [
                 partial(bench.store.claim, name, Grant(7)),
                 partial(bench.store.adopt, name, Grant(7)),

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import ClassVar
 
+from ._admission import AdmissionChecks
 from ._claims import ClaimChecks
 from ._durability import DurabilityChecks
 from ._holders import HolderChecks
-from ._input import InputChecks
+from ._invalid_input import InputChecks
 from ._races import RaceChecks
 from ._readers import ReaderChecks
-from ._requests import RequestChecks
-from ._rule import RuleChecks
+from ._request_order import RequestChecks
 from ._staging import StagingChecks
 
 
@@ -22,7 +22,7 @@ class ReceiverConformance(
     ReaderChecks,
     RequestChecks,
     InputChecks,
-    RuleChecks,
+    AdmissionChecks,
     StagingChecks,
     RaceChecks,
     DurabilityChecks,

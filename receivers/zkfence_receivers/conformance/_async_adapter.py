@@ -92,14 +92,14 @@ class BlockingHandle(Handle):
         return self._loop.run(self._handle.delete())
 
 
-def opened(open_one: Callable[[], Opened]) -> Receiver:
+def open_blocking(open_one: Callable[[], Opened]) -> Receiver:
     """Call ``open_one`` and return a blocking receiver. An asyncio receiver is wrapped and gets a dedicated loop."""
-    found = open_one()
-    if isinstance(found, Receiver):
-        return found
+    opened = open_one()
+    if isinstance(opened, Receiver):
+        return opened
     loop = LoopThread()
     try:
-        receiver = loop.run(found) if inspect.iscoroutine(found) else found
+        receiver = loop.run(opened) if inspect.iscoroutine(opened) else opened
     except BaseException:
         loop.close()
         raise
@@ -109,6 +109,6 @@ def opened(open_one: Callable[[], Opened]) -> Receiver:
     raise TypeError(f"Harness.open() must return a Receiver, got {type(receiver).__name__}")
 
 
-def behind(receiver: Receiver) -> AnyReceiver:
+def unwrap(receiver: Receiver) -> AnyReceiver:
     """Return the receiver that the harness opened, without its blocking adapter."""
     return receiver.receiver if isinstance(receiver, BlockingReceiver) else receiver

@@ -15,25 +15,25 @@ from dataclasses import asdict
 from typing import Final
 
 from .._receiver import Receiver
-from ._blocking import opened
-from ._load import race, rising_token, work
+from ._async_adapter import open_blocking
+from ._load import race, run_writer, token_source
 
 
 def main() -> None:
     """Open a receiver, report readiness, wait for the start signal and run the task."""
-    orders = sys.stdin.buffer
-    _import(pickle.load(orders))  # noqa: S301  # sent by the parent process
-    opener, task, arguments = pickle.loads(pickle.load(orders))  # noqa: S301
-    with opened(opener) as store:
-        _tell("ready")
-        if orders.readline():
-            for answer in _TASKS[task](store, *arguments):
-                _tell(answer)
+    stdin = sys.stdin.buffer
+    _import(pickle.load(stdin))  # noqa: S301  # sent by the parent process
+    opener, task, arguments = pickle.loads(pickle.load(stdin))  # noqa: S301
+    with open_blocking(opener) as store:
+        _report("ready")
+        if stdin.readline():
+            for result in _TASKS[task](store, *arguments):
+                _report(result)
 
 
-def _tell(answer: object) -> None:
+def _report(result: object) -> None:
     # Use a single write, so that threads do not interleave and a kill truncates at most the last line.
-    os.write(sys.stdout.fileno(), f"{json.dumps(answer)}\n".encode())
+    os.write(sys.stdout.fileno(), f"{json.dumps(result)}\n".encode())
 
 
 def _import(modules: Mapping[str, str]) -> None:
@@ -57,9 +57,9 @@ def _race(store: Receiver, resource: str, threads: int, seed: int, seconds: floa
 
 def _work(store: Receiver, resource: str, index: int) -> Iterator[object]:
     def acknowledged(token: int, op: int) -> None:
-        _tell([token, op])
+        _report([token, op])
 
-    work(store, resource, rising_token(index), acknowledged, threading.Event())
+    run_writer(store, resource, token_source(index), acknowledged, threading.Event())
     yield from ()
 
 
