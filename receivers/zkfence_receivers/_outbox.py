@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from ._postgres._receiver_async import PostgresReceiver as AsyncPostgresReceiver
     from ._sqlite import SqliteHandle, SqliteReceiver
 
-    Handle: TypeAlias = PostgresHandle | MySQLHandle | SqliteHandle
-    Store: TypeAlias = PostgresReceiver | MySQLReceiver | SqliteReceiver
+    SqlHandle: TypeAlias = PostgresHandle | MySQLHandle | SqliteHandle
+    SqlReceiver: TypeAlias = PostgresReceiver | MySQLReceiver | SqliteReceiver
 
 _log: Final = logging.getLogger("zkfence")
 
@@ -47,13 +47,13 @@ _STORES: Final = {
     "_mysql": "MySQLReceiver",
     "_sqlite": "SqliteReceiver",
 }
-_PAUSE: Final = 1.0  # seconds between scans while the outbox is idle
-_MOST_DOUBLINGS: Final = 12  # limits the retry delay to 4096 seconds
-_LONGEST_ERROR: Final = 1000
-_BATCH: Final = 10  # entries whose bodies are loaded together
-_MIN_RETRY_TURN: Final = 0.25  # seconds
-_MAX_RETRY_TURN: Final = 2.0  # so that one stalled scan does not postpone retries for minutes
-_TURN_RATIO: Final = 4  # ratio of time spent on new entries to retries, and on retries to scans
+_POLL_INTERVAL: Final = 1.0  # seconds between scans while the outbox is idle
+_MAX_BACKOFF_EXPONENT: Final = 12  # limits the retry delay to 4096 seconds
+_MAX_ERROR_LENGTH: Final = 1000
+_BATCH_SIZE: Final = 10  # entries whose bodies are loaded together
+_MIN_RETRY_SLICE: Final = 0.25  # seconds
+_MAX_RETRY_SLICE: Final = 2.0  # so that one stalled scan does not postpone retries for minutes
+_SLICE_RATIO: Final = 4  # ratio of time spent on new entries to retries, and on retries to scans
 # Prefixes ``error`` during an attempt, so that the next relay detects a crash. Older relays just overwrite it.
 _IN_FLIGHT: Final = "[in flight] "
 _KEY: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -64,7 +64,7 @@ _KEY: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _NEW: Final = """
     SELECT {key} FROM {outbox} AS o WHERE o.sent IS NULL AND o.resource NOT IN ({blocked}) ORDER BY o.id LIMIT 10000"""
 _DUE: Final = "SELECT {key} FROM {outbox} AS o WHERE o.due <= {now} ORDER BY o.due LIMIT 10000"
-_MAY_RECORD: Final = "UPDATE {outbox} SET tries = tries WHERE false"  # a no-op that requires UPDATE
+_CHECK_PRIVILEGE: Final = "UPDATE {outbox} SET tries = tries WHERE false"  # a no-op that requires UPDATE
 _FAILED: Final = "SELECT {key}, {columns} FROM {outbox} AS o WHERE o.due IS NOT NULL ORDER BY o.id"
 _FAILED_KEYS: Final = "SELECT {key} FROM {outbox} AS o WHERE o.due IS NOT NULL"
 # With outdated statistics, a planner would scan the index on ``sent`` or ``due`` for each key. CASE prevents that.
@@ -76,10 +76,10 @@ _RETRY: Final = """
     UPDATE {outbox} AS o SET tries = 0, due = NULL
     WHERE o.key IN ({keys}) AND CASE WHEN due IS NOT NULL THEN true END"""
 _SET_ERROR: Final = "UPDATE {outbox} AS o SET error = %s WHERE o.key = {uuid}"
-_HAS_SENT: Final = """
+_SET_SENT: Final = """
     UPDATE {outbox} AS o SET tries = tries + 1, sent = {now}, answer = %s, error = NULL, due = NULL
     WHERE o.key = {uuid}"""
-_HAS_FAILED: Final = "UPDATE {outbox} AS o SET tries = tries + 1, error = %s, due = {later} WHERE o.key = {uuid}"
+_SET_FAILED: Final = "UPDATE {outbox} AS o SET tries = tries + 1, error = %s, due = {later} WHERE o.key = {uuid}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,20 +119,20 @@ class AsyncConnection(Protocol):
     async def commit(self) -> None: ...
 
 
-class Database(Protocol):
+class OutboxBackend(Protocol):
     """Database-specific operations, implemented in the ``_outbox`` module of each SQL receiver.
 
     Statements use ``%s`` for parameters. ``fragments`` fills the ``{placeholders}`` in the queries above.
     """
 
-    words: Mapping[str, str]
+    fragments: Mapping[str, str]
     errors: type[Exception]  # the driver's base exception
 
     @property
-    def most_bytes(self) -> int | None:
+    def max_bytes(self) -> int | None:
         """The server's size limit for an entry or a stored response, if any."""
 
-    def is_connection(self, thing: object) -> bool:
+    def is_connection(self, value: object) -> bool:
         """Return whether ``value`` is a connection of this database's driver."""
 
     def ask(self, statement: str, *parameters: str | bytes | None) -> Sequence[Sequence[Any]]:
@@ -200,23 +200,23 @@ class Outbox:
         In an asyncio block, await the result. If you forget to, the block raises `TypeError` and commits nothing.
         """
         if inspect.iscoroutinefunction(getattr(connection, "commit", None)):
-            return self._add_later(connection, check_name(resource, "resource"), check_payload(body))
+            return self._add_async(connection, check_name(resource, "resource"), check_payload(body))
         raw = driver_connection(connection)
         if not self._database.is_connection(raw):
             raise TypeError(f"expected the connection that transaction() yielded, got {type(connection).__name__}")
-        body, most = check_payload(body), self._database.most_bytes
-        if most is not None and len(body) > most:
+        body, limit = check_payload(body), self._database.max_bytes
+        if limit is not None and len(body) > limit:
             raise StoreFailed(
                 resource,
-                f"the entry has {len(body):,} bytes, which exceeds this server's limit of {most:,}. Nothing was added. "
-                "Store the content in a table, a file or an object, and add its name instead",
+                f"the entry has {len(body):,} bytes, which exceeds this server's limit of {limit:,}. Nothing was added."
+                " Store the content in a table, a file or an object, and add its name instead",
             )
         key = str(uuid.uuid4())
         if not self._database.add(raw, check_name(resource, "resource"), key, body):
             raise _outside_block(resource)
         return key
 
-    def _add_later(self, connection: object, resource: str, body: bytes) -> Coroutine[Any, Any, str]:
+    def _add_async(self, connection: object, resource: str, body: bytes) -> Coroutine[Any, Any, str]:
         """Return the coroutine of `add`. The call is registered first, so that the block detects a missing await."""
         insert = getattr(self._database, "async_add", None)
         if insert is None:
@@ -246,7 +246,7 @@ class Outbox:
                 "relay(), failed() and retry() block, so they require Outbox(zkfence_receivers.PostgresReceiver(…)) "
                 "instead of the asyncio receiver. Call them in a thread or a separate process"
             )
-        return _Table(cast("Store", self._store), self._database)
+        return _Table(cast("SqlReceiver", self._store), self._database)
 
     def relay(self, leadership: Iterable[Term], send: Sender, *, tries: int = 15) -> None:
         """Send entries whenever this process is the leader, until ``leadership`` is stopped.
@@ -279,7 +279,7 @@ class Outbox:
         table = self._table
         if hasattr(table.store, "check"):  # SQLite is checked when it is opened
             table.store.check()
-        table.ask(_MAY_RECORD)  # without the privilege, each restart would resend the first entry
+        table.ask(_CHECK_PRIVILEGE)  # without the privilege, each restart would resend the first entry
         for term in leadership:
             try:
                 with term as grant:
@@ -313,14 +313,14 @@ class Outbox:
 class _Table:
     """Runs the queries above in one database's dialect."""
 
-    def __init__(self, store: Store, database: Database) -> None:
+    def __init__(self, store: SqlReceiver, database: OutboxBackend) -> None:
         self.store = store
         self.database = database
         self.transient = (database.errors, OutcomeUnknown, StoreBusy, StoreFailed, UnsafeStore)
 
     def ask(self, statement: str, *keys: str) -> Sequence[Sequence[Any]]:
-        words = self.database.words
-        return self.database.ask(statement.format(**words, keys=", ".join([words["uuid"]] * len(keys))), *keys)
+        sql = self.database.fragments
+        return self.database.ask(statement.format(**sql, keys=", ".join([sql["uuid"]] * len(keys))), *keys)
 
     def scan(self, query: str, *keys: str) -> list[str]:
         return [_text(key) for (key,) in self.ask(query, *keys)]
@@ -340,7 +340,7 @@ class _Relay:
 
     table: _Table
     term: Term
-    handle: Handle
+    handle: SqlHandle
     send: Sender
     tries: int
     scan_seconds: dict[str, float] = field(default_factory=dict)  # duration of the latest scan, by query
@@ -351,13 +351,13 @@ class _Relay:
         pause = 0.0
         while self.term.lasts(pause):
             due = self._scan(_DUE)
-            spent = self._take_turn(due, self._retry_turn())
+            spent = self._run_slice(due, self._retry_slice())
             new = self._scan(_NEW)
-            self._take_turn(new, _TURN_RATIO * max(spent, self._retry_turn()))
-            pause = 0.0 if due or new else _PAUSE
+            self._run_slice(new, _SLICE_RATIO * max(spent, self._retry_slice()))
+            pause = 0.0 if due or new else _POLL_INTERVAL
 
-    def _retry_turn(self) -> float:
-        return min(max(_MIN_RETRY_TURN, _TURN_RATIO * sum(self.scan_seconds.values())), _MAX_RETRY_TURN)
+    def _retry_slice(self) -> float:
+        return min(max(_MIN_RETRY_SLICE, _SLICE_RATIO * sum(self.scan_seconds.values())), _MAX_RETRY_SLICE)
 
     def _scan(self, query: str) -> list[str]:
         start = time.monotonic()
@@ -366,18 +366,18 @@ class _Relay:
         self.blocked.clear()
         return keys
 
-    def _take_turn(self, keys: list[str], seconds: float) -> float:
+    def _run_slice(self, keys: list[str], seconds: float) -> float:
         """Attempt at least one of these entries, and more for up to ``seconds``. Return the time spent."""
-        start, over = time.monotonic(), False
+        start, expired = time.monotonic(), False
         for batch in _batches(keys):
             result: list[_Update] = []
             for entry, crashed in self.table.entries(_LOAD, *batch):
                 if entry.resource not in self.blocked:
                     result = [*result, self._failure(entry, None)] if crashed else [self._attempt(entry, result)]
-                if over := time.monotonic() - start > seconds or not self.term.lasts():
+                if expired := time.monotonic() - start > seconds or not self.term.lasts():
                     break
             self._record(result)
-            if over:
+            if expired:
                 break
         return time.monotonic() - start
 
@@ -391,14 +391,14 @@ class _Relay:
         if not self.term.lasts():
             return withdrawn
         try:
-            answer = _completed(self.send(entry))
+            response = _result_of(self.send(entry))
         except BaseException as error:
-            if not _ends_relay(error):
+            if not _is_shutdown(error):
                 return self._failure(entry, error)
             with suppress(self.table.database.errors, ZkfenceError):  # a shutdown does not wait for the database
                 self._commit([withdrawn])
             raise
-        return _HAS_SENT, (self._kept(answer), entry.key)
+        return _SET_SENT, (self._to_bytes(response), entry.key)
 
     def _record(self, updates: list[_Update]) -> None:
         """Commit the results of attempts. After a database error, retry the commit without resending the entries."""
@@ -408,7 +408,7 @@ class _Relay:
                 return
             except self.table.transient as error:
                 _log.warning("outbox relay: cannot record an attempt, will retry: %s", error)
-                if not self.term.lasts(_PAUSE):
+                if not self.term.lasts(_POLL_INTERVAL):
                     raise
 
     def _commit(self, updates: list[_Update]) -> None:
@@ -416,30 +416,30 @@ class _Relay:
         database = self.table.database
         with self.handle.transaction() as connection:
             for statement, parameters in updates:
-                database.execute(connection, statement.format_map(database.words), *parameters)
+                database.execute(connection, statement.format_map(database.fragments), *parameters)
 
     def _failure(self, entry: OutboxEntry, error: BaseException | None) -> _Update:
         """Schedule a retry or dead-letter the entry. ``error`` is ``None`` if an earlier relay recorded no result."""
         self.blocked.add(entry.resource)
-        text = "the relay crashed or lost its lock during this attempt" if error is None else _shown(error, ascii)
-        text = text.replace("\0", "")[:_LONGEST_ERROR]  # safe to store in every database
-        pause = None if entry.tries + 1 >= self.tries else 2 ** min(entry.tries, _MOST_DOUBLINGS)
+        text = "the relay crashed or lost its lock during this attempt" if error is None else _safe_text(error, ascii)
+        text = text.replace("\0", "")[:_MAX_ERROR_LENGTH]  # safe to store in every database
+        pause = None if entry.tries + 1 >= self.tries else 2 ** min(entry.tries, _MAX_BACKOFF_EXPONENT)
         if error is None and not entry.tries:
             pause = 0  # probably an ordinary failover, perhaps before send() was called at all
         what = f"outbox entry {entry.key} of {entry.resource!r}: attempt {entry.tries + 1} failed"
         if pause is None:
             _log.error("%s, entry dead-lettered and its resource blocked: %s", what, text, exc_info=error)
-            return _HAS_FAILED, (text, None, entry.key)
+            return _SET_FAILED, (text, None, entry.key)
         _log.warning("%s, retrying in %d s: %s", what, pause, text)
-        return _HAS_FAILED, (text, str(pause), entry.key)
+        return _SET_FAILED, (text, str(pause), entry.key)
 
-    def _kept(self, answer: object) -> bytes | None:
+    def _to_bytes(self, response: object) -> bytes | None:
         """Convert a response to bytes and truncate it, so that an unstorable one does not cause a resend."""
-        if answer is None:
+        if response is None:
             return None
-        if not isinstance(answer, bytes | bytearray | memoryview):
-            answer = _shown(answer, str).encode(errors="backslashreplace")
-        return bytes(answer)[: self.table.database.most_bytes]
+        if not isinstance(response, bytes | bytearray | memoryview):
+            response = _safe_text(response, str).encode(errors="backslashreplace")
+        return bytes(response)[: self.table.database.max_bytes]
 
 
 def _outside_block(resource: str) -> ReceiverError:
@@ -451,10 +451,10 @@ def _outside_block(resource: str) -> ReceiverError:
     )
 
 
-def _completed(response: object) -> object:
+def _result_of(response: object) -> object:
     """Return the result of ``send``, waiting for a future. Raises TypeError for awaitables and generators."""
     if isinstance(response, Future):
-        return _completed(response.result())
+        return _result_of(response.result())
     if inspect.isawaitable(response):
         raise TypeError("send() returned an awaitable, so nothing was sent: wrap the call in asyncio.run()")
     if inspect.isgenerator(response) or inspect.isasyncgen(response):
@@ -463,32 +463,32 @@ def _completed(response: object) -> object:
 
 
 def _batches(keys: list[str]) -> Iterator[list[str]]:
-    return (keys[start : start + _BATCH] for start in range(0, len(keys), _BATCH))
+    return (keys[start : start + _BATCH_SIZE] for start in range(0, len(keys), _BATCH_SIZE))
 
 
-def _database_of(store: object) -> Database | None:
-    for folder, receiver in _STORES.items():
-        package = sys.modules.get(f"{__package__}.{folder}")  # if it was never imported, store is not its instance
+def _database_of(store: object) -> OutboxBackend | None:
+    for path, receiver in _STORES.items():
+        package = sys.modules.get(f"{__package__}.{path}")  # if it was never imported, store is not its instance
         if package is not None and isinstance(store, getattr(package, receiver)):
-            module = import_module(f"{__package__}.{folder.partition('.')[0]}._outbox")
-            database: Database = module.Database(store, _RELAY)
+            module = import_module(f"{__package__}.{path.partition('.')[0]}._outbox")
+            database: OutboxBackend = module.OutboxBackend(store, _RELAY)
             return database
     return None
 
 
-def _ends_relay(error: BaseException) -> bool:
+def _is_shutdown(error: BaseException) -> bool:
     """Return whether the exception should stop the thread or greenlet instead of counting as a failed attempt."""
     return isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit) or type(error).__name__ == "GreenletExit"
 
 
-def _shown(thing: object, as_text: Callable[[object], str]) -> str:
+def _safe_text(value: object, as_text: Callable[[object], str]) -> str:
     """Return ``as_text(value)``, or a placeholder if that raises. Otherwise a broken ``__str__`` would crash every
     relay before it records the attempt.
     """
     try:
-        return as_text(thing)
+        return as_text(value)
     except Exception as error:
-        return f"<unprintable {type(thing).__name__}: {type(error).__name__}>"
+        return f"<unprintable {type(value).__name__}: {type(error).__name__}>"
 
 
 def _text(column: str | bytes) -> str:

@@ -5,11 +5,11 @@
 - ``_connections``: pooling and forks; rejects writes after the user's SQL has ended the transaction.
 - ``_url``: parses connection URLs.
 - ``_transaction``: ``transaction()`` blocks with the user's SQL.
-- ``_commit_watch``: notices statements by which a block may have committed itself.
-- ``_opening``: admits a block and locks its marks.
-- ``_joined``: those blocks on a SQLAlchemy or Django connection.
+- ``_commit_watch``: detects statements in a block that may have committed the transaction.
+- ``_begin_block``: admits a block and locks its marks.
+- ``_orm_connection``: runs a block on a SQLAlchemy or Django connection.
 - ``_routines``: the stored procedures, which fence any client and guard protected tables.
-- ``_protected``: creates, removes and lists the triggers of protected tables.
+- ``_protected_tables``: creates, removes and lists the triggers of protected tables.
 - ``_tables``, ``_outbox_table``: tables and SQL statements.
 - ``_floors``: the triggers that enforce floors, and the retirement of marks.
 - ``_settings``: timeouts and durability checks.

@@ -16,10 +16,10 @@ from pymysql.cursors import Cursor
 
 from .._fork import tell_of_forks
 from .._sql._connection_limit import ConnectionLimit
-from .._sql._lost_responses import Lost, Unreachable
+from .._sql._lost_responses import ConnectionLost, Unreachable
 from ..words import ReceiverError, StoreFailed, UnsafeStore
 from ._commit_watch import CommitWatch
-from ._errors import driver_error, is_lost, is_of_driver, may_be_done_again
+from ._errors import driver_error, is_from_driver, is_lost, is_retryable
 from ._settings import VARIABLES, Settings, set_session, text_of
 from ._tables import TABLE
 
@@ -27,15 +27,15 @@ Connection: TypeAlias = "pymysql.Connection[Any]"
 Connect: TypeAlias = "Callable[[], Any]"  # may also return a mysqlclient connection
 T = TypeVar("T")
 
-ISOLATION: Final = "REPEATABLE READ"  # also the server's default
-_PLACE: Final = """
+DEFAULT_ISOLATION: Final = "REPEATABLE READ"  # also the server's default
+_DATABASE_AND_ENGINE: Final = """
 SELECT DATABASE(), (SELECT engine FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = %s)"""
 
 _in_use: Final[WeakSet[Connection]] = WeakSet()
-_left_to_parent: Final[list[Session]] = []  # inherited through fork; mysqlclient would close them if garbage collected
+_inherited: Final[list[MySQLSession]] = []  # inherited through fork; mysqlclient would close them if garbage collected
 
 
-class Session:
+class MySQLSession:
     """One connection, used by one thread at a time.
 
     A session ``for_users`` runs the user's SQL, which may end the receiver's transaction. Later writes fail because the
@@ -57,13 +57,13 @@ class Session:
         assert self._connection is not None
         return self._connection
 
-    def first(self, statement: str, *parameters: object) -> Cursor:
+    def run_first(self, statement: str, *parameters: object) -> Cursor:
         return self.start(lambda: self.run(statement, *parameters))
 
     def start(self, step: Callable[[], T]) -> T:
         """Run the first step of a request, which must commit nothing. Reconnects if the connection has been lost."""
         if self._connection is not None:
-            with contextlib.suppress(Lost):
+            with contextlib.suppress(ConnectionLost):
                 return step()
         self._open()
         return step()
@@ -104,7 +104,7 @@ class Session:
     def _raise(self, error: Exception) -> NoReturn:
         known = driver_error(error)
         if known is not None and is_lost(self.connection, known):
-            raise Lost(known) from error
+            raise ConnectionLost(known) from error
         if known is None or known is error:
             raise error
         raise known from error
@@ -143,7 +143,7 @@ class Session:
         self.named_locks = None
 
     @property
-    def is_elsewhere(self) -> bool:
+    def is_on_other_server(self) -> bool:
         """Whether the receiver's connections use another server, where this session's commits are not visible."""
         return False
 
@@ -152,14 +152,14 @@ class Session:
         try:
             self._execute("COMMIT")
         except pymysql.Error as error:
-            if may_be_done_again(error):
+            if is_retryable(error):
                 raise
-            raise Lost(error) from error
+            raise ConnectionLost(error) from error
 
     def roll_back(self) -> bool:
         """Roll back, and return whether the session can be reused."""
         if self._connection is not None:
-            with contextlib.suppress(Lost, pymysql.Error):
+            with contextlib.suppress(ConnectionLost, pymysql.Error):
                 self.release("ROLLBACK")
                 return True
         return False
@@ -176,7 +176,7 @@ class Session:
         if self._connection is not None:
             try:
                 self._configure()
-            except (Lost, pymysql.Error):
+            except (ConnectionLost, pymysql.Error):
                 self.close()
 
     def _open(self) -> None:
@@ -186,12 +186,12 @@ class Session:
             self._prepare(self._connection)
         except BaseException as error:
             self.close()
-            if isinstance(error, Exception) and (isinstance(error, Lost) or is_of_driver(error)):
+            if isinstance(error, Exception) and (isinstance(error, ConnectionLost) or is_from_driver(error)):
                 raise Unreachable(error) from error
             raise
 
     def _prepare(self, connection: Connection) -> None:
-        if not is_of_driver(connection):
+        if not is_from_driver(connection):
             kind = f"{type(connection).__module__}.{type(connection).__qualname__}"
             raise TypeError(
                 f"the connection factory must return a pymysql.Connection or a mysqlclient connection, got {kind}"
@@ -202,7 +202,7 @@ class Session:
         connection.autocommit(True)
         found = self.run(VARIABLES).fetchall()
         self._settings.variables = {text_of(name): text_of(value) for name, value in found}
-        [(database, engine)] = self.run(_PLACE, TABLE).fetchall()
+        [(database, engine)] = self.run(_DATABASE_AND_ENGINE, TABLE).fetchall()
         if database is None:
             raise StoreFailed(
                 "", "the connection has no database selected; select the one that contains the receiver's tables"
@@ -220,13 +220,13 @@ class Session:
     def _configure(self) -> None:
         values = {**self._settings.for_session(for_users=self.for_users), "autocommit": int(not self.for_users)}
         self.run(set_session(values))
-        self.run(f"SET SESSION TRANSACTION ISOLATION LEVEL {ISOLATION}")
+        self.run(f"SET SESSION TRANSACTION ISOLATION LEVEL {DEFAULT_ISOLATION}")
         self.connection.autocommit(not self.for_users)  # sends nothing, but the driver restores it if it reconnects
 
 
-def beginning(isolation: str) -> list[str]:
+def begin_statements(isolation: str) -> list[str]:
     start = "START TRANSACTION READ WRITE"
-    return [start] if isolation == ISOLATION else [f"SET TRANSACTION ISOLATION LEVEL {isolation}", start]
+    return [start] if isolation == DEFAULT_ISOLATION else [f"SET TRANSACTION ISOLATION LEVEL {isolation}", start]
 
 
 def _with_hex_literals(statement: str, parameters: tuple[object, ...]) -> tuple[str, tuple[object, ...]]:
@@ -237,25 +237,25 @@ def _with_hex_literals(statement: str, parameters: tuple[object, ...]) -> tuple[
     return statement % placeholders, tuple(each.hex() if isinstance(each, bytes) else each for each in parameters)
 
 
-class Sessions:
+class MySQLSessionPool:
     """A thread-safe pool that opens sessions on demand and keeps up to the receiver's limit for reuse."""
 
     def __init__(self, connect: Connect, settings: Settings, limit: ConnectionLimit) -> None:
-        self._make = partial(Session, connect, settings)
+        self._make = partial(MySQLSession, connect, settings)
         self.limit = limit
-        self._idle: list[Session] = []
+        self._idle: list[MySQLSession] = []
         self._closed = False
         self.leave_to_parent()
         tell_of_forks(self)
 
     def leave_to_parent(self) -> None:
-        _left_to_parent.extend(self._idle)
+        _inherited.extend(self._idle)
         self._idle = []
-        self._borrowed: WeakSet[Session] = WeakSet()
+        self._borrowed: WeakSet[MySQLSession] = WeakSet()
         self._lock = threading.RLock()  # a signal handler may make a request
 
     @contextlib.contextmanager
-    def borrow(self, resources: Collection[str] = (), *, for_users: bool = False) -> Iterator[Session]:
+    def borrow(self, resources: Collection[str] = (), *, for_users: bool = False) -> Iterator[MySQLSession]:
         """Borrow a session that will lock the marks of ``resources``. Raises `StoreBusy` if none becomes free.
 
         After any exception other than `ReceiverError`, the session is closed, because a response may be pending.
@@ -271,7 +271,7 @@ class Sessions:
                 usable = session.roll_back()
                 raise
             finally:
-                self._give(session, usable)
+                self._release(session, usable)
 
     def close(self) -> None:
         with self._lock:
@@ -282,20 +282,20 @@ class Sessions:
     def _is_full(self) -> bool:
         return len(self._idle) + len(self._borrowed) >= self.limit.limit
 
-    def _take(self, for_users: bool) -> Session:
+    def _take(self, for_users: bool) -> MySQLSession:
         with self._lock:
             if self._closed:
                 raise StoreFailed("", "this receiver is closed; nothing was changed")
-            fitting = [each for each in self._idle if each.for_users == for_users]
-            if fitting or (self._idle and self._is_full()):
-                session = (fitting or self._idle)[-1]
+            matching = [each for each in self._idle if each.for_users == for_users]
+            if matching or (self._idle and self._is_full()):
+                session = (matching or self._idle)[-1]
                 self._idle.remove(session)
             else:
                 session = self._make(for_users=for_users)
             self._borrowed.add(session)
             return session
 
-    def _give(self, session: Session, usable: bool) -> None:
+    def _release(self, session: MySQLSession, usable: bool) -> None:
         with self._lock:
             self._borrowed.discard(session)
             if usable and not (self._closed or self._is_full()):  # nested requests exceed the limit

@@ -6,7 +6,7 @@ from typing import Final
 
 import pymysql
 
-from .._sql._lost_responses import Lost, Unreachable, connection_lost, unreachable
+from .._sql._lost_responses import ConnectionLost, Unreachable, connection_lost, unreachable
 from ..words import ReceiverError, StoreBusy, StoreFailed, UnsafeStore
 
 READ_ONLY_TRANSACTION: Final = 1792
@@ -15,13 +15,13 @@ IN_A_TRANSACTION: Final = 1568
 LOCK_WAIT_TIMEOUT: Final = 1205
 
 # The transaction lost a deadlock or a Galera write conflict (1213), or the row changed after its snapshot (1020).
-_AGAIN: Final = (1213, 1020)
-_WAITED: Final = (LOCK_WAIT_TIMEOUT, 1969, 3024)  # lock and statement timeouts
+_RETRYABLE: Final = (1213, 1020)
+_LOCK_TIMEOUTS: Final = (LOCK_WAIT_TIMEOUT, 1969, 3024)  # lock and statement timeouts
 # The server killed the session, or (2xxx) the client lost the connection, which mysqlclient still reports as open.
-_ENDED: Final = (1053, 1927, 3169, 4031, 2006, 2013, 2055)
+_DISCONNECTED: Final = (1053, 1927, 3169, 4031, 2006, 2013, 2055)
 _READ_ONLY: Final = (1290, 1836, READ_ONLY_TRANSACTION)
 _NO_TABLES: Final = (1046, 1049, 1054, 1146)
-_NO_RIGHTS: Final = (1044, 1045, 1142, 1143, 1227, 1698)
+_ACCESS_DENIED: Final = (1044, 1045, 1142, 1143, 1227, 1698)
 
 
 def code_of(error: Exception) -> int:
@@ -30,40 +30,40 @@ def code_of(error: Exception) -> int:
     return code if isinstance(code, int) else 0
 
 
-def is_of_driver(thing: object) -> bool:
+def is_from_driver(value: object) -> bool:
     """Return whether ``value`` is an error or a connection from PyMySQL or mysqlclient."""
-    return any(kind.__module__.partition(".")[0] in ("pymysql", "MySQLdb") for kind in type(thing).__mro__)
+    return any(kind.__module__.partition(".")[0] in ("pymysql", "MySQLdb") for kind in type(value).__mro__)
 
 
 def driver_error(error: Exception) -> pymysql.Error | None:
     """Return the underlying driver error as a PyMySQL error, unwrapping SQLAlchemy and Django exceptions."""
-    cause = error if is_of_driver(error) else getattr(error, "orig", error.__cause__)
+    cause = error if is_from_driver(error) else getattr(error, "orig", error.__cause__)
     if cause is None or isinstance(cause, pymysql.Error):
         return cause
-    return pymysql.OperationalError(*cause.args) if is_of_driver(cause) else None
+    return pymysql.OperationalError(*cause.args) if is_from_driver(cause) else None
 
 
-def may_be_done_again(error: Exception) -> bool:
+def is_retryable(error: Exception) -> bool:
     """Return whether the server rolled back the whole transaction because it conflicted with another."""
-    return code_of(error) in _AGAIN
+    return code_of(error) in _RETRYABLE
 
 
-def has_waited(error: Exception) -> bool:
-    return code_of(error) in _WAITED
+def is_lock_timeout(error: Exception) -> bool:
+    return code_of(error) in _LOCK_TIMEOUTS
 
 
 def is_lost(connection: pymysql.Connection[pymysql.cursors.Cursor], error: Exception) -> bool:
-    return not connection.open or code_of(error) in _ENDED
+    return not connection.open or code_of(error) in _DISCONNECTED
 
 
-def translate(resource: str, error: pymysql.Error | Lost | Unreachable) -> ReceiverError:
+def translate(resource: str, error: pymysql.Error | ConnectionLost | Unreachable) -> ReceiverError:
     """Return the receiver error for a failure that certainly changed nothing."""
     if isinstance(error, Unreachable):
         return unreachable(resource, error)
-    if isinstance(error, Lost):
+    if isinstance(error, ConnectionLost):
         return connection_lost(resource, error)
     code, text = code_of(error), error.args[-1] if error.args else type(error).__name__
-    if has_waited(error) or may_be_done_again(error):
+    if is_lock_timeout(error) or is_retryable(error):
         return StoreBusy(
             resource,
             f"{resource!r}: another transaction locked the mark's row for longer than lock_timeout; nothing was "
@@ -79,7 +79,7 @@ def translate(resource: str, error: pymysql.Error | Lost | Unreachable) -> Recei
             f"{resource!r}: the receiver's tables do not exist. Call receiver.migrate(), or run the SQL from "
             f"MySQLReceiver.migration() ({text})",
         )
-    if code in _NO_RIGHTS:
+    if code in _ACCESS_DENIED:
         return StoreFailed(
             resource,
             f"{resource!r}: permission denied. The user needs SELECT, INSERT and UPDATE on zkfence_resources, and for "

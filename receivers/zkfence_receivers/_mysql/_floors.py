@@ -13,12 +13,12 @@ import pymysql
 from pymysql.constants import ER
 
 from .._receiver import Request
-from .._sql._lost_responses import Lost, Unreachable
+from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._protection import REJECTIONS
 from ..words import Mark, MarkCorrupt, StaleToken, StoreFailed, Token
 from . import _tables
-from ._connections import Session, Sessions
-from ._errors import code_of, may_be_done_again
+from ._connections import MySQLSession, MySQLSessionPool
+from ._errors import code_of, is_retryable
 from ._routines import FIRST_ERROR
 from ._settings import Settings
 
@@ -76,7 +76,7 @@ _DELETE: Final = "DELETE FROM {0}.zkfence_resources WHERE resource IN (<list>) A
 _CLEAR: Final = "UPDATE {0}.zkfence_resources SET mark = NULL WHERE resource = %s"
 
 
-def floor_above(session: Session, settings: Settings, request: Request) -> Token | None:
+def floor_above(session: MySQLSession, settings: Settings, request: Request) -> Token | None:
     """Return the floor if the request's token is below it. The resource's row must be locked and have no mark.
 
     This probes the trigger with a temporary mark, because workers may lack the privilege to read the floors.
@@ -102,7 +102,7 @@ def below_floor(request: Request) -> Iterator[None]:
         raise StaleToken(request.resource, request.stamp, None, floor=Token(int(found[1]))) from None
 
 
-def check_triggers(sessions: Sessions) -> None:
+def check_triggers(sessions: MySQLSessionPool) -> None:
     if len(_run(sessions, _INSTALLED).fetchall()) != len(_TRIGGERS):
         raise StoreFailed(
             "",
@@ -111,7 +111,7 @@ def check_triggers(sessions: Sessions) -> None:
         )
 
 
-def floors(sessions: Sessions) -> dict[str, Token]:
+def floors(sessions: MySQLSessionPool) -> dict[str, Token]:
     try:
         return {bytes(prefix).decode(): Token(int(token)) for prefix, token in _run(sessions, _READ).fetchall()}
     except StoreFailed as error:
@@ -121,12 +121,12 @@ def floors(sessions: Sessions) -> dict[str, Token]:
         raise
 
 
-def raise_floor(sessions: Sessions, prefix: str, floor: Token) -> Token:
+def raise_floor(sessions: MySQLSessionPool, prefix: str, floor: Token) -> Token:
     _run(sessions, _RAISE, prefix.encode(), int(floor), int(floor))
     return max(floor, floors(sessions).get(prefix, floor))
 
 
-def retirable(sessions: Sessions, prefix: str, floor: int) -> Iterator[dict[bytes, bytes]]:
+def retirable(sessions: MySQLSessionPool, prefix: str, floor: int) -> Iterator[dict[bytes, bytes]]:
     """Yield batches of marks, by resource, that are below ``floor`` and have no data."""
     after = b""
     while rows := _run(sessions, _PAGE, after).fetchall():
@@ -141,19 +141,19 @@ def retirable(sessions: Sessions, prefix: str, floor: int) -> Iterator[dict[byte
             yield batch
 
 
-def retire(sessions: Sessions, prefix: str) -> Iterator[int]:
+def retire(sessions: MySQLSessionPool, prefix: str) -> Iterator[int]:
     for batch in retirable(sessions, prefix, floors(sessions).get(prefix, 0)):
         statement = _DELETE.replace("<list>", ", ".join(["%s"] * len(batch)))
         yield _run(sessions, statement, *batch, *batch.values()).rowcount
 
 
-def _run(sessions: Sessions, statement: str, *parameters: object, attempts: int = 5) -> Any:
+def _run(sessions: MySQLSessionPool, statement: str, *parameters: object, attempts: int = 5) -> Any:
     """Run and commit one idempotent statement, retrying after a conflict."""
     try:
         with sessions.borrow() as session:
-            return session.first(statement, *parameters)
-    except (pymysql.Error, Lost, Unreachable) as error:
-        if may_be_done_again(error) and attempts > 1:
+            return session.run_first(statement, *parameters)
+    except (pymysql.Error, ConnectionLost, Unreachable) as error:
+        if is_retryable(error) and attempts > 1:
             return _run(sessions, statement, *parameters, attempts=attempts - 1)
         raise StoreFailed(
             "",

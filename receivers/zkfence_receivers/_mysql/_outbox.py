@@ -10,10 +10,10 @@ import pymysql
 from pymysql.constants import ER
 from pymysql.cursors import Cursor
 
-from .._sql._lost_responses import Lost, Unreachable
+from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._open_blocks import resources_fenced_by
-from ._connections import Session
-from ._errors import READ_ONLY_TRANSACTION, code_of, is_of_driver, translate
+from ._connections import MySQLSession
+from ._errors import READ_ONLY_TRANSACTION, code_of, is_from_driver, translate
 from ._receiver import MySQLReceiver
 from ._settings import Settings
 
@@ -21,7 +21,7 @@ _ADD: Final = "INSERT INTO {0}.zkfence_outbox (`key`, resource, body, added) VAL
 _NOT_ALLOWED: Final = (ER.NO_SUCH_TABLE, ER.TABLEACCESS_DENIED_ERROR)
 
 
-class _GivenSession(Session):
+class _BlockSession(MySQLSession):
     """A session that wraps the connection of an open ``transaction()`` block."""
 
     def __init__(self, connection: Any, settings: Settings) -> None:
@@ -29,8 +29,8 @@ class _GivenSession(Session):
         self._connection = connection
 
 
-class Database:
-    words: Final = {
+class OutboxBackend:
+    fragments: Final = {
         "outbox": "{0}.zkfence_outbox",
         "key": "o.key",
         "columns": "o.resource, o.body, o.tries, o.error, o.due = '9999-12-31'",
@@ -46,20 +46,20 @@ class Database:
         self._settings = store._requests._settings  # has the database name after the first connection
         self._relay = relay
 
-    def is_connection(self, thing: object) -> bool:
-        return is_of_driver(thing)
+    def is_connection(self, value: object) -> bool:
+        return is_from_driver(value)
 
     def ask(self, statement: str, *parameters: str | bytes | None) -> Sequence[Sequence[Any]]:
         try:
             with self._store._sessions.borrow() as session:
-                return session.first(statement, *parameters).fetchall()
-        except (pymysql.Error, Lost, Unreachable) as error:
+                return session.run_first(statement, *parameters).fetchall()
+        except (pymysql.Error, ConnectionLost, Unreachable) as error:
             raise translate(self._relay, error) from error
 
     def execute(self, connection: Any, statement: str, *parameters: str | bytes | None) -> Cursor:
         try:
-            return _GivenSession(connection, self._settings).run(statement, *parameters)
-        except Lost as error:
+            return _BlockSession(connection, self._settings).run(statement, *parameters)
+        except ConnectionLost as error:
             raise error.error from error
 
     def add(self, connection: Any, resource: str, key: str, body: bytes) -> bool:
@@ -79,6 +79,6 @@ class Database:
         return column.decode()
 
     @cached_property
-    def most_bytes(self) -> int:
+    def max_bytes(self) -> int:
         [found] = self.ask("SELECT {1}")
         return self._settings.judge(self._relay, found)

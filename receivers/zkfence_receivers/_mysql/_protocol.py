@@ -11,96 +11,101 @@ import pymysql
 
 from .._mark_cache import MarkCache
 from .._receiver import ABSENT, EXISTED, Reply, Request, Reset
-from .._sql._lost_responses import Block, Delivery, Lost, Unreachable
+from .._sql._lost_responses import ConnectionLost, RetryState, TransactionBlock, Unreachable
 from ..words import Action, Mark, ReceiverError, StoreFailed, Token, Verdict, with_reply
 from ..words._admit import floor_of
 from ..words._stamp import is_numbered
 from . import _tables
-from ._connections import ISOLATION, Session, Sessions, beginning
-from ._errors import LOCK_WAIT_TIMEOUT, has_waited, may_be_done_again, translate
+from ._connections import DEFAULT_ISOLATION, MySQLSession, MySQLSessionPool, begin_statements
+from ._errors import LOCK_WAIT_TIMEOUT, is_lock_timeout, is_retryable, translate
 from ._floors import below_floor, floor_above, floors
 from ._settings import Settings, text_of
 
 T = TypeVar("T")
 
 
-class Locked(NamedTuple):
+class LockedRow(NamedTuple):
     """A resource's row at the time it was locked. ``max_bytes`` is the largest value that the server accepts."""
 
     mark: Mark | None
     has_data: bool
-    most_bytes: int
+    max_bytes: int
 
 
 def lock_marks(
-    session: Session, settings: Settings, resources: Sequence[str], isolation: str = ISOLATION, *, block: bool = False
-) -> list[Locked]:
+    session: MySQLSession,
+    settings: Settings,
+    resources: Sequence[str],
+    isolation: str = DEFAULT_ISOLATION,
+    *,
+    block: bool = False,
+) -> list[LockedRow]:
     """Begin a transaction and lock the rows of ``resources`` in order, creating those that are missing.
 
     Waits for blocks that have left their transaction but still hold a named lock. A ``block`` keeps the named locks.
     """
 
     def begin() -> list[tuple[Any, ...]]:
-        statements = beginning(isolation)
+        statements = begin_statements(isolation)
         for resource in resources:
             key, wait = resource.encode(), session.named_lock(resource, settings.lock_timeout, hold=block)
-            statements += settings.render(_tables.MAKE, key), settings.render(_tables.LOCK, wait, key)
+            statements += settings.render(_tables.ENSURE_ROW, key), settings.render(_tables.LOCK, wait, key)
         return session.run_all(*statements)
 
     rows = []
     for resource, (mark, facts) in zip(resources, session.start(begin), strict=True):
         acquired, has_data, *server = text_of(facts).split(",")
-        most_bytes = settings.judge(resource, server)
+        max_bytes = settings.judge(resource, server)
         if acquired != "1":
             error = pymysql.OperationalError(LOCK_WAIT_TIMEOUT, "a block that ended its transaction is still open")
             raise translate(resource, error)
-        rows.append(Locked(mark_of(resource, mark), has_data == "1", most_bytes))
+        rows.append(LockedRow(mark_of(resource, mark), has_data == "1", max_bytes))
     return rows
 
 
-def _put_mark(session: Session, resource: str, mark: Mark) -> None:
+def _put_mark(session: MySQLSession, resource: str, mark: Mark) -> None:
     session.run(_tables.PUT_MARK, mark.to_json().encode(), resource.encode())
 
 
-def _put_both(session: Session, resource: str, mark: Mark, data: bytes | None) -> None:
+def _put_both(session: MySQLSession, resource: str, mark: Mark, data: bytes | None) -> None:
     session.run(_tables.PUT_BOTH, mark.to_json().encode(), data, resource.encode())
 
 
-class Requests:
+class MySQLProtocol:
     """Executes the requests of one receiver. Thread-safe."""
 
-    def __init__(self, sessions: Sessions, settings: Settings) -> None:
+    def __init__(self, sessions: MySQLSessionPool, settings: Settings) -> None:
         self._sessions = sessions
         self._settings = settings
         self.cache = MarkCache()
-        self.most_bytes = 0  # the largest value that the server accepts, or 0 if not yet known
+        self.max_bytes = 0  # the largest value that the server accepts, or 0 if not yet known
 
     def migrate(self) -> None:
         with self._sessions.borrow() as session:
             for statement in _tables.MIGRATION_STEPS:
                 try:
-                    session.first(statement)
-                except (pymysql.Error, Lost, Unreachable) as error:
+                    session.run_first(statement)
+                except (pymysql.Error, ConnectionLost, Unreachable) as error:
                     raise StoreFailed("", f"the migration failed and may be partly applied: {error}") from error
 
     def check(self) -> str:
         """Check the server's settings and return its version."""
         with self._sessions.borrow() as session, translated(""):
-            [found] = session.first("SELECT {1}").fetchall()
+            [found] = session.run_first("SELECT {1}").fetchall()
             self._settings.judge("", found)
             return session.connection.get_server_info()
 
     def mark(self, resource: str) -> Mark | None:
-        found = self._look(_tables.READ_MARK, resource)
+        found = self._read_row(_tables.READ_MARK, resource)
         return mark_of(resource, found[0]) if found else None
 
     def size(self, resource: str) -> int | None:
-        found = self._look(_tables.READ_SIZE, resource)
+        found = self._read_row(_tables.READ_SIZE, resource)
         return int(found[0]) if found and found[0] is not None else None
 
     def perform(self, request: Request) -> Reply:
         if request.action is Action.READ:
-            mark, data = self._look(_tables.READ, request.resource) or (None, None)
+            mark, data = self._read_row(_tables.READ, request.resource) or (None, None)
             floor = None
             if mark is None and data is None and request.stamp.lock:
                 floor = floor_of(floors(self._sessions), request.stamp.lock)
@@ -110,26 +115,26 @@ class Requests:
         try:
             if request.action is Action.WRITE and self._write_next(request):
                 return Reply()
-        except Lost as error:
+        except ConnectionLost as error:
             lost = error
         self.cache.forget(request.resource)
-        delivery = Delivery(request, lost)
+        retries = RetryState(request, lost)
         while True:
             try:
-                return self.repeat(request.resource, lambda: self._judged(request))
-            except (Lost, ReceiverError) as error:
-                delivery.failed(error)
+                return self.retry(request.resource, lambda: self._perform_locked(request))
+            except (ConnectionLost, ReceiverError) as error:
+                retries.failed(error)
 
     def put_reset(self, reset: Reset) -> None:
         resource = reset.resource
         try:
-            self.repeat(resource, lambda: self._reset(reset))
-        except Lost as error:
+            self.retry(resource, lambda: self._reset(reset))
+        except ConnectionLost as error:
             raise ReceiverError(
                 resource, f"{resource!r}: whether the mark was reset is unknown ({error}); inspect it again"
             ) from error.error
 
-    def settled(self, block: Block) -> tuple[list[Mark | None], list[Token | None]]:
+    def read_outcome(self, block: TransactionBlock) -> tuple[list[Mark | None], list[Token | None]]:
         """Wait for the block's transaction to end, and return its marks and the floors that reject its requests. If
         the marks show a commit, rewrite one to make sure that the commit is durable.
         """
@@ -142,7 +147,7 @@ class Requests:
                     for request, mark in zip(block.requests, marks, strict=True)
                 ]
                 for request, mark in zip(block.requests, marks, strict=True):
-                    if mark is not None and request.shows_in(mark):
+                    if mark is not None and request.recorded_in(mark):
                         _put_mark(session, request.resource, mark)
                         break
                 else:
@@ -151,7 +156,7 @@ class Requests:
             session.commit()
             return marks, lowest
 
-    def repeat(self, resource: str, attempt: Callable[[], T]) -> T:
+    def retry(self, resource: str, attempt: Callable[[], T]) -> T:
         """Call ``attempt``, retrying for up to ``lock_timeout`` after deadlocks and write conflicts."""
         deadline = time.monotonic() + self._settings.lock_timeout
         while True:
@@ -161,9 +166,9 @@ class Requests:
                 if time.monotonic() > deadline:
                     raise translate(resource, error) from error
 
-    def _look(self, statement: str, resource: str) -> tuple[Any, ...] | None:
+    def _read_row(self, statement: str, resource: str) -> tuple[Any, ...] | None:
         with self._sessions.borrow() as session, translated(resource):
-            return session.first(statement, resource.encode()).fetchone()
+            return session.run_first(statement, resource.encode()).fetchone()
 
     def _write_next(self, request: Request) -> bool:
         """Write in one round trip, on condition that the stored mark equals the cached one.
@@ -171,7 +176,7 @@ class Requests:
         Returns false, with nothing changed, if the slow path is needed.
         """
         resource, expected = request.resource, self.cache.expected(request)
-        if expected is None or len(request.payload) > self.most_bytes:
+        if expected is None or len(request.payload) > self.max_bytes:
             return False
         known, mark = (each.to_json().encode() for each in expected)
         with self._sessions.borrow([resource]) as session:
@@ -180,21 +185,21 @@ class Requests:
             try:
                 changed = session.run(_tables.PUT_NEXT, mark, request.payload, resource.encode(), known).rowcount
             except pymysql.Error as error:  # the slow path succeeds or reports the cause
-                if has_waited(error):
+                if is_lock_timeout(error):
                     raise translate(resource, error) from error
                 return False
         if changed:
             self.cache.put(resource, expected[1])
         return bool(changed)
 
-    def _judged(self, request: Request) -> Reply:
+    def _perform_locked(self, request: Request) -> Reply:
         """Apply a request under the row lock. Raises `ConnectionLost` only if the outcome of COMMIT is unknown."""
         resource = request.resource
         with self._sessions.borrow([resource]) as session:
             with translated(resource), below_floor(request):
                 [locked] = lock_marks(session, self._settings, [resource])
-                self.most_bytes = locked.most_bytes
-                request.check_fits(locked.most_bytes)
+                self.max_bytes = locked.max_bytes
+                request.check_fits(locked.max_bytes)
                 is_missing = request.claimed and locked.mark is None  # retired, or lost by the store
                 floor = floor_above(session, self._settings, request) if is_missing else None
                 decision = request.judge(locked.mark, data_present=bool(locked.mark or locked.has_data), floor=floor)
@@ -240,7 +245,7 @@ def translated(resource: str) -> Iterator[None]:
     """Translate driver errors from code that commits nothing. Retryable errors propagate to `MySQLProtocol.retry`."""
     try:
         yield
-    except (pymysql.Error, Lost, Unreachable) as error:
-        if may_be_done_again(error):
+    except (pymysql.Error, ConnectionLost, Unreachable) as error:
+        if is_retryable(error):
             raise
         raise translate(resource, error) from error

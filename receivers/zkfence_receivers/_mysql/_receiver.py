@@ -14,11 +14,11 @@ from .._sql._job import Grants, Job
 from .._sql._orm import OWN_LEVEL, DjangoConnection, Joined, Session, orm_block, watch_orms
 from .._sql._protection import ProtectedTable
 from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
-from . import _floors, _protected, _routines, _tables
-from ._connections import ISOLATION, Connect, Connection, Sessions
-from ._protocol import Requests
+from . import _floors, _protected_tables, _routines, _tables
+from ._connections import DEFAULT_ISOLATION, Connect, Connection, MySQLSessionPool
+from ._protocol import MySQLProtocol
 from ._settings import Settings
-from ._transaction import ISOLATION_LEVELS, IsolationLevel, Transactions
+from ._transaction import ISOLATION_LEVELS, IsolationLevel, TransactionRunner
 from ._url import connecting_to
 
 S = TypeVar("S", bound=Session | DjangoConnection)
@@ -78,9 +78,9 @@ class MySQLReceiver(Receiver):
         settings = Settings.of(lock_timeout, idle_timeout, durability)
         self._connect = connecting_to(database) if isinstance(database, str) else database
         limit = ConnectionLimit(DEFAULT_LIMIT if max_connections is None else max_connections, settings.lock_timeout)
-        self._sessions = Sessions(self._connect, settings, limit)
-        self._requests = Requests(self._sessions, settings)
-        self._transactions = Transactions(self._sessions, settings, self._requests)
+        self._sessions = MySQLSessionPool(self._connect, settings, limit)
+        self._requests = MySQLProtocol(self._sessions, settings)
+        self._transactions = TransactionRunner(self._sessions, settings, self._requests)
         watch_orms()
 
     def close(self) -> None:
@@ -106,7 +106,7 @@ class MySQLReceiver(Receiver):
         """
         self._requests.migrate()
         if routines:
-            _protected.install(self._sessions)
+            _protected_tables.install(self._sessions)
 
     def protect(self, table: str, *, resource: str, audit: bool = False) -> None:
         """Make the database reject changes to ``table`` unless the transaction has passed the fence for the row.
@@ -120,21 +120,21 @@ class MySQLReceiver(Receiver):
         ``log_bin_trust_function_creators``. Raises ValueError if the table or template is unsuitable, and `StoreFailed`
         for other failures.
         """
-        _protected.protect(self._sessions, table, resource, audit)
+        _protected_tables.protect(self._sessions, table, resource, audit)
 
     def unprotect(self, table: str) -> None:
         """Remove the protection of ``table``, if it has one."""
-        _protected.unprotect(self._sessions, table)
+        _protected_tables.unprotect(self._sessions, table)
 
     @staticmethod
     def protect_sql(table: str, *, resource: str, audit: bool = False) -> str:
         """Return the SQL of `protect` for a migration tool: one statement per line, with no DELIMITER."""
-        return _protected.protect_sql(table, resource, audit)
+        return _protected_tables.protect_sql(table, resource, audit)
 
     @staticmethod
     def unprotect_sql(table: str) -> str:
         """Return the SQL of `unprotect`, in the form of `protect_sql`."""
-        return _protected.unprotect_sql(table)
+        return _protected_tables.unprotect_sql(table)
 
     def check(self) -> str:
         """Check the server's settings, as each request does, and return its version.
@@ -203,7 +203,7 @@ class MySQLReceiver(Receiver):
         return self._requests.perform(request)
 
     def _stream_limit(self) -> int:
-        return self._requests.most_bytes or super()._stream_limit()
+        return self._requests.max_bytes or super()._stream_limit()
 
     def put_reset(self, reset: Reset) -> None:
         self._requests.put_reset(reset)
@@ -225,14 +225,14 @@ class MySQLReceiver(Receiver):
         return sum(map(len, _floors.retirable(self._sessions, prefix, floor)))
 
     def _protected_tables(self) -> list[ProtectedTable]:
-        return _protected.protected_tables(self._sessions)
+        return _protected_tables.protected_tables(self._sessions)
 
     def _transaction(
         self, job: Job, session: object, isolation: IsolationLevel
     ) -> contextlib.AbstractContextManager[Any]:
         if isolation not in ISOLATION_LEVELS:
             raise ValueError(f"isolation_level must be one of {', '.join(ISOLATION_LEVELS)}, got {isolation!r}")
-        if session is not None and isolation != ISOLATION:
+        if session is not None and isolation != DEFAULT_ISOLATION:
             raise ValueError(OWN_LEVEL)
 
         def fence(joined: Joined | None = None) -> contextlib.AbstractContextManager[Connection]:

@@ -26,7 +26,7 @@ CREATE TABLE IF NOT EXISTS zkfence_resets (
 MIGRATION_STEPS: Final = MIGRATION.split(";\n")[:-1]
 
 # Locks the row, whether it existed or not. A search for a missing row would lock the gap around it.
-MAKE: Final = """
+ENSURE_ROW: Final = """
 INSERT INTO {0}.zkfence_resources (resource) VALUES (%s) ON DUPLICATE KEY UPDATE changes = changes"""
 # Only locking reads precede the user's SQL, because a plain read would fix the snapshot before all marks are locked.
 # The values share a column, as PyMySQL parses column definitions slowly. The first is 1 if the named lock was free.

@@ -8,25 +8,25 @@ from typing import Final, Literal
 
 import pymysql
 
-from .._sql._lost_responses import Block, BlockRequest, Lost, noting
+from .._sql._lost_responses import BlockRequest, ConnectionLost, TransactionBlock, annotate_outcome
 from .._sql._open_blocks import OpenBlock
 from .._sql._orm import Joined, warning_of_orm_writes
 from ..words import OutcomeUnknown, ReceiverError, StoreFailed
-from ._connections import Connection, Session, Sessions
-from ._errors import NO_SAVEPOINT, READ_ONLY_TRANSACTION, code_of, driver_error, is_lost, may_be_done_again
-from ._joined import JoinedSession
-from ._opening import Opening
-from ._protocol import Requests
+from ._begin_block import BlockOpener
+from ._connections import Connection, MySQLSession, MySQLSessionPool
+from ._errors import NO_SAVEPOINT, READ_ONLY_TRANSACTION, code_of, driver_error, is_lost, is_retryable
+from ._orm_connection import JoinedSession
+from ._protocol import MySQLProtocol
 from ._settings import Settings
 
 IsolationLevel = Literal["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
 ISOLATION_LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 
 
-class Transactions:
+class TransactionRunner:
     """Runs the ``transaction()`` blocks of one receiver. Thread-safe."""
 
-    def __init__(self, sessions: Sessions, settings: Settings, requests: Requests) -> None:
+    def __init__(self, sessions: MySQLSessionPool, settings: Settings, requests: MySQLProtocol) -> None:
         self._sessions = sessions
         self._settings = settings
         self._requests = requests
@@ -35,11 +35,11 @@ class Transactions:
     def run(
         self, requests: Sequence[BlockRequest], isolation: IsolationLevel, joined: Joined | None = None
     ) -> Iterator[Connection]:
-        block, resources = Block(requests), [request.resource for request in requests]
+        block, resources = TransactionBlock(requests), [request.resource for request in requests]
         borrowed = self._join(joined) if joined else self._sessions.borrow(resources, for_users=True)
         with borrowed as session:
-            opening = Opening(session, self._settings, self._requests.cache, block, isolation)
-            marks = self._requests.repeat(block.resource, opening.run)
+            opener = BlockOpener(session, self._settings, self._requests.cache, block, isolation)
+            marks = self._requests.retry(block.resource, opener.run)
             opened = OpenBlock(resources, session.connection)
             try:
                 with opened, warning_of_orm_writes(block.resource), session.watch.watching(session.connection):
@@ -64,12 +64,12 @@ class Transactions:
         return self._settings.database[1:-1].replace("``", "`").replace("%%", "%")
 
     @contextlib.contextmanager
-    def _join(self, joined: Joined) -> Iterator[Session]:
+    def _join(self, joined: Joined) -> Iterator[MySQLSession]:
         self.database()  # may connect, so call it before the slot, inside which it would bypass the limit
         with self._sessions.limit.slot(counted=False), contextlib.closing(JoinedSession(joined, self._settings)) as one:
             yield one
 
-    def _close(self, session: Session, block: Block) -> None:
+    def _close(self, session: MySQLSession, block: TransactionBlock) -> None:
         """Commit the block. Raises a PyMySQL error if a conflict rolled the transaction back.
 
         COMMIT has its own round trip. Otherwise a lost response would be indistinguishable from a lost request after a
@@ -78,18 +78,18 @@ class Transactions:
         self._release(session, block)
         try:
             session.commit()
-        except Lost as error:
-            self._decide(session, block, error, committing=True)
+        except ConnectionLost as error:
+            self._resolve(session, block, error, committing=True)
 
-    def _release(self, session: Session, block: Block) -> None:
+    def _release(self, session: MySQLSession, block: TransactionBlock) -> None:
         """Release the savepoint and named locks. If the transaction has already ended, raise its outcome."""
         try:
             if _has_ended(session):
-                self._decide(session, block, None)
-        except Lost as error:
-            self._decide(session, block, error)
+                self._resolve(session, block, None)
+        except ConnectionLost as error:
+            self._resolve(session, block, error)
 
-    def _explain(self, session: Session, block: Block, error: Exception) -> None:
+    def _explain(self, session: MySQLSession, block: TransactionBlock, error: Exception) -> None:
         """Raise a more specific error than ``error``, the exception from the user's block, if there is one: the
         block had ended its own transaction, or the holder was replaced after a stall or through another Galera node. If
         ``error`` is unrelated to that outcome, add a note to it instead.
@@ -97,25 +97,27 @@ class Transactions:
         cause = driver_error(error)
         code = 0 if cause is None else code_of(cause)
         if code == READ_ONLY_TRANSACTION:
-            self._decide(session, block, None)
+            self._resolve(session, block, None)
         elif code == NO_SAVEPOINT:  # the user's savepoint may have vanished with the transaction
             self._release(session, block)
-        elif cause is not None and may_be_done_again(cause):
+        elif cause is not None and is_retryable(cause):
             with contextlib.suppress(StoreFailed, OutcomeUnknown):  # less informative than the original error
-                self._decide(session, block, Lost(cause))
+                self._resolve(session, block, ConnectionLost(cause))
         elif cause is not None and is_lost(session.connection, cause):
             try:
-                self._decide(session, block, Lost(cause))
+                self._resolve(session, block, ConnectionLost(cause))
             except (StoreFailed, OutcomeUnknown) as outcome:  # no rejection explains the disconnect
                 if isinstance(outcome, OutcomeUnknown) and session.watch.may_have_committed:
                     raise
                 error.add_note(str(outcome))
         else:
-            with contextlib.suppress(Lost, pymysql.Error), noting(error):
+            with contextlib.suppress(ConnectionLost, pymysql.Error), annotate_outcome(error):
                 if _has_ended(session):
-                    self._decide(session, block, None)
+                    self._resolve(session, block, None)
 
-    def _decide(self, session: Session, block: Block, lost: Lost | None, *, committing: bool = False) -> None:
+    def _resolve(
+        self, session: MySQLSession, block: TransactionBlock, lost: ConnectionLost | None, *, committing: bool = False
+    ) -> None:
         """Return if the receiver's COMMIT succeeded. Otherwise raise the error that describes the outcome.
 
         ``committing`` means that COMMIT was sent. Before that, only the user's SQL can have committed, which
@@ -123,16 +125,16 @@ class Transactions:
         """
         session.close()  # the user's SQL may have begun another transaction
         try:
-            found, floors = self._requests.repeat(block.resource, lambda: self._requests.settled(block))
-        except (Lost, ReceiverError) as error:
+            found, floors = self._requests.retry(block.resource, lambda: self._requests.read_outcome(block))
+        except (ConnectionLost, ReceiverError) as error:
             raise block.unknown(f"the connection was lost, and checking the outcome failed: {error}") from error
         aborted = lost is not None and not (committing or session.watch.may_have_committed)
-        if session.is_elsewhere and not (aborted or block.shows_in(found)):
+        if session.is_on_other_server and not (aborted or block.recorded_in(found)):
             raise block.unknown("the transaction has ended, and the session and the receiver use different servers")
-        block.decide(found, floors, lost, by_hand=not committing, aborted=aborted)
+        block.resolve(found, floors, lost, by_user=not committing, aborted=aborted)
 
 
-def _has_ended(session: Session) -> bool:
+def _has_ended(session: MySQLSession) -> bool:
     """Return whether the user's SQL has ended the transaction, which removes the savepoint. Raises `ConnectionLost`.
 
     If it has not, the row locks suffice from here on, and the named locks are released.

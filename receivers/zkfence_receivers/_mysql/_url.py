@@ -16,12 +16,12 @@ from .._shared._settings_text import boolean, variable
 from ._connections import Connect, Connection
 
 _SCHEMES: Final = re.compile(r"(mysql|mariadb)(\+\w+)?://")
-_SWITCHES: Final = ("ssl_disabled", "ssl_verify_cert", "ssl_verify_identity")
-_OPTIONS: Final = ("charset", "ssl_ca", "ssl_cert", "ssl_key", "unix_socket", *_SWITCHES)
+_BOOLEAN_OPTIONS: Final = ("ssl_disabled", "ssl_verify_cert", "ssl_verify_identity")
+_OPTIONS: Final = ("charset", "ssl_ca", "ssl_cert", "ssl_key", "unix_socket", *_BOOLEAN_OPTIONS)
 _PORT: Final = 3306
 # Detect an unreachable server within 20 to 25 seconds. By default, the kernel retransmits for 15 minutes and waits two
 # hours for a response.
-_DEADLINES: Final = {"TCP_USER_TIMEOUT": 20_000, "TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
+_TCP_TIMEOUTS: Final = {"TCP_USER_TIMEOUT": 20_000, "TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 
 
 def connecting_to(url: str) -> Connect:
@@ -52,15 +52,15 @@ def _options(url: str) -> dict[str, Any]:
             "invalid MySQL or MariaDB URL: use mysql://user@host/database, and encode @, :, /, ? and # in the "
             "password as %40, %3A, %2F, %3F and %23"
         )
-    further = dict(parse_qsl(parts.query, keep_blank_values=True))
-    if unknown := sorted(further.keys() - set(_OPTIONS)):
+    extra = dict(parse_qsl(parts.query, keep_blank_values=True))
+    if unknown := sorted(extra.keys() - set(_OPTIONS)):
         raise ValueError(
             f"unknown URL option {', '.join(unknown)}; the connection options are {', '.join(_OPTIONS)}. For others, "
             "pass a connection factory: MySQLReceiver(lambda: pymysql.connect(…))"
         )
     return {
-        **further,
-        **{name: boolean(further[name], name) for name in _SWITCHES if name in further},
+        **extra,
+        **{name: boolean(extra[name], name) for name in _BOOLEAN_OPTIONS if name in extra},
         "host": parts.hostname or "localhost",
         "port": port or _PORT,
         "user": unquote(parts.username or "") or None,
@@ -76,7 +76,7 @@ def _socket(host: str, port: int) -> socket.socket:
         raise pymysql.OperationalError(2003, f"Can't connect to MySQL server on {host!r} ({error})") from error
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name, value in _DEADLINES.items():
+    for name, value in _TCP_TIMEOUTS.items():
         if hasattr(socket, name):  # macOS lacks some
             connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
     return connection

@@ -4,12 +4,12 @@
 - ``_protocol``: executes one request, without I/O.
 - ``_steps``: the operations that the protocol requests from a connection.
 - ``_connections``, ``_connections_async``: run those steps; pooling, reconnects and forks.
-- ``_lock``: locks the mark's row and terminates stalled transactions.
+- ``_row_lock``: locks the mark's row and terminates stalled transactions.
 - ``_transaction``: ``transaction()`` blocks with the user's SQL.
-- ``_joined``, ``_joined_async``: those blocks on a SQLAlchemy or Django connection.
+- ``_orm_connection``, ``_orm_connection_async``: run a block on a SQLAlchemy or Django connection.
 - ``_schema``: tables and SQL statements.
 - ``_routines``: ``fence()`` and the other functions that run in the server.
-- ``_triggers``: protected tables.
+- ``_protected_tables``: creates, removes and lists the triggers of protected tables.
 - ``_floors``, ``_retirement``: the triggers that enforce floors, and the retirement of marks.
 - ``_settings``: timeouts and durability checks.
 - ``_errors``: translates psycopg errors.

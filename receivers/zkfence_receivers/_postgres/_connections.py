@@ -19,7 +19,7 @@ from psycopg_pool import ConnectionPool
 from .._fork import tell_of_forks
 from .._shared._secrets import Renewable
 from .._sql._connection_limit import DEFAULT_LIMIT, ConnectionLimit
-from .._sql._lost_responses import Lost, Unreachable
+from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._url_drivers import without_driver
 from ..words import StoreBusy, StoreFailed
 from ._steps import (
@@ -33,35 +33,35 @@ from ._steps import (
     Send,
     Step,
     Steps,
-    beginning,
+    begin_mode,
     check_alive,
     is_lost,
 )
 
 T = TypeVar("T")
-Given: TypeAlias = "ConnectionPool[Any] | Connection | str"
+DatabaseArg: TypeAlias = "ConnectionPool[Any] | Connection | str"
 
 PREPARE_AFTER: Final = 5  # psycopg's default
 # Prepared statements stay disabled until `has_own_session` has ruled out a transaction pooler.
 _OWN_OPTIONS: Final[dict[str, Any]] = {"autocommit": True, "prepare_threshold": None}
 # Detect an unreachable server within 20 to 25 seconds. By default, the kernel retransmits for 15 minutes and waits two
 # hours for a response.
-_DEADLINES: Final[dict[str, Any]] = {
+_TCP_TIMEOUTS: Final[dict[str, Any]] = {
     "tcp_user_timeout": 20_000,
     "keepalives_idle": 10,
     "keepalives_interval": 5,
     "keepalives_count": 3,
 }
-WHO_ANSWERS: Final = "SELECT pg_backend_pid()"
-IN_A_BLOCK: Final = (
+BACKEND_PID: Final = "SELECT pg_backend_pid()"
+CONNECTION_IN_USE: Final = (
     "the receiver has one connection, and a transaction() in this thread or task is using it. Use the block's "
     "connection, make the call after the block, or give the receiver a pool. Nothing was changed"
 )
 # Connections inherited through fork, which the child must not use. The references prevent psycopg's ResourceWarning.
-LEFT_TO_PARENT: Final[list[Connection | AsyncConnection]] = []
+INHERITED: Final[list[Connection | AsyncConnection]] = []
 
 
-class Connections(ABC):
+class ConnectionSource(ABC):
     """A thread-safe source of connections, each used by one thread at a time. Raises psycopg errors."""
 
     borrowed = True  # the user owns the connections, so autocommit must be restored
@@ -74,7 +74,7 @@ class Connections(ABC):
         """Return a replacement for a lost connection, avoiding idle ones that may have failed too."""
 
     @abstractmethod
-    def give(self, connection: Connection) -> None:
+    def release(self, connection: Connection) -> None:
         """Return a connection to the source. It may be broken, but must not be in a transaction."""
 
     def prepare(self, connection: Connection) -> bool | None:
@@ -87,7 +87,7 @@ class Connections(ABC):
         """Close the connections that the receiver opened. The user's connections stay open."""
 
 
-class PooledConnections(Connections):
+class PooledConnections(ConnectionSource):
     """Connections from the user's pool."""
 
     def __init__(self, pool: ConnectionPool[Any]) -> None:
@@ -108,14 +108,14 @@ class PooledConnections(Connections):
         self._pool.check()
         return self.take()
 
-    def give(self, connection: Connection) -> None:
+    def release(self, connection: Connection) -> None:
         self._pool.putconn(connection)
 
     def prepare(self, connection: Connection) -> bool | None:
         return None if self._own_session.get(connection) else False
 
 
-class OwnConnections(Connections):
+class OwnConnections(ConnectionSource):
     """Opens connections on demand, and keeps up to ``limit`` for reuse. The receiver limits how many are in use."""
 
     borrowed = False
@@ -129,7 +129,7 @@ class OwnConnections(Connections):
         tell_of_forks(self)
 
     def leave_to_parent(self) -> None:
-        LEFT_TO_PARENT.extend(self._idle)
+        INHERITED.extend(self._idle)
         self._idle, self._lock = [], threading.Lock()
 
     def take(self) -> Connection:
@@ -151,7 +151,7 @@ class OwnConnections(Connections):
         self._close_idle()
         return self.take()
 
-    def give(self, connection: Connection) -> None:
+    def release(self, connection: Connection) -> None:
         with self._lock:
             if not connection.closed and not self._closed and len(self._idle) < self._limit:
                 self._idle.append(connection)
@@ -172,7 +172,7 @@ class OwnConnections(Connections):
             connection.close()
 
 
-class SingleConnection(Connections):
+class SingleConnection(ConnectionSource):
     """A single connection supplied by the user. A lock serializes its use across threads and receivers."""
 
     def __init__(self, connection: Connection) -> None:
@@ -183,7 +183,7 @@ class SingleConnection(Connections):
     def take(self) -> Connection:
         me = threading.get_ident()
         if self._owner == me:
-            raise StoreBusy("", IN_A_BLOCK)
+            raise StoreBusy("", CONNECTION_IN_USE)
         self._lock.acquire()
         try:
             check_idle(self._connection.closed, self._connection.pgconn.transaction_status)
@@ -198,7 +198,7 @@ class SingleConnection(Connections):
         info = self._connection.info
         return psycopg.connect(**own_options(info.dsn), password=info.password or None)
 
-    def give(self, connection: Connection) -> None:
+    def release(self, connection: Connection) -> None:
         if connection is not self._connection:
             connection.close()
             return
@@ -207,27 +207,27 @@ class SingleConnection(Connections):
 
 
 _single: Final[WeakValueDictionary[int, SingleConnection]] = WeakValueDictionary()  # keyed by id(connection)
-_making: Final = threading.Lock()
+_single_lock: Final = threading.Lock()
 
 
-def connections_of(given: Given | Renewable[str], limit: int) -> Connections:
+def connections_of(database: DatabaseArg | Renewable[str], limit: int) -> ConnectionSource:
     """Return the connection source for a receiver's ``database`` argument. Raises TypeError or ValueError."""
-    if isinstance(given, ConnectionPool):
-        return PooledConnections(given)
-    if isinstance(given, psycopg.Connection):
-        with _making:
-            return _single.setdefault(id(given), SingleConnection(given))
-    if isinstance(given, str | Renewable):  # Renewable: a store URL with password_file
-        conninfo: Callable[[], str] = given if isinstance(given, Renewable) else lambda: given
+    if isinstance(database, ConnectionPool):
+        return PooledConnections(database)
+    if isinstance(database, psycopg.Connection):
+        with _single_lock:
+            return _single.setdefault(id(database), SingleConnection(database))
+    if isinstance(database, str | Renewable):  # Renewable: a store URL with password_file
+        conninfo: Callable[[], str] = database if isinstance(database, Renewable) else lambda: database
         check_conninfo(conninfo())
         return OwnConnections(conninfo, limit)
-    kind = f"{type(given).__module__}.{type(given).__qualname__}"
+    kind = f"{type(database).__module__}.{type(database).__qualname__}"
     raise TypeError(f"expected a psycopg_pool.ConnectionPool, a psycopg.Connection or a conninfo string, got {kind}")
 
 
-def limit_of(given: object, max_connections: int | None, timeout: float) -> ConnectionLimit:
+def limit_of(database: object, max_connections: int | None, timeout: float) -> ConnectionLimit:
     """Return the connection limit, which is enforced only for connections that the receiver opens."""
-    if isinstance(given, str | Renewable):
+    if isinstance(database, str | Renewable):
         return ConnectionLimit(DEFAULT_LIMIT if max_connections is None else max_connections, timeout)
     if max_connections is not None:
         raise ValueError("max_connections requires a connection string; limit your own pool with its max_size")
@@ -253,7 +253,7 @@ def check_conninfo(conninfo: str) -> str:
 
 def own_options(conninfo: str) -> dict[str, Any]:
     """Return the options for a connection that the receiver opens. ``conninfo`` can override the TCP timeouts."""
-    return {**_DEADLINES, **conninfo_to_dict(without_driver(conninfo)), **_OWN_OPTIONS}
+    return {**_TCP_TIMEOUTS, **conninfo_to_dict(without_driver(conninfo)), **_OWN_OPTIONS}
 
 
 def may_prepare(connection: Connection | AsyncConnection) -> bool:
@@ -269,10 +269,10 @@ def has_own_session(connection: Connection) -> bool:
     Behind a pooler, a prepared statement could run in another session, or resolve to another client's statement.
     """
     try:
-        cursor = psycopg.Cursor(connection, row_factory=tuple_row).execute(WHO_ANSWERS, prepare=False)
-        answered = cursor.fetchone()
+        cursor = psycopg.Cursor(connection, row_factory=tuple_row).execute(BACKEND_PID, prepare=False)
+        pid_row = cursor.fetchone()
         connection.commit()
-        return answered == (connection.info.backend_pid,)
+        return pid_row == (connection.info.backend_pid,)
     except psycopg.Error:  # the next step reports the error
         return False
 
@@ -291,7 +291,7 @@ def check_idle(closed: bool, status: int) -> None:
 class BorrowedConnection:
     """A connection for one request, taken lazily on the first step. `finish` restores and releases it."""
 
-    def __init__(self, connections: Connections) -> None:
+    def __init__(self, connections: ConnectionSource) -> None:
         self._connections = connections
         self._connection: Connection | None = None
         self._autocommit = False
@@ -299,14 +299,14 @@ class BorrowedConnection:
     def get(self) -> Connection:
         return self._connection or self._take(self._connections.take)
 
-    def carry_out(self, step: Step) -> list[Result]:
+    def execute(self, step: Step) -> list[Result]:
         """Execute a step. Raises `ConnectionLost`, `Unreachable`, or a psycopg error if the server rejects it."""
         if isinstance(step, Reconnect):
             self.finish()
             self._take(self._connections.renew)
             return []
         connection = self.get()
-        with raising_lost(connection):
+        with detect_disconnect(connection):
             match step:
                 case Rollback():
                     connection.rollback()
@@ -314,14 +314,14 @@ class BorrowedConnection:
                 case Commit():
                     return send(connection, step.send())
                 case Send():
-                    if step.alone:
+                    if step.autocommit:
                         check_alive(connection)
-                    if connection.autocommit != step.alone:
-                        connection.autocommit = step.alone
+                    if connection.autocommit != step.autocommit:
+                        connection.autocommit = step.autocommit
                     prepare = self._connections.prepare(connection)
                     if step.isolation is None:
                         return send(connection, step, prepare)
-                    with beginning(connection, f"ISOLATION LEVEL {step.isolation}, READ WRITE"):
+                    with begin_mode(connection, f"ISOLATION LEVEL {step.isolation}, READ WRITE"):
                         return send(connection, step, prepare)
 
     def finish(self) -> None:
@@ -340,7 +340,7 @@ class BorrowedConnection:
         finally:
             if connection.pgconn.transaction_status != TransactionStatus.IDLE:
                 connection.close()
-            self._connections.give(connection)
+            self._connections.release(connection)
 
     def __del__(self) -> None:
         """Release the connection if a signal handler raised at the start of `finish`."""
@@ -356,14 +356,14 @@ class BorrowedConnection:
         return connection
 
 
-def drive(steps: Steps[T], carry_out: Callable[[Step], list[Result]]) -> T:
+def drive(steps: Steps[T], execute: Callable[[Step], list[Result]]) -> T:
     """Run a protocol generator to completion, passing each step to ``execute``."""
     try:
         step = next(steps)
         while True:
             try:
-                results = carry_out(step)
-            except (psycopg.Error, Lost, Unreachable) as error:
+                results = execute(step)
+            except (psycopg.Error, ConnectionLost, Unreachable) as error:
                 step = steps.throw(error)
             else:
                 step = steps.send(results)
@@ -373,7 +373,7 @@ def drive(steps: Steps[T], carry_out: Callable[[Step], list[Result]]) -> T:
 
 
 @contextlib.contextmanager
-def raising_lost(connection: Connection | AsyncConnection) -> Generator[None, None, None]:
+def detect_disconnect(connection: Connection | AsyncConnection) -> Generator[None, None, None]:
     """Raise `ConnectionLost` if the connection breaks, or if the synchronous standby does not confirm a commit."""
     unconfirmed = []
 
@@ -387,20 +387,20 @@ def raising_lost(connection: Connection | AsyncConnection) -> Generator[None, No
         yield
     except psycopg.Error as error:
         if is_lost(connection):
-            raise Lost(error) from error
+            raise ConnectionLost(error) from error
         raise
     finally:
         connection.remove_notice_handler(on_notice)
     if unconfirmed:
-        raise Lost(psycopg.OperationalError(unconfirmed[0]))
+        raise ConnectionLost(psycopg.OperationalError(unconfirmed[0]))
 
 
 def send(connection: Connection, step: Send, prepare: bool | None = False) -> list[Result]:
     """Execute the statements, in one round trip if libpq supports pipelines. psycopg sends BEGIN when needed."""
     statements = (*step.statements, COMMIT) if step.commit else step.statements
-    together = len(statements) > 1 and psycopg.Pipeline.is_supported()
+    pipelined = len(statements) > 1 and psycopg.Pipeline.is_supported()
     cursors = []
-    with connection.pipeline() if together else contextlib.nullcontext():
+    with connection.pipeline() if pipelined else contextlib.nullcontext():
         for statement in statements:
             cursor = psycopg.Cursor(connection, row_factory=tuple_row)
             binary = statement.parameters is not None  # a query without parameters may contain several commands

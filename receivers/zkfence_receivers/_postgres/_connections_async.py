@@ -16,19 +16,19 @@ from psycopg_pool import AsyncConnectionPool
 
 from .._fork import tell_of_forks
 from .._shared._secrets import Renewable
-from .._sql._lost_responses import Lost, Unreachable
+from .._sql._lost_responses import ConnectionLost, Unreachable
 from ..words import StoreBusy
 from ._connections import (
-    IN_A_BLOCK,
-    LEFT_TO_PARENT,
+    BACKEND_PID,
+    CONNECTION_IN_USE,
+    INHERITED,
     PREPARE_AFTER,
-    WHO_ANSWERS,
     check_committed,
     check_conninfo,
     check_idle,
+    detect_disconnect,
     may_prepare,
     own_options,
-    raising_lost,
 )
 from ._steps import (
     COMMIT,
@@ -41,16 +41,16 @@ from ._steps import (
     Statement,
     Step,
     Steps,
-    beginning,
+    begin_mode,
     check_alive,
 )
 
 T = TypeVar("T")
-Given: TypeAlias = "AsyncConnectionPool[Any] | AsyncConnection | str"
+DatabaseArg: TypeAlias = "AsyncConnectionPool[Any] | AsyncConnection | str"
 Cursor: TypeAlias = "psycopg.AsyncCursor[tuple[Any, ...]]"
 
 
-class Connections(ABC):
+class ConnectionSource(ABC):
     """A source of connections, each used by one task at a time. Raises psycopg errors."""
 
     borrowed = True  # the user owns the connections, so autocommit must be restored
@@ -63,7 +63,7 @@ class Connections(ABC):
         """Return a replacement for a lost connection, avoiding idle ones that may have failed too."""
 
     @abstractmethod
-    async def give(self, connection: AsyncConnection) -> None:
+    async def release(self, connection: AsyncConnection) -> None:
         """Return a connection to the source. It may be broken, but must not be in a transaction."""
 
     def prepare(self, connection: AsyncConnection) -> bool | None:
@@ -74,7 +74,7 @@ class Connections(ABC):
         """Close the connections that the receiver opened. The user's connections stay open."""
 
 
-class PooledConnections(Connections):
+class PooledConnections(ConnectionSource):
     """Connections from the user's pool."""
 
     def __init__(self, pool: AsyncConnectionPool[Any]) -> None:
@@ -95,14 +95,14 @@ class PooledConnections(Connections):
         await self._pool.check()
         return await self.take()
 
-    async def give(self, connection: AsyncConnection) -> None:
+    async def release(self, connection: AsyncConnection) -> None:
         await self._pool.putconn(connection)
 
     def prepare(self, connection: AsyncConnection) -> bool | None:
         return None if self._own_session.get(connection) else False
 
 
-class OwnConnections(Connections):
+class OwnConnections(ConnectionSource):
     """Opens connections on demand, and keeps up to ``limit`` for reuse. The receiver limits how many are in use."""
 
     borrowed = False
@@ -115,7 +115,7 @@ class OwnConnections(Connections):
         tell_of_forks(self)
 
     def leave_to_parent(self) -> None:
-        LEFT_TO_PARENT.extend(self._idle)
+        INHERITED.extend(self._idle)
         self._idle = []
 
     async def take(self) -> AsyncConnection:
@@ -136,7 +136,7 @@ class OwnConnections(Connections):
         await self._close_idle()
         return await self.take()
 
-    async def give(self, connection: AsyncConnection) -> None:
+    async def release(self, connection: AsyncConnection) -> None:
         if not connection.closed and not self._closed and len(self._idle) < self._limit:
             self._idle.append(connection)
             return
@@ -155,7 +155,7 @@ class OwnConnections(Connections):
             await connection.close()
 
 
-class SingleConnection(Connections):
+class SingleConnection(ConnectionSource):
     """A single connection supplied by the user. A lock serializes its use across tasks and receivers."""
 
     def __init__(self, connection: AsyncConnection) -> None:
@@ -166,7 +166,7 @@ class SingleConnection(Connections):
     async def take(self) -> AsyncConnection:
         me = asyncio.current_task()
         if self._owner is not None and self._owner is me:
-            raise StoreBusy("", IN_A_BLOCK)
+            raise StoreBusy("", CONNECTION_IN_USE)
         await self._lock.acquire()
         try:
             check_idle(self._connection.closed, self._connection.pgconn.transaction_status)
@@ -181,7 +181,7 @@ class SingleConnection(Connections):
         info = self._connection.info
         return await psycopg.AsyncConnection.connect(**own_options(info.dsn), password=info.password or None)
 
-    async def give(self, connection: AsyncConnection) -> None:
+    async def release(self, connection: AsyncConnection) -> None:
         if connection is not self._connection:
             await connection.close()
             return
@@ -192,17 +192,17 @@ class SingleConnection(Connections):
 _single: Final[WeakValueDictionary[int, SingleConnection]] = WeakValueDictionary()  # keyed by id(connection)
 
 
-def connections_of(given: Given | Renewable[str], limit: int) -> Connections:
+def connections_of(database: DatabaseArg | Renewable[str], limit: int) -> ConnectionSource:
     """Return the connection source for a receiver's ``database`` argument. Raises TypeError or ValueError."""
-    if isinstance(given, AsyncConnectionPool):
-        return PooledConnections(given)
-    if isinstance(given, psycopg.AsyncConnection):
-        return _single.setdefault(id(given), SingleConnection(given))
-    if isinstance(given, str | Renewable):  # Renewable: a store URL with password_file
-        conninfo: Callable[[], str] = given if isinstance(given, Renewable) else lambda: given
+    if isinstance(database, AsyncConnectionPool):
+        return PooledConnections(database)
+    if isinstance(database, psycopg.AsyncConnection):
+        return _single.setdefault(id(database), SingleConnection(database))
+    if isinstance(database, str | Renewable):  # Renewable: a store URL with password_file
+        conninfo: Callable[[], str] = database if isinstance(database, Renewable) else lambda: database
         check_conninfo(conninfo())
         return OwnConnections(conninfo, limit)
-    kind = f"{type(given).__module__}.{type(given).__qualname__}"
+    kind = f"{type(database).__module__}.{type(database).__qualname__}"
     raise TypeError(
         f"expected a psycopg_pool.AsyncConnectionPool, a psycopg.AsyncConnection or a conninfo string, got {kind}"
     )
@@ -211,10 +211,10 @@ def connections_of(given: Given | Renewable[str], limit: int) -> Connections:
 async def has_own_session(connection: AsyncConnection) -> bool:
     """Return whether the connection has a dedicated server process; see `_connections.has_own_session`."""
     try:
-        cursor = await psycopg.AsyncCursor(connection, row_factory=tuple_row).execute(WHO_ANSWERS, prepare=False)
-        answered = await cursor.fetchone()
+        cursor = await psycopg.AsyncCursor(connection, row_factory=tuple_row).execute(BACKEND_PID, prepare=False)
+        pid_row = await cursor.fetchone()
         await connection.commit()
-        return answered == (connection.info.backend_pid,)
+        return pid_row == (connection.info.backend_pid,)
     except psycopg.Error:  # the next step reports the error
         return False
 
@@ -222,7 +222,7 @@ async def has_own_session(connection: AsyncConnection) -> bool:
 class BorrowedConnection:
     """A connection for one request, taken lazily on the first step. `finish` restores and releases it."""
 
-    def __init__(self, connections: Connections) -> None:
+    def __init__(self, connections: ConnectionSource) -> None:
         self._connections = connections
         self._connection: AsyncConnection | None = None
         self._autocommit = False
@@ -230,14 +230,14 @@ class BorrowedConnection:
     async def get(self) -> AsyncConnection:
         return self._connection or await self._take(self._connections.take)
 
-    async def carry_out(self, step: Step) -> list[Result]:
+    async def execute(self, step: Step) -> list[Result]:
         """Execute a step. Raises `ConnectionLost`, `Unreachable`, or a psycopg error if the server rejects it."""
         if isinstance(step, Reconnect):
             await self.finish()
             await self._take(self._connections.renew)
             return []
         connection = await self.get()
-        with raising_lost(connection):
+        with detect_disconnect(connection):
             match step:
                 case Rollback():
                     await connection.rollback()
@@ -245,23 +245,23 @@ class BorrowedConnection:
                 case Commit():
                     return await send(connection, step.send())
                 case Send():
-                    if step.alone:
+                    if step.autocommit:
                         check_alive(connection)
-                    if connection.autocommit != step.alone:
-                        await connection.set_autocommit(step.alone)
+                    if connection.autocommit != step.autocommit:
+                        await connection.set_autocommit(step.autocommit)
                     prepare = self._connections.prepare(connection)
                     if step.isolation is None:
                         return await send(connection, step, prepare)
-                    with beginning(connection, f"ISOLATION LEVEL {step.isolation}, READ WRITE"):
+                    with begin_mode(connection, f"ISOLATION LEVEL {step.isolation}, READ WRITE"):
                         return await send(connection, step, prepare)
 
     async def finish(self) -> None:
         """Roll back any open transaction and release the connection, even if the task is cancelled."""
         connection, self._connection = self._connection, None
         if connection is not None:
-            await to_its_end(self._give_back(connection))
+            await run_to_completion(self._release(connection))
 
-    async def _give_back(self, connection: AsyncConnection) -> None:
+    async def _release(self, connection: AsyncConnection) -> None:
         try:
             with contextlib.suppress(psycopg.Error):  # a broken connection is discarded on release
                 if connection.pgconn.pipeline_status != PipelineStatus.OFF:
@@ -273,7 +273,7 @@ class BorrowedConnection:
         finally:
             if connection.pgconn.transaction_status != TransactionStatus.IDLE:
                 await connection.close()
-            await self._connections.give(connection)
+            await self._connections.release(connection)
 
     async def _take(self, take: Callable[[], Awaitable[AsyncConnection]]) -> AsyncConnection:
         try:
@@ -284,14 +284,14 @@ class BorrowedConnection:
         return connection
 
 
-async def drive(steps: Steps[T], carry_out: Callable[[Step], Awaitable[list[Result]]]) -> T:
+async def drive(steps: Steps[T], execute: Callable[[Step], Awaitable[list[Result]]]) -> T:
     """Run a protocol generator to completion, passing each step to ``execute``."""
     try:
         step = next(steps)
         while True:
             try:
-                results = await carry_out(step)
-            except (psycopg.Error, Lost, Unreachable) as error:
+                results = await execute(step)
+            except (psycopg.Error, ConnectionLost, Unreachable) as error:
                 step = steps.throw(error)
             else:
                 step = steps.send(results)
@@ -305,7 +305,7 @@ async def send(connection: AsyncConnection, step: Send, prepare: bool | None = F
     statements = (*step.statements, COMMIT) if step.commit else step.statements
     if len(statements) > 1 and psycopg.AsyncPipeline.is_supported():
         # Cancellation would leave the connection in pipeline mode, with unread responses.
-        cursors = await to_its_end(_pipelined(connection, statements, prepare), connection.cancel_safe)
+        cursors = await run_to_completion(_pipelined(connection, statements, prepare), connection.cancel_safe)
     else:
         cursors = await _executed(connection, statements, prepare)
     return check_committed(step, [Result.of(cursor) for cursor in cursors])
@@ -330,18 +330,18 @@ async def _executed(
     return cursors
 
 
-async def to_its_end(work: Coroutine[Any, Any, T], hurry: Callable[[], Awaitable[None]] | None = None) -> T:
+async def run_to_completion(work: Coroutine[Any, Any, T], interrupt: Callable[[], Awaitable[None]] | None = None) -> T:
     """Await ``work``, deferring cancellation until it finishes. On cancellation, call ``interrupt`` to abort it."""
     running = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(running)
     except asyncio.CancelledError:
-        if hurry is not None and not running.done():
+        if interrupt is not None and not running.done():
             with contextlib.suppress(psycopg.Error, asyncio.CancelledError):
-                await hurry()
+                await interrupt()
         while not running.done():
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.wait([running])
-        if hurry is not None and not running.cancelled():
+        if interrupt is not None and not running.cancelled():
             running.exception()  # mark the error as retrieved; the cancellation takes precedence
         raise

@@ -7,7 +7,7 @@ from typing import Final
 import psycopg
 from psycopg import errors
 
-from .._sql._lost_responses import Lost, Unreachable, connection_lost, unreachable
+from .._sql._lost_responses import ConnectionLost, Unreachable, connection_lost, unreachable
 from ..words import ReceiverError, StoreBusy, StoreFailed, UnsafeStore
 
 _NOT_MIGRATED: Final = (
@@ -27,12 +27,12 @@ def busy(resource: str) -> StoreBusy:
     )
 
 
-def translate(resource: str, error: psycopg.Error | Lost | Unreachable) -> ReceiverError:
+def translate(resource: str, error: psycopg.Error | ConnectionLost | Unreachable) -> ReceiverError:
     """Return the receiver error for a failure that certainly changed nothing."""
     text = str(error).strip()
     if isinstance(error, Unreachable):
         return unreachable(resource, error)
-    if isinstance(error, Lost):
+    if isinstance(error, ConnectionLost):
         return connection_lost(resource, error)
     if isinstance(error, errors.LockNotAvailable | errors.QueryCanceled):
         return StoreBusy(

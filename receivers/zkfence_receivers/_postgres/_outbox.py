@@ -20,8 +20,8 @@ _ADD: Final = """
     RETURNING 1"""
 
 
-class Database:
-    words: Final = {
+class OutboxBackend:
+    fragments: Final = {
         "outbox": "{outbox}",
         "key": "o.key::text",
         "columns": "o.resource, o.body, o.tries::text, o.error, (o.due = 'infinity')::integer::text",
@@ -32,19 +32,19 @@ class Database:
         "later": "coalesce(now() + %s::float8 * interval '1 second', 'infinity')",
     }
     errors: Final = psycopg.Error
-    most_bytes: Final = None
+    max_bytes: Final = None
 
     def __init__(self, store: PostgresReceiver | AsyncReceiver, relay: str) -> None:
         self._store = store
         self._relay = relay
 
-    def is_connection(self, thing: object) -> bool:
-        return isinstance(thing, psycopg.Connection)
+    def is_connection(self, value: object) -> bool:
+        return isinstance(value, psycopg.Connection)
 
     def ask(self, statement: str, *parameters: str | bytes | None) -> list[Row]:
         assert isinstance(self._store, PostgresReceiver)
         protocol = self._store._protocol
-        return self._store._run(protocol.look(self._relay, protocol.tables.statement(statement, *parameters)))
+        return self._store._run(protocol.query(self._relay, protocol.tables.statement(statement, *parameters)))
 
     def execute(self, connection: Any, statement: str, *parameters: str | bytes | None) -> psycopg.Cursor[Any]:
         """Run a statement, bypassing the connection's cursor and row factories."""

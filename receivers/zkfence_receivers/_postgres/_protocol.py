@@ -8,23 +8,14 @@ import psycopg
 
 from .._mark_cache import MarkCache
 from .._receiver import ABSENT, EXISTED, Reply, Request, Reset
-from .._sql._lost_responses import Delivery, Lost, Unreachable
-from ..words import (
-    CLAIMS,
-    Action,
-    Mark,
-    ReceiverError,
-    StoreFailed,
-    Token,
-    Verdict,
-    with_reply,
-)
+from .._sql._lost_responses import ConnectionLost, RetryState, Unreachable
+from ..words import CLAIMS, Action, Mark, ReceiverError, StoreFailed, Token, Verdict, with_reply
 from ..words._admit import floor_of
 from ..words._stamp import is_numbered
 from ._errors import translate
-from ._lock import lock
+from ._row_lock import lock
 from ._schema import Tables, from_ascii, mark_of
-from ._settings import GOING_ON, LOOK, MOMENT, Settings
+from ._settings import BRIEF_WAIT, READ_SETTINGS, RESTORE_TIMEOUT_STATEMENT, Settings
 from ._steps import LostWhileIdle, Reconnect, Result, Row, Send, Statement, Steps
 
 MAX_VALUE: Final = 10**9  # bytes; PostgreSQL limits fields and messages to less than 2**30
@@ -32,7 +23,7 @@ _HAS_FLOORS: Final = "SELECT FROM pg_tables WHERE schemaname = {name} AND tablen
 _FLOORS: Final = "SELECT prefix, token::text FROM {floors} WHERE prefix <> ''"
 
 
-class Protocol:
+class PostgresProtocol:
     """A receiver's operations, as generators of steps that perform no I/O. Thread-safe."""
 
     def __init__(self, tables: Tables, settings: Settings) -> None:
@@ -43,48 +34,48 @@ class Protocol:
     def check(self) -> Steps[None]:
         """Check the server's durability settings."""
         try:
-            found = yield from self._ask(LOOK)
-        except (psycopg.Error, Lost, Unreachable) as error:
+            found = yield from self._fetch(READ_SETTINGS)
+        except (psycopg.Error, ConnectionLost, Unreachable) as error:
             raise translate("", error) from error
         self.settings.judge("", found.rows[0])
 
     def migrate(self) -> Steps[None]:
         """Create any missing tables and functions."""
         try:
-            yield Send((Statement(self.tables.migration().encode()),), alone=True)
-        except (psycopg.Error, Lost, Unreachable) as error:
+            yield Send((Statement(self.tables.migration().encode()),), autocommit=True)
+        except (psycopg.Error, ConnectionLost, Unreachable) as error:
             raise StoreFailed("", f"the migration failed, and nothing was changed: {error}") from error
 
     def mark(self, resource: str) -> Steps[Mark | None]:
-        rows = yield from self.look(resource, self.tables.mark(resource))
+        rows = yield from self.query(resource, self.tables.mark(resource))
         return mark_of(resource, rows[0]) if rows else None
 
     def floors(self) -> Steps[dict[str, Token]]:
         """Return the floors by prefix. A schema from an earlier release has no floors table."""
-        if not (yield from self.look("", self.tables.statement(_HAS_FLOORS))):
+        if not (yield from self.query("", self.tables.statement(_HAS_FLOORS))):
             return {}
-        rows = yield from self.look("", self.tables.statement(_FLOORS))
+        rows = yield from self.query("", self.tables.statement(_FLOORS))
         return {from_ascii((prefix or b"").decode()): Token(int(token or 0)) for prefix, token in rows}
 
     def size(self, resource: str) -> Steps[int | None]:
-        rows = yield from self.look(resource, self.tables.size(resource))
+        rows = yield from self.query(resource, self.tables.size(resource))
         return int(rows[0][0] or b"0") if rows else None
 
     def perform(self, request: Request) -> Steps[Reply]:
         if request.action is Action.READ:
-            [[*columns, data]] = yield from self.look(request.resource, self.tables.select(request.resource))
+            [[*columns, data]] = yield from self.query(request.resource, self.tables.select(request.resource))
             mark = None if columns[0] is None else mark_of(request.resource, columns)
             floors = (yield from self.floors()) if mark is None else {}
             request.judge(mark, data_present=data is not None, floor=floor_of(floors, request.stamp.lock))
             return Reply(data=data, existed=data is not None)
         request.check_fits(MAX_VALUE)
-        lost: Lost | None = None
+        lost: ConnectionLost | None = None
         try:
             if (yield from self._write_next(request)):
                 return Reply()
-        except Lost as error:
+        except ConnectionLost as error:
             lost = error
-        return (yield from self._in_full(request, lost))
+        return (yield from self._perform_with_retries(request, lost))
 
     def put_reset(self, reset: Reset) -> Steps[None]:
         resource, tables = reset.resource, self.tables
@@ -95,28 +86,28 @@ class Protocol:
             if locked.mark != reset.before:
                 raise changed
             changes = (tables.update(resource, reset.after), tables.record(resource, reset.to_json()))
-        except (psycopg.Error, Lost, Unreachable) as error:
+        except (psycopg.Error, ConnectionLost, Unreachable) as error:
             raise translate(resource, error) from error
         try:
             yield Send(changes, commit=True)
         except psycopg.Error as error:
             raise translate(resource, error) from error
-        except Lost as error:
-            yield from self._decide_reset(reset, error)
+        except ConnectionLost as error:
+            yield from self._resolve_reset(reset, error)
 
-    def look(self, resource: str, statement: Statement) -> Steps[list[Row]]:
+    def query(self, resource: str, statement: Statement) -> Steps[list[Row]]:
         try:
-            return (yield from self._ask(statement)).rows
-        except (psycopg.Error, Lost, Unreachable) as error:
+            return (yield from self._fetch(statement)).rows
+        except (psycopg.Error, ConnectionLost, Unreachable) as error:
             raise translate(resource, error) from error
 
-    def _ask(self, statement: Statement) -> Steps[Result]:
+    def _fetch(self, statement: Statement) -> Steps[Result]:
         """Run an idempotent statement in autocommit mode, and retry once if the connection is broken."""
         try:
-            [found] = yield Send((statement,), alone=True)
-        except Lost:
+            [found] = yield Send((statement,), autocommit=True)
+        except ConnectionLost:
             yield Reconnect()
-            [found] = yield Send((statement,), alone=True)
+            [found] = yield Send((statement,), autocommit=True)
         return found
 
     def _write_next(self, request: Request) -> Steps[bool]:
@@ -130,15 +121,10 @@ class Protocol:
             return False
         resource, (known, mark) = request.resource, expected
         statement = self.tables.write_next(
-            resource,
-            known,
-            mark,
-            request.payload,
-            lock_timeout=MOMENT,
-            verify=self.settings.verify,
+            resource, known, mark, request.payload, lock_timeout=BRIEF_WAIT, verify=self.settings.verify
         )
         try:
-            [result] = yield Send((statement,), alone=True)
+            [result] = yield Send((statement,), autocommit=True)
         except Unreachable as error:
             raise translate(resource, error) from error
         except LostWhileIdle:
@@ -150,19 +136,19 @@ class Protocol:
         self.cache.put(resource, mark)
         return True
 
-    def _in_full(self, request: Request, lost: Lost | None) -> Steps[Reply]:
+    def _perform_with_retries(self, request: Request, lost: ConnectionLost | None) -> Steps[Reply]:
         """Run the slow path, retrying after lost responses. ``lost`` is the failure of the fast path, if any."""
         self.cache.forget(request.resource)
-        delivery = Delivery(request, lost)
+        retries = RetryState(request, lost)
         while True:
             try:
-                if delivery.lost is not None:
+                if retries.lost is not None:
                     yield Reconnect()
-                return (yield from self._judged(request))
-            except (Lost, Unreachable, ReceiverError) as error:
-                delivery.failed(error)
+                return (yield from self._perform_locked(request))
+            except (ConnectionLost, Unreachable, ReceiverError) as error:
+                retries.failed(error)
 
-    def _judged(self, request: Request) -> Steps[Reply]:
+    def _perform_locked(self, request: Request) -> Steps[Reply]:
         """Apply a request under the mark's row lock. Raises `ConnectionLost` only if COMMIT got no response."""
         resource, tables = request.resource, self.tables
         try:
@@ -176,13 +162,13 @@ class Protocol:
             duplicate = decision.verdict is Verdict.DUPLICATE
             existed = duplicate and mark.reply == EXISTED
             if request.action is Action.DELETE and not duplicate:
-                _, deleted = yield Send((GOING_ON, tables.delete(resource)))
+                _, deleted = yield Send((RESTORE_TIMEOUT_STATEMENT, tables.delete(resource)))
                 existed = deleted.tag != "DELETE 0"
                 mark = with_reply(mark, request.stamp, EXISTED if existed else ABSENT)
             changes = [] if mark == locked.mark else [tables.update(resource, mark)]
             if request.action is Action.WRITE and not duplicate:
                 changes = [tables.update(resource, mark), tables.put(resource, request.payload)]
-        except (psycopg.Error, Lost, Unreachable) as error:
+        except (psycopg.Error, ConnectionLost, Unreachable) as error:
             raise translate(resource, error) from error
         try:
             # Commit even a duplicate. The row lock is logged, so this waits until the original is replicated too.
@@ -193,13 +179,13 @@ class Protocol:
             self.cache.put(resource, mark)
         return Reply(existed=existed, duplicate=duplicate)
 
-    def _decide_reset(self, reset: Reset, lost: Lost) -> Steps[None]:
+    def _resolve_reset(self, reset: Reset, lost: ConnectionLost) -> Steps[None]:
         resource = reset.resource
         try:
             yield Reconnect()
             [locked] = yield from lock(self.tables, self.settings, {resource: None}, "READ COMMITTED")
             recorded, _ = yield Send((self.tables.recorded(resource, reset.to_json()),), commit=True)
-        except (psycopg.Error, Lost, Unreachable, ReceiverError) as error:
+        except (psycopg.Error, ConnectionLost, Unreachable, ReceiverError) as error:
             raise ReceiverError(
                 resource, f"{resource!r}: whether the mark was reset is unknown ({lost}); inspect it again"
             ) from error

@@ -18,14 +18,14 @@ from .._sql._open_blocks import OpenBlock
 from .._sql._orm import DjangoConnection, Joined, Session, orm_block, warning_of_orm_writes, watch_orms
 from .._sql._protection import ProtectedTable
 from ..words import Action, Claimant, Mark, Stamp, Stamps, Token, check_name
-from . import _retirement, _triggers
-from ._connections import BorrowedConnection, Given, connections_of, drive, limit_of
-from ._joined import JoinedConnection
-from ._lock import IsolationLevel, check_isolation_level
-from ._protocol import Protocol
+from . import _protected_tables, _retirement
+from ._connections import BorrowedConnection, DatabaseArg, connections_of, drive, limit_of
+from ._orm_connection import JoinedConnection
+from ._protocol import PostgresProtocol
+from ._row_lock import IsolationLevel, check_isolation_level
 from ._schema import Tables
 from ._settings import Durability, Settings
-from ._steps import Connection, Steps, beginning, status_of
+from ._steps import Connection, Steps, begin_mode, status_of
 from ._transaction import close_block, explain_error, open_block
 
 T = TypeVar("T")
@@ -77,7 +77,7 @@ class PostgresReceiver(Receiver):
 
     def __init__(
         self,
-        database: Given,
+        database: DatabaseArg,
         *,
         schema: str = "zkfence",
         lock_timeout: Duration = 15.0,
@@ -85,7 +85,7 @@ class PostgresReceiver(Receiver):
         durability: Literal["verify", "asserted"] = "verify",
         max_connections: int | None = None,
     ) -> None:
-        self._protocol = Protocol(Tables(schema), Settings.of(lock_timeout, idle_timeout, durability))
+        self._protocol = PostgresProtocol(Tables(schema), Settings.of(lock_timeout, idle_timeout, durability))
         self._limit = limit_of(database, max_connections, self._protocol.settings.lock_timeout)
         self._connections = connections_of(database, self._limit.limit)
         watch_orms()
@@ -113,12 +113,12 @@ class PostgresReceiver(Receiver):
     @staticmethod
     def protect_sql(table: str, *, resource: str, audit: bool = False, schema: str = "zkfence") -> str:
         """Return the SQL of `protect` as one statement, for a migration tool. It requires `migration`."""
-        return _triggers.protect_sql(schema, table, resource, audit=audit)
+        return _protected_tables.protect_sql(schema, table, resource, audit=audit)
 
     @staticmethod
     def unprotect_sql(table: str, *, schema: str = "zkfence") -> str:
         """Return the SQL of `unprotect`, which is the same for every ``schema``."""
-        return _triggers.unprotect_sql(table)
+        return _protected_tables.unprotect_sql(table)
 
     def protect(self, table: str, *, resource: str, audit: bool = False) -> None:
         """Make the database reject changes to ``table`` from any transaction that is not fenced for the row's resource.
@@ -131,11 +131,11 @@ class PostgresReceiver(Receiver):
         table cannot be locked within ``lock_timeout``.
         """
         sql = self.protect_sql(table, resource=resource, audit=audit, schema=self._protocol.tables.schema)
-        self._run(_triggers.alter(self._protocol, sql))
+        self._run(_protected_tables.alter(self._protocol, sql))
 
     def unprotect(self, table: str) -> None:
         """Undo `protect`. Does nothing if the table is not protected."""
-        self._run(_triggers.alter(self._protocol, self.unprotect_sql(table)))
+        self._run(_protected_tables.alter(self._protocol, self.unprotect_sql(table)))
 
     def check(self) -> Durability:
         """Check the server's settings, as each request does, and return `durability`.
@@ -227,23 +227,23 @@ class PostgresReceiver(Receiver):
         return self._run(_retirement.count_retirable(self._protocol, prefix, floor))
 
     def _protected_tables(self) -> list[ProtectedTable]:
-        return self._run(_triggers.protected_tables(self._protocol))
+        return self._run(_protected_tables.protected_tables(self._protocol))
 
     def _database(self) -> str:
         query = self._protocol.tables.statement("SELECT convert_to(current_database(), 'UTF8')")
-        [[name]] = self._run(self._protocol.look("", query))
+        [[name]] = self._run(self._protocol.query("", query))
         return (name or b"").decode()
 
     def _check_health(self) -> None:
         trial_claim(self)  # inserts a row only the first time, so INSERT is checked separately
         insert = self._protocol.tables.statement("EXPLAIN INSERT INTO {marks} (resource) VALUES (%s)", RESOURCE)
-        self._run(self._protocol.look(RESOURCE, insert))
+        self._run(self._protocol.query(RESOURCE, insert))
 
     def _run(self, steps: Steps[T], *locks: str) -> T:
         with self._limit.slot(locks):
             borrowed = BorrowedConnection(self._connections)
             try:
-                return drive(steps, borrowed.carry_out)
+                return drive(steps, borrowed.execute)
             finally:
                 borrowed.finish()
 
@@ -265,18 +265,18 @@ class PostgresReceiver(Receiver):
         with self._limit.slot(resources, counted=joined is None):
             runner = JoinedConnection(joined, self._connections) if joined else BorrowedConnection(self._connections)
             try:
-                block = drive(open_block(protocol, requests, isolation, joined), runner.carry_out)
+                block = drive(open_block(protocol, requests, isolation, joined), runner.execute)
                 connection = runner.get()
                 opened = OpenBlock(resources, connection)
                 try:
-                    with opened, warning_of_orm_writes(block.resource), beginning(connection, "READ ONLY"):
+                    with opened, warning_of_orm_writes(block.resource), begin_mode(connection, "READ ONLY"):
                         yield connection
                 except Exception as error:
                     if not opened.inherited:
-                        drive(explain_error(protocol, block, status_of(connection), error), runner.carry_out)
+                        drive(explain_error(protocol, block, status_of(connection), error), runner.execute)
                     raise
                 opened.check_owner()
-                drive(close_block(protocol, block, connection), runner.carry_out)
+                drive(close_block(protocol, block, connection), runner.execute)
             finally:
                 runner.finish()
 

@@ -17,15 +17,15 @@ from .._sql._lost_responses import BlockRequest
 from .._sql._open_blocks import OpenBlock
 from .._sql._orm import AsyncSession, Joined, async_orm_block, warning_of_orm_writes, watch_orms
 from ..words import Action, Claimant, Mark, Stamp, Stamps, check_name
-from . import _triggers
+from . import _protected_tables
 from ._connections import limit_of
-from ._connections_async import BorrowedConnection, Given, connections_of, drive
-from ._joined_async import JoinedConnection
-from ._lock import IsolationLevel, check_isolation_level
-from ._protocol import Protocol
+from ._connections_async import BorrowedConnection, DatabaseArg, connections_of, drive
+from ._orm_connection_async import JoinedConnection
+from ._protocol import PostgresProtocol
+from ._row_lock import IsolationLevel, check_isolation_level
 from ._schema import Tables
 from ._settings import Durability, Settings
-from ._steps import AsyncConnection, Steps, beginning, status_of
+from ._steps import AsyncConnection, Steps, begin_mode, status_of
 from ._transaction import close_block, explain_error, open_block
 
 T = TypeVar("T")
@@ -42,7 +42,7 @@ class PostgresReceiver(Receiver):
 
     def __init__(
         self,
-        database: Given,
+        database: DatabaseArg,
         *,
         schema: str = "zkfence",
         lock_timeout: Duration = 15.0,
@@ -50,7 +50,7 @@ class PostgresReceiver(Receiver):
         durability: Literal["verify", "asserted"] = "verify",
         max_connections: int | None = None,
     ) -> None:
-        self._protocol = Protocol(Tables(schema), Settings.of(lock_timeout, idle_timeout, durability))
+        self._protocol = PostgresProtocol(Tables(schema), Settings.of(lock_timeout, idle_timeout, durability))
         self._limit = limit_of(database, max_connections, self._protocol.settings.lock_timeout)
         self._connections = connections_of(database, self._limit.limit)
         watch_orms()
@@ -75,21 +75,21 @@ class PostgresReceiver(Receiver):
     @staticmethod
     def protect_sql(table: str, *, resource: str, audit: bool = False, schema: str = "zkfence") -> str:
         """See `zkfence_receivers.PostgresReceiver.protect_sql`."""
-        return _triggers.protect_sql(schema, table, resource, audit=audit)
+        return _protected_tables.protect_sql(schema, table, resource, audit=audit)
 
     @staticmethod
     def unprotect_sql(table: str, *, schema: str = "zkfence") -> str:
         """See `zkfence_receivers.PostgresReceiver.unprotect_sql`."""
-        return _triggers.unprotect_sql(table)
+        return _protected_tables.unprotect_sql(table)
 
     async def protect(self, table: str, *, resource: str, audit: bool = False) -> None:
         """See `zkfence_receivers.PostgresReceiver.protect`."""
         sql = self.protect_sql(table, resource=resource, audit=audit, schema=self._protocol.tables.schema)
-        await self._run(_triggers.alter(self._protocol, sql))
+        await self._run(_protected_tables.alter(self._protocol, sql))
 
     async def unprotect(self, table: str) -> None:
         """See `zkfence_receivers.PostgresReceiver.unprotect`."""
-        await self._run(_triggers.alter(self._protocol, self.unprotect_sql(table)))
+        await self._run(_protected_tables.alter(self._protocol, self.unprotect_sql(table)))
 
     async def check(self) -> Durability:
         """See `zkfence_receivers.PostgresReceiver.check`."""
@@ -150,7 +150,7 @@ class PostgresReceiver(Receiver):
         async with self._limit.async_slot(locks):
             borrowed = BorrowedConnection(self._connections)
             try:
-                return await drive(steps, borrowed.carry_out)
+                return await drive(steps, borrowed.execute)
             finally:
                 await borrowed.finish()
 
@@ -172,18 +172,18 @@ class PostgresReceiver(Receiver):
         async with self._limit.async_slot(resources, counted=joined is None):
             runner = JoinedConnection(joined, self._connections) if joined else BorrowedConnection(self._connections)
             try:
-                block = await drive(open_block(protocol, requests, isolation, joined), runner.carry_out)
+                block = await drive(open_block(protocol, requests, isolation, joined), runner.execute)
                 connection = await runner.get()
                 opened = OpenBlock(resources, connection)
                 try:
-                    with opened, warning_of_orm_writes(block.resource), beginning(connection, "READ ONLY"):
+                    with opened, warning_of_orm_writes(block.resource), begin_mode(connection, "READ ONLY"):
                         yield connection
                 except Exception as error:
                     if not opened.inherited:
-                        await drive(explain_error(protocol, block, status_of(connection), error), runner.carry_out)
+                        await drive(explain_error(protocol, block, status_of(connection), error), runner.execute)
                     raise
                 opened.check_owner()
-                await drive(close_block(protocol, block, connection), runner.carry_out)
+                await drive(close_block(protocol, block, connection), runner.execute)
             finally:
                 await runner.finish()
 

@@ -6,9 +6,9 @@ from typing import Final
 
 import psycopg
 
-from .._sql._lost_responses import Lost, Unreachable
+from .._sql._lost_responses import ConnectionLost, Unreachable
 from ..words import StoreFailed, Token
-from ._protocol import Protocol
+from ._protocol import PostgresProtocol
 from ._schema import MARK_FORMAT, to_ascii
 from ._settings import KEEP_DURABLE
 from ._steps import Row, Send, Statement, Steps
@@ -35,8 +35,8 @@ _DELETE: Final = f"""
     SELECT (SELECT max(resource) FROM page), (SELECT count(*)::text FROM deleted)"""  # noqa: S608
 
 
-def check_triggers(protocol: Protocol) -> Steps[None]:
-    if len((yield from protocol.look("", protocol.tables.statement(_TRIGGERS)))) != 2:
+def check_triggers(protocol: PostgresProtocol) -> Steps[None]:
+    if len((yield from protocol.query("", protocol.tables.statement(_TRIGGERS)))) != 2:
         raise StoreFailed(
             "",
             "marks cannot be retired, because the triggers that enforce floors are missing or disabled. Call "
@@ -44,29 +44,29 @@ def check_triggers(protocol: Protocol) -> Steps[None]:
         )
 
 
-def raise_floor(protocol: Protocol, prefix: str, floor: Token) -> Steps[Token]:
+def raise_floor(protocol: PostgresProtocol, prefix: str, floor: Token) -> Steps[Token]:
     yield from protocol.check()
     rows = yield from _commit(protocol, protocol.tables.statement(_RAISE, to_ascii(prefix), str(floor)))
     return Token(max(int(token or 0) for (token,) in rows))
 
 
-def delete_batch(protocol: Protocol, prefix: str, after: str) -> Steps[tuple[str | None, int]]:
+def delete_batch(protocol: PostgresProtocol, prefix: str, after: str) -> Steps[tuple[str | None, int]]:
     """Examine the next marks after the encoded name ``after``. Return the last one, and how many were deleted."""
     prefix = to_ascii(prefix)
     [[last, deleted]] = yield from _commit(protocol, protocol.tables.statement(_DELETE, after, prefix, prefix))
     return None if last is None else last.decode(), int(deleted or 0)
 
 
-def count_retirable(protocol: Protocol, prefix: str, floor: Token) -> Steps[int]:
-    [[count]] = yield from protocol.look("", protocol.tables.statement(_COUNT, to_ascii(prefix), str(floor)))
+def count_retirable(protocol: PostgresProtocol, prefix: str, floor: Token) -> Steps[int]:
+    [[count]] = yield from protocol.query("", protocol.tables.statement(_COUNT, to_ascii(prefix), str(floor)))
     return int(count or 0)
 
 
-def _commit(protocol: Protocol, statement: Statement) -> Steps[list[Row]]:
+def _commit(protocol: PostgresProtocol, statement: Statement) -> Steps[list[Row]]:
     prepare = Statement(_PREPARE, protocol.settings.timeouts[:1])
     try:
         _, result, _ = yield Send((prepare, statement), commit=True, isolation="READ COMMITTED")
-    except (psycopg.Error, Lost, Unreachable) as error:
+    except (psycopg.Error, ConnectionLost, Unreachable) as error:
         raise StoreFailed(
             "",
             "the retirement was interrupted, and is safe to repeat. The role needs INSERT and UPDATE on floors, and "

@@ -12,7 +12,7 @@ _DIGEST: Final = digest_of(Action.CHANGE, b"")
 _REJECTIONS: Final = ",\n        ".join(f"('{name}', '{code}', '{text}')" for name, (code, text) in REJECTIONS.items())
 
 
-def announce(name: str) -> str:
+def register_fenced(name: str) -> str:
     """Return SQL that lists the encoded resource ``name`` as fenced. A rollback reverts the setting with the mark."""
     return f"""set_config('zkfence.resources',
         concat(current_setting('zkfence.resources', true), {_entry(name)}), true)"""
@@ -76,7 +76,7 @@ BEGIN
     -- A visible row whose writer is still in progress comes from this transaction or one of its savepoints.
     own := pg_current_xact_id()::text;
     IF pg_xact_status((own + ((writer::text::bigint - own) & 4294967295))::text::xid8) = 'in progress' THEN
-        RETURN {announce("name")} IS NOT NULL;
+        RETURN {register_fenced("name")} IS NOT NULL;
     END IF;
     RETURN false;
 END $$;
@@ -182,7 +182,7 @@ BEGIN
     IF NOT FOUND THEN
         ignored := {{schema}}.reject('mark-corrupt', resource, 'A trigger, rule or policy suppresses its update.');
     END IF;
-    ignored := {announce("name")};
+    ignored := {register_fenced("name")};
 END $$;
 
 -- Lets this transaction change protected tables without a fence. The setting names the transaction, so that even a

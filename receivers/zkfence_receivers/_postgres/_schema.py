@@ -13,8 +13,8 @@ from psycopg import sql
 from .._receiver import Request
 from ..words import MAX_OP, Mark, MarkCorrupt, Token
 from . import _floors
-from ._routines import ROUTINES, announce
-from ._settings import GO_ON, KEEP_DURABLE, MOMENT, SENTINEL, SERVER
+from ._routines import ROUTINES, register_fenced
+from ._settings import BRIEF_WAIT, KEEP_DURABLE, RESTORE_TIMEOUT, SENTINEL, SERVER_SETTINGS
 from ._steps import Row, Statement
 
 MARK_FORMAT: Final = 1
@@ -124,13 +124,13 @@ _RESERVE: Final = """
     VALUES (%s, %s::integer, %s::bigint, %s, %s, 0, '', '') ON CONFLICT (resource) DO NOTHING"""
 _PRESENT: Final = "SELECT 1 FROM {data} WHERE resource = %s"
 # Lists the resource for the triggers of protected tables, and sets `SENTINEL`.
-_ANNOUNCE: Final = f"concat({announce('resource')}, set_config('{SENTINEL}', 'on', true))"
+_REGISTER_FENCED: Final = f"concat({register_fenced('resource')}, set_config('{SENTINEL}', 'on', true))"
 # The division by zero aborts the transaction if a trigger, rule or policy suppresses the update.
 _UPDATE: Final = f"""
     WITH done AS (UPDATE {{marks}} SET v = %s::integer, token = %s::bigint, written = %s::bigint, lock = %s,
         holder = %s, op = %s::bigint, digest = %s, reply = %b::bytea
-        WHERE resource = %s RETURNING CASE WHEN written = token THEN {_ANNOUNCE} END)
-    SELECT pg_current_xact_id()::text, 1 / count(*), {GO_ON} FROM done"""  # noqa: S608
+        WHERE resource = %s RETURNING CASE WHEN written = token THEN {_REGISTER_FENCED} END)
+    SELECT pg_current_xact_id()::text, 1 / count(*), {RESTORE_TIMEOUT} FROM done"""  # noqa: S608
 # Opens a block, and returns one row for each request that `admit` accepts. An op of 0 means an unnumbered request.
 # ON CONFLICT locks the mark even if it rejects the request, so idle_timeout is set before the insertion. The statement
 # waits only briefly for each mark, and then sets lock_timeout for the user's SQL.
@@ -140,7 +140,7 @@ _OPEN: Final = f"""
     SELECT r.resource, {MARK_FORMAT}, r.token, r.token, r.lock, r.holder, r.op, r.digest, ''
     FROM (VALUES <rows>) AS r (resource, token, lock, holder, op, digest, number)
     WHERE <may_insert> AND concat(
-        set_config('lock_timeout', '{MOMENT}', true), set_config('idle_in_transaction_session_timeout', %s, true),
+        set_config('lock_timeout', '{BRIEF_WAIT}', true), set_config('idle_in_transaction_session_timeout', %s, true),
         pg_advisory_xact_lock_shared(r.number)) IS NOT NULL
     ON CONFLICT (resource) DO UPDATE SET token = excluded.token, written = excluded.token, holder = excluded.holder,
         op = CASE WHEN excluded.op = 0 AND m.token = excluded.token THEN m.op ELSE excluded.op END,
@@ -149,8 +149,8 @@ _OPEN: Final = f"""
     WHERE m.v = {MARK_FORMAT} AND coalesce(m.written, 1) BETWEEN 1 AND m.token AND m.op BETWEEN 0 AND {MAX_OP}
         AND m.lock = excluded.lock AND (<may_raise>
             OR m.token = excluded.token AND m.holder = excluded.holder AND (excluded.op = 0 OR m.op < excluded.op))
-    RETURNING {SERVER}, pg_current_xact_id()::text, concat(
-        set_config('lock_timeout', %s, true), {KEEP_DURABLE}, {_ANNOUNCE}) IS NULL"""  # noqa: S608
+    RETURNING {SERVER_SETTINGS}, pg_current_xact_id()::text, concat(
+        set_config('lock_timeout', %s, true), {KEEP_DURABLE}, {_REGISTER_FENCED}) IS NULL"""  # noqa: S608
 _HAS_ROW: Final = "EXISTS (SELECT FROM {table} AS t WHERE t.resource = r.resource)"
 _PUT: Final = """
     INSERT INTO {data} (resource, data) VALUES (%s, %b) ON CONFLICT (resource) DO UPDATE SET data = excluded.data"""
@@ -298,7 +298,7 @@ def mark_of(resource: str, row: Row) -> Mark:
     return mark
 
 
-_AS_IT_IS: Final = "".join(chr(code) for code in range(0x20, 0x7F) if chr(code) != "%")
+_SAFE_CHARACTERS: Final = "".join(chr(code) for code in range(0x20, 0x7F) if chr(code) != "%")
 
 
 def to_ascii(text: str) -> str:
@@ -308,7 +308,7 @@ def to_ascii(text: str) -> str:
     """
     if text.isascii() and text.isprintable() and "%" not in text:
         return text
-    return quote(text, safe=_AS_IT_IS)
+    return quote(text, safe=_SAFE_CHARACTERS)
 
 
 def from_ascii(text: str) -> str:

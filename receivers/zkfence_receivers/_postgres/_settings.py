@@ -12,8 +12,8 @@ from ._steps import Row, Statement
 
 Durability = Literal["verified", "unverified", "asserted"]
 
-_OLDEST: Final = 130000
-_KNOW_BETTER: Final = (
+_MIN_VERSION: Final = 130000
+_ASSERTED_HINT: Final = (
     'If the server is durable by other means, pass durability="asserted" to PostgresReceiver, or --asserted on the '
     "command line"
 )
@@ -27,25 +27,25 @@ _REQUIRED: Final = {
 # transaction, because sessions are shared behind a transaction pooler.
 KEEP_DURABLE: Final = """set_config('synchronous_commit', CASE current_setting('synchronous_commit')
         WHEN 'off' THEN 'on' ELSE current_setting('synchronous_commit') END, true)"""
-SERVER: Final = """current_setting('fsync', true), current_setting('full_page_writes', true),
+SERVER_SETTINGS: Final = """current_setting('fsync', true), current_setting('full_page_writes', true),
         current_setting('server_version_num', true), pg_is_in_recovery()::text"""  # for `check_server`
 # statement_timeout limits the total wait for the mark's row, until `RESTORE_TIMEOUT`. lock_timeout cannot, because it
 # restarts whenever a waiter ahead gives up, and the role's own value may expire before a stalled holder is terminated.
 _BEGIN_WITH_LIMIT: Final = f"""
-    SELECT {SERVER},
+    SELECT {SERVER_SETTINGS},
         set_config('lock_timeout', %s, true), set_config('idle_in_transaction_session_timeout', %s, true),
         {KEEP_DURABLE}, pg_advisory_xact_lock_shared(%s::bigint),
         set_config('zkfence.statement_timeout', current_setting('statement_timeout'), true),
         set_config('statement_timeout', %s, true)""".encode()
-GO_ON: Final = "set_config('statement_timeout', current_setting('zkfence.statement_timeout'), true)"
-GOING_ON: Final = Statement(f"SELECT {GO_ON}".encode())
+RESTORE_TIMEOUT: Final = "set_config('statement_timeout', current_setting('zkfence.statement_timeout'), true)"
+RESTORE_TIMEOUT_STATEMENT: Final = Statement(f"SELECT {RESTORE_TIMEOUT}".encode())
 # A block turns this on, which has no effect inside a transaction. Since version 14, the server notifies the client when
 # the setting reverts, which reveals the end of the block's transaction without a round trip.
 SENTINEL: Final = "default_transaction_read_only"
 # Milliseconds that a fast path waits for a row lock before it falls back to the slow path.
-MOMENT: Final = "100"
+BRIEF_WAIT: Final = "100"
 # Terminates sessions that hold a resource's advisory lock and are blocked on an unresponsive client.
-_THROW_OUT: Final = b"""
+_TERMINATE_STALLED: Final = b"""
     SELECT pg_terminate_backend(a.pid)::text
     FROM pg_stat_activity AS a JOIN pg_locks AS l ON l.pid = a.pid
     WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1 AND l.database = a.datid
@@ -53,7 +53,7 @@ _THROW_OUT: Final = b"""
         AND (l.classid::bigint << 32 | l.objid::bigint) = %s::bigint
         AND a.pid <> pg_backend_pid() AND a.wait_event_type = 'Client' AND a.state <> 'idle'
         AND a.state_change < clock_timestamp() - %s::bigint * interval '1 millisecond'"""
-LOOK: Final = Statement(f"SELECT {SERVER}".encode())
+READ_SETTINGS: Final = Statement(f"SELECT {SERVER_SETTINGS}".encode())
 # For a transaction that began before the block. A rollback to an earlier savepoint unlocks the mark's row and keeps the
 # transaction id, but it also reverts this setting, which `before_commit` checks.
 JOIN: Final = b"SELECT pg_current_xact_id_if_assigned()::text, set_config('zkfence.block', %s, true)"
@@ -92,17 +92,17 @@ class Settings:
         """``lock_timeout`` and ``idle_timeout`` in milliseconds, formatted for ``set_config``."""
         return _milliseconds(self.lock_timeout), _milliseconds(self.idle_timeout)
 
-    def begin(self, number: int, limit: float) -> Statement:
+    def begin(self, key: int, limit: float) -> Statement:
         """Set the timeouts, limiting each later statement to ``limit`` seconds, and take the advisory lock ``key``,
         by which a claim can find this session.
         """
-        return Statement(_BEGIN_WITH_LIMIT, (*self.timeouts, str(number), _milliseconds(limit)))
+        return Statement(_BEGIN_WITH_LIMIT, (*self.timeouts, str(key), _milliseconds(limit)))
 
-    def throw_out(self, number: int) -> Statement:
+    def terminate_stalled(self, key: int) -> Statement:
         """Terminate the resource's transactions that have stalled where ``idle_timeout`` does not apply: during a
         COPY, an unread result or a partly received request. Selects one row per session.
         """
-        return Statement(_THROW_OUT, (str(number), _milliseconds(self.idle_timeout)))
+        return Statement(_TERMINATE_STALLED, (str(key), _milliseconds(self.idle_timeout)))
 
     def judge(self, resource: str, row: Row) -> None:
         """Raise `UnsafeStore` if the server's settings are not durable, and warn if it does not report them."""
@@ -117,13 +117,13 @@ class Settings:
         ]
         if standby == "true":
             problems.append("it is a standby: connect to the primary (target_session_attrs=read-write)")
-        if version is not None and version.isdigit() and int(version) < _OLDEST:
+        if version is not None and version.isdigit() and int(version) < _MIN_VERSION:
             problems.append(f"its version is {int(version) // 10000}, but 13 or later is required")
         if problems:
             raise UnsafeStore(
                 resource,
                 "this PostgreSQL server is not durable or not usable, and nothing was changed: "
-                f"{'; '.join(problems)}. {_KNOW_BETTER}",
+                f"{'; '.join(problems)}. {_ASSERTED_HINT}",
             )
         unknown = [
             name
@@ -133,7 +133,7 @@ class Settings:
         if unknown and not self.warned:
             self.warned = True
             warnings.warn(
-                f"this server does not report {', '.join(unknown)}, so its durability is unverified. {_KNOW_BETTER}",
+                f"this server does not report {', '.join(unknown)}, so its durability is unverified. {_ASSERTED_HINT}",
                 UnverifiedStore,
                 stacklevel=2,
             )

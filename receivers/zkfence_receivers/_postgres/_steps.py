@@ -15,7 +15,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 import psycopg
 from psycopg.pq import TransactionStatus
 
-from .._sql._lost_responses import Lost
+from .._sql._lost_responses import ConnectionLost
 from .._sql._orm import AUTOCOMMIT, WRONG_DRIVER
 
 T = TypeVar("T")
@@ -59,7 +59,7 @@ class Send:
     """
 
     statements: tuple[Statement, ...]
-    alone: bool = False
+    autocommit: bool = False
     commit: bool = False
     isolation: str | None = None
 
@@ -96,7 +96,7 @@ Step: TypeAlias = "Send | Commit | Rollback | Reconnect"
 Steps: TypeAlias = Generator[Step, "list[Result]", T]
 
 
-class LostWhileIdle(Lost):
+class LostWhileIdle(ConnectionLost):
     """The connection broke while it was idle, so nothing was sent."""
 
 
@@ -125,7 +125,7 @@ def status_of(connection: Connection | AsyncConnection) -> TransactionStatus:
 
 
 @contextmanager
-def beginning(connection: Connection | AsyncConnection, mode: str) -> Generator[None, None, None]:
+def begin_mode(connection: Connection | AsyncConnection, mode: str) -> Generator[None, None, None]:
     """Make psycopg start transactions with ``BEGIN mode``.
 
     A user's block runs with READ ONLY, so the server rejects unfenced writes after an explicit COMMIT or ROLLBACK.

@@ -12,13 +12,13 @@ import psycopg
 from psycopg.errors import DivisionByZero, ReadOnlySqlTransaction
 from psycopg.pq import TransactionStatus
 
-from .._sql._lost_responses import Block, BlockRequest, Lost, Unreachable, noting
+from .._sql._lost_responses import BlockRequest, ConnectionLost, TransactionBlock, Unreachable, annotate_outcome
 from .._sql._orm import Joined
 from ..words import Mark, Mode, OutcomeUnknown, ReceiverError, StoreFailed, TransactionEnded
 from ..words._admit import floor_of
 from ._errors import translate
-from ._lock import IsolationLevel, lock
-from ._protocol import Protocol
+from ._protocol import PostgresProtocol
+from ._row_lock import IsolationLevel, lock
 from ._settings import JOIN, SENTINEL, before_commit
 from ._steps import (
     AsyncConnection,
@@ -38,7 +38,7 @@ _MAX_UPSERT_ROWS: Final = 100  # limits the number of prepared statements, one p
 
 
 @dataclass(frozen=True, slots=True)
-class NumberedBlock(Block):
+class PostgresBlock(TransactionBlock):
     """A block with its ``transaction`` id and the ``label`` that `JOIN` set. If ``outer`` is true, it is nested in a
     larger transaction, which an error in the block must not roll back.
     """
@@ -49,8 +49,8 @@ class NumberedBlock(Block):
 
 
 def open_block(
-    protocol: Protocol, requests: Sequence[BlockRequest], isolation: IsolationLevel, joined: Joined | None
-) -> Steps[NumberedBlock]:
+    protocol: PostgresProtocol, requests: Sequence[BlockRequest], isolation: IsolationLevel, joined: Joined | None
+) -> Steps[PostgresBlock]:
     """Begin a transaction, lock the marks and record the requests in them, so that any COMMIT includes the marks.
 
     An ORM's transaction keeps its isolation level, and may have begun already. Raises TypeError if it has written.
@@ -64,9 +64,9 @@ def open_block(
             transaction = yield from _open_with_upsert(protocol, requests, level)
         if transaction is None:
             transaction = yield from _open_with_locks(protocol, requests, level, restartable=label is None)
-    except (psycopg.Error, Lost, Unreachable) as error:
+    except (psycopg.Error, ConnectionLost, Unreachable) as error:
         raise translate(requests[0].resource, error) from error
-    return NumberedBlock(requests, transaction, label, outer)
+    return PostgresBlock(requests, transaction, label, outer)
 
 
 def _join(joined: Joined) -> Steps[str]:
@@ -83,12 +83,12 @@ def _join(joined: Joined) -> Steps[str]:
 
 
 def _open_with_upsert(
-    protocol: Protocol, requests: Sequence[BlockRequest], isolation: IsolationLevel | None
+    protocol: PostgresProtocol, requests: Sequence[BlockRequest], isolation: IsolationLevel | None
 ) -> Steps[int | None]:
     """Open the block in one statement if all requests are admitted without waiting. Otherwise return ``None``."""
     try:
         [opened] = yield Send((protocol.tables.open_block(requests, *protocol.settings.timeouts),), isolation=isolation)
-    except Lost:
+    except ConnectionLost:
         if isolation is None:
             raise
         yield Reconnect()
@@ -105,7 +105,7 @@ def _open_with_upsert(
 
 
 def _open_with_locks(
-    protocol: Protocol, requests: Sequence[BlockRequest], isolation: IsolationLevel | None, *, restartable: bool
+    protocol: PostgresProtocol, requests: Sequence[BlockRequest], isolation: IsolationLevel | None, *, restartable: bool
 ) -> Steps[int]:
     """Open the block on the slow path: wait for the marks, terminate stalled holders, and raise any rejection."""
     stamps, claiming = {each.resource: each.stamp for each in requests}, not requests[0].claimed
@@ -121,7 +121,9 @@ def _open_with_locks(
     return int(updated.rows[0][0] or 0)
 
 
-def close_block(protocol: Protocol, block: NumberedBlock, connection: Connection | AsyncConnection) -> Steps[None]:
+def close_block(
+    protocol: PostgresProtocol, block: PostgresBlock, connection: Connection | AsyncConnection
+) -> Steps[None]:
     """Commit after the user's block has exited normally.
 
     psycopg errors, such as a deferred constraint or a serialization failure, propagate unchanged after a rollback.
@@ -130,7 +132,7 @@ def close_block(protocol: Protocol, block: NumberedBlock, connection: Connection
     if status is TransactionStatus.INERROR:
         yield Rollback()
         try:
-            yield from _decide(protocol, block, None, by_hand=True)
+            yield from _resolve_outcome(protocol, block, None, by_user=True)
         except TransactionEnded as ended:
             if ended.committed:
                 raise
@@ -145,8 +147,8 @@ def close_block(protocol: Protocol, block: NumberedBlock, connection: Connection
             f"{resource!r}: a command such as COPY was not finished when the block exited; nothing was committed",
         )
     if status is TransactionStatus.UNKNOWN:
-        yield from _decide(
-            protocol, block, Lost(psycopg.OperationalError("disconnected inside the block")), by_hand=True
+        yield from _resolve_outcome(
+            protocol, block, ConnectionLost(psycopg.OperationalError("disconnected inside the block")), by_user=True
         )
         return
     same = status is TransactionStatus.INTRANS
@@ -154,21 +156,21 @@ def close_block(protocol: Protocol, block: NumberedBlock, connection: Connection
     try:
         # If check and COMMIT were lost together, an earlier explicit COMMIT would look like that of the whole block.
         if same and connection.pgconn.parameter_status(SENTINEL.encode()) != b"on":
-            same = yield from _passes(Send((Statement(check),)), connection)
+            same = yield from _run_check(Send((Statement(check),)), connection)
         committing = True
-        same = same and (yield from _passes(Commit(check), connection))
-    except Lost as error:
-        yield from _decide(protocol, block, error, by_hand=not committing)
+        same = same and (yield from _run_check(Commit(check), connection))
+    except ConnectionLost as error:
+        yield from _resolve_outcome(protocol, block, error, by_user=not committing)
         return
     if not same:
         yield Rollback()
-        yield from _decide(protocol, block, None, by_hand=True)
+        yield from _resolve_outcome(protocol, block, None, by_user=True)
     request = block.requests[0]
     if request.claimed and (stamp := request.stamp).op is not None:  # for the handle's next write
         protocol.cache.put(resource, Mark(stamp.token, stamp.token, stamp.lock, stamp.holder, stamp.op, request.digest))
 
 
-def _passes(step: Send | Commit, connection: Connection | AsyncConnection) -> Steps[bool]:
+def _run_check(step: Send | Commit, connection: Connection | AsyncConnection) -> Steps[bool]:
     """Run a step that starts with `before_commit`. Return false if the open transaction is no longer the block's."""
     try:
         yield step
@@ -179,7 +181,9 @@ def _passes(step: Send | Commit, connection: Connection | AsyncConnection) -> St
     return True
 
 
-def explain_error(protocol: Protocol, block: NumberedBlock, status: TransactionStatus, error: Exception) -> Steps[None]:
+def explain_error(
+    protocol: PostgresProtocol, block: PostgresBlock, status: TransactionStatus, error: Exception
+) -> Steps[None]:
     """Raise a more specific error than ``error``, the exception from the user's block, if there is one: the holder
     stalled, lost its connection and was replaced, or the block wrote after ending its own transaction.
     """
@@ -187,19 +191,21 @@ def explain_error(protocol: Protocol, block: NumberedBlock, status: TransactionS
     if status is TransactionStatus.UNKNOWN:
         if cause is not None:
             with suppress(StoreFailed, OutcomeUnknown):  # less informative than the original error
-                yield from _decide(protocol, block, Lost(cause), by_hand=True)
+                yield from _resolve_outcome(protocol, block, ConnectionLost(cause), by_user=True)
         return
     if block.outer:
         return
     try:
         yield Rollback()
-    except (psycopg.Error, Lost):  # during a COPY; the connection will be closed
+    except (psycopg.Error, ConnectionLost):  # during a COPY; the connection will be closed
         return
-    with nullcontext() if isinstance(cause, ReadOnlySqlTransaction) else noting(error):
-        yield from _decide(protocol, block, None, by_hand=True)
+    with nullcontext() if isinstance(cause, ReadOnlySqlTransaction) else annotate_outcome(error):
+        yield from _resolve_outcome(protocol, block, None, by_user=True)
 
 
-def _decide(protocol: Protocol, block: NumberedBlock, lost: Lost | None, *, by_hand: bool) -> Steps[None]:
+def _resolve_outcome(
+    protocol: PostgresProtocol, block: PostgresBlock, lost: ConnectionLost | None, *, by_user: bool
+) -> Steps[None]:
     """Check the marks and raise unless the block committed. With ``by_user``, the user's SQL may have ended it."""
     tables, stamps = protocol.tables, {each.resource: each.stamp for each in block.requests}
     marks: list[Mark | None] = []
@@ -207,8 +213,8 @@ def _decide(protocol: Protocol, block: NumberedBlock, lost: Lost | None, *, by_h
     try:
         if lost is not None:
             # Only a claim proves that an ORM uses the receiver's database. In another, a commit would not be found.
-            yield Reconnect(same_database=not by_hand and not block.requests[0].claimed)
-        [status] = yield Send((tables.aborted(block.transaction),), alone=True)
+            yield Reconnect(same_database=not by_user and not block.requests[0].claimed)
+        [status] = yield Send((tables.aborted(block.transaction),), autocommit=True)
         if status.rows:
             for resource in stamps:
                 marks.append((yield from protocol.mark(resource)))
@@ -220,8 +226,8 @@ def _decide(protocol: Protocol, block: NumberedBlock, lost: Lost | None, *, by_h
             marks = [row.mark for row in (yield from lock(tables, protocol.settings, stamps, "READ COMMITTED"))]
             [status] = yield Send((tables.aborted(block.transaction),))
             # A commit can be visible before it reaches a synchronous standby. Committing again waits for both.
-            yield Send((), commit=True) if block.shows_in(marks) else Rollback()
-    except (psycopg.Error, Lost, Unreachable, ReceiverError) as error:
+            yield Send((), commit=True) if block.recorded_in(marks) else Rollback()
+    except (psycopg.Error, ConnectionLost, Unreachable, ReceiverError) as error:
         raise block.unknown(f"the connection was lost, and checking the outcome failed: {error}") from error
     lowest = [floor_of(floors, stamp.lock) for stamp in stamps.values()]
-    block.decide(marks, lowest, lost, by_hand=by_hand, aborted=bool(status.rows))
+    block.resolve(marks, lowest, lost, by_user=by_user, aborted=bool(status.rows))

@@ -26,10 +26,10 @@ from ..words import (
 )
 from ..words._stamp import is_numbered
 
-_COPIES: Final = 3  # per request; only a lost response causes a retry
+_MAX_ATTEMPTS: Final = 3  # per request; only a lost response causes a retry
 
 
-class Lost(Exception):
+class ConnectionLost(Exception):
     """The connection failed during a statement, which the server may or may not have executed."""
 
     def __init__(self, error: Exception) -> None:
@@ -45,21 +45,21 @@ class Unreachable(Exception):
         self.error = error
 
 
-class Delivery:
+class RetryState:
     """Retry state of one request. ``lost`` is the most recent connection failure, if any."""
 
-    def __init__(self, request: Request, lost: Lost | None = None) -> None:
+    def __init__(self, request: Request, lost: ConnectionLost | None = None) -> None:
         self._request = request
-        self._copies = 1 if lost else 0
+        self._attempts = 1 if lost else 0
         self.lost = lost
 
-    def failed(self, error: Lost | Unreachable | ReceiverError) -> None:
+    def failed(self, error: ConnectionLost | Unreachable | ReceiverError) -> None:
         """Record a failed attempt. Return if the request should be retried, and raise otherwise."""
         request = self._request
-        self._copies += 1
-        if isinstance(error, Lost):
-            again = is_numbered(request.stamp) or request.action in CLAIMS
-            if not again or self._copies >= _COPIES:
+        self._attempts += 1
+        if isinstance(error, ConnectionLost):
+            retryable = is_numbered(request.stamp) or request.action in CLAIMS
+            if not retryable or self._attempts >= _MAX_ATTEMPTS:
                 raise self._unknown(str(error)) from error.error
             self.lost = error
         elif self.lost is None or (isinstance(error, Refused) and request.action in CLAIMS):
@@ -86,7 +86,7 @@ class BlockRequest(Request):
         assert decision.mark is not None
         return decision.mark
 
-    def shows_in(self, found: Mark | None) -> bool:
+    def recorded_in(self, found: Mark | None) -> bool:
         """Return whether the mark proves that the block was committed. Always false for an unnumbered request."""
         stamp = self.stamp
         if found is None or stamp.op is None:
@@ -104,11 +104,13 @@ class BlockRequest(Request):
             return False
         if (found.written or 0) < stamp.token:
             return True
-        return found.token == stamp.token and stamp.op is not None and found.op <= stamp.op and not self.shows_in(found)
+        return (
+            found.token == stamp.token and stamp.op is not None and found.op <= stamp.op and not self.recorded_in(found)
+        )
 
 
 @dataclass(frozen=True, slots=True)
-class Block:
+class TransactionBlock:
     """A transaction that has locked the marks of ``requests`` and recorded the requests in them."""
 
     requests: Sequence[BlockRequest]
@@ -118,20 +120,20 @@ class Block:
         """The first resource, for errors that concern the whole block."""
         return self.requests[0].resource
 
-    def shows_in(self, found: Sequence[Mark | None]) -> bool:
+    def recorded_in(self, found: Sequence[Mark | None]) -> bool:
         """Return whether the marks prove that the block was committed. One is enough, because they commit together."""
-        return any(map(BlockRequest.shows_in, self.requests, found))
+        return any(map(BlockRequest.recorded_in, self.requests, found))
 
     def unknown(self, reason: str) -> OutcomeUnknown:
         return OutcomeUnknown(self.resource, self.requests[0].stamp, reason, block=True)
 
-    def decide(
+    def resolve(
         self,
         found: Sequence[Mark | None],
         floors: Sequence[Token | None],
-        lost: Lost | None,
+        lost: ConnectionLost | None,
         *,
-        by_hand: bool,
+        by_user: bool,
         aborted: bool = False,
     ) -> None:
         """Return if the receiver's COMMIT succeeded. Otherwise raise the error that describes the outcome.
@@ -140,10 +142,10 @@ class Block:
         Pass ``by_user`` if the user's SQL may have ended the transaction, and ``aborted`` if it certainly rolled back.
         """
         resource = self.resource
-        committed = self.shows_in(found)
+        committed = self.recorded_in(found)
         if not (committed or aborted or any(map(BlockRequest.is_absent_from, self.requests, found, floors))):
             raise self.unknown("the transaction has ended, and the mark does not show whether it was committed")
-        if by_hand and (committed or lost is None):
+        if by_user and (committed or lost is None):
             raise TransactionEnded(resource, committed=committed)
         if not committed:
             assert lost is not None
@@ -161,7 +163,7 @@ class Block:
 
 
 @contextmanager
-def noting(error: Exception) -> Generator[None, None, None]:
+def annotate_outcome(error: Exception) -> Generator[None, None, None]:
     """Add a note to ``error``, the user's exception, if `TransactionBlock.resolve` reports a partial commit or an
     unknown outcome. Without the note, the caller would assume that everything was rolled back.
     """
@@ -174,7 +176,7 @@ def noting(error: Exception) -> Generator[None, None, None]:
         error.add_note(str(unknown))
 
 
-def connection_lost(resource: str, lost: Lost, advice: str = "") -> StoreFailed:
+def connection_lost(resource: str, lost: ConnectionLost, advice: str = "") -> StoreFailed:
     """Return the error for a lost connection when it is certain that nothing was changed."""
     return StoreFailed(resource, f"{resource!r}: the connection was lost; nothing was changed ({lost}){advice}")
 

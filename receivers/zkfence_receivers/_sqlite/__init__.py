@@ -6,7 +6,7 @@
 - ``_read_only``: connections that create no files.
 - ``_connections``: pooling, forks and the write lock.
 - ``_authorizer``: prevents the user's SQL from ending the transaction.
-- ``_linux``: finds the process that holds a lock.
+- ``_lock_holder``: finds the process that holds the write lock.
 - ``_floors``: floors, and the retirement of marks.
 - ``_errors``: translates SQLite errors.
 - ``_outbox``: the outbox's table and SQL dialect.

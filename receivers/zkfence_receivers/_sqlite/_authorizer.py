@@ -32,7 +32,7 @@ _PRAGMAS: Final = frozenset(
 _READS: Final = frozenset({sqlite3.SQLITE_READ, sqlite3.SQLITE_SELECT, sqlite3.SQLITE_FUNCTION})
 
 
-class _Denied(NamedTuple):
+class _Violation(NamedTuple):
     """A forbidden action, and whether it ends the transaction."""
 
     what: str
@@ -49,11 +49,11 @@ class Authorizer:
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._connection = connection
         self._process = os.getpid()
-        self.denied: _Denied | None = None
+        self.denied: _Violation | None = None
 
     @classmethod
     @contextmanager
-    def over(cls, connection: sqlite3.Connection, resource: str) -> Iterator[None]:
+    def enforce(cls, connection: sqlite3.Connection, resource: str) -> Iterator[None]:
         """Install the authorizer for a user's block. Raises `TransactionEnded` if the block tried to end the
         transaction and `StoreFailed` for other violations, even if the block caught SQLite's error. The caller must
         then roll back. Raises nothing if SQLite ended the transaction and the block ran no further statement.
@@ -63,48 +63,48 @@ class Authorizer:
         try:
             yield
         except Exception as error:
-            if guard.denied is None or not _is_of_sqlite(error):
+            if guard.denied is None or not _is_sqlite_error(error):
                 raise
-            raise guard._broken(resource) from error
+            raise guard._error(resource) from error
         finally:
             with suppress(sqlite3.Error):  # the block closed the connection
                 connection.set_authorizer(None)
         try:
-            left = guard._objection(sqlite3.SQLITE_SELECT, None, None) if connection.in_transaction else None
+            left = guard._violation(sqlite3.SQLITE_SELECT, None, None) if connection.in_transaction else None
         except sqlite3.ProgrammingError:
-            left = _Denied("closed its connection", ends=True)
+            left = _Violation("closed its connection", ends=True)
         guard.denied = guard.denied or left
         if guard.denied is not None:
-            raise guard._broken(resource)
+            raise guard._error(resource)
 
     def _authorize(
         self, action: int, first: str | None, second: str | None, database: str | None, trigger: str | None
     ) -> int:
-        reason = self._objection(action, first, second)
+        reason = self._violation(action, first, second)
         if reason is None:
             return sqlite3.SQLITE_OK
         self.denied = self.denied or reason
         return sqlite3.SQLITE_DENY
 
-    def _objection(self, action: int, first: str | None, second: str | None) -> _Denied | None:
+    def _violation(self, action: int, first: str | None, second: str | None) -> _Violation | None:
         if os.getpid() != self._process:
-            return _Denied("continued in a forked process")
+            return _Violation("continued in a forked process")
         if not self._connection.in_transaction:
-            return _Denied("continued after SQLite had rolled its transaction back", ends=True)
+            return _Violation("continued after SQLite had rolled its transaction back", ends=True)
         if action in _READS:
             return None
         if action == sqlite3.SQLITE_TRANSACTION:
-            return _Denied(f"executed {first}", ends=True)
+            return _Violation(f"executed {first}", ends=True)
         if action in (sqlite3.SQLITE_ATTACH, sqlite3.SQLITE_DETACH):
-            return _Denied("attached or detached a database")
+            return _Violation("attached or detached a database")
         if action == sqlite3.SQLITE_PRAGMA:
             name = (first or "").lower()
-            return None if second is None or name in _PRAGMAS else _Denied(f"changed the setting {name}")
+            return None if second is None or name in _PRAGMAS else _Violation(f"changed the setting {name}")
         if not TABLES.isdisjoint({(first or "").lower(), (second or "").lower()}):
-            return _Denied("changed zkfence's own tables")
+            return _Violation("changed zkfence's own tables")
         return None
 
-    def _broken(self, resource: str) -> ReceiverError:
+    def _error(self, resource: str) -> ReceiverError:
         assert self.denied is not None
         message = (
             f"{resource!r}: the transaction() block {self.denied.what}, and was rolled back. The receiver begins and "
@@ -115,6 +115,6 @@ class Authorizer:
         return StoreFailed(resource, message)
 
 
-def _is_of_sqlite(error: Exception) -> bool:
+def _is_sqlite_error(error: Exception) -> bool:
     """Return whether the error comes from sqlite3, directly or wrapped by SQLAlchemy."""
     return isinstance(error, sqlite3.Error) or isinstance(error.__cause__, sqlite3.Error)

@@ -35,10 +35,10 @@ class Connections:
         self._idle: list[Connection] = []
         self._users: list[int] = []  # ids of the threads that hold a connection
         self._lock = threading.RLock()
-        self._nobody_else = threading.Condition(self._lock)
+        self._users_done = threading.Condition(self._lock)
         self._fork_waits = False
         self._closed = False
-        _every.add(self)
+        _pools.add(self)
 
     @property
     def unusable(self) -> bool:
@@ -81,9 +81,9 @@ class Connections:
     def before_fork(self) -> None:
         """Close the idle connections, and block new requests until `after_fork_in_parent`."""
         self._lock.acquire()
-        mine = threading.get_ident()
+        current = threading.get_ident()
         self._fork_waits = True
-        self._nobody_else.wait_for(lambda: all(user == mine for user in self._users), _FORK_TIMEOUT)
+        self._users_done.wait_for(lambda: all(user == current for user in self._users), _FORK_TIMEOUT)
         self._fork_waits = False
         self._close_idle()
 
@@ -96,7 +96,7 @@ class Connections:
         self.write_lock = WriteLock()
         self._users = []
         self._lock = threading.RLock()
-        self._nobody_else = threading.Condition(self._lock)
+        self._users_done = threading.Condition(self._lock)
 
     def _enter(self, resource: str) -> None:
         if self.unusable:
@@ -113,7 +113,7 @@ class Connections:
     def _leave(self) -> None:
         self._users.remove(threading.get_ident())
         if self._fork_waits:
-            self._nobody_else.notify_all()
+            self._users_done.notify_all()
 
     def _connect(self, deadline: float, *, private: bool, prepare: Prepare | None = None) -> Connection:
         try:
@@ -227,7 +227,7 @@ class WriteLock:
         """Raises RuntimeError if not held. A C method, so a signal handler cannot interrupt it on entry."""
 
     @property
-    def is_mine(self) -> bool:
+    def is_owned(self) -> bool:
         """Whether the current thread holds the lock."""
         return self._lock._is_owned()  # type: ignore[attr-defined,no-any-return]  # as in threading.Condition
 
@@ -236,7 +236,7 @@ class WriteLock:
         return self._lock.acquire(timeout=timeout)
 
 
-_every: weakref.WeakSet[Connections] = weakref.WeakSet()
+_pools: weakref.WeakSet[Connections] = weakref.WeakSet()
 _unusable: set[str] = set()
 _forking = threading.RLock()
 _held: list[Connections] = []
@@ -244,7 +244,7 @@ _held: list[Connections] = []
 
 def _before_fork() -> None:
     _forking.acquire()
-    for connections in sorted(_every, key=id):
+    for connections in sorted(_pools, key=id):
         connections.before_fork()
         _held.append(connections)
 

@@ -18,19 +18,19 @@ from .._shared._paths import local_path
 from ..words import MarkCorrupt, StoreBusy, StoreFailed, UnsafeStore
 from . import _tables
 from ._errors import is_busy, translated
-from ._linux import holder_of
+from ._lock_holder import holder_of
 
 T = TypeVar("T")
 Prepare: TypeAlias = Callable[[sqlite3.Connection], object]
 
 Identity: TypeAlias = "tuple[int, int] | None"  # device and inode
 Files: TypeAlias = "tuple[Identity, ...]"  # the database, -wal and -shm files
-FolderState: TypeAlias = "tuple[int, int, int]"  # device, inode, ctime in nanoseconds
-_FIRST_DELAY: Final = 0.0005  # seconds; exponential backoff while another process holds the lock
-_LAST_DELAY: Final = 0.002  # short, because a heavily used lock is free only briefly
+DirectoryState: TypeAlias = "tuple[int, int, int]"  # device, inode, ctime in nanoseconds
+_MIN_DELAY: Final = 0.0005  # seconds; exponential backoff while another process holds the lock
+_MAX_DELAY: Final = 0.002  # short, because a heavily used lock is free only briefly
 # Timestamp resolution in nanoseconds: a kernel clock tick, or two seconds on the oldest file systems.
-_TICK: Final = 20_000_000
-_SECONDS: Final = 2 * 10**9
+_CLOCK_TICK: Final = 20_000_000
+_COARSE_TICK: Final = 2 * 10**9
 
 # synchronous = 3 (EXTRA) equals FULL in WAL mode, and matters only until the database is switched to WAL. The other two
 # settings are for macOS, where fsync alone leaves the data in the disk's cache.
@@ -43,7 +43,7 @@ class Connection(sqlite3.Connection):
     """
 
     files: Files = ()
-    folder: FolderState | None = None
+    directory: DirectoryState | None = None
     factories: tuple[Any, Any] = (None, str)
 
     def close(self) -> None:
@@ -51,7 +51,7 @@ class Connection(sqlite3.Connection):
         super().close()
 
     @contextmanager
-    def of_user(self) -> Iterator[None]:
+    def user_factories(self) -> Iterator[None]:
         """Apply the user's row and text factories for the duration of a block."""
         self.row_factory, self.text_factory = self.factories
         try:
@@ -66,7 +66,7 @@ class Database:
     def __init__(self, path: str | os.PathLike[str], lock_timeout: float) -> None:
         self.path = _real_path(path)
         self.lock_timeout = lock_timeout
-        self._folder = os.path.dirname(self.path)  # noqa: PTH120  # hot path
+        self._directory = os.path.dirname(self.path)  # noqa: PTH120  # hot path
         self._paths = self.path, f"{self.path}-wal", f"{self.path}-shm"
         self._identity: Identity = None
         self._opened: weakref.WeakSet[Connection] = weakref.WeakSet()
@@ -74,23 +74,23 @@ class Database:
 
     def check_place(self, *, read_only: bool = False) -> None:
         """Raise `UnsafeStore` or `StoreFailed` if the path is unsuitable for a database."""
-        folder = Path(self.path).parent
-        if not folder.is_dir():
-            raise StoreFailed(self.path, f"the directory {folder} does not exist; create it first")
-        if not mounted_in(self._folder).isdisjoint(Path(path).name for path in self._paths):
+        directory = Path(self.path).parent
+        if not directory.is_dir():
+            raise StoreFailed(self.path, f"the directory {directory} does not exist; create it first")
+        if not mounted_in(self._directory).isdisjoint(Path(path).name for path in self._paths):
             raise self._unsafe(
                 "it is mounted as a single file, so each container has its own -wal and -shm files and misses the "
                 "commits of the others. Mount the directory that contains it instead"
             )
-        for path in () if read_only else (Path(self.path), folder):
+        for path in () if read_only else (Path(self.path), directory):
             if path.exists() and not os.access(path, os.W_OK):
                 raise self._unsafe(f"{path} is read-only for this user")
 
-    def make_tables(self, connection: sqlite3.Connection, deadline: float) -> None:
+    def create_tables(self, connection: sqlite3.Connection, deadline: float) -> None:
         """Create any missing tables atomically. Raises `UnsafeStore` if they have a newer format."""
         if not self.retry(lambda: self.has_tables(connection), self.path, deadline):
             self.begin(connection, self.path, deadline)
-            _tables.make(connection)
+            _tables.create(connection)
             connection.execute("COMMIT")
             self.has_tables(connection)
 
@@ -118,9 +118,9 @@ class Database:
             with translated(self.path):
                 self.retry(lambda: self._set_up(connection), self.path, deadline)
             with self._opening:
-                database, *beside = map(_identity_of, self._paths)
+                database, *others = map(_identity_of, self._paths)
                 self._identity = self._identity or database
-                connection.files = self._identity, *beside
+                connection.files = self._identity, *others
                 for other in self._opened:
                     if other.files:
                         self.check_files(self.path, other)
@@ -138,10 +138,10 @@ class Database:
         The files are checked only if the directory has changed. On Linux, a stat() of the WAL forces the next write to
         update its timestamp, which doubles the cost of a small write.
         """
-        folder = _state_of(self._folder)
-        if folder == connection.folder:
+        directory = _state_of(self._directory)
+        if directory == connection.directory:
             return
-        any_change_will_show = is_settled(folder)
+        cacheable = is_settled(directory)
         if tuple(map(_identity_of, self._paths)) != connection.files:
             raise StoreFailed(
                 resource,
@@ -149,8 +149,8 @@ class Database:
                 "while in use. Nothing was changed. Stop every process that uses the database before changing these "
                 "files, and restart them afterwards",
             )
-        if any_change_will_show:
-            connection.folder = folder
+        if cacheable:
+            connection.directory = directory
 
     def begin(self, connection: sqlite3.Connection, resource: str, deadline: float) -> None:
         """Begin a transaction that holds the write lock. Raises `StoreBusy` at the deadline."""
@@ -158,18 +158,18 @@ class Database:
 
     def retry(self, attempt: Callable[[], T], resource: str, deadline: float) -> T:
         """Call ``attempt``, retrying with backoff while the database is locked. Raises `StoreBusy` at the deadline."""
-        delay = _FIRST_DELAY
+        delay = _MIN_DELAY
         while True:
             try:
                 return attempt()
             except sqlite3.OperationalError as error:
                 if not is_busy(error):
                     raise
-                rest = deadline - time.monotonic()
-                if rest <= 0:
+                remaining = deadline - time.monotonic()
+                if remaining <= 0:
                     raise self.busy(resource) from error
-            time.sleep(min(delay, rest))
-            delay = min(2 * delay, _LAST_DELAY)
+            time.sleep(min(delay, remaining))
+            delay = min(2 * delay, _MAX_DELAY)
 
     def busy(self, resource: str) -> StoreBusy:
         pid = holder_of(self.path)
@@ -215,9 +215,9 @@ class Database:
         return UnsafeStore(self.path, f"the database {self.path} cannot be used safely: {reason}")
 
 
-def is_settled(state: FolderState) -> bool:
+def is_settled(state: DirectoryState) -> bool:
     """Return whether the timestamp is old enough that any further change will get a different one."""
-    return time.time_ns() - state[2] > (_TICK if state[2] % 10**9 else _SECONDS)
+    return time.time_ns() - state[2] > (_CLOCK_TICK if state[2] % 10**9 else _COARSE_TICK)
 
 
 def _identity_of(path: str) -> Identity:
@@ -228,10 +228,10 @@ def _identity_of(path: str) -> Identity:
     return status.st_dev, status.st_ino
 
 
-def _state_of(folder: str) -> FolderState:
+def _state_of(directory: str) -> DirectoryState:
     """Return a value that changes whenever a file in the directory is added, removed or replaced."""
     try:
-        status = os.stat(folder)  # noqa: PTH116  # hot path
+        status = os.stat(directory)  # noqa: PTH116  # hot path
     except OSError:
         return 0, 0, 0
     return status.st_dev, status.st_ino, status.st_ctime_ns

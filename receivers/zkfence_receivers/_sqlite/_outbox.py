@@ -31,8 +31,8 @@ _TABLE: Final = (
 _ADD: Final = "INSERT INTO main.zkfence_outbox (key, resource, body) VALUES (%s, %s, %s)"
 
 
-class Database:
-    words: Final = {
+class OutboxBackend:
+    fragments: Final = {
         "outbox": "main.zkfence_outbox",
         "key": "o.key",
         "columns": "o.resource, o.body, o.tries, o.error, o.due = 'infinity'",
@@ -43,21 +43,21 @@ class Database:
         "later": "coalesce(strftime('%Y-%m-%d %H:%M:%f', 'now', %s || ' seconds'), 'infinity')",
     }
     errors: Final = sqlite3.Error
-    most_bytes: Final = None
+    max_bytes: Final = None
 
     def __init__(self, store: SqliteReceiver, relay: str) -> None:
         self._store = store
         self._relay = relay
 
-    def is_connection(self, thing: object) -> bool:
-        return isinstance(thing, sqlite3.Connection)
+    def is_connection(self, value: object) -> bool:
+        return isinstance(value, sqlite3.Connection)
 
     def ask(self, statement: str, *parameters: str | bytes | None) -> list[tuple[Any, ...]]:
-        def question(connection: sqlite3.Connection, _: str) -> list[tuple[Any, ...]]:
-            self._make_table(connection)
+        def query(connection: sqlite3.Connection, _: str) -> list[tuple[Any, ...]]:
+            self._create_table(connection)
             return self.execute(connection, statement, *parameters).fetchall()
 
-        return self._store._read(self._relay, question)
+        return self._store._read(self._relay, query)
 
     def execute(self, connection: Any, statement: str, *parameters: str | bytes | None) -> sqlite3.Cursor:
         cursor = sqlite3.Cursor(connection)
@@ -67,13 +67,13 @@ class Database:
     def add(self, connection: Any, resource: str, key: str, body: bytes) -> bool:
         if resource not in resources_fenced_by(connection) or not connection.in_transaction:
             return False
-        self._make_table(connection)
+        self._create_table(connection)
         self.execute(connection, _ADD, key, encode_component(resource), body)
         return True
 
     def resource_of(self, column: str) -> str:
         return decode_component(column)
 
-    def _make_table(self, connection: sqlite3.Connection) -> None:
+    def _create_table(self, connection: sqlite3.Connection) -> None:
         for statement in _TABLE:
             self.execute(connection, statement)

@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 from ..words import StoreFailed
 from . import _tables
 from ._connections import BorrowedConnection, Connections
-from ._database import _LAST_DELAY, Connection, Database, Files, Prepare, _identity_of, _state_of, is_settled
+from ._database import _MAX_DELAY, Connection, Database, Files, Prepare, _identity_of, _state_of, is_settled
 from ._errors import code_of, translated
 
 T = TypeVar("T")
@@ -31,14 +31,14 @@ _UNRECOVERED: Final = (
 
 class ReadOnlyDatabase(Database):
     def read(
-        self, connections: Connections, resource: str, question: Callable[[sqlite3.Connection, str], T], deadline: float
+        self, connections: Connections, resource: str, query: Callable[[sqlite3.Connection, str], T], deadline: float
     ) -> T:
         def attempt(connection: sqlite3.Connection) -> T:
             if self.has_tables(connection):
-                return question(connection, resource)
+                return query(connection, resource)
             with closing(sqlite3.connect(":memory:")) as empty:
                 empty.executescript(_tables.MIGRATION)
-                return question(empty, resource)
+                return query(empty, resource)
 
         while True:
             before = _state_of(self.path)
@@ -57,7 +57,7 @@ class ReadOnlyDatabase(Database):
                             raise StoreFailed(resource, _UNRECOVERED.format(self.path, error)) from error
             if is_reliable and time.monotonic() > deadline:
                 raise self.busy(resource)
-            time.sleep(_LAST_DELAY)
+            time.sleep(_MAX_DELAY)
 
     def connect(self, deadline: float, *, private: bool = False, prepare: Prepare | None = None) -> Connection:
         """Open a read-only connection. Its ``files`` are empty if it takes no locks."""

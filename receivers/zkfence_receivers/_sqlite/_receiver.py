@@ -17,7 +17,7 @@ from .._mounts import check_file_system, is_read_only
 from .._receiver import ABSENT, EXISTED, Handle, Receiver, Reply, Request, Reset
 from .._shared._durations import Duration, seconds
 from .._sql._job import Grants, Job
-from .._sql._lost_responses import Block, BlockRequest
+from .._sql._lost_responses import BlockRequest, TransactionBlock
 from .._sql._open_blocks import OpenBlock
 from .._sql._orm import warning_of_orm_writes
 from ..words import (
@@ -40,7 +40,7 @@ from . import _floors, _tables
 from ._authorizer import Authorizer
 from ._connections import BorrowedConnection, Connections, WriteTransaction
 from ._database import Database, Prepare
-from ._errors import has_not_committed, translated
+from ._errors import certainly_rolled_back, translated
 from ._read_only import ReadOnlyDatabase
 
 T = TypeVar("T")
@@ -106,18 +106,18 @@ class SqliteReceiver(Receiver):
             raise ValueError(f"lock_timeout must be at most {threading.TIMEOUT_MAX:g} seconds, got {lock_timeout!r}")
         self._on_connect = on_connect
         self._database = Database(path, lock_timeout)
-        place = self._database.path
-        read_only = is_read_only(os.path.dirname(place), read_only)  # noqa: PTH120
-        check_file_system(place, durability, sqlite=True, read_only=read_only)
+        real_path = self._database.path
+        read_only = is_read_only(os.path.dirname(real_path), read_only)  # noqa: PTH120
+        check_file_system(real_path, durability, sqlite=True, read_only=read_only)
         self._database.check_place(read_only=read_only)
         if read_only:
-            self._database = ReadOnlyDatabase(place, lock_timeout)
+            self._database = ReadOnlyDatabase(real_path, lock_timeout)
         self._connections = Connections(self._database)
         self._close = weakref.finalize(self, self._connections.close)
         if not read_only:
             deadline = self._deadline()
-            with translated(place), BorrowedConnection(self._connections, place, deadline) as connection:
-                self._database.make_tables(connection, deadline)
+            with translated(real_path), BorrowedConnection(self._connections, real_path, deadline) as connection:
+                self._database.create_tables(connection, deadline)
 
     @staticmethod
     def migration() -> str:
@@ -138,7 +138,7 @@ class SqliteReceiver(Receiver):
         return SqliteHandle(self, resource, self._take(Action.ADOPT, resource, grant))
 
     def mark(self, resource: str) -> Mark | None:
-        return self._read(check_name(resource, "resource"), _tables.look).mark
+        return self._read(check_name(resource, "resource"), _tables.read_state).mark
 
     def size(self, resource: str) -> int | None:
         """Return the size of the resource's data in bytes, or ``None`` if it has none.
@@ -150,37 +150,37 @@ class SqliteReceiver(Receiver):
     def perform(self, request: Request) -> Reply:
         resource = request.resource
         if request.action is Action.READ:
-            seen = self._read(resource, partial(_tables.look, data=True))
-            floor = None if seen.mark else floor_of(self._floors(), request.stamp.lock)
-            request.judge(seen.mark, data_present=seen.data_present, floor=floor)
-            return Reply(data=seen.data, existed=seen.data_present)
+            state = self._read(resource, partial(_tables.read_state, data=True))
+            floor = None if state.mark else floor_of(self._floors(), request.stamp.lock)
+            request.judge(state.mark, data_present=state.data_present, floor=floor)
+            return Reply(data=state.data, existed=state.data_present)
         with translated(resource), self._writing(resource) as connection:
             if request.action is Action.WRITE and _tables.put_next_mark(connection, request):
                 _tables.put_data(connection, resource, request.payload)
                 _commit(connection, request)
                 return Reply()
-            seen = _tables.look(connection, resource)
-            floor = _floor(connection, request, seen.mark)
-            decision = request.judge(seen.mark, data_present=seen.data_present, floor=floor)
+            state = _tables.read_state(connection, resource)
+            floor = _floor(connection, request, state.mark)
+            decision = request.judge(state.mark, data_present=state.data_present, floor=floor)
             mark = decision.mark
             assert mark is not None
             if decision.verdict is Verdict.DUPLICATE:
-                _confirm(connection, request, mark)
+                _make_durable(connection, request, mark)
                 return Reply(existed=mark.reply == EXISTED, duplicate=True)
             if request.action is Action.WRITE:
                 _tables.put_data(connection, resource, request.payload)
             elif request.action is Action.DELETE:
                 _tables.delete_data(connection, resource)
-                mark = with_reply(mark, request.stamp, EXISTED if seen.data_present else ABSENT)
-            if mark != seen.mark:
+                mark = with_reply(mark, request.stamp, EXISTED if state.data_present else ABSENT)
+            if mark != state.mark:
                 _tables.put_mark(connection, resource, mark)
             _commit(connection, request)
-            return Reply(existed=seen.data_present)
+            return Reply(existed=state.data_present)
 
     def put_reset(self, reset: Reset) -> None:
         resource = reset.resource
         with translated(resource), self._writing(resource) as connection:
-            if _tables.look(connection, resource).mark != reset.before:
+            if _tables.read_state(connection, resource).mark != reset.before:
                 raise ReceiverError(resource, f"{resource!r}: the mark was changed concurrently; inspect it again")
             _tables.put_reset(connection, reset)
             try:
@@ -213,21 +213,21 @@ class SqliteReceiver(Receiver):
     @contextmanager
     def _block(self, requests: Sequence[BlockRequest]) -> Iterator[sqlite3.Connection]:
         """Run a fenced transaction. Raises `AlreadyApplied` on entry if one of the requests is a duplicate."""
-        block = Block(requests)
+        block = TransactionBlock(requests)
         resource, resources = block.resource, [request.resource for request in requests]
         with self._writing(resource, users=True) as connection:
             with translated(resource):
                 for request in requests:  # write the marks first, so that any COMMIT includes them
-                    seen = _tables.look(connection, request.resource)
-                    floor = _floor(connection, request, seen.mark)
-                    mark = request.admit(seen.mark, data_present=seen.data_present, floor=floor)
+                    state = _tables.read_state(connection, request.resource)
+                    floor = _floor(connection, request, state.mark)
+                    mark = request.admit(state.mark, data_present=state.data_present, floor=floor)
                     _tables.put_mark(connection, request.resource, mark)
                 connection.execute(_BEGIN_BLOCK)
             with (
                 OpenBlock(resources, connection),
                 warning_of_orm_writes(resource),
-                Authorizer.over(connection, resource),
-                connection.of_user(),
+                Authorizer.enforce(connection, resource),
+                connection.user_factories(),
             ):
                 yield connection
             with translated(resource):
@@ -235,8 +235,8 @@ class SqliteReceiver(Receiver):
                     connection.execute(_END_BLOCK)
                 except sqlite3.OperationalError:  # the block removed the authorizer and ended the transaction
                     connection.rollback()
-                    marks = [_tables.look(connection, name).mark for name in resources]
-                    block.decide(marks, list(map(partial(_floor, connection), requests, marks)), None, by_hand=True)
+                    marks = [_tables.read_state(connection, name).mark for name in resources]
+                    block.resolve(marks, list(map(partial(_floor, connection), requests, marks)), None, by_user=True)
                 _commit(connection, requests[0])
 
     def _check_retirement(self, *, all_upgraded: bool) -> None:
@@ -262,13 +262,13 @@ class SqliteReceiver(Receiver):
     def _count_retirable(self, prefix: str, floor: Token) -> int:
         return self._read("", lambda connection, _: _floors.count_retirable(connection, prefix, floor))
 
-    def _read(self, resource: str, question: Callable[[sqlite3.Connection, str], T]) -> T:
+    def _read(self, resource: str, query: Callable[[sqlite3.Connection, str], T]) -> T:
         deadline = self._deadline()
         if isinstance(self._database, ReadOnlyDatabase):
-            return self._database.read(self._connections, resource, question, deadline)
+            return self._database.read(self._connections, resource, query, deadline)
         with translated(resource), BorrowedConnection(self._connections, resource, deadline) as connection:
             self._database.check_files(resource, connection)
-            return self._database.retry(lambda: question(connection, resource), resource, deadline)
+            return self._database.retry(lambda: query(connection, resource), resource, deadline)
 
     def _writing(self, resource: str, *, users: bool = False) -> WriteTransaction:
         if isinstance(self._database, ReadOnlyDatabase):
@@ -277,13 +277,13 @@ class SqliteReceiver(Receiver):
                 f"{self._database.path} is mounted or opened read-only, which allows only snapshot(), size() and "
                 "mark()",
             )
-        self._not_in_a_block(resource)
-        prepare = (self._on_connect or _leave_alone) if users else None
+        self._check_not_in_block(resource)
+        prepare = (self._on_connect or _no_setup) if users else None
         return WriteTransaction(self._connections, self._database, resource, self._deadline(), prepare)
 
-    def _not_in_a_block(self, resource: str) -> None:
+    def _check_not_in_block(self, resource: str) -> None:
         """Reject a nested write with another grant, which would deadlock. The same grant gets `TurnHeld` earlier."""
-        if self._connections.write_lock.is_mine:
+        if self._connections.write_lock.is_owned:
             raise ReceiverError(
                 resource,
                 f"{resource!r}: this thread is inside a transaction() block, which locks the whole database, so "
@@ -336,11 +336,11 @@ def _floor(connection: sqlite3.Connection, request: Request, mark: Mark | None) 
     return None if mark else floor_of(_floors.floors(connection), request.stamp.lock)
 
 
-def _leave_alone(connection: sqlite3.Connection) -> None:
+def _no_setup(connection: sqlite3.Connection) -> None:
     """Do nothing. This is the default ``on_connect`` callback."""
 
 
-def _confirm(connection: sqlite3.Connection, request: Request, mark: Mark) -> None:
+def _make_durable(connection: sqlite3.Connection, request: Request, mark: Mark) -> None:
     """Make the change of an earlier attempt durable by rewriting its mark, because only a commit syncs the WAL.
 
     The change can be visible but not on disk if its process was killed or the disk failed just before the fsync, and
@@ -358,7 +358,7 @@ def _commit(connection: sqlite3.Connection, request: Request) -> None:
     try:
         connection.execute("COMMIT")
     except sqlite3.Error as error:
-        if has_not_committed(error):
+        if certainly_rolled_back(error):
             raise
         raise OutcomeUnknown(
             request.resource, request.stamp, f"the commit failed: {error}", claiming=request.action in CLAIMS

@@ -46,14 +46,14 @@ INSERT OR IGNORE INTO main.zkfence_format (version) VALUES (1);
 """
 
 _MARK: Final = "m.v, m.token, m.written, m.lock, m.holder, m.op, m.digest, m.reply"
-_LOOK: Final = f"""
+_SELECT: Final = f"""
 SELECT {_MARK}, d.resource IS NOT NULL, %s
 FROM (SELECT ?1 AS resource) AS r
 LEFT JOIN main.zkfence_marks AS m ON m.resource = r.resource
 LEFT JOIN main.zkfence_data AS d ON d.resource = r.resource
 """  # noqa: S608  # constants
-_LOOK_AT_MARK: Final = _LOOK % "NULL"
-_LOOK_AT_DATA: Final = _LOOK % "d.data"
+_SELECT_MARK: Final = _SELECT % "NULL"
+_SELECT_DATA: Final = _SELECT % "d.data"
 # SQLite gets the length of a BLOB without reading it. The value is text only if external SQL stored it.
 _SIZE: Final = """
 SELECT CASE typeof(data) WHEN 'blob' THEN length(data) ELSE length(CAST(data AS BLOB)) END
@@ -85,7 +85,7 @@ _key: Final = lru_cache(1024)(encode_component)
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class ResourceState:
     """A consistent snapshot of one resource. ``data`` is ``None`` unless it was requested."""
 
     mark: Mark | None
@@ -93,14 +93,14 @@ class Seen:
     data: bytes | None
 
 
-def look(connection: sqlite3.Connection, resource: str, *, data: bool = False) -> Seen:
+def read_state(connection: sqlite3.Connection, resource: str, *, data: bool = False) -> ResourceState:
     """Read a resource's mark and, optionally, its data. Raises `MarkCorrupt` if the mark is invalid."""
-    statement = _LOOK_AT_DATA if data else _LOOK_AT_MARK
+    statement = _SELECT_DATA if data else _SELECT_MARK
     row = connection.execute(statement, (_key(resource),)).fetchone()
     *mark, present, content = row
     if isinstance(content, str):  # stored by external SQL
         content = content.encode()
-    return Seen(_read_mark(resource, mark), bool(present), content)
+    return ResourceState(_read_mark(resource, mark), bool(present), content)
 
 
 def size_of(connection: sqlite3.Connection, resource: str) -> int | None:
@@ -146,7 +146,7 @@ def format_of(connection: sqlite3.Connection) -> int | None:
     return version
 
 
-def make(connection: sqlite3.Connection) -> None:
+def create(connection: sqlite3.Connection) -> None:
     """Run the migration in the open transaction. ``executescript`` would commit that transaction first."""
     statement = ""
     for line in MIGRATION.splitlines(keepends=True):

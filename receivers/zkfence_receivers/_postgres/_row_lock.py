@@ -9,13 +9,13 @@ from typing import Final, Literal
 
 from psycopg import Error, errors
 
-from .._sql._lost_responses import Lost
+from .._sql._lost_responses import ConnectionLost
 from .._sql._orm import OWN_LEVEL
 from ..words import Mark, MarkCorrupt, StaleToken, Stamp, StoreFailed
 from ._errors import busy
 from ._floors import floor_in
 from ._schema import Tables, mark_of
-from ._settings import GOING_ON, Settings
+from ._settings import RESTORE_TIMEOUT_STATEMENT, Settings
 from ._steps import Reconnect, Restart, Send, Statement, Steps
 
 IsolationLevel = Literal["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
@@ -33,7 +33,7 @@ def check_isolation_level(level: str, *, joined: bool) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Locked:
+class LockedRow:
     """A locked row. ``mark`` is ``None`` if the resource is unclaimed, and only then is ``data_present`` accurate."""
 
     mark: Mark | None
@@ -48,7 +48,7 @@ def lock(
     *,
     claiming: bool = False,
     restartable: bool = True,
-) -> Steps[list[Locked]]:
+) -> Steps[list[LockedRow]]:
     """Begin a transaction and lock the marks' rows in the order of ``stamps``, which blocks other requests for them.
 
     A missing row is inserted if its stamp is given, so that a concurrent claim has something to wait for. ``isolation``
@@ -58,7 +58,7 @@ def lock(
     Raises `StoreBusy` after waiting ``lock_timeout`` in total. If ``claiming``, a stalled session that holds the row is
     terminated first, and the wait is repeated once.
     """
-    replaced, thrown_out, resource = False, set(), ""
+    replaced, terminated, resource = False, set(), ""
     deadline = time.monotonic() + settings.lock_timeout
     level = f"SET TRANSACTION ISOLATION LEVEL {isolation}, READ WRITE".encode()
     for _ in range(_LOCK_ATTEMPTS):
@@ -66,7 +66,7 @@ def lock(
         try:
             for resource, stamp in stamps.items():
                 locked.append((yield from _lock_once(tables, settings, resource, stamp, first, deadline)))
-                first = [GOING_ON]
+                first = [RESTORE_TIMEOUT_STATEMENT]
         except errors.SerializationFailure:
             if not restartable:
                 raise
@@ -74,12 +74,14 @@ def lock(
         except (errors.LockNotAvailable, errors.QueryCanceled) as error:
             if restartable:
                 yield Restart()
-            freed = claiming and resource not in thrown_out and (yield from _throw_out(tables, settings, resource))
+            freed = (
+                claiming and resource not in terminated and (yield from _terminate_stalled(tables, settings, resource))
+            )
             if not (freed and restartable):
                 raise busy(resource) from error
-            thrown_out.add(resource)
+            terminated.add(resource)
             deadline = time.monotonic() + settings.lock_timeout
-        except Lost:
+        except ConnectionLost:
             if replaced or isolation is None:
                 raise
             replaced = True
@@ -92,43 +94,38 @@ def lock(
     )
 
 
-def _throw_out(tables: Tables, settings: Settings, resource: str) -> Steps[bool]:
+def _terminate_stalled(tables: Tables, settings: Settings, resource: str) -> Steps[bool]:
     """Terminate stalled holders of the row, and return whether there were any. Other roles are usually hidden."""
     try:
-        [ended] = yield Send((settings.throw_out(tables.number(resource)),), alone=True)
+        [ended] = yield Send((settings.terminate_stalled(tables.number(resource)),), autocommit=True)
     except Error:
         return False
     return bool(ended.rows)
 
 
 def _lock_once(
-    tables: Tables,
-    settings: Settings,
-    resource: str,
-    stamp: Stamp | None,
-    first: list[Statement],
-    deadline: float,
-) -> Steps[Locked]:
+    tables: Tables, settings: Settings, resource: str, stamp: Stamp | None, first: list[Statement], deadline: float
+) -> Steps[LockedRow]:
     begin = settings.begin(tables.number(resource), deadline - time.monotonic())
-    *_, asked, found = yield Send((*first, begin, tables.lock(resource)))
-    settings.judge(resource, asked.rows[0])
+    *_, server_settings, found = yield Send((*first, begin, tables.lock(resource)))
+    settings.judge(resource, server_settings.rows[0])
     if found.rows:
-        return Locked(mark_of(resource, found.rows[0]))
+        return LockedRow(mark_of(resource, found.rows[0]))
     if stamp is None:
-        return Locked(None)
+        return LockedRow(None)
     reserve = tables.reserve(resource, Mark(stamp.token, None, stamp.lock, stamp.holder))
     try:
-        made, found, present = yield Send((reserve, tables.lock(resource), tables.present(resource)))
+        inserted, found, present = yield Send((reserve, tables.lock(resource), tables.present(resource)))
     except Error as error:
         if (floor := floor_in(error)) is None:
             raise
         raise StaleToken(resource, stamp, None, floor=floor) from None
-    if made.tag == "INSERT 0 1":
-        return Locked(None, data_present=bool(present.rows))
+    if inserted.tag == "INSERT 0 1":
+        return LockedRow(None, data_present=bool(present.rows))
     if not found.rows:
         raise MarkCorrupt(
             resource,
             "its row cannot be inserted into the marks table (check triggers, rules and policies), or another "
             "client keeps deleting it",
         )
-    return Locked(mark_of(resource, found.rows[0]))
+    return LockedRow(mark_of(resource, found.rows[0]))

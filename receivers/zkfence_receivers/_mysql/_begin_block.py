@@ -13,11 +13,11 @@ from typing import Final
 import pymysql
 
 from .._mark_cache import MarkCache
-from .._sql._lost_responses import Block
+from .._sql._lost_responses import TransactionBlock
 from ..words import Mark, Mode
 from . import _tables
-from ._connections import Session, beginning
-from ._errors import has_waited, may_be_done_again
+from ._connections import MySQLSession, begin_statements
+from ._errors import is_lock_timeout, is_retryable
 from ._floors import floor_above
 from ._protocol import lock_marks, translated
 from ._settings import Settings
@@ -26,11 +26,11 @@ _SAVEPOINT: Final = "SAVEPOINT zkfence"
 
 
 @dataclass(slots=True)
-class Opening:
-    session: Session
+class BlockOpener:
+    session: MySQLSession
     settings: Settings
     cache: MarkCache
-    block: Block
+    block: TransactionBlock
     isolation: str
 
     def run(self) -> list[Mark]:
@@ -38,9 +38,9 @@ class Opening:
         with translated(self.block.resource):
             if self.session.named_locks is not None:  # on a retry, the deadlock's winner is waiting for these locks
                 self.session.release("ROLLBACK")
-            return self.session.start(self._try_shortcut) or self._apply_rule()
+            return self.session.start(self._try_fast_path) or self._slow_path()
 
-    def _try_shortcut(self) -> list[Mark] | None:
+    def _try_fast_path(self) -> list[Mark] | None:
         """Open the block without reading the marks. Returns ``None``, with nothing changed, if that is not possible."""
         requests, render = self.block.requests, self.settings.render
         changes, marks, fenced = {}, [], ""
@@ -59,7 +59,7 @@ class Opening:
                 changes[request.resource] = render(_tables.TAKE_OVER, key, stored, stamp.token - 1, lock, stored)
             marks.append(mark)
             fenced += _entry(request.resource, stored)
-        statements = beginning(self.isolation)
+        statements = begin_statements(self.isolation)
         for resource, change in changes.items():
             take_lock = self.session.named_lock(resource, 0, hold=True)
             statements += change, render(_tables.CONFIRM, take_lock)
@@ -67,13 +67,13 @@ class Opening:
         try:
             self.session.run_all(*statements, _SAVEPOINT)
         except pymysql.Error as error:
-            if has_waited(error) or may_be_done_again(error):
+            if is_lock_timeout(error) or is_retryable(error):
                 raise
             self.session.release("ROLLBACK")
             return None
         return marks
 
-    def _apply_rule(self) -> list[Mark]:
+    def _slow_path(self) -> list[Mark]:
         requests, render = self.block.requests, self.settings.render
         rows = lock_marks(self.session, self.settings, [each.resource for each in requests], self.isolation, block=True)
         marks, statements, fenced = [], [], ""

@@ -11,11 +11,11 @@ from typing import Any, Final
 
 import pymysql
 
-from .._sql._lost_responses import Lost, Unreachable
+from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._protection import ProtectedTable, Template
 from ..words import StoreFailed
 from . import _floors
-from ._connections import Sessions
+from ._connections import MySQLSessionPool
 from ._errors import code_of
 from ._routines import STATEMENTS, UNSUITABLE_TABLE
 from ._settings import text_of
@@ -50,21 +50,21 @@ _ARGUMENTS: Final = re.compile(r"CALL zkfence_guard\(X?'[^']*', (X?)'([^']*)', (
 _PREFIX: Final = re.compile(r"zkfence_[0-9a-f]{16}_")
 
 
-def install(sessions: Sessions) -> None:
+def install(sessions: MySQLSessionPool) -> None:
     _run(sessions, (*STATEMENTS, *_floors.STATEMENTS))
 
 
 def protect_sql(table: str, resource: str, audit: bool) -> str:
-    return "".join(f"{each};\n" for each in _protecting(table, _prefix(table), resource, audit))
+    return "".join(f"{each};\n" for each in _protect_statements(table, _prefix(table), resource, audit))
 
 
 def unprotect_sql(table: str) -> str:
-    return "".join(f"{each};\n" for each in _unprotecting(table, _prefix(table)))
+    return "".join(f"{each};\n" for each in _unprotect_statements(table, _prefix(table)))
 
 
-def protect(sessions: Sessions, table: str, resource: str, audit: bool) -> None:
+def protect(sessions: MySQLSessionPool, table: str, resource: str, audit: bool) -> None:
     protected = _triggers(sessions)
-    _run(sessions, _protecting(table, _prefix(table, protected.get(table, ())), resource, audit))
+    _run(sessions, _protect_statements(table, _prefix(table, protected.get(table, ())), resource, audit))
     for child, parent in _names(sessions, _CASCADES):
         if child == table and parent != table and parent not in protected:
             warnings.warn(
@@ -74,11 +74,11 @@ def protect(sessions: Sessions, table: str, resource: str, audit: bool) -> None:
             )
 
 
-def unprotect(sessions: Sessions, table: str) -> None:
-    _run(sessions, _unprotecting(table, _prefix(table, _triggers(sessions).get(table, ()))))
+def unprotect(sessions: MySQLSessionPool, table: str) -> None:
+    _run(sessions, _unprotect_statements(table, _prefix(table, _triggers(sessions).get(table, ()))))
 
 
-def protected_tables(sessions: Sessions) -> list[ProtectedTable]:
+def protected_tables(sessions: MySQLSessionPool) -> list[ProtectedTable]:
     """Return the protected tables. The server lists only those on which the user has the TRIGGER privilege."""
     found = []
     for table, triggers in sorted(_triggers(sessions).items()):
@@ -89,7 +89,7 @@ def protected_tables(sessions: Sessions) -> list[ProtectedTable]:
         if len(settings) > 1 or triggers.keys() != {prefix + kind for kind in _TRIGGERS}:
             problem = "its triggers are incomplete or differ. Call protect() again"
         try:
-            _run(sessions, _checking(table, prefix, Template.parse(resource)))
+            _run(sessions, _check_statements(table, prefix, Template.parse(resource)))
         except ValueError as error:
             problem = str(error)
         except StoreFailed as error:
@@ -102,7 +102,7 @@ def protected_tables(sessions: Sessions) -> list[ProtectedTable]:
     return found
 
 
-def _protecting(table: str, prefix: str, resource: str, audit: bool) -> list[str]:
+def _protect_statements(table: str, prefix: str, resource: str, audit: bool) -> list[str]:
     """Return the statements that create the triggers. Each body is one statement, so no DELIMITER is needed.
 
     MySQL cannot replace a trigger atomically, so a spare one covers the gap, even if the script is interrupted.
@@ -110,7 +110,7 @@ def _protecting(table: str, prefix: str, resource: str, audit: bool) -> list[str
     template = Template.parse(resource)
     if not isinstance(audit, bool):
         raise TypeError(f"audit must be True or False, got {audit!r}")
-    statements = _checking(table, prefix, template)
+    statements = _check_statements(table, prefix, template)
     for kind, (timing, event, row) in _TRIGGERS.items():
         name = _resource_of(template, row)
         needed = f"NOT ({name} <=> {_resource_of(template, 'OLD')})" if kind == "rekey" else "TRUE"
@@ -125,12 +125,12 @@ def _protecting(table: str, prefix: str, resource: str, audit: bool) -> list[str
     return statements
 
 
-def _unprotecting(table: str, prefix: str) -> list[str]:
+def _unprotect_statements(table: str, prefix: str) -> list[str]:
     drops = [f"DROP TRIGGER IF EXISTS {prefix}{kind}{spare}" for kind in _TRIGGERS for spare in ("", "_spare")]
     return [f"CALL zkfence_check_table({_literal(table)}, '{prefix}', NULL)", *drops]
 
 
-def _checking(table: str, prefix: str, template: Template) -> list[str]:
+def _check_statements(table: str, prefix: str, template: Template) -> list[str]:
     """Return the preflight checks. The server accepts a trigger with an unusable procedure, then fails every write."""
     columns = [_literal(column) for column in template.columns] or ["''"]
     checks = [f"CALL zkfence_check_table({_literal(table)}, '{prefix}', {column})" for column in columns]
@@ -169,7 +169,7 @@ def _prefix(table: str, triggers: Iterable[str] = ()) -> str:
     return next((found[0] for name in triggers if (found := _PREFIX.match(name))), default)
 
 
-def _triggers(sessions: Sessions) -> dict[str, dict[str, tuple[str, bool]]]:
+def _triggers(sessions: MySQLSessionPool) -> dict[str, dict[str, tuple[str, bool]]]:
     """Return the template and audit mode of each trigger, by table and trigger name."""
     tables: dict[str, dict[str, tuple[str, bool]]] = defaultdict(dict)
     for table, name, body in _names(sessions, _LIST):
@@ -178,20 +178,20 @@ def _triggers(sessions: Sessions) -> dict[str, dict[str, tuple[str, bool]]]:
     return tables
 
 
-def _names(sessions: Sessions, query: str) -> list[list[str]]:
+def _names(sessions: MySQLSessionPool, query: str) -> list[list[str]]:
     return [[bytes.fromhex(text_of(value)).decode() for value in row] for row in _run(sessions, [query])]
 
 
-def _run(sessions: Sessions, statements: Iterable[str]) -> Any:
+def _run(sessions: MySQLSessionPool, statements: Iterable[str]) -> Any:
     """Run the statements and return the rows of the last one."""
     try:
         with sessions.borrow() as session:
-            cursor = session.first("DO 0")
+            cursor = session.run_first("DO 0")
             for statement in statements:
                 # Escape for `run`, which applies % and str.format, and for the driver, which applies % again.
                 cursor = session.run(statement.replace("%", "%%%%").replace("{", "{{").replace("}", "}}"))
             return cursor.fetchall()
-    except (pymysql.Error, Lost, Unreachable) as error:
+    except (pymysql.Error, ConnectionLost, Unreachable) as error:
         if code_of(error) == UNSUITABLE_TABLE:
             raise ValueError(error.args[1].removeprefix("zkfence: ")) from None
         advice = _ADVICE.get(code_of(error), "It is safe to repeat")

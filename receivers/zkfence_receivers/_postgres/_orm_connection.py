@@ -7,14 +7,14 @@ import contextlib
 import psycopg
 
 from .._sql._orm import Joined
-from ._connections import BorrowedConnection, Connections, SingleConnection, raising_lost, send
+from ._connections import BorrowedConnection, ConnectionSource, SingleConnection, detect_disconnect, send
 from ._steps import Commit, Connection, Reconnect, Restart, Result, Send, Step, check_driver, is_lost
 
 
 class JoinedConnection:
     """A `BorrowedConnection` for an ORM's transaction. After that has ended, steps use the receiver's connections."""
 
-    def __init__(self, joined: Joined, connections: Connections) -> None:
+    def __init__(self, joined: Joined, connections: ConnectionSource) -> None:
         check_driver(joined.connection, psycopg.Connection)
         self._joined = joined
         self._connection: Connection = joined.connection
@@ -24,15 +24,15 @@ class JoinedConnection:
     def get(self) -> Connection:
         return self._connection
 
-    def carry_out(self, step: Step) -> list[Result]:
+    def execute(self, step: Step) -> list[Result]:
         if isinstance(step, Reconnect):
             self._ended = True
             if step.same_database:
                 self._own.finish()
                 self._own = BorrowedConnection(SingleConnection(self._connection))
-        if self._ended or (isinstance(step, Send) and step.alone):
-            return self._own.carry_out(step)
-        with raising_lost(self._connection):
+        if self._ended or (isinstance(step, Send) and step.autocommit):
+            return self._own.execute(step)
+        with detect_disconnect(self._connection):
             match step:
                 case Send():
                     return send(self._connection, step)

@@ -7,22 +7,22 @@ from typing import Any, Final
 
 import pymysql
 
-from .._sql._lost_responses import Lost
+from .._sql._lost_responses import ConnectionLost
 from .._sql._orm import AUTOCOMMIT, WRONG_DRIVER, Joined
-from ._connections import Session, T
-from ._errors import IN_A_TRANSACTION, code_of, is_of_driver
+from ._connections import MySQLSession, T
+from ._errors import IN_A_TRANSACTION, code_of, is_from_driver
 from ._settings import Settings, set_session, text_of
 
 _DRIVERS: Final = "PyMySQL or mysqlclient (SQLAlchemy: mysql+pymysql:// or mysql+mysqldb://)"
 _SERVER: Final = ("hostname", "port")
 
 
-class JoinedSession(Session):
+class JoinedSession(MySQLSession):
     """A session on an ORM's connection. `close` restores the connection's settings and leaves it open."""
 
     def __init__(self, joined: Joined, settings: Settings) -> None:
         raw = joined.connection
-        if not is_of_driver(raw):
+        if not is_from_driver(raw):
             raise TypeError(WRONG_DRIVER.format(_DRIVERS, type(raw).__module__))
         if raw.get_autocommit():
             raise TypeError(AUTOCOMMIT)
@@ -49,7 +49,7 @@ class JoinedSession(Session):
         return step()
 
     @property
-    def is_elsewhere(self) -> bool:
+    def is_on_other_server(self) -> bool:
         return not self._settings.is_galera and self._server != [self._settings.variables[name] for name in _SERVER]
 
     def commit(self) -> None:
@@ -63,7 +63,7 @@ class JoinedSession(Session):
                 self.release("ROLLBACK")
             if before:
                 self.run(set_session(before))
-        except (Lost, pymysql.Error):
+        except (ConnectionLost, pymysql.Error):
             self._joined.lost = True
 
     def _select_if_idle(self, variables: list[str]) -> list[tuple[Any, ...]]:

@@ -13,10 +13,10 @@ from typing import Final
 import psycopg
 from psycopg import errors
 
-from .._sql._lost_responses import Lost, Unreachable
+from .._sql._lost_responses import ConnectionLost, Unreachable
 from .._sql._protection import REJECTIONS, ProtectedTable, Template
 from ..words import StoreBusy, StoreFailed
-from ._protocol import Protocol
+from ._protocol import PostgresProtocol
 from ._schema import from_ascii, to_ascii
 from ._steps import Send, Statement, Steps
 
@@ -132,7 +132,7 @@ def unprotect_sql(table: str) -> str:
     return _REPLACE.format(table=_literal(table, "table"), declarations="", checks="", create="")
 
 
-def alter(protocol: Protocol, sql: str) -> Steps[None]:
+def alter(protocol: PostgresProtocol, sql: str) -> Steps[None]:
     """Run `protect_sql` or `unprotect_sql`. The wait is limited, because all of the table's users queue behind it."""
     limit = Statement(b"SELECT set_config('lock_timeout', %s, true)", protocol.settings.timeouts[:1])
     try:
@@ -144,13 +144,13 @@ def alter(protocol: Protocol, sql: str) -> Steps[None]:
         if error.sqlstate == _INVALID:
             raise ValueError(reason) from None
         raise StoreFailed("", f"the table's protection was not changed: {reason}") from error
-    except (Lost, Unreachable) as error:
+    except (ConnectionLost, Unreachable) as error:
         raise StoreFailed("", f"the database did not respond ({error}). It is safe to repeat the call") from error
 
 
-def protected_tables(protocol: Protocol) -> Steps[list[ProtectedTable]]:
+def protected_tables(protocol: PostgresProtocol) -> Steps[list[ProtectedTable]]:
     tables = []
-    for row in (yield from protocol.look("", protocol.tables.statement(_LIST))):
+    for row in (yield from protocol.query("", protocol.tables.statement(_LIST))):
         table, arguments, inactive = (b"" if column is None else column for column in row)
         resource, audit, _ = arguments.decode().split("\0")
         problem = f"trigger {inactive.decode()}. Protect the table again" if inactive else None

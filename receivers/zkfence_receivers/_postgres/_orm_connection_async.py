@@ -7,15 +7,15 @@ import contextlib
 import psycopg
 
 from .._sql._orm import Joined
-from ._connections import raising_lost
-from ._connections_async import BorrowedConnection, Connections, SingleConnection, send
+from ._connections import detect_disconnect
+from ._connections_async import BorrowedConnection, ConnectionSource, SingleConnection, send
 from ._steps import AsyncConnection, Commit, Reconnect, Restart, Result, Send, Step, check_driver, is_lost
 
 
 class JoinedConnection:
     """A `BorrowedConnection` for an ORM's transaction. After that has ended, steps use the receiver's connections."""
 
-    def __init__(self, joined: Joined, connections: Connections) -> None:
+    def __init__(self, joined: Joined, connections: ConnectionSource) -> None:
         check_driver(joined.connection, psycopg.AsyncConnection)
         self._joined = joined
         self._connection: AsyncConnection = joined.connection
@@ -25,15 +25,15 @@ class JoinedConnection:
     async def get(self) -> AsyncConnection:
         return self._connection
 
-    async def carry_out(self, step: Step) -> list[Result]:
+    async def execute(self, step: Step) -> list[Result]:
         if isinstance(step, Reconnect):
             self._ended = True
             if step.same_database:
                 await self._own.finish()
                 self._own = BorrowedConnection(SingleConnection(self._connection))
-        if self._ended or (isinstance(step, Send) and step.alone):
-            return await self._own.carry_out(step)
-        with raising_lost(self._connection):
+        if self._ended or (isinstance(step, Send) and step.autocommit):
+            return await self._own.execute(step)
+        with detect_disconnect(self._connection):
             match step:
                 case Send():
                     return await send(self._connection, step)
