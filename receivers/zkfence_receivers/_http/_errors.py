@@ -9,39 +9,39 @@ from .._receiver import Request
 from ..words import CLAIMS, Action, OutcomeUnknown, ReceiverError, StoreFailed
 
 
-class Lost(Exception):
+class NoResponse(Exception):
     """The gateway did not respond, so the request may have been applied. ``retryable`` means the connection broke."""
 
-    def __init__(self, reason: str, *, again: bool = False) -> None:
+    def __init__(self, reason: str, *, retryable: bool = False) -> None:
         super().__init__(reason)
-        self.again = again
+        self.retryable = retryable
 
 
-def translate(resource: str, error: HTTPError) -> StoreFailed | Lost:
+def translate(resource: str, error: HTTPError) -> StoreFailed | NoResponse:
     """Return `StoreFailed` if the request was certainly not sent, and `NoResponse` otherwise."""
     if isinstance(error, ClosedPoolError):
         return StoreFailed(resource, f"{resource!r}: the receiver is closed")
     if isinstance(error, NewConnectionError | ConnectTimeoutError):
         return StoreFailed(resource, f"{resource!r}: cannot connect to the gateway, so nothing was sent ({error})")
-    return Lost(f"{type(error).__name__}: {error}", again=isinstance(error, ProtocolError))
+    return NoResponse(f"{type(error).__name__}: {error}", retryable=isinstance(error, ProtocolError))
 
 
-def no_gateway(resource: str, answer: BaseHTTPResponse) -> StoreFailed | Lost:
+def not_gateway(resource: str, response: BaseHTTPResponse) -> StoreFailed | NoResponse:
     """Return the error for a response that came from a proxy or another service instead of the gateway."""
-    what = f"{answer.status} {answer.reason}, which is not a gateway's response"
-    if 400 <= answer.status < 500 and answer.status != 408:
+    what = f"{response.status} {response.reason}, which is not a gateway's response"
+    if 400 <= response.status < 500 and response.status != 408:
         return StoreFailed(resource, f"{resource!r}: {what}. Check the URL and any proxy. Nothing was changed")
-    return Lost(what)
+    return NoResponse(what)
 
 
-def unanswered(request: Request, lost: Lost) -> ReceiverError:
+def request_failed(request: Request, lost: NoResponse) -> ReceiverError:
     """Return the error to raise when ``request`` got no response and will not be retried."""
     if request.action is Action.READ:
         return read_failed(request.resource, lost)
     return OutcomeUnknown(request.resource, request.stamp, str(lost), claiming=request.action in CLAIMS)
 
 
-def read_failed(resource: str, lost: Lost) -> StoreFailed:
+def read_failed(resource: str, lost: NoResponse) -> StoreFailed:
     """Return the error for a failed read, which cannot have changed anything."""
-    hint = ". If this persists, it may require TLS (https://) or a client certificate" if lost.again else ""
+    hint = ". If this persists, it may require TLS (https://) or a client certificate" if lost.retryable else ""
     return StoreFailed(resource, f"{resource!r}: the gateway did not respond; nothing was changed ({lost}){hint}")

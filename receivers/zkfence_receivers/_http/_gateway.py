@@ -22,21 +22,21 @@ from ._endpoints import answer_refusal, check_lease
 from ._wire import (
     CLAIMED,
     EXISTED,
-    FRESH,
     HEALTH,
     LIMIT,
     MARK,
     MAX_BYTES,
     METHODS,
     NO,
+    NO_STORE,
     PROBLEM,
     REJECTED,
     YES,
     authorization,
+    parse_resource,
     problem,
     refusal_headers,
     reply_headers,
-    resource_in,
     status_of,
 )
 
@@ -51,7 +51,7 @@ except ImportError as error:
     raise ImportError("gateway needs Starlette and an ASGI server: pip install 'zkfence[gateway]'") from error
 
 # Ignoring a range, encoding or precondition header would store data that the client did not intend.
-_NOT_KEPT: Final = ("Content-Range", "Content-Encoding", "If-Match", "If-None-Match", "If-Unmodified-Since")
+_UNSUPPORTED_HEADERS: Final = ("Content-Range", "Content-Encoding", "If-Match", "If-None-Match", "If-Unmodified-Since")
 _HEALTH_TTL: Final = 1.0  # seconds; limits the writes that clients without a key can cause
 _log: Final = logging.getLogger("zkfence.gateway")
 
@@ -86,7 +86,7 @@ def gateway(
         actions.setdefault(path, {})[method] = action
     routes = [Route(path, partial(endpoints.perform, by), methods=list(by)) for path, by in actions.items()]
     routes += [Route(MARK, endpoints.mark), Route(HEALTH, endpoints.health)]
-    application = Starlette(routes=routes, exception_handlers={ZkfenceError: _refuse, HTTPException: _reject})
+    application = Starlette(routes=routes, exception_handlers={ZkfenceError: _on_error, HTTPException: _on_http_error})
     application.router.redirect_slashes = False  # curl would treat a redirect as success
     return application
 
@@ -103,25 +103,25 @@ class _Endpoints:
         self._health_expires = 0.0
         self._failure: str | None = None
 
-    async def perform(self, actions: Mapping[str, Action], asked: requests.Request) -> Response:
-        self._authorize(asked)
-        action = actions["GET" if asked.method == "HEAD" else asked.method]
-        resource = resource_in(asked.scope["query_string"])
-        stamp = Stamp.from_headers(asked.headers)
-        claimed = _is_claimed(asked)
-        payload = await self._body(asked) if action is Action.WRITE else b""
+    async def perform(self, actions: Mapping[str, Action], incoming: requests.Request) -> Response:
+        self._authorize(incoming)
+        action = actions["GET" if incoming.method == "HEAD" else incoming.method]
+        resource = parse_resource(incoming.scope["query_string"])
+        stamp = Stamp.from_headers(incoming.headers)
+        claimed = _is_claimed(incoming)
+        payload = await self._body(incoming) if action is Action.WRITE else b""
         request = Request(resource, action, stamp, payload, claimed=claimed)
-        if asked.method == "HEAD":
+        if incoming.method == "HEAD":
             return await run_in_threadpool(self._head, request)
-        reply = await run_in_threadpool(self._carry_out, request)
-        headers = reply_headers(reply) | FRESH | {LIMIT: str(self._max_bytes)}
+        reply = await run_in_threadpool(self._execute, request)
+        headers = reply_headers(reply) | NO_STORE | {LIMIT: str(self._max_bytes)}
         if action is not Action.READ:
             return Response(status_code=204, headers=headers)
         if reply.data is None:
             return Response(status_code=404, headers=headers)
         return Response(reply.data, media_type="application/octet-stream", headers=headers)
 
-    def _carry_out(self, request: Request) -> Reply:
+    def _execute(self, request: Request) -> Reply:
         with telling(self._receiver, request.resource, request.action, request.stamp):
             if request.action is not Action.READ:  # reads are harmless, and some readers hold no lock
                 check_lease(self._is_current, request.stamp, request.resource)
@@ -133,29 +133,29 @@ class _Endpoints:
         mark = self._receiver.mark(read.resource)
         floor = floor_of(self._receiver._floors(), read.stamp.lock) if mark is None else None
         read.judge(mark, data_present=size is not None, floor=floor)
-        headers = reply_headers(Reply(existed=size is not None)) | FRESH
+        headers = reply_headers(Reply(existed=size is not None)) | NO_STORE
         if size is None:
             return Response(status_code=404, headers=headers)
         return Response(media_type="application/octet-stream", headers=headers | {"Content-Length": str(size)})
 
-    async def mark(self, asked: requests.Request) -> Response:
+    async def mark(self, incoming: requests.Request) -> Response:
         """Return the resource's mark as JSON."""
-        self._authorize(asked)
-        mark = await run_in_threadpool(self._receiver.mark, resource_in(asked.scope["query_string"]))
+        self._authorize(incoming)
+        mark = await run_in_threadpool(self._receiver.mark, parse_resource(incoming.scope["query_string"]))
         if mark is None:
-            return Response(status_code=404, headers={EXISTED: NO} | FRESH)
-        return Response(mark.to_json(), media_type="application/json", headers={EXISTED: YES} | FRESH)
+            return Response(status_code=404, headers={EXISTED: NO} | NO_STORE)
+        return Response(mark.to_json(), media_type="application/json", headers={EXISTED: YES} | NO_STORE)
 
     async def health(self, _: requests.Request) -> Response:
         """Report whether a claim would succeed. Load balancers call this endpoint, so it requires no key."""
         # Bypass Starlette's thread pool, which may be full of requests waiting for a busy resource.
         if failure := await asyncio.to_thread(self._health_failure, time.monotonic()):
             raise StoreFailed(RESOURCE, failure)
-        return Response(status_code=204, headers=FRESH)
+        return Response(status_code=204, headers=NO_STORE)
 
-    def _health_failure(self, asked_at: float) -> str | None:
+    def _health_failure(self, requested_at: float) -> str | None:
         with self._health_lock:
-            if asked_at >= self._health_expires:
+            if requested_at >= self._health_expires:
                 try:
                     check_health(self._receiver)
                     check_lease(self._lease_check_works, Stamp(Token(1), LOCK, "gateway"), RESOURCE)
@@ -167,27 +167,26 @@ class _Endpoints:
 
     def _lease_check_works(self, stamp: Stamp) -> bool:
         if self._is_current is not None:
-            # rejecting the dummy stamp shows that the check works
-            with suppress(InvalidStamp, LookupError, ValueError):
+            with suppress(InvalidStamp, LookupError, ValueError):  # rejecting the dummy stamp is healthy
                 self._is_current(stamp)
         return True
 
-    def _authorize(self, asked: requests.Request) -> None:
-        given = asked.headers.get("Authorization", "").encode("latin-1")
+    def _authorize(self, incoming: requests.Request) -> None:
+        given = incoming.headers.get("Authorization", "").encode("latin-1")
         if self._authorization is not None and not hmac.compare_digest(given, self._authorization().encode()):
             raise HTTPException(401, "the gateway key is missing or wrong", {"WWW-Authenticate": "Bearer"})
 
-    async def _body(self, asked: requests.Request) -> bytes:
+    async def _body(self, incoming: requests.Request) -> bytes:
         """Read the complete request body, or raise `HTTPException`."""
-        if "Content-Length" not in asked.headers and "Transfer-Encoding" not in asked.headers:
+        if "Content-Length" not in incoming.headers and "Transfer-Encoding" not in incoming.headers:
             raise HTTPException(411, "a write requires a body; send Content-Length: 0 for an empty one")
-        for header in _NOT_KEPT:
-            if header in asked.headers:
+        for header in _UNSUPPORTED_HEADERS:
+            if header in incoming.headers:
                 raise HTTPException(400, f"the {header} header is not supported. Nothing was changed")
         body = bytearray()
         try:
-            async for piece in asked.stream():
-                body += piece
+            async for chunk in incoming.stream():
+                body += chunk
                 if len(body) > self._max_bytes:
                     raise HTTPException(413, f"the body can be up to {self._max_bytes:,} bytes. Nothing was changed")
         except requests.ClientDisconnect:
@@ -195,8 +194,8 @@ class _Endpoints:
         return bytes(body)
 
 
-def _is_claimed(asked: requests.Request) -> bool:
-    claimed = asked.headers.get(CLAIMED, NO)
+def _is_claimed(incoming: requests.Request) -> bool:
+    claimed = incoming.headers.get(CLAIMED, NO)
     if claimed not in (YES, NO):
         raise InvalidStamp(f"{CLAIMED} must be {YES} or {NO}, got {claimed!r}")
     return claimed == YES
@@ -211,15 +210,15 @@ def refusal(error: ZkfenceError, **headers: str) -> Response:
     return _problem(problem(error), status, headers | refusal_headers(status))
 
 
-async def _refuse(asked: requests.Request, error: Exception) -> Response:
+async def _on_error(incoming: requests.Request, error: Exception) -> Response:
     """Log the error for the operator, and return its HTTP response."""
     assert isinstance(error, ZkfenceError)
-    client = asked.client.host if asked.client else "a client"
-    _log.warning("%s %s from %s: %s: %s", asked.method, asked.url.path, client, type(error).__name__, error)
-    return await answer_refusal(asked, error)
+    client = incoming.client.host if incoming.client else "a client"
+    _log.warning("%s %s from %s: %s: %s", incoming.method, incoming.url.path, client, type(error).__name__, error)
+    return await answer_refusal(incoming, error)
 
 
-async def _reject(_: requests.Request, error: Exception) -> Response:
+async def _on_http_error(_: requests.Request, error: Exception) -> Response:
     assert isinstance(error, HTTPException)
     fields = {"title": REJECTED, "status": error.status_code, "detail": error.detail}
-    return _problem(fields, error.status_code, dict(error.headers or {}) | FRESH)
+    return _problem(fields, error.status_code, dict(error.headers or {}) | NO_STORE)

@@ -21,7 +21,7 @@ from .._shared._durations import Duration, seconds
 from .._shared._http_connections import open_connections
 from ..words import CLAIMS, Action, Mark, ReceiverError, Refused, StoreFailed, check_name
 from ..words._stamp import is_numbered
-from ._errors import Lost, no_gateway, read_failed, translate, unanswered
+from ._errors import NoResponse, not_gateway, read_failed, request_failed, translate
 from ._wire import (
     CLAIMED,
     EXISTED,
@@ -58,7 +58,7 @@ class HttpReceiver(Receiver):
         tls: ssl.SSLContext | None = None,
         timeout: Duration | None = 60.0,
     ) -> None:
-        scheme, self._host, self._port, self._path = _parts(url)
+        scheme, self._host, self._port, self._path = _split_url(url)
         if tls is not None and scheme != "https":
             raise ValueError("tls and the ssl_* options require an https:// URL")
         if tls is not None and not hasattr(tls, "wrap_socket"):
@@ -75,7 +75,7 @@ class HttpReceiver(Receiver):
 
     def _connect(self) -> None:
         self._connections = open_connections(self._host, self._port, self._tls)
-        self._owner = os.getpid()
+        self._pid = os.getpid()
 
     def close(self) -> None:
         """Close the connections. Later requests raise `StoreFailed`."""
@@ -85,27 +85,27 @@ class HttpReceiver(Receiver):
         check_name(resource, "resource")
         try:
             try:
-                return self._ask_mark(resource)
-            except Lost as lost:
-                if not lost.again:
+                return self._get_mark(resource)
+            except NoResponse as lost:
+                if not lost.retryable:
                     raise
-                return self._ask_mark(resource)
-        except Lost as lost:
+                return self._get_mark(resource)
+        except NoResponse as lost:
             raise read_failed(resource, lost) from lost
 
     def size(self, resource: str) -> int | None:
         request = read_beside_holder(resource, self.mark(resource))
         _, path = METHODS[Action.READ]
         try:
-            answer = self._send("HEAD", path, resource, request.stamp.to_headers())
-        except Lost as lost:
-            if not lost.again:
+            response = self._send("HEAD", path, resource, request.stamp.to_headers())
+        except NoResponse as lost:
+            if not lost.retryable:
                 raise read_failed(resource, lost) from lost
             return super().size(resource)
-        if EXISTED in answer.headers and answer.status == 404:
+        if EXISTED in response.headers and response.status == 404:
             return None
-        if EXISTED in answer.headers and answer.status == 200 and "Content-Length" in answer.headers:
-            return int(answer.headers["Content-Length"])
+        if EXISTED in response.headers and response.status == 200 and "Content-Length" in response.headers:
+            return int(response.headers["Content-Length"])
         return super().size(resource)  # fall back to GET, because a HEAD response has no error details
 
     def perform(self, request: Request) -> Reply:
@@ -115,10 +115,10 @@ class HttpReceiver(Receiver):
         lost = None
         while True:
             try:
-                return self._ask(request)
-            except Lost as error:
-                if lost is not None or not (error.again and numbered):
-                    raise unanswered(request, error) from error
+                return self._attempt(request)
+            except NoResponse as error:
+                if lost is not None or not (error.retryable and numbered):
+                    raise request_failed(request, error) from error
                 lost = error
             except ReceiverError as error:
                 if lost is None or request.action is Action.READ:
@@ -126,43 +126,43 @@ class HttpReceiver(Receiver):
                 if isinstance(error, Refused) and request.action in CLAIMS:
                     raise
                 # The first attempt may have been applied before the mark or the store changed.
-                second = Lost(f"the request was sent twice, and the second attempt failed: {error}")
-                raise unanswered(request, second) from error
+                second = NoResponse(f"the request was sent twice, and the second attempt failed: {error}")
+                raise request_failed(request, second) from error
 
     def _check_health(self) -> None:
         """Call the gateway's health endpoint. A test claim from this client would fail lease validation."""
         self.mark(RESOURCE)  # verifies the key, which /health does not require
         try:
-            answer = self._send("GET", HEALTH, RESOURCE, {})
-            if answer.status != 204:
-                raise read_problem(answer.data, RESOURCE) or no_gateway(RESOURCE, answer)
-        except Lost as lost:
+            response = self._send("GET", HEALTH, RESOURCE, {})
+            if response.status != 204:
+                raise read_problem(response.data, RESOURCE) or not_gateway(RESOURCE, response)
+        except NoResponse as lost:
             raise read_failed(RESOURCE, lost) from lost
 
-    def _ask_mark(self, resource: str) -> Mark | None:
-        answer = self._send("GET", MARK, resource, {})
-        if EXISTED not in answer.headers:
-            raise read_problem(answer.data, resource) or no_gateway(resource, answer)
-        return Mark.from_json(answer.data, resource) if answer.headers[EXISTED] == YES else None
+    def _get_mark(self, resource: str) -> Mark | None:
+        response = self._send("GET", MARK, resource, {})
+        if EXISTED not in response.headers:
+            raise read_problem(response.data, resource) or not_gateway(resource, response)
+        return Mark.from_json(response.data, resource) if response.headers[EXISTED] == YES else None
 
-    def _ask(self, request: Request) -> Reply:
+    def _attempt(self, request: Request) -> Reply:
         """Send the request once. Raises `NoResponse`, or the error of the gateway's receiver."""
         headers = request.stamp.to_headers()
         if request.claimed:
             headers[CLAIMED] = YES
         body = request.payload if request.action is Action.WRITE else None
-        answer = self._send(*METHODS[request.action], request.resource, headers, body)
-        reply = read_reply(request.action, answer.status, answer.headers, answer.data)
+        response = self._send(*METHODS[request.action], request.resource, headers, body)
+        reply = read_reply(request.action, response.status, response.headers, response.data)
         if reply is None:
-            raise read_problem(answer.data, request.resource, request) or no_gateway(request.resource, answer)
-        if answer.headers.get(LIMIT, "").isdecimal():
-            self._max_bytes = int(answer.headers[LIMIT])
+            raise read_problem(response.data, request.resource, request) or not_gateway(request.resource, response)
+        if response.headers.get(LIMIT, "").isdecimal():
+            self._max_bytes = int(response.headers[LIMIT])
         return reply
 
     def _send(
         self, method: str, path: str, resource: str, headers: dict[str, str], body: bytes | None = None
     ) -> urllib3.BaseHTTPResponse:
-        if self._owner != os.getpid():
+        if self._pid != os.getpid():
             self._connect()  # a forked child must not share its parent's sockets
         target = f"{self._path}{path}?{query_for(resource)}"
         if self._authorization:
@@ -180,7 +180,7 @@ class HttpReceiver(Receiver):
             raise translate(resource, error) from error
 
 
-def _parts(url: str) -> tuple[str, str, int | None, str]:
+def _split_url(url: str) -> tuple[str, str, int | None, str]:
     """Split a gateway URL into scheme, host, port and path."""
     try:
         parts = urlsplit(url)

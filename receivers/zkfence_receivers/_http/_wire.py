@@ -54,13 +54,13 @@ EXISTED: Final = "Fencing-Existed"  # response header: whether the resource had 
 LIMIT: Final = "Fencing-Max-Bytes"  # lets a client reject an oversized stream early
 DUPLICATE: Final = "Fencing-Duplicate"
 YES, NO = "yes", "no"
-FRESH: Final = {"Cache-Control": "no-store"}
+NO_STORE: Final = {"Cache-Control": "no-store"}
 PROBLEM: Final = "application/problem+json"  # RFC 9457
 REJECTED: Final = "Rejected"  # problem title for requests that are rejected before they reach the receiver
 
 _TOKEN: Final = {"fencing-token", "x-fencing-token"}
 _PARAMETER: Final = "resource="
-_TORN_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
+_INVALID_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _REFUSALS: Final = {
     kind.__name__: kind
     for kind in (StaleToken, LeaseOver, TokenCollision, OutOfOrder, WrongLock, WrongNamespace, ReadOnlyStamp, Unfenced)
@@ -86,7 +86,7 @@ _STATUS: Final[dict[type[ZkfenceError], int]] = {
 
 def refusal_headers(status: int) -> dict[str, str]:
     """Return the headers for an error response. A 503 is safe to retry, so it includes ``Retry-After``."""
-    return FRESH | ({"Retry-After": "1"} if status == 503 else {})
+    return NO_STORE | ({"Retry-After": "1"} if status == 503 else {})
 
 
 def authorization(key: str | Secret) -> Secret:
@@ -105,12 +105,12 @@ def query_for(resource: str) -> str:
     return _PARAMETER + quote(resource, safe="")
 
 
-def resource_in(query: bytes) -> str:
+def parse_resource(query: bytes) -> str:
     """Return the resource name in a query string. Raises `InvalidName` if it is malformed or ambiguous."""
     name = query.removeprefix(_PARAMETER.encode())
     if name == query or b"&" in name:
         raise InvalidName("the query must have exactly one parameter: ?resource=report-7")
-    if b"+" in name or _TORN_ESCAPE.search(name):
+    if b"+" in name or _INVALID_ESCAPE.search(name):
         raise InvalidName("percent-encode the resource name: + as %2B, a space as %20 and % as %25")
     try:
         return check_name(unquote_to_bytes(name).decode(), "resource")

@@ -15,11 +15,11 @@ from .._health import RESOURCE
 from ..words import StoreFailed
 from ._connections import ClusterClient, ClusterConnections, Connections
 from ._keys import Keys
-from ._library import OUTDATED, REVISION, ask_revision, load_library
-from ._protocol import Question
-from ._server import Server
-from ._settings import DurabilityOptions, Findings, Info, ask_info, ask_settings, failover_risk
-from ._wire import Ask, Steps, pack
+from ._library import OUTDATED, REVISION, load_library, read_revision
+from ._protocol import Query
+from ._server import ServerState
+from ._settings import DurabilityOptions, Findings, Info, failover_risk, read_info, read_settings
+from ._wire import CommandBatch, Steps, pack
 
 # Commands that can destroy marks. Workers should not be permitted to run them.
 _DANGEROUS: tuple[tuple[bytes, ...], ...] = ((b"FLUSHALL",), (b"CONFIG", b"SET", b"appendonly", b"no"), (b"SHUTDOWN",))
@@ -30,7 +30,7 @@ class Deployed(StrEnum):
 
     LOADED = "loaded"
     REPLACED = "replaced an older one"
-    THERE = "there already"
+    CURRENT = "there already"
     NEWER = "there already, and newer than this one"
 
 
@@ -57,13 +57,13 @@ def deploy(client: Redis | RedisCluster) -> Iterator[tuple[str, Deployed]]:
     Raises redis-py's errors, and `StoreFailed` if a server does not support functions.
     """
     for name, master in _masters(client):
-        yield name, master.carry_out(_Deploy("", b""))
+        yield name, master.execute(_Deploy("", b""))
 
 
 def survey(client: Redis | RedisCluster) -> Iterator[tuple[str, Survey]]:
     """Yield the name and configuration of the server, or of each master in a cluster."""
     for name, master in _masters(client):
-        yield name, master.carry_out(_LookAround("", b""))
+        yield name, master.execute(_Inspect("", b""))
 
 
 def health_resources(client: Redis | RedisCluster, prefix: str) -> Iterable[str]:
@@ -91,30 +91,30 @@ def _masters(client: Redis | RedisCluster) -> Iterator[tuple[str, Connections]]:
         yield str(name or f"{address.get('host', 'localhost')}:{address.get('port', 6379)}"), master
 
 
-class _Deploy(Question[Deployed]):
-    def steps(self, server: Server, *, new_connection: bool) -> Steps[Deployed]:
+class _Deploy(Query[Deployed]):
+    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[Deployed]:
         try:
-            there = yield from ask_revision("")
+            revision = yield from read_revision("")
         except ResponseError as error:
             if "unknown command" not in str(error).lower():
                 raise
             raise StoreFailed(
                 "", "the server is older than Redis 7 and has no functions; receivers use scripts automatically"
             ) from error
-        if there >= REVISION:
-            return Deployed.NEWER if there > REVISION else Deployed.THERE
-        loaded = yield from load_library(replace=there > 0)
+        if revision >= REVISION:
+            return Deployed.NEWER if revision > REVISION else Deployed.CURRENT
+        loaded = yield from load_library(replace=revision > 0)
         if isinstance(loaded, Exception):
             raise loaded
-        return Deployed.REPLACED if there else Deployed.LOADED
+        return Deployed.REPLACED if revision else Deployed.LOADED
 
 
-class _LookAround(Question[Survey]):
-    def steps(self, server: Server, *, new_connection: bool) -> Steps[Survey]:
-        info = yield from ask_info()
-        findings = yield from ask_settings(info)
+class _Inspect(Query[Survey]):
+    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[Survey]:
+        info = yield from read_info()
+        findings = yield from read_settings(info)
         try:
-            revision = yield from ask_revision("")
+            revision = yield from read_revision("")
         except ResponseError:
             revision = None
         hints = yield from _hints()
@@ -123,12 +123,12 @@ class _LookAround(Question[Survey]):
 
 def _hints() -> Steps[Sequence[str]]:
     hints = []
-    [who] = yield Ask(pack(b"ACL", b"WHOAMI"))
-    name = who if isinstance(who, bytes) else b""
+    [user] = yield CommandBatch(pack(b"ACL", b"WHOAMI"))
+    name = user if isinstance(user, bytes) else b""
     permitted = []
     for command in _DANGEROUS if name else ():
-        [answer] = yield Ask(pack(b"ACL", b"DRYRUN", name, *command))
-        if answer == b"OK":
+        [response] = yield CommandBatch(pack(b"ACL", b"DRYRUN", name, *command))
+        if response == b"OK":
             permitted.append(b" ".join(command[:2]).decode())
     if permitted:
         hints.append(f"user {name.decode(errors='replace')!r} can run {', '.join(permitted)}: deny this to workers")

@@ -20,11 +20,11 @@ from redis.exceptions import (
 )
 
 from ..words import ReceiverError, UnsafeStore
-from ._errors import ANSWERS, is_last
+from ._errors import ERROR_RESPONSES, closes_connection
 from ._protocol import Exchange
-from ._server import Server
+from ._server import ServerState
 from ._settings import DurabilityOptions
-from ._wire import Ask, pack
+from ._wire import CommandBatch, pack
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -37,12 +37,12 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 ASKING: Final = pack(b"ASKING")
-_MOST_TARGETS: Final = 8
+_MAX_REDIRECTS: Final = 8
 # Retry delays during slot migration or failover, in seconds. They total about 2, more than most migrations take.
 PAUSES: Final = (0.01, 0.02, 0.04, 0.08, 0.15, 0.3, 0.3, 0.3, 0.3, 0.3, 0.2)
 
 
-class Connection(Protocol):
+class DriverConnection(Protocol):
     """A typed subset of redis-py's connection interface."""
 
     retry: Retry
@@ -72,17 +72,17 @@ class Connections:
 
     def __init__(self, pool: ConnectionPool, options: DurabilityOptions) -> None:
         self.pool = pool
-        self._server = Server(options)
-        self._checked: WeakSet[Connection] = WeakSet()  # server checked since the last connect
+        self._server = ServerState(options)
+        self._checked: WeakSet[DriverConnection] = WeakSet()  # server checked since the last connect
 
     def masters(self) -> list[Connections]:
         """Return the connections of each master."""
         return [self]
 
-    def carry_out(self, exchange: Exchange[T], *, asking: bool = False) -> T:
+    def execute(self, exchange: Exchange[T], *, asking: bool = False) -> T:
         """Run ``exchange``, propagating its errors and redis-py's. Set ``asking`` after a cluster's ASK redirection."""
         pooled = self.pool.get_connection()
-        connection = cast(Connection, pooled)
+        connection = cast(DriverConnection, pooled)
         try:
             if not exchange.resend:
                 return self._attempt(connection, exchange, asking)
@@ -92,8 +92,7 @@ class Connections:
         except ReceiverError:
             raise  # all responses were read, so the connection is reusable
         except BaseException as error:
-            # The next request must not read a pending response, or fail because the server closed the connection after
-            # this error.
+            # Do not let the next request read a pending response or use a connection that the server is closing.
             connection.disconnect()
             if isinstance(error, NotConnected):
                 raise error.reason from None
@@ -101,17 +100,17 @@ class Connections:
         finally:
             self.pool.release(pooled)
 
-    def _attempt(self, connection: Connection, exchange: Exchange[T], asking: bool) -> T:
+    def _attempt(self, connection: DriverConnection, exchange: Exchange[T], asking: bool) -> T:
         try:
-            return self._once(connection, exchange, asking)
+            return self._run_steps(connection, exchange, asking)
         except UnsafeStore:
             # With Sentinel, reconnecting finds the new master if this one was demoted to a replica.
             connection.disconnect()
             if exchange.unclear:
                 raise
-        return self._once(connection, exchange, asking)
+        return self._run_steps(connection, exchange, asking)
 
-    def _once(self, connection: Connection, exchange: Exchange[T], asking: bool) -> T:
+    def _run_steps(self, connection: DriverConnection, exchange: Exchange[T], asking: bool) -> T:
         # Connect before sending, so that a failure proves that nothing was sent. A failed health check also reconnects,
         # possibly to a different server.
         try:
@@ -122,44 +121,44 @@ class Connections:
         checked = connection in self._checked
         steps = exchange.steps(self._server, new_connection=not checked)
         try:
-            ask = next(steps)
+            batch = next(steps)
             while True:
-                if ask.checked and not checked:
+                if batch.checked and not checked:
                     self._checked.add(connection)
-                    connection.register_connect_callback(self._forget)
+                    connection.register_connect_callback(self._invalidate_check)
                     checked = True
                 try:
-                    answers = _answers(connection, ask, asking)
+                    responses = _send_batch(connection, batch, asking)
                 except BaseException as error:
-                    ask = steps.throw(error)
+                    batch = steps.throw(error)
                 else:
-                    ask = steps.send(answers)
+                    batch = steps.send(responses)
         except StopIteration as done:
             result: T = done.value
             return result
 
-    def _forget(self, connection: object) -> None:
+    def _invalidate_check(self, connection: object) -> None:
         """Invalidate the server check on reconnect. A wrapped connection is not in the set, so invalidate all."""
         if connection in self._checked:
-            self._checked.discard(cast(Connection, connection))
+            self._checked.discard(cast(DriverConnection, connection))
         else:
             self._checked.clear()
 
 
-def _answers(connection: Connection, ask: Ask, asking: bool) -> list[object]:
-    if ask.pause:
-        sleep(ask.pause)
-    connection.send_packed_command([ASKING, ask.packed] if asking else [ask.packed])
-    answers: list[object] = []
-    for _ in range(ask.count + asking):
+def _send_batch(connection: DriverConnection, batch: CommandBatch, asking: bool) -> list[object]:
+    if batch.pause:
+        sleep(batch.pause)
+    connection.send_packed_command([ASKING, batch.packed] if asking else [batch.packed])
+    responses: list[object] = []
+    for _ in range(batch.count + asking):
         try:
-            answers.append(connection.read_response(disable_decoding=True))
-        except ANSWERS as error:
-            answers.append(error)
-            if is_last(error):
-                answers += [error] * (ask.count + asking - len(answers))
+            responses.append(connection.read_response(disable_decoding=True))
+        except ERROR_RESPONSES as error:
+            responses.append(error)
+            if closes_connection(error):
+                responses += [error] * (batch.count + asking - len(responses))
                 break
-    return answers[asking:]
+    return responses[asking:]
 
 
 class ClusterClient(Protocol):
@@ -185,14 +184,14 @@ class ClusterConnections:
         """Return the connections of each master."""
         return [self._connections_to(node) for node in self._client.get_primaries()]
 
-    def carry_out(self, exchange: Exchange[T]) -> T:
+    def execute(self, exchange: Exchange[T]) -> T:
         """Run ``exchange``, propagating its errors and redis-py's."""
         redirects = Redirects(resend=exchange.resend)
         target = Target()
         while True:
             try:
                 connections = self._find(target, exchange.key)
-                return connections.carry_out(exchange, asking=target.asked is not None)
+                return connections.execute(exchange, asking=target.ask_address is not None)
             except RedisError as error:
                 target = redirects.after(error)
                 sleep(target.pause)
@@ -201,8 +200,8 @@ class ClusterConnections:
         try:
             if target.refresh:
                 self._client.nodes_manager.initialize()
-            if target.asked is not None:
-                host, port = target.asked
+            if target.ask_address is not None:
+                host, port = target.ask_address
                 node = self._client.get_node(host=host, port=port)
                 if node is None:
                     raise ConnectionError(f"the cluster redirected to an unknown node: {host}:{port}")
@@ -231,7 +230,7 @@ class Target:
     """
 
     refresh: bool = False
-    asked: tuple[str, int] | None = None
+    ask_address: tuple[str, int] | None = None
     pause: float = 0.0
 
 
@@ -240,9 +239,9 @@ class Redirects:
 
     def __init__(self, *, resend: bool) -> None:
         self._resend = resend
-        self._left = _MOST_TARGETS
+        self._remaining = _MAX_REDIRECTS
         self._pauses = iter(PAUSES)
-        self._lost = False
+        self._retried = False
 
     def after(self, error: RedisError) -> Target:
         """Return the next target, or raise ``error`` if the request must not be retried."""
@@ -250,15 +249,15 @@ class Redirects:
             pause = next(self._pauses, None)
             if pause is None:
                 raise error
-            self._left = _MOST_TARGETS
+            self._remaining = _MAX_REDIRECTS
             return Target(refresh=isinstance(error, ClusterDownError), pause=pause)
-        self._left -= 1
-        if self._left > 0:
+        self._remaining -= 1
+        if self._remaining > 0:
             if isinstance(error, AskError):
-                return Target(asked=(error.host, error.port))
+                return Target(ask_address=(error.host, error.port))
             if isinstance(error, MovedError):
                 return Target(refresh=True)
-            if isinstance(error, ConnectionError | TimeoutError) and self._resend and not self._lost:
-                self._lost = True  # only once: the retry policy was already applied to this node
+            if isinstance(error, ConnectionError | TimeoutError) and self._resend and not self._retried:
+                self._retried = True  # only once: the retry policy was already applied to this node
                 return Target(refresh=True)
         raise error

@@ -13,19 +13,19 @@ from redis.exceptions import ConnectionError, RedisClusterException, RedisError
 
 from ..words import ReceiverError, UnsafeStore
 from ._connections import ASKING, NotConnected, Redirects, Target
-from ._errors import ANSWERS, is_last
-from ._event_loops import Connection, NodePool, Pool
+from ._errors import ERROR_RESPONSES, closes_connection
+from ._event_loops import DriverConnection, NodePool, Pool
 from ._protocol import Exchange
-from ._server import Server
+from ._server import ServerState
 from ._settings import DurabilityOptions
-from ._wire import Ask
+from ._wire import CommandBatch
 
 if TYPE_CHECKING:
     from redis.asyncio.cluster import ClusterNode, RedisCluster
 
 T = TypeVar("T")
 
-_CANCEL_EVERY: Final = 0.05  # seconds
+_CANCEL_INTERVAL: Final = 0.05  # seconds
 
 
 class Connections:
@@ -33,21 +33,21 @@ class Connections:
 
     def __init__(self, pool: Pool, options: DurabilityOptions) -> None:
         self.pool = pool
-        self._server = Server(options)
-        self._checked: WeakSet[Connection] = WeakSet()  # server checked since the last connect
+        self._server = ServerState(options)
+        self._checked: WeakSet[DriverConnection] = WeakSet()  # server checked since the last connect
 
     async def masters(self) -> list[Connections]:
         """Return the connections of each master."""
         return [self]
 
-    async def carry_out(self, exchange: Exchange[T], *, asking: bool = False) -> T:
+    async def execute(self, exchange: Exchange[T], *, asking: bool = False) -> T:
         """Run ``exchange``, propagating its errors and redis-py's. Set ``asking`` after a cluster's ASK redirection."""
         try:
-            return await cancellable(self._carry_out(exchange, asking))
+            return await cancellable(self._execute(exchange, asking))
         except RuntimeError as error:
             raise ConnectionError(f"each event loop needs its own client and receiver: {error}") from error
 
-    async def _carry_out(self, exchange: Exchange[T], asking: bool) -> T:
+    async def _execute(self, exchange: Exchange[T], asking: bool) -> T:
         connection = await self.pool.get_connection()
         try:
             if not exchange.resend:
@@ -58,8 +58,7 @@ class Connections:
         except ReceiverError:
             raise  # all responses were read, so the connection is reusable
         except BaseException as error:
-            # The next request must not read a pending response, or fail because the server closed the connection after
-            # this error.
+            # Do not let the next request read a pending response or use a connection that the server is closing.
             await connection.disconnect()
             if isinstance(error, NotConnected):
                 raise error.reason from None
@@ -67,17 +66,17 @@ class Connections:
         finally:
             await self.pool.release(connection)
 
-    async def _attempt(self, connection: Connection, exchange: Exchange[T], asking: bool) -> T:
+    async def _attempt(self, connection: DriverConnection, exchange: Exchange[T], asking: bool) -> T:
         try:
-            return await self._once(connection, exchange, asking)
+            return await self._run_steps(connection, exchange, asking)
         except UnsafeStore:
             # With Sentinel, reconnecting finds the new master if this one was demoted to a replica.
             await connection.disconnect()
             if exchange.unclear:
                 raise
-        return await self._once(connection, exchange, asking)
+        return await self._run_steps(connection, exchange, asking)
 
-    async def _once(self, connection: Connection, exchange: Exchange[T], asking: bool) -> T:
+    async def _run_steps(self, connection: DriverConnection, exchange: Exchange[T], asking: bool) -> T:
         # Connect before sending, so that a failure proves that nothing was sent. A failed health check also reconnects,
         # possibly to a different server.
         try:
@@ -88,44 +87,44 @@ class Connections:
         checked = connection in self._checked
         steps = exchange.steps(self._server, new_connection=not checked)
         try:
-            ask = next(steps)
+            batch = next(steps)
             while True:
-                if ask.checked and not checked:
+                if batch.checked and not checked:
                     self._checked.add(connection)
-                    connection.register_connect_callback(self._forget)
+                    connection.register_connect_callback(self._invalidate_check)
                     checked = True
                 try:
-                    answers = await _answers(connection, ask, asking)
+                    responses = await _send_batch(connection, batch, asking)
                 except BaseException as error:
-                    ask = steps.throw(error)
+                    batch = steps.throw(error)
                 else:
-                    ask = steps.send(answers)
+                    batch = steps.send(responses)
         except StopIteration as done:
             result: T = done.value
             return result
 
-    def _forget(self, connection: object) -> None:
+    def _invalidate_check(self, connection: object) -> None:
         """Invalidate the server check on reconnect. A wrapped connection is not in the set, so invalidate all."""
         if connection in self._checked:
-            self._checked.discard(cast(Connection, connection))
+            self._checked.discard(cast(DriverConnection, connection))
         else:
             self._checked.clear()
 
 
-async def _answers(connection: Connection, ask: Ask, asking: bool) -> list[object]:
-    if ask.pause:
-        await sleep(ask.pause)
-    await connection.send_packed_command([ASKING, ask.packed] if asking else [ask.packed])
-    answers: list[object] = []
-    for _ in range(ask.count + asking):
+async def _send_batch(connection: DriverConnection, batch: CommandBatch, asking: bool) -> list[object]:
+    if batch.pause:
+        await sleep(batch.pause)
+    await connection.send_packed_command([ASKING, batch.packed] if asking else [batch.packed])
+    responses: list[object] = []
+    for _ in range(batch.count + asking):
         try:
-            answers.append(await connection.read_response(disable_decoding=True))
-        except ANSWERS as error:
-            answers.append(error)
-            if is_last(error):
-                answers += [error] * (ask.count + asking - len(answers))
+            responses.append(await connection.read_response(disable_decoding=True))
+        except ERROR_RESPONSES as error:
+            responses.append(error)
+            if closes_connection(error):
+                responses += [error] * (batch.count + asking - len(responses))
                 break
-    return answers[asking:]
+    return responses[asking:]
 
 
 async def cancellable(steps: Coroutine[Any, Any, T]) -> T:
@@ -141,7 +140,7 @@ async def cancellable(steps: Coroutine[Any, Any, T]) -> T:
         while not task.done():
             task.cancel()
             with suppress(asyncio.CancelledError):
-                await asyncio.wait([task], timeout=_CANCEL_EVERY)
+                await asyncio.wait([task], timeout=_CANCEL_INTERVAL)
         if not task.cancelled():
             task.exception()  # avoids asyncio's "exception was never retrieved" warning
         raise
@@ -160,14 +159,14 @@ class ClusterConnections:
         await self._client.initialize()
         return [self._connections_to(node) for node in self._client.get_primaries()]
 
-    async def carry_out(self, exchange: Exchange[T]) -> T:
+    async def execute(self, exchange: Exchange[T]) -> T:
         """Run ``exchange``, propagating its errors and redis-py's."""
         redirects = Redirects(resend=exchange.resend)
         target = Target()
         while True:
             try:
                 connections = await self._find(target, exchange.key)
-                return await connections.carry_out(exchange, asking=target.asked is not None)
+                return await connections.execute(exchange, asking=target.ask_address is not None)
             except RedisError as error:
                 target = redirects.after(error)
                 await sleep(target.pause)
@@ -177,8 +176,8 @@ class ClusterConnections:
             await self._client.initialize()  # no-op if already initialized
             if target.refresh:
                 await self._client.nodes_manager.initialize()
-            if target.asked is not None:
-                host, port = target.asked
+            if target.ask_address is not None:
+                host, port = target.ask_address
                 node = self._client.get_node(host=host, port=port)
                 if node is None:
                     raise ConnectionError(f"the cluster redirected to an unknown node: {host}:{port}")

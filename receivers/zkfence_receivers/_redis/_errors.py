@@ -25,15 +25,14 @@ from redis.exceptions import (
 
 from ..words import ReceiverError, StoreFailed, UnsafeStore
 
-# Error responses. redis-py classifies the last three as connection errors, but the server responded and did not run the
-# command.
-ANSWERS: Final = (ResponseError, AuthenticationError, AuthorizationError, BusyLoadingError)
+# Error responses from the server. redis-py misleadingly classifies the last three as connection errors.
+ERROR_RESPONSES: Final = (ResponseError, AuthenticationError, AuthorizationError, BusyLoadingError)
 
 _CLUSTER: Final = "the server is a cluster node; use a redis.cluster.RedisCluster, or ?cluster=true in a store URL"
 _MOVING: Final = "the cluster is moving the resource to another node; retry later"
 
 # Error codes that guarantee that nothing was changed, with their explanations.
-_DID_NOTHING: Final = {
+_NOT_APPLIED: Final = {
     "ASK": _MOVING,
     "BUSY": "the server is busy with another script; SCRIPT KILL stops it",
     "CLUSTERDOWN": "the cluster is down, fully or in part",
@@ -53,7 +52,7 @@ _DID_NOTHING: Final = {
     "WRONGTYPE": "a key has a different type than the receiver expects",
 }
 # Some servers embed the code in a script's error message or use different wording, and redis-py strips some codes.
-_CODE: Final = re.compile(r"\b(" + "|".join(_DID_NOTHING) + r")\b")
+_CODE: Final = re.compile(r"\b(" + "|".join(_NOT_APPLIED) + r")\b")
 _PHRASES: Final = {
     "invalid bulk length": "BULKLEN",
     "The user executing the script can't": "NOPERM",
@@ -85,9 +84,9 @@ _CAUSES: Final = {
 _HALF_DONE: Final = "HALFDONE"
 
 
-def is_last(answer: RedisError) -> bool:
+def closes_connection(response: RedisError) -> bool:
     """Return whether the server or redis-py closes the connection after this error response."""
-    return isinstance(answer, ConnectionError) or "Protocol error" in str(answer)
+    return isinstance(response, ConnectionError) or "Protocol error" in str(response)
 
 
 def translate(resource: str, error: RedisError, *, unclear: bool) -> ReceiverError | None:
@@ -95,13 +94,13 @@ def translate(resource: str, error: RedisError, *, unclear: bool) -> ReceiverErr
 
     ``in_doubt`` means that an attempt was sent but got no response.
     """
-    error = refusing_master(error) or error
+    error = wrapped_readonly_error(error) or error
     text = str(error)
     if unclear or _HALF_DONE in text:
         return None
     if code := _code(error, text):
         kind = UnsafeStore if code == "READONLY" else StoreFailed
-        return kind(resource, f"{resource!r}: {_DID_NOTHING[code]} ({text})")
+        return kind(resource, f"{resource!r}: {_NOT_APPLIED[code]} ({text})")
     if isinstance(error, ResponseError):
         return None
     return StoreFailed(resource, f"{resource!r}: nothing was sent: {explain(error)}")
@@ -113,19 +112,19 @@ def explain(error: Exception) -> str:
     if type(error) is RedisError:  # a failed Sentinel lookup already includes its cause
         return text
     if code := _code(error, text):
-        return f"{_DID_NOTHING[code]} ({text})"
+        return f"{_NOT_APPLIED[code]} ({text})"
     both = f"{text} {error.__context__}"
     default = "the server returned an error" if isinstance(error, ResponseError) else "the server could not be reached"
     return f"{next((cause for sign, cause in _CAUSES.items() if re.search(sign, both)), default)} ({text})"
 
 
-def refusing_master(error: BaseException) -> ReadOnlyError | None:
+def wrapped_readonly_error(error: BaseException) -> ReadOnlyError | None:
     """Return the READONLY error that redis-py wrapped in a connection error, if any."""
     found = error.__context__
     return found if isinstance(found, ReadOnlyError) else None
 
 
-def may_not_ask(error: Exception) -> bool:
+def is_unknown_or_denied(error: Exception) -> bool:
     """Return whether the command is unknown or denied. Managed services report this with various messages."""
     return isinstance(error, ResponseError) and _code(error, str(error)) in (None, "NOPERM")
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from redis.asyncio.retry import Retry
 
 
-class Connection(Protocol):
+class DriverConnection(Protocol):
     """A typed subset of redis-py's asyncio connection interface."""
 
     retry: Retry
@@ -35,8 +35,8 @@ class Connection(Protocol):
 class Pool(Protocol):
     """A connection pool. The connections it returns may not be connected yet."""
 
-    async def get_connection(self) -> Connection: ...
-    async def release(self, connection: Connection) -> None: ...
+    async def get_connection(self) -> DriverConnection: ...
+    async def release(self, connection: DriverConnection) -> None: ...
 
 
 class ClientPool:
@@ -46,19 +46,19 @@ class ClientPool:
         self._pool = pool
         self._loop: asyncio.AbstractEventLoop | None = None
 
-    async def get_connection(self) -> Connection:
+    async def get_connection(self) -> DriverConnection:
         loop = asyncio.get_running_loop()
         if self._loop is not loop:
             if self._loop is not None and self._loop.is_running():
                 raise RuntimeError("another one is using these")  # its locks could block a loop indefinitely
             self._loop = loop
-            _forget_ended_loops(self._pool)
+            _discard_closed_loops(self._pool)
         connection = await cast(Pool, self._pool).get_connection()
-        if _belongs_elsewhere(connection):
-            await _hang_up(connection)
+        if _is_in_other_loop(connection):
+            await _disconnect(connection)
         return connection
 
-    async def release(self, connection: Connection) -> None:
+    async def release(self, connection: DriverConnection) -> None:
         try:  # noqa: SIM105  # faster than suppress() on this hot path
             await cast(Pool, self._pool).release(connection)
         except RuntimeError:
@@ -71,45 +71,45 @@ class NodePool:
     def __init__(self, node: ClusterNode) -> None:
         self.node = node
 
-    async def get_connection(self) -> Connection:
-        connection = cast(Connection, self.node.acquire_connection())
-        if _belongs_elsewhere(connection):
-            await _hang_up(connection)
+    async def get_connection(self) -> DriverConnection:
+        connection = cast(DriverConnection, self.node.acquire_connection())
+        if _is_in_other_loop(connection):
+            await _disconnect(connection)
         return connection
 
-    async def release(self, connection: Connection) -> None:
+    async def release(self, connection: DriverConnection) -> None:
         node = cast(Any, self.node)
-        give = getattr(node, "release", node._free.append)  # release() was added in redis-py 6.2
-        give(connection)
+        release = getattr(node, "release", node._free.append)  # release() was added in redis-py 6.2
+        release(connection)
 
 
-def _belongs_elsewhere(connection: Connection) -> bool:
+def _is_in_other_loop(connection: DriverConnection) -> bool:
     writer = getattr(connection, "_writer", None)
     return writer is not None and writer._loop is not asyncio.get_running_loop()
 
 
-async def _hang_up(connection: Connection) -> None:
+async def _disconnect(connection: DriverConnection) -> None:
     """Disconnect, so that the connection is reopened in the current loop."""
     with suppress(RuntimeError):  # the old loop is closed, but redis-py still resets the connection
         await connection.disconnect()
 
 
-def _forget_ended_loops(pool: ConnectionPool) -> None:
+def _discard_closed_loops(pool: ConnectionPool) -> None:
     """Drop the idle connections and replace the locks that are bound to closed event loops."""
-    inside = cast(Any, pool)
-    idle = inside._available_connections
-    idle[:] = [connection for connection in idle if not _has_ended(connection._writer)]
+    internals = cast(Any, pool)
+    idle = internals._available_connections
+    idle[:] = [connection for connection in idle if not _loop_is_closed(connection._writer)]
     for name, value in list(vars(pool).items()):
         if isinstance(value, asyncio.Lock | asyncio.Condition) and (
-            _has_ended(value) or _has_ended(getattr(value, "_lock", None))
+            _loop_is_closed(value) or _loop_is_closed(getattr(value, "_lock", None))
         ):
             setattr(pool, name, type(value)())
     if isinstance(pool, SentinelConnectionPool):
         for sentinel in pool.sentinel_manager.sentinels:
-            _forget_ended_loops(sentinel.connection_pool)
+            _discard_closed_loops(sentinel.connection_pool)
 
 
-def _has_ended(owner: object) -> bool:
+def _loop_is_closed(owner: object) -> bool:
     """Return whether the event loop of a stream or lock is closed."""
     loop = getattr(owner, "_loop", None)
     return loop is not None and loop.is_closed()

@@ -26,7 +26,7 @@ class Keys:
         return _keys(prefix, resource)
 
 
-def further_key(prefix: str, resource: str, name: str) -> str:
+def additional_key(prefix: str, resource: str, name: str) -> str:
     """Return an additional key in the resource's hash slot. Raises `InvalidName`."""
     if not name or not isinstance(name, str):
         raise InvalidName(f"key name must be a non-empty string, got {name!r}")
@@ -74,7 +74,7 @@ class AllowedKeys:
         self._all = f"{prefix}:{{".encode()
         self._slot = key_slot(keys.mark) if one_slot else None
 
-    def objection(self, key: bytes) -> str | None:
+    def rejection_reason(self, key: bytes) -> str | None:
         """Return the reason why ``key`` must not be accessed, or ``None`` if it is allowed."""
         if key in self._reserved:
             return f"{key!r} is reserved for the resource's mark or its reset log"

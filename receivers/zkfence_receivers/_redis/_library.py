@@ -14,8 +14,8 @@ from typing import Final
 from redis.exceptions import NoPermissionError, ResponseError
 
 from ..words import StoreFailed, UnverifiedStore
-from ._errors import may_not_ask
-from ._wire import Ask, Steps, pack
+from ._errors import is_unknown_or_denied
+from ._wire import CommandBatch, Steps, pack
 
 PROTOCOL: Final = 1
 REVISION: Final = 9  # increment when the Lua code's behaviour changes; clients replace older revisions
@@ -62,18 +62,18 @@ def load_functions(resource: str, *, missing: bool = False) -> Steps[bool]:
     function. Raises `StoreFailed` if an unrelated library has the same name.
     """
     try:
-        there = yield from ask_revision(resource)
+        revision = yield from read_revision(resource)
     except ResponseError as error:
-        if not may_not_ask(error):
+        if not is_unknown_or_denied(error):
             raise
-        there = 0
-    if there >= REVISION:
+        revision = 0
+    if revision >= REVISION:
         return True
-    loaded = yield from load_library(replace=there > 0)
+    loaded = yield from load_library(replace=revision > 0)
     if not isinstance(loaded, Exception) or "already exists" in str(loaded):
         return True
     if isinstance(loaded, NoPermissionError):
-        if there:
+        if revision:
             warnings.warn(OUTDATED, UnverifiedStore, stacklevel=2)
         return not missing  # use the existing library, if any; the first call detects a missing one
     if "unknown command" in str(loaded).lower():
@@ -81,12 +81,12 @@ def load_functions(resource: str, *, missing: bool = False) -> Steps[bool]:
     raise loaded
 
 
-def ask_revision(resource: str) -> Steps[int]:
+def read_revision(resource: str) -> Steps[int]:
     """Return the loaded revision, or 0 if there is none. Raises `StoreFailed` if the library is not zkfence's."""
-    [listed] = yield Ask(pack(b"FUNCTION", b"LIST", b"LIBRARYNAME", NAME.encode(), b"WITHCODE"))
+    [listed] = yield CommandBatch(pack(b"FUNCTION", b"LIST", b"LIBRARYNAME", NAME.encode(), b"WITHCODE"))
     if isinstance(listed, Exception):
         raise listed
-    code = next((text for text in _flat(listed) if text.startswith(b"#!")), None)
+    code = next((text for text in _flatten(listed) if text.startswith(b"#!")), None)
     if code is None:
         return 0
     revision = _REVISION.match(code)
@@ -97,20 +97,20 @@ def ask_revision(resource: str) -> Steps[int]:
 
 def load_library(*, replace: bool) -> Steps[object]:
     """Load the library and return the response. Use ``replace`` only after finding an older revision."""
-    [answer] = yield Ask(pack(b"FUNCTION", b"LOAD", *([b"REPLACE"] if replace else []), LIBRARY))
-    return answer
+    [response] = yield CommandBatch(pack(b"FUNCTION", b"LOAD", *([b"REPLACE"] if replace else []), LIBRARY))
+    return response
 
 
-def _flat(answer: object) -> Iterator[bytes]:
+def _flatten(response: object) -> Iterator[bytes]:
     """Yield the strings in a response of nested lists and maps."""
-    if isinstance(answer, bytes):
-        yield answer
-    elif isinstance(answer, dict):
-        for pair in answer.items():
-            yield from _flat(list(pair))
-    elif isinstance(answer, list):
-        for part in answer:
-            yield from _flat(part)
+    if isinstance(response, bytes):
+        yield response
+    elif isinstance(response, dict):
+        for pair in response.items():
+            yield from _flatten(list(pair))
+    elif isinstance(response, list):
+        for part in response:
+            yield from _flatten(part)
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,19 +24,31 @@ from ..words import (
     Verdict,
 )
 from ..words._stamp import is_numbered
-from ._errors import ANSWERS, explain, refusing_master, translate
+from ._errors import ERROR_RESPONSES, explain, translate, wrapped_readonly_error
 from ._keys import Keys, floors_key, unencoded_mark
 from ._library import Script
-from ._server import Server
-from ._settings import DurabilityOptions, ask_largest_value
-from ._wire import Answer, Answers, Ask, Steps, arguments, can_answer, pack, read_answer, read_mark, texts, write_mark
+from ._server import ServerState
+from ._settings import DurabilityOptions, read_max_value_size
+from ._wire import (
+    CallResult,
+    CommandBatch,
+    Responses,
+    Steps,
+    arguments,
+    is_response_to,
+    pack,
+    read_answer,
+    read_mark,
+    texts,
+    write_mark,
+)
 
 T = TypeVar("T")
 
 MAX_VALUE: Final = 512 * 2**20  # bytes; the default of proto-max-bulk-len
-_ALWAYS_FITS: Final = 2**20  # the lowest value that proto-max-bulk-len can be set to
+_MIN_VALUE_LIMIT: Final = 2**20  # the lowest value that proto-max-bulk-len can be set to
 
-_IN_FILES: Final = "Replicas need `appendonly yes` too, because they confirm only what they have persisted"
+_REPLICA_AOF_HINT: Final = "Replicas need `appendonly yes` too, because they confirm only what they have persisted"
 _NOT_COMPILED: Final = re.compile("Error compiling script|shebang|scripting engine")
 _WITH_PAYLOAD: Final = frozenset({Action.WRITE, Action.CHANGE})
 _CHANGES: Final = frozenset({Action.WRITE, Action.DELETE, Action.CHANGE})
@@ -52,7 +64,7 @@ class Exchange(ABC, Generic[T]):
         self.unclear = False  # an attempt got no response and may have been applied
 
     @abstractmethod
-    def steps(self, server: Server, *, new_connection: bool) -> Steps[T]:
+    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[T]:
         """Yield the commands for one attempt. A new connection may lead to a different server than before."""
 
     @abstractmethod
@@ -66,11 +78,11 @@ class Exchange(ABC, Generic[T]):
             raise error
         raise outcome from error
 
-    def _ask(self, packed: bytes, count: int = 1, *, checked: bool = False) -> Steps[Answers]:
+    def _round_trip(self, packed: bytes, count: int = 1, *, checked: bool = False) -> Steps[Responses]:
         try:
-            received = yield Ask(packed, count, checked=checked)
+            received = yield CommandBatch(packed, count, checked=checked)
         except BaseException as error:
-            if not isinstance(error, ANSWERS) and refusing_master(error) is None:
+            if not isinstance(error, ERROR_RESPONSES) and wrapped_readonly_error(error) is None:
                 self.unclear = True
             raise
         return received
@@ -98,60 +110,60 @@ class Call(Exchange[T]):
         self._floors = floors
         self._words = [b"%d" % len(keys), *keys, *words]
         self._waits = bool(options.replicas) and action != Action.READ
-        self._confirmations: Answers = []
+        self._confirmations: Responses = []
 
-    def steps(self, server: Server, *, new_connection: bool) -> Steps[T]:
+    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[T]:
         if new_connection:
             yield from server.check(self.resource)
-        answers = yield from server.call(
+        responses = yield from server.call(
             self.resource, self._action, self._send, checked=new_connection, script=self._script, floors=self._floors
         )
-        answer, *self._confirmations = answers
-        if isinstance(answer, ResponseError) and _NOT_COMPILED.search(str(answer)):
-            raise StoreFailed(self.resource, f"{self.resource!r}: the script is invalid and did not run: {answer}")
-        if isinstance(answer, Exception):
-            raise answer
-        if not can_answer(answer, self._action):
+        response, *self._confirmations = responses
+        if isinstance(response, ResponseError) and _NOT_COMPILED.search(str(response)):
+            raise StoreFailed(self.resource, f"{self.resource!r}: the script is invalid and did not run: {response}")
+        if isinstance(response, Exception):
+            raise response
+        if not is_response_to(response, self._action):
             # An interrupted request left its response unread on this connection. Ours is still pending.
             self.unclear = True
             raise ConnectionError("received a response that belongs to another request")
-        return self.read(answer)
+        return self.read(response)
 
     @abstractmethod
-    def read(self, answer: object) -> T:
+    def read(self, response: object) -> T:
         """Convert the call's response to a result, or raise the error that it reports."""
 
-    def _send(self, command: Sequence[bytes], waits_for_files: bool) -> Steps[Answers]:
+    def _send(self, command: Sequence[bytes], use_waitaof: bool) -> Steps[Responses]:
         packed = pack(*command, *self._words)
         if not self._waits:
-            return self._ask(packed, checked=True)
+            return self._round_trip(packed, checked=True)
         # WAIT covers only the writes of its own connection, so send it together with the call.
-        return self._ask(packed + confirmation(self._options, waits_for_files), 2, checked=True)
+        return self._round_trip(packed + wait_command(self._options, use_waitaof), 2, checked=True)
 
-    def _unconfirmed(self) -> str | None:
-        return unconfirmed(self._options, self._confirmations[0]) if self._waits else None
+    def _replication_error(self) -> str | None:
+        return replication_error(self._options, self._confirmations[0]) if self._waits else None
 
 
-def confirmation(options: DurabilityOptions, waits_for_files: bool) -> bytes:
+def wait_command(options: DurabilityOptions, use_waitaof: bool) -> bytes:
     """Return the packed WAIT or WAITAOF command."""
     replicas = b"%d" % options.replicas
     timeout = b"%d" % max(1, round(options.replicas_timeout * 1000))
-    return pack(b"WAITAOF", b"1", replicas, timeout) if waits_for_files else pack(b"WAIT", replicas, timeout)
+    return pack(b"WAITAOF", b"1", replicas, timeout) if use_waitaof else pack(b"WAIT", replicas, timeout)
 
 
-def unconfirmed(options: DurabilityOptions, confirmations: object) -> str | None:
+def replication_error(options: DurabilityOptions, confirmations: object) -> str | None:
     """Return an error message if too few replicas confirmed the write, or ``None``."""
     if isinstance(confirmations, Exception):
         return f"the master applied it, but waiting for replicas failed: {confirmations}"
     # WAITAOF returns two counts: local fsyncs and replicas. WAIT returns only the second.
-    answered = confirmations if isinstance(confirmations, list) else [1, confirmations]
-    local, found = (int(str(number)) for number in answered)
+    counts = confirmations if isinstance(confirmations, list) else [1, confirmations]
+    local, found = (int(str(number)) for number in counts)
     if local == 1 and found >= options.replicas:
         return None
     return (
         f"the master applied it, but only {found} of {options.replicas} replicas confirmed it within "
         f"{options.replicas_timeout:g} s: a failover may lose it"
-        + (f". {_IN_FILES}" if answered is confirmations else "")
+        + (f". {_REPLICA_AOF_HINT}" if counts is confirmations else "")
     )
 
 
@@ -163,11 +175,11 @@ class Change(Request):
     commands: tuple[str, ...] = ()
     script: Script | None = None
 
-    def raise_failed(self, answer: object) -> None:
+    def raise_failed(self, response: object) -> None:
         """Raise `StoreFailed` if the response reports that the pipeline or script was not applied."""
-        if not isinstance(answer, list | tuple) or not answer or answer[0] != b"not-done":
+        if not isinstance(response, list | tuple) or not response or response[0] != b"not-done":
             return
-        number, reason = int(answer[1]), answer[2].decode(errors="replace")
+        number, reason = int(response[1]), response[2].decode(errors="replace")
         which = f"command {number} of {len(self.commands)}, {self.commands[number - 1]}, " if number else ""
         what = "the script did not run" if self.script else "the pipeline was not applied"
         raise StoreFailed(self.resource, f"{self.resource!r}: {what} and nothing was changed: {which}{reason}")
@@ -199,48 +211,50 @@ class Perform(Call[Reply]):
         )
         self._request = request
 
-    def steps(self, server: Server, *, new_connection: bool) -> Steps[Reply]:
+    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[Reply]:
         call = super().steps(server, new_connection=new_connection)
-        return call if len(self._request.payload) <= _ALWAYS_FITS else self._if_it_fits(call)
+        return call if len(self._request.payload) <= _MIN_VALUE_LIMIT else self._with_size_check(call)
 
-    def _if_it_fits(self, call: Steps[Reply]) -> Steps[Reply]:
+    def _with_size_check(self, call: Steps[Reply]) -> Steps[Reply]:
         """Check the size limit first. The server disconnects on an oversized value, and its error may be lost."""
-        limit = yield from ask_largest_value(MAX_VALUE)
+        limit = yield from read_max_value_size(MAX_VALUE)
         self._request.check_fits(limit)
         return (yield from call)
 
-    def read(self, answer: object) -> Reply:
+    def read(self, response: object) -> Reply:
         if isinstance(self._request, Change):
-            self._request.raise_failed(answer)
-        outcome = answer.pop() if self._script and isinstance(answer, list) and isinstance(answer[-1], list) else ()
-        found = read_answer(self.resource, answer)
+            self._request.raise_failed(response)
+        outcome = (
+            response.pop() if self._script and isinstance(response, list) and isinstance(response[-1], list) else ()
+        )
+        found = read_answer(self.resource, response)
         self._request.raise_refusal(found.verdict, found.mark, floor=found.floor)
-        missing = self._unconfirmed()
+        missing = self._replication_error()
         if missing is not None:
             raise self._unknown(missing)
         if self._script:
             return ScriptReply(duplicate=found.verdict is Verdict.DUPLICATE, outcome=outcome)
         return self._reply(found)
 
-    def _reply(self, answer: Answer) -> Reply:
+    def _reply(self, response: CallResult) -> Reply:
         """Build the reply to an admitted or duplicate request."""
-        if answer.mark is not None and answer.verdict is Verdict.DUPLICATE:
-            data = answer.mark.reply if self._request.action is Action.CHANGE else None
-            return Reply(data, existed=answer.mark.reply == EXISTED, duplicate=True)
+        if response.mark is not None and response.verdict is Verdict.DUPLICATE:
+            data = response.mark.reply if self._request.action is Action.CHANGE else None
+            return Reply(data, existed=response.mark.reply == EXISTED, duplicate=True)
         if self._request.action is Action.CHANGE:
-            return Reply(answer.rest[0])
+            return Reply(response.rest[0])
         if self._request.action is Action.READ:
-            [data] = answer.rest
+            [data] = response.rest
             return Reply(data=data, existed=data is not None)
-        return Reply(existed=list(answer.rest) == [EXISTED])
+        return Reply(existed=list(response.rest) == [EXISTED])
 
     def outcome(self, error: RedisError | ReceiverError) -> ReceiverError:
         if isinstance(error, RedisError):
             if self._request.action is Action.READ:
                 return read_failed(self, error)
             return translate(self.resource, error, unclear=self.unclear) or self._unknown(str(error))
-        answered = isinstance(error, Refused | MarkCorrupt | StoreFailed | UnsafeStore)
-        if not self.unclear or not answered or self._request.action not in _CHANGES:
+        rejected = isinstance(error, Refused | MarkCorrupt | StoreFailed | UnsafeStore)
+        if not self.unclear or not rejected or self._request.action not in _CHANGES:
             return error
         # The first attempt may have been applied before the mark or the server changed.
         return self._unknown(f"the request was sent twice, and the second attempt failed: {error}")
@@ -263,13 +277,13 @@ class PutReset(Call[None]):
             resend=False,
         )
 
-    def read(self, answer: object) -> None:
-        word = texts(answer)[0]
+    def read(self, response: object) -> None:
+        word = texts(response)[0]
         if word == b"changed":
             raise ReceiverError(self.resource, f"{self.resource!r}: the mark has just changed; inspect it and retry")
         if word != b"reset":
-            read_answer(self.resource, answer)  # raises the matching error
-        missing = self._unconfirmed()
+            read_answer(self.resource, response)  # raises the matching error
+        missing = self._replication_error()
         if missing is not None:
             raise ReceiverError(self.resource, f"{self.resource!r}: the mark was reset; {missing}")
 
@@ -282,21 +296,21 @@ class PutReset(Call[None]):
         )
 
 
-class Question(Exchange[T]):
+class Query(Exchange[T]):
     """A read-only exchange, whose failure never leaves the outcome unknown."""
 
     def outcome(self, error: RedisError | ReceiverError) -> ReceiverError:
         return error if isinstance(error, ReceiverError) else read_failed(self, error)
 
 
-class ReadMark(Question[Mark | None]):
+class ReadMark(Query[Mark | None]):
     """Reads a resource's mark."""
 
     def __init__(self, prefix: str, resource: str) -> None:
         super().__init__(resource, Keys.of(prefix, resource).mark)
 
-    def steps(self, server: Server, *, new_connection: bool) -> Steps[Mark | None]:
-        [text] = yield from self._ask(pack(b"GET", self.key))
+    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[Mark | None]:
+        [text] = yield from self._round_trip(pack(b"GET", self.key))
         if isinstance(text, ResponseError) and "WRONGTYPE" in str(text):
             raise MarkCorrupt(self.resource, "its key does not hold a string")
         if isinstance(text, Exception):
@@ -304,24 +318,22 @@ class ReadMark(Question[Mark | None]):
         return read_mark(self.resource, text) if isinstance(text, bytes) else None
 
 
-class CheckSpelling(Question[None]):
-    """Rejects a resource that has a mark under its unencoded name.
-
-    Needed only on a cluster, where the function can neither read nor create that key, so there is no race.
-    """
+class CheckEncoding(Query[None]):
+    """Rejects a resource that has a mark under its unencoded name. Only clusters need this separate check, because
+    there the function cannot read that key. It cannot create the key either, so there is no race."""
 
     def __init__(self, prefix: str, resource: str, key: bytes) -> None:
         super().__init__(resource, key)
         self._encoded = Keys.of(prefix, resource).mark
 
     @classmethod
-    def before(cls, prefix: str, request: Request) -> CheckSpelling | None:
+    def before(cls, prefix: str, request: Request) -> CheckEncoding | None:
         """Return the check that ``request`` needs, if any."""
         key = None if request.claimed else unencoded_mark(prefix, request.resource)
         return None if key is None else cls(prefix, request.resource, key)
 
-    def steps(self, server: Server, *, new_connection: bool) -> Steps[None]:
-        [found] = yield from self._ask(pack(b"EXISTS", self.key))
+    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[None]:
+        [found] = yield from self._round_trip(pack(b"EXISTS", self.key))
         if isinstance(found, NoPermissionError):  # the ACL allows only the encoded keys
             return
         if isinstance(found, Exception):
@@ -334,22 +346,22 @@ class CheckSpelling(Question[None]):
             )
 
 
-class ReadSize(Question[int | None]):
+class ReadSize(Query[int | None]):
     """Reads the size of a resource's data in bytes, without a token check."""
 
     def __init__(self, prefix: str, resource: str) -> None:
         super().__init__(resource, Keys.of(prefix, resource).data)
 
-    def steps(self, server: Server, *, new_connection: bool) -> Steps[int | None]:
-        [size] = yield from self._ask(pack(b"STRLEN", self.key))
+    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[int | None]:
+        [size] = yield from self._round_trip(pack(b"STRLEN", self.key))
         if isinstance(size, ResponseError) and "WRONGTYPE" in str(size):
-            [kind] = yield from self._ask(pack(b"TYPE", self.key))
+            [kind] = yield from self._round_trip(pack(b"TYPE", self.key))
             read_answer(self.resource, [b"wrong-type", kind])  # raises StoreFailed
         if isinstance(size, Exception):
             raise size
         if isinstance(size, int) and size > 0:
             return size
-        [data] = yield from self._ask(pack(b"GET", self.key))  # STRLEN is 0 for both empty and missing keys
+        [data] = yield from self._round_trip(pack(b"GET", self.key))  # STRLEN is 0 for both empty and missing keys
         if isinstance(data, Exception):
             raise data
         return len(data) if isinstance(data, bytes) else None
@@ -361,8 +373,8 @@ class CheckServer(Exchange[None]):
     def __init__(self) -> None:
         super().__init__("", b"")
 
-    def steps(self, server: Server, *, new_connection: bool) -> Steps[None]:
-        yield from server.check("", anew=True)
+    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[None]:
+        yield from server.check("", force=True)
 
     def outcome(self, error: RedisError | ReceiverError) -> ReceiverError:
         if isinstance(error, ReceiverError):

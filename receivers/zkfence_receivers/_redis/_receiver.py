@@ -15,10 +15,10 @@ from .._shared._durations import Duration
 from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, Token, check_name
 from ._admin import health_resources
 from ._connections import ClusterConnections, Connections
-from ._keys import AllowedKeys, check_prefix, further_key
+from ._keys import AllowedKeys, additional_key, check_prefix
 from ._pipelines._pipeline import DEFAULT_UNDO_LIMIT, Pipeline
 from ._pipelines._recorder import Encoder, encoder_of
-from ._protocol import MAX_VALUE, CheckServer, CheckSpelling, Exchange, Perform, PutReset, ReadMark, ReadSize
+from ._protocol import MAX_VALUE, CheckEncoding, CheckServer, Exchange, Perform, PutReset, ReadMark, ReadSize
 from ._retirement import CLUSTER, UNCONFIRMED, CheckRetirement, RaiseFloor, ReadFloors, RetireBatch
 from ._scripts import Scripts, Source
 from ._settings import Durability, DurabilityOptions
@@ -96,7 +96,7 @@ class RedisReceiver(Receiver):
         check = CheckServer()
         try:
             for master in self._connections.masters():
-                master.carry_out(check)
+                master.execute(check)
         except (RedisError, ReceiverError) as error:
             check.fail(error)
         return self.durability
@@ -108,33 +108,33 @@ class RedisReceiver(Receiver):
         return self._handle(resource, self._take(Action.ADOPT, resource, grant))
 
     def mark(self, resource: str) -> Mark | None:
-        return self._carry_out(ReadMark(self._prefix, check_name(resource, "resource")))
+        return self._execute(ReadMark(self._prefix, check_name(resource, "resource")))
 
     def size(self, resource: str) -> int | None:
-        return self._carry_out(ReadSize(self._prefix, check_name(resource, "resource")))
+        return self._execute(ReadSize(self._prefix, check_name(resource, "resource")))
 
     def perform(self, request: Request) -> Reply:
-        if isinstance(self._connections, ClusterConnections) and (check := CheckSpelling.before(self._prefix, request)):
-            self._carry_out(check)
-        return self._carry_out(Perform(self._options, self._prefix, request))
+        if isinstance(self._connections, ClusterConnections) and (check := CheckEncoding.before(self._prefix, request)):
+            self._execute(check)
+        return self._execute(Perform(self._options, self._prefix, request))
 
     def put_reset(self, reset: Reset) -> None:
         """Apply a mark reset and append its record to the list ``<prefix>:{<encoded name>}:resets``."""
-        self._carry_out(PutReset(self._options, self._prefix, reset))
+        self._execute(PutReset(self._options, self._prefix, reset))
 
     def _check_retirement(self, *, all_upgraded: bool) -> None:
         if isinstance(self._client, RedisCluster):
             raise ReceiverError("", CLUSTER)
         if not all_upgraded:
             raise ReceiverError("", UNCONFIRMED)
-        self._carry_out(CheckRetirement(self._options, self._prefix))
+        self._execute(CheckRetirement(self._options, self._prefix))
 
     def _floors(self) -> dict[str, Token]:
-        return {} if isinstance(self._client, RedisCluster) else self._carry_out(ReadFloors(self._prefix))
+        return {} if isinstance(self._client, RedisCluster) else self._execute(ReadFloors(self._prefix))
 
     def _raise_floor(self, prefix: str, floor: Token, *, all_upgraded: bool) -> Token:
         self._check_retirement(all_upgraded=all_upgraded)
-        return Token(self._carry_out(RaiseFloor(self._options, self._prefix, prefix, floor)))
+        return Token(self._execute(RaiseFloor(self._options, self._prefix, prefix, floor)))
 
     def _retire(self, prefix: str) -> Iterator[int]:
         return self._scan(prefix, None) if prefix in self._floors() else iter(())
@@ -145,7 +145,7 @@ class RedisReceiver(Receiver):
     def _scan(self, prefix: str, count_below: Token | None) -> Iterator[int]:
         cursor = b"0"
         while True:
-            cursor, count = self._carry_out(RetireBatch(self._options, self._prefix, prefix, cursor, count_below))
+            cursor, count = self._execute(RetireBatch(self._options, self._prefix, prefix, cursor, count_below))
             yield count
             if cursor == b"0":
                 return
@@ -161,9 +161,9 @@ class RedisReceiver(Receiver):
         allowed = AllowedKeys(self._prefix, resource, one_slot=isinstance(self._client, RedisCluster))
         return RedisHandle(self, resource, stamps, allowed, encoder_of(self._client))
 
-    def _carry_out(self, exchange: Exchange[T]) -> T:
+    def _execute(self, exchange: Exchange[T]) -> T:
         try:
-            return self._connections.carry_out(exchange)
+            return self._connections.execute(exchange)
         except (RedisError, ReceiverError) as error:
             exchange.fail(error)
 
@@ -182,7 +182,7 @@ class RedisHandle(Handle):
 
     def key(self, name: str) -> str:
         """Return the key ``<prefix>:{<resource>}:key:<name>``, percent-encoded and in the resource's hash slot."""
-        return further_key(self._prefix, self.resource, name)
+        return additional_key(self._prefix, self.resource, name)
 
     def pipeline(self, *, undo_limit: int = DEFAULT_UNDO_LIMIT) -> Pipeline:
         """Return a context manager that applies redis-py commands under one token check, completely or not at all.

@@ -15,11 +15,11 @@ from .._shared._durations import Duration
 from ..words import Action, Claimant, Mark, OutcomeUnknown, ReceiverError, Stamp, Stamps, check_name
 from ._connections_async import ClusterConnections, Connections
 from ._event_loops import ClientPool
-from ._keys import AllowedKeys, check_prefix, further_key
+from ._keys import AllowedKeys, additional_key, check_prefix
 from ._pipelines._pipeline import DEFAULT_UNDO_LIMIT
 from ._pipelines._pipeline_async import Pipeline
 from ._pipelines._recorder import Encoder, encoder_of
-from ._protocol import CheckServer, CheckSpelling, Exchange, Perform, PutReset, ReadMark, ReadSize
+from ._protocol import CheckEncoding, CheckServer, Exchange, Perform, PutReset, ReadMark, ReadSize
 from ._scripts import Scripts, Source
 from ._settings import Durability, DurabilityOptions
 
@@ -70,7 +70,7 @@ class RedisReceiver(Receiver):
         check = CheckServer()
         try:
             for master in await self._connections.masters():
-                await master.carry_out(check)
+                await master.execute(check)
         except (RedisError, ReceiverError) as error:
             check.fail(error)
         return self.durability
@@ -82,27 +82,27 @@ class RedisReceiver(Receiver):
         return self._handle(resource, await self._take(Action.ADOPT, resource, grant))
 
     async def mark(self, resource: str) -> Mark | None:
-        return await self._carry_out(ReadMark(self._prefix, check_name(resource, "resource")))
+        return await self._execute(ReadMark(self._prefix, check_name(resource, "resource")))
 
     async def size(self, resource: str) -> int | None:
-        return await self._carry_out(ReadSize(self._prefix, check_name(resource, "resource")))
+        return await self._execute(ReadSize(self._prefix, check_name(resource, "resource")))
 
     async def perform(self, request: Request) -> Reply:
-        if isinstance(self._connections, ClusterConnections) and (check := CheckSpelling.before(self._prefix, request)):
-            await self._carry_out(check)
-        return await self._carry_out(Perform(self._options, self._prefix, request))
+        if isinstance(self._connections, ClusterConnections) and (check := CheckEncoding.before(self._prefix, request)):
+            await self._execute(check)
+        return await self._execute(Perform(self._options, self._prefix, request))
 
     async def put_reset(self, reset: Reset) -> None:
         """Apply a mark reset and append its record to the list ``<prefix>:{<encoded name>}:resets``."""
-        await self._carry_out(PutReset(self._options, self._prefix, reset))
+        await self._execute(PutReset(self._options, self._prefix, reset))
 
     def _handle(self, resource: str, stamps: Stamps) -> RedisHandle:
         allowed = AllowedKeys(self._prefix, resource, one_slot=isinstance(self._client, RedisCluster))
         return RedisHandle(self, resource, stamps, allowed, encoder_of(self._client))
 
-    async def _carry_out(self, exchange: Exchange[T]) -> T:
+    async def _execute(self, exchange: Exchange[T]) -> T:
         try:
-            return await self._connections.carry_out(exchange)
+            return await self._connections.execute(exchange)
         except (RedisError, ReceiverError) as error:
             exchange.fail(error)
 
@@ -121,7 +121,7 @@ class RedisHandle(Handle):
 
     def key(self, name: str) -> str:
         """Return the key ``<prefix>:{<resource>}:key:<name>``, percent-encoded and in the resource's hash slot."""
-        return further_key(self._prefix, self.resource, name)
+        return additional_key(self._prefix, self.resource, name)
 
     def pipeline(self, *, undo_limit: int = DEFAULT_UNDO_LIMIT) -> Pipeline:
         """Return a fenced pipeline for ``async with``. See `zkfence_receivers.RedisHandle.pipeline`."""

@@ -9,11 +9,11 @@ from typing import Any, Final
 from redis.exceptions import ClusterCrossSlotError, NoPermissionError, RedisError, ResponseError
 
 from ..words import MarkCorrupt, ReceiverError, StoreFailed, Token
-from ._errors import explain, may_not_ask
+from ._errors import explain, is_unknown_or_denied
 from ._keys import Keys, floors_key
-from ._library import FLOORS_SINCE, RAISE_FLOOR, RETIRE, ask_revision
-from ._protocol import Exchange, Question, confirmation, unconfirmed
-from ._server import Server
+from ._library import FLOORS_SINCE, RAISE_FLOOR, RETIRE, read_revision
+from ._protocol import Exchange, Query, replication_error, wait_command
+from ._server import ServerState
 from ._settings import DurabilityOptions
 from ._wire import Steps, pack, read_answer
 
@@ -29,12 +29,12 @@ _BATCH: Final = b"200"  # keys examined per SCAN call
 _WILDCARD: Final = re.compile(r"[*?\[\]\\]")
 
 
-class ReadFloors(Question[dict[str, Token]]):
+class ReadFloors(Query[dict[str, Token]]):
     def __init__(self, prefix: str) -> None:
         super().__init__("", floors_key(prefix))
 
-    def steps(self, server: Server, *, new_connection: bool) -> Steps[dict[str, Token]]:
-        [text] = yield from self._ask(pack(b"GET", self.key))
+    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[dict[str, Token]]:
+        [text] = yield from self._round_trip(pack(b"GET", self.key))
         if text is None or isinstance(text, NoPermissionError):  # no floor is raised while an ACL hides this key
             return {}
         if isinstance(text, Exception):
@@ -59,16 +59,16 @@ class _Step(Exchange[Any]):
         return StoreFailed("", f"retiring marks stopped, and is safe to repeat: {explain(error)}")
 
     def _command(self, *words: bytes) -> Steps[Any]:
-        [answer] = yield from self._ask(pack(*words))
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
+        [response] = yield from self._round_trip(pack(*words))
+        if isinstance(response, Exception):
+            raise response
+        return response
 
 
 class CheckRetirement(_Step):
     """Fails if the server is a cluster node, or if a user can write marks but cannot read the floors."""
 
-    def steps(self, server: Server, *, new_connection: bool) -> Steps[None]:
+    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[None]:
         try:  # a non-cluster client may be connected to a cluster node
             yield from self._command(b"EXISTS", self.key, *(Keys.of(self._prefix, name).mark for name in "ab"))
         except ClusterCrossSlotError:
@@ -78,7 +78,7 @@ class CheckRetirement(_Step):
         try:
             users = yield from self._command(b"ACL", b"LIST")
         except ResponseError as error:
-            if not may_not_ask(error):
+            if not is_unknown_or_denied(error):
                 raise
             if self._options.durability == "asserted":
                 return
@@ -118,24 +118,24 @@ class RaiseFloor(_Step):
         super().__init__(options, prefix)
         self._call = pack(b"EVAL", RAISE_FLOOR.source, b"1", self.key, locks.encode(), b"%d" % floor)
 
-    def steps(self, server: Server, *, new_connection: bool) -> Steps[Token]:
-        yield from server.check("", anew=True)  # also replaces an older library, if permitted
+    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[Token]:
+        yield from server.check("", force=True)  # also replaces an older library, if permitted
         yield from self._check_library()
-        wait = confirmation(self._options, server.waits_for_files) if self._options.replicas else b""
-        answer, *confirmations = yield from self._ask(self._call + wait, 2 if wait else 1)
-        if isinstance(answer, Exception):
-            raise answer
-        if not isinstance(answer, bytes):
-            read_answer("", answer)  # raises MarkCorrupt
-        if wait and (missing := unconfirmed(self._options, confirmations[0])):
+        wait = wait_command(self._options, server.use_waitaof) if self._options.replicas else b""
+        response, *confirmations = yield from self._round_trip(self._call + wait, 2 if wait else 1)
+        if isinstance(response, Exception):
+            raise response
+        if not isinstance(response, bytes):
+            read_answer("", response)  # raises MarkCorrupt
+        if wait and (missing := replication_error(self._options, confirmations[0])):
             raise ReceiverError("", f"no mark was retired, because the floor is not durable: {missing}")
-        assert isinstance(answer, bytes)
-        return Token.parse(answer.decode())
+        assert isinstance(response, bytes)
+        return Token.parse(response.decode())
 
     def _check_library(self) -> Steps[None]:
         """Fail if the loaded library ignores floors, because clients in other languages would still call it."""
         try:
-            revision = yield from ask_revision("")
+            revision = yield from read_revision("")
         except ResponseError as error:
             if "unknown command" not in str(error).lower():
                 raise
@@ -158,7 +158,7 @@ class RetireBatch(_Step):
         self._cursor = cursor
         self._arguments = [locks.encode(), *([] if count_below is None else [b"%d" % count_below])]
 
-    def steps(self, server: Server, *, new_connection: bool) -> Steps[tuple[bytes, int]]:
+    def steps(self, server: ServerState, *, new_connection: bool) -> Steps[tuple[bytes, int]]:
         pattern = _WILDCARD.sub(r"\\\g<0>", self._prefix).encode() + b":{*}:mark"
         cursor, marks = yield from self._command(b"SCAN", self._cursor, b"MATCH", pattern, b"COUNT", _BATCH)
         if not marks:

@@ -40,7 +40,7 @@ class Scripts:
             raise TypeError("run_script() takes the Lua source, a list of keys and a list of arguments")
         [code], names, values = ([bytes(self._encoder.encode(v)) for v in each] for each in ([text], keys, args))
         for name in names:
-            if why := self._allowed.objection(name):
+            if why := self._allowed.rejection_reason(name):
                 raise ReceiverError(resource, f"{resource!r}: {why}. Nothing was sent")
         stamps.check()  # check before locking, which could deadlock after a fork
         if retry is not None:
@@ -57,10 +57,8 @@ class Scripts:
         )
 
     def result(self, reply: Reply) -> Any:
-        """Return the script's result or raise its error.
-
-        Call this after releasing the request lock, because a failed script still consumes its request number.
-        """
+        """Return the script's result or raise its error. Call this after releasing the request lock."""
+        # An error raised under that lock could free the request number, which a failed script has used.
         assert isinstance(reply, ScriptReply)
         if reply.duplicate:
             self._stamps._note_duplicate(self._allowed.resource)

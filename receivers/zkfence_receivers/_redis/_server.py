@@ -8,19 +8,19 @@ from typing import Final, TypeAlias
 from redis.exceptions import AskError, NoPermissionError, NoScriptError, ResponseError
 
 from ._library import NAME, SCRIPTS, WITH_FLOORS, Script, load_functions
-from ._settings import DurabilityOptions, Info, ask_info, check_durability, version
-from ._wire import Answers, Ask, Steps, pack
+from ._settings import DurabilityOptions, Info, check_durability, read_info, version
+from ._wire import CommandBatch, Responses, Steps, pack
 
-_WAITAOF: Final = (7, 2)
+_WAITAOF_SINCE: Final = (7, 2)
 _ATTEMPTS: Final = 7
 _FUNCTIONS: Final = {action: (b"FCALL", f"{NAME}_{action}".encode()) for action in SCRIPTS}
 
 # Sends a command prefix (FCALL, EVAL or EVALSHA) followed by the call's keys and arguments. The second argument selects
 # WAITAOF instead of WAIT. The first response belongs to the call.
-Send: TypeAlias = Callable[[Sequence[bytes], bool], Steps[Answers]]
+Send: TypeAlias = Callable[[Sequence[bytes], bool], Steps[Responses]]
 
 
-class Server:
+class ServerState:
     """The cached capabilities of the server behind a connection pool."""
 
     def __init__(self, options: DurabilityOptions) -> None:
@@ -28,38 +28,38 @@ class Server:
         self._run_id: str | None = None
         self._has_functions: bool | None = None  # None until checked
         self._outdated = False  # the library may ignore floors and cannot be replaced
-        self.waits_for_files = False
+        self.use_waitaof = False
 
-    def check(self, resource: str, *, anew: bool = False) -> Steps[None]:
+    def check(self, resource: str, *, force: bool = False) -> Steps[None]:
         """Check the settings, and load the functions if the server has changed or ``force`` is set.
 
         Raises `UnsafeStore` for unsafe settings, and `StoreFailed` if an unrelated library has the same name.
         """
         info: Info = {}
         if self._options.durability != "asserted" or self._options.replicas:
-            info = yield from ask_info()
+            info = yield from read_info()
             run_id = info.get("run_id")
-            same = run_id is not None and run_id == self._run_id and not anew
+            same = run_id is not None and run_id == self._run_id and not force
             self._run_id = None  # stays unset if the check fails
             # WAITAOF fails on a master without an append-only file, which only durability="asserted" allows.
-            self.waits_for_files = version(info) >= _WAITAOF and info.get("aof_enabled") != "0"
+            self.use_waitaof = version(info) >= _WAITAOF_SINCE and info.get("aof_enabled") != "0"
             if self._options.durability != "asserted":
                 yield from check_durability(resource, info, self._options)
             if not same:
                 self._has_functions = yield from load_functions(resource)
             self._run_id = run_id
-        elif self._has_functions is None or anew:
+        elif self._has_functions is None or force:
             self._has_functions = yield from load_functions(resource)
 
     def call(
         self, resource: str, action: str, send: Send, *, checked: bool, script: Script | None, floors: bytes | None
-    ) -> Steps[Answers]:
+    ) -> Steps[Responses]:
         """Call the function or script for ``action``, or a user's ``script``, and return the responses.
 
         ``checked`` means that the server was just checked. Pass the ``floors`` key if a library that ignores floors
         could admit the request; such a library is then used only if that key does not exist.
         """
-        send_source, reloaded, answers = False, False, []
+        send_source, reloaded, responses = False, False, []
         for _ in range(_ATTEMPTS):
             functions = script is None and self._has_functions is not False
             outdated = self._outdated
@@ -71,37 +71,37 @@ class Server:
             else:
                 code = script or SCRIPTS[action]
                 words = (b"EVAL", code.source) if send_source else (b"EVALSHA", code.sha.encode())
-            answers = yield from send(words, self.waits_for_files)
-            answer = answers[0]
-            if not isinstance(answer, ResponseError):
-                return answers
-            if functions and _may_not_call(answer):
+            responses = yield from send(words, self.use_waitaof)
+            response = responses[0]
+            if not isinstance(response, ResponseError):
+                return responses
+            if functions and _is_fcall_unavailable(response):
                 self._has_functions = False
-            elif functions and "Function not found" in str(answer):
-                yield from self._check_again(resource, checked)
+            elif functions and "Function not found" in str(response):
+                yield from self._recheck(resource, checked)
                 loaded = not reloaded and (yield from load_functions(resource, missing=True))
                 self._outdated = strict and not loaded and not outdated
                 self._has_functions = loaded or self._outdated
                 checked = reloaded = True
-            elif not functions and isinstance(answer, NoScriptError):
-                yield from self._check_again(resource, checked)
+            elif not functions and isinstance(response, NoScriptError):
+                yield from self._recheck(resource, checked)
                 checked = send_source = True
             else:
-                return answers
-        return answers
+                return responses
+        return responses
 
-    def _check_again(self, resource: str, checked: bool) -> Steps[None]:
+    def _recheck(self, resource: str, checked: bool) -> Steps[None]:
         """Recheck a server that lost its code, because it may have been restarted, flushed or replaced."""
         if not checked:
-            yield from self.check(resource, anew=True)
+            yield from self.check(resource, force=True)
 
 
 def _may_exist(floors: bytes) -> Steps[bool]:
-    [found] = yield Ask(pack(b"EXISTS", floors))
+    [found] = yield CommandBatch(pack(b"EXISTS", floors))
     return found != 0 and not isinstance(found, NoPermissionError | AskError)  # matches load_floors in core.lua
 
 
-def _may_not_call(answer: ResponseError) -> bool:
+def _is_fcall_unavailable(response: ResponseError) -> bool:
     """Return whether FCALL is unsupported by the server or denied to the user."""
-    text = str(answer).lower()
-    return "fcall" in text and ("unknown command" in text or isinstance(answer, NoPermissionError))
+    text = str(response).lower()
+    return "fcall" in text and ("unknown command" in text or isinstance(response, NoPermissionError))

@@ -9,8 +9,8 @@ from typing import Final, Literal
 
 from .._shared._durations import Duration, seconds
 from ..words import UnsafeStore, UnverifiedStore
-from ._errors import may_not_ask
-from ._wire import Ask, Steps, pack
+from ._errors import is_unknown_or_denied
+from ._wire import CommandBatch, Steps, pack
 
 Durability = Literal["verified", "unverified", "asserted"]
 Info = Mapping[str, str]
@@ -18,28 +18,22 @@ Info = Mapping[str, str]
 # The settings needed for an acknowledged mark to survive a machine crash, and the risk of any other value.
 _REQUIRED: Final = {
     "appendonly": ("yes", "marks are lost when the server stops"),
-    "appendfsync": (
-        "always",
-        "a power loss can erase recently acknowledged marks",
-    ),
+    "appendfsync": ("always", "a power loss can erase recently acknowledged marks"),
     "no-appendfsync-on-rewrite": ("no", "writes are not synced while the append-only file is rewritten"),
     "maxmemory-policy": ("noeviction", "marks can be evicted under memory pressure, which admits stale writers"),
 }
-_HARMLESS: Final = "volatile-"  # these policies evict only keys with a TTL, which marks never have
+_SAFE_POLICY_PREFIX: Final = "volatile-"  # these policies evict only keys with a TTL, which marks never have
 _PATTERNS: Final = (b"*append*", b"maxmemory-policy")
-_LARGEST: Final = "proto-max-bulk-len"
-_OLDEST: Final = (6, 2)
-_PAUSE: Final = 0.1  # seconds between checks for the first append-only file
+_SIZE_SETTING: Final = "proto-max-bulk-len"
+_MIN_VERSION: Final = (6, 2)
+_AOF_POLL_INTERVAL: Final = 0.1  # seconds between checks for the first append-only file
 LOOKS: Final = 50  # a new server usually writes that file within a second
-_KNOW_BETTER: Final = 'To skip this check, pass durability="asserted" (?durability=asserted in a store URL)'
+_SKIP_HINT: Final = 'To skip this check, pass durability="asserted" (?durability=asserted in a store URL)'
 
 
 @dataclass(slots=True)
 class DurabilityOptions:
-    """A receiver's durability requirements, and the result of checking its servers.
-
-    ``replicas`` is the number of replicas that must confirm a change within ``replicas_timeout`` seconds.
-    """
+    """A receiver's durability requirements and the result of its last check. ``replicas_timeout`` is in seconds."""
 
     durability: Durability
     replicas: int = 0
@@ -69,18 +63,18 @@ def check_durability(resource: str, info: Info, options: DurabilityOptions) -> S
 
     Raises `UnsafeStore` for an unsafe setting. Warns about unreadable settings and replicas that are not awaited.
     """
-    findings = yield from ask_settings(info)
+    findings = yield from read_settings(info)
     if findings.problems:
         problems = "; ".join(findings.problems)
         raise UnsafeStore(
             resource,
-            f"this Redis server is not safe for fencing, so the request was not sent: {problems}. " + _KNOW_BETTER,
+            f"this Redis server is not safe for fencing, so the request was not sent: {problems}. " + _SKIP_HINT,
         )
     options.durability = "unverified" if findings.unknown else "verified"
     if findings.unknown:
         options.warn_once(
             f"cannot read {', '.join(findings.unknown)} from this Redis server, so its durability is "
-            f"unverified. {_KNOW_BETTER}"
+            f"unverified. {_SKIP_HINT}"
         )
     if risk := failover_risk(info, options.replicas):
         options.warn_once(risk)
@@ -105,7 +99,7 @@ class Findings:
             f"{name} is {settings[name]!r}: {loss}. Run CONFIG SET {name} {value}, "
             f"and add `{name} {value}` to redis.conf"
             for name, (value, loss) in _REQUIRED.items()
-            if settings.get(name, value) != value and not settings[name].startswith(_HARMLESS)
+            if settings.get(name, value) != value and not settings[name].startswith(_SAFE_POLICY_PREFIX)
         ]
         self.unknown = [name for name in _REQUIRED if name not in settings]
         if info.get("redis_mode") == "sentinel":
@@ -114,22 +108,20 @@ class Findings:
             self.unknown.append("role")
         elif info["role"] != "master":
             self.problems.append(f"it is a replica (its role is {info['role']}): connect to the master")
-        if (found := version(info)) and found < _OLDEST:
+        if (found := version(info)) and found < _MIN_VERSION:
             self.problems.append(f"its version is {info['redis_version']}: 6.2 or newer is required")
-        if _makes_first_file(info):
+        if _is_creating_aof(info):
             self.problems.append(
                 "its append-only file is still being created, or rewritten for the first time: wait "
                 "until INFO persistence shows aof_rewrite_in_progress:0"
             )
 
 
-def _makes_first_file(info: Info) -> bool:
-    """Return whether the server may be writing its first append-only file. A crash would then lose all data.
-
-    INFO does not reveal this state if ``appendonly`` was turned off and on again.
-    """
-    making = "1" in (info.get("aof_rewrite_in_progress"), info.get("aof_rewrite_scheduled"))
-    return making and info.get("aof_base_size") == "0"
+def _is_creating_aof(info: Info) -> bool:
+    """Return whether the server may be writing its first append-only file, during which a crash loses all data."""
+    # INFO does not reveal this state if appendonly was turned off and on again.
+    rewriting = "1" in (info.get("aof_rewrite_in_progress"), info.get("aof_rewrite_scheduled"))
+    return rewriting and info.get("aof_base_size") == "0"
 
 
 def version(info: Info) -> tuple[int, ...]:
@@ -138,49 +130,49 @@ def version(info: Info) -> tuple[int, ...]:
     return tuple(int(part) for part in parts) if all(part.isdigit() for part in parts) else ()
 
 
-def ask_info(*, pause: float = 0.0) -> Steps[Info]:
+def read_info(*, pause: float = 0.0) -> Steps[Info]:
     """Wait ``pause`` seconds, then return the fields of INFO. They are empty if the command is unavailable."""
-    [answer] = yield Ask(pack(b"INFO"), pause=pause)
-    if isinstance(answer, Exception):
-        if may_not_ask(answer):  # managed services often deny or rename INFO
+    [response] = yield CommandBatch(pack(b"INFO"), pause=pause)
+    if isinstance(response, Exception):
+        if is_unknown_or_denied(response):  # managed services often deny or rename INFO
             return {}
-        raise answer
-    return dict(line.split(":", 1) for line in _text(answer).splitlines() if ":" in line)
+        raise response
+    return dict(line.split(":", 1) for line in _text(response).splitlines() if ":" in line)
 
 
-def ask_settings(info: Info) -> Steps[Findings]:
+def read_settings(info: Info) -> Steps[Findings]:
     """Read and evaluate the server's settings. ``info`` is the result of `read_info`."""
     for _ in range(LOOKS):
-        if not _makes_first_file(info):
+        if not _is_creating_aof(info):
             break
-        info = yield from ask_info(pause=_PAUSE)
+        info = yield from read_info(pause=_AOF_POLL_INTERVAL)
     settings: dict[str, str] = {}
     # INFO reports these two settings even if CONFIG is denied.
     if "aof_enabled" in info:
         settings["appendonly"] = "yes" if info["aof_enabled"] == "1" else "no"
     if "maxmemory_policy" in info:
         settings["maxmemory-policy"] = info["maxmemory_policy"]
-    questions = b"".join(pack(b"CONFIG", b"GET", pattern) for pattern in _PATTERNS)
-    for answer in (yield Ask(questions, len(_PATTERNS))):
-        settings |= _config(answer)
+    commands = b"".join(pack(b"CONFIG", b"GET", pattern) for pattern in _PATTERNS)
+    for response in (yield CommandBatch(commands, len(_PATTERNS))):
+        settings |= _config(response)
     return Findings(settings, info)
 
 
-def ask_largest_value(default: int) -> Steps[int]:
+def read_max_value_size(default: int) -> Steps[int]:
     """Return the maximum size of a value in bytes, or ``default`` if CONFIG is unavailable."""
-    [answer] = yield Ask(pack(b"CONFIG", b"GET", _LARGEST.encode()))
-    return int(_config(answer).get(_LARGEST, default))
+    [response] = yield CommandBatch(pack(b"CONFIG", b"GET", _SIZE_SETTING.encode()))
+    return int(_config(response).get(_SIZE_SETTING, default))
 
 
-def _config(answer: object) -> dict[str, str]:
-    if isinstance(answer, Exception):
-        if may_not_ask(answer):  # managed services often deny or rename CONFIG
+def _config(response: object) -> dict[str, str]:
+    if isinstance(response, Exception):
+        if is_unknown_or_denied(response):  # managed services often deny or rename CONFIG
             return {}
-        raise answer
-    if isinstance(answer, dict):  # RESP3 returns a map
-        return {_text(name): _text(value) for name, value in answer.items()}
-    assert isinstance(answer, list)
-    return {_text(name): _text(value) for name, value in zip(answer[::2], answer[1::2], strict=True)}
+        raise response
+    if isinstance(response, dict):  # RESP3 returns a map
+        return {_text(name): _text(value) for name, value in response.items()}
+    assert isinstance(response, list)
+    return {_text(name): _text(value) for name, value in zip(response[::2], response[1::2], strict=True)}
 
 
 def _text(value: object) -> str:

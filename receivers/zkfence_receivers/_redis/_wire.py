@@ -9,14 +9,14 @@ from functools import lru_cache
 from typing import Final, TypeAlias, TypeVar
 
 from .._receiver import Request
-from ..words import Mark, MarkCorrupt, Mode, ReceiverError, StoreFailed, Token, Verdict
+from ..words import Mark, MarkCorrupt, Mode, StoreFailed, Token, Verdict
 
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
-    """``count`` packed commands that are sent together after a delay of ``pause`` seconds.
+class CommandBatch:
+    """A batch of ``count`` packed commands, sent together after a delay of ``pause`` seconds.
 
     ``checked`` means that the server has passed its check, which the sender may then cache for the connection.
     """
@@ -29,8 +29,8 @@ class Ask:
 
 # Protocol logic is written as generators that yield commands and receive responses, so that threads and asyncio can
 # share it. `Connections` performs the I/O.
-Answers: TypeAlias = list[object]  # includes error responses, as exceptions
-Steps: TypeAlias = Generator[Ask, Answers, T]
+Responses: TypeAlias = list[object]  # includes error responses, as exceptions
+Steps: TypeAlias = Generator[CommandBatch, Responses, T]
 
 
 def pack(*words: bytes) -> bytes:
@@ -69,7 +69,7 @@ _NOT_DONE: Final = frozenset(
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class CallResult:
     """A parsed response, with the remaining values in ``rest`` if admitted and the current ``mark`` otherwise."""
 
     verdict: Verdict
@@ -78,23 +78,23 @@ class Answer:
     floor: Token | None = None
 
 
-_DONE: Final = Answer(Verdict.ADMITTED)
+_DONE: Final = CallResult(Verdict.ADMITTED)
 
 
-def can_answer(answer: object, action: str) -> bool:
+def is_response_to(response: object, action: str) -> bool:
     """Return whether ``response`` has a valid shape for a call of ``action``."""
-    if isinstance(answer, list):
-        return bool(answer) and (answer[0] in _NOT_DONE or (answer[0] == _ADMITTED and action in _WITH_REPLY))
-    return answer == (b"reset" if action == "reset" else _ADMITTED) and action not in _WITH_REPLY
+    if isinstance(response, list):
+        return bool(response) and (response[0] in _NOT_DONE or (response[0] == _ADMITTED and action in _WITH_REPLY))
+    return response == (b"reset" if action == "reset" else _ADMITTED) and action not in _WITH_REPLY
 
 
-def read_answer(resource: str, answer: object) -> Answer:
+def read_answer(resource: str, response: object) -> CallResult:
     """Parse a call's response. Raises `MarkCorrupt`, or `StoreFailed` if the request or its data key is invalid."""
-    if answer == _ADMITTED:
+    if response == _ADMITTED:
         return _DONE
-    head, *rest = texts(answer)
+    head, *rest = texts(response)
     if head == _ADMITTED:
-        return Answer(Verdict.ADMITTED, rest=rest)
+        return CallResult(Verdict.ADMITTED, rest=rest)
     word = (head or b"").decode(errors="replace")
     reason = b" ".join(text for text in rest if text is not None).decode(errors="replace")
     if word == "mark-corrupt":
@@ -108,22 +108,18 @@ def read_answer(resource: str, answer: object) -> Answer:
     try:
         verdict = Verdict(word)
     except ValueError:
-        raise _misunderstood(resource, word, reason) from None
+        raise StoreFailed(resource, f"{resource!r}: the server rejected the request: {word}: {reason}") from None
     if len(rest) == 2 and rest[0] is None and rest[1] is not None:
-        return Answer(verdict, floor=Token.parse(rest[1].decode()))
-    return Answer(verdict, read_mark(resource, rest[0]) if rest and rest[0] is not None else None)
+        return CallResult(verdict, floor=Token.parse(rest[1].decode()))
+    return CallResult(verdict, read_mark(resource, rest[0]) if rest and rest[0] is not None else None)
 
 
-def texts(answer: object) -> list[bytes | None]:
+def texts(response: object) -> list[bytes | None]:
     """Convert a bulk string or a flat array to a list."""
-    if isinstance(answer, bytes):
-        return [answer]
-    assert isinstance(answer, Iterable), f"a flat list was expected, not {answer!r}"
-    return list(answer)
-
-
-def _misunderstood(resource: str, word: str, reason: str) -> ReceiverError:
-    return StoreFailed(resource, f"{resource!r}: the server rejected the request: {word}: {reason}")
+    if isinstance(response, bytes):
+        return [response]
+    assert isinstance(response, Iterable), f"a flat list was expected, not {response!r}"
+    return list(response)
 
 
 _FORMAT: Final = b"2"

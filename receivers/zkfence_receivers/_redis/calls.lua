@@ -10,9 +10,9 @@ end
 
 local function claim(action)
   return function(keys, argv)
-    local after, answer = judge(action, keys, argv)
-    if answer then
-      return answer
+    local after, response = judge(action, keys, argv)
+    if response then
+      return response
     end
     if action == 'adopt' then
       local size = redis.pcall('STRLEN', keys[2])
@@ -36,18 +36,18 @@ define('read', {'allow-oom'}, function(keys, argv)
   if IS_SCRIPT then
     redis.call('PERSIST', keys[1])
   end
-  local _, answer = judge('read', keys, argv)
-  if answer then
-    return answer
+  local _, response = judge('read', keys, argv)
+  if response then
+    return response
   end
   local data = redis.pcall('GET', keys[2])
   return error_of(data) and wrong_type(data, keys[2]) or {'admitted', data}
 end)
 
 define('write', {}, function(keys, argv)
-  local after, answer = judge('write', keys, argv)
-  if answer then
-    return answer
+  local after, response = judge('write', keys, argv)
+  if response then
+    return response
   end
   local payload = argv[4]
   if not payload then
@@ -62,9 +62,9 @@ define('write', {}, function(keys, argv)
 end)
 
 define('delete', {'allow-oom'}, function(keys, argv)
-  local after, answer = judge('delete', keys, argv)
-  if answer then
-    return answer
+  local after, response = judge('delete', keys, argv)
+  if response then
+    return response
   end
   local size = redis.pcall('STRLEN', keys[2])
   if error_of(size) then

@@ -16,7 +16,7 @@ local function read_back_of(command)
 end
 
 -- Returns an error message if the payload is invalid, or nil.
-local function flaw_of(change, payload, mark)
+local function validate_payload(change, payload, mark)
   if type(change) ~= 'table' or type(change[1]) ~= 'number' or type(change[2]) ~= 'table' then
     return 'the payload must be MessagePack of [limit, [[name, argument, ...], ...]]'
   end
@@ -39,18 +39,18 @@ end
 
 local function read_change(payload, keys)
   local read, change = pcall(cmsgpack.unpack, payload or '')
-  local flaw = flaw_of(read and change, payload, keys[1])
-  if flaw then
-    return nil, {'invalid-request', flaw}
+  local problem = validate_payload(read and change, payload, keys[1])
+  if problem then
+    return nil, {'invalid-request', problem}
   end
   return {
-    limit = change[1], commands = change[2], expectations = change[3] or {}, endangered = change[4], risky = change[5] or 0,
+    limit = change[1], commands = change[2], expectations = change[3] or {}, undo_keys = change[4], last_fallible = change[5] or 0,
     uses = change[6],
   }
 end
 
 -- Checks key types and permissions. Returns the number of a command that would fail, and the reason.
-local function obstacle(change, keys)
+local function precheck(change, keys)
   for _, expectation in ipairs(change.expectations) do
     local key, wanted, number = unpack(expectation)
     local kind = redis.call('TYPE', keys[key]).ok
@@ -76,7 +76,7 @@ local function obstacle(change, keys)
 end
 
 -- Returns the distinct values that `map` has for the items.
-local function look_up(items, map)
+local function distinct_values(items, map)
   local found, seen = {}, {}
   for _, item in ipairs(items) do
     local value = map[item]
@@ -87,18 +87,17 @@ local function look_up(items, map)
   return found
 end
 
--- Returns the keys of each command up to the last fallible one, and the written keys that must be logged. Without a
--- plan, every argument that names a key counts. Older servers cannot check permissions in advance, so any command can
--- fail.
+-- Returns the keys of each command up to the last fallible one, and the written keys to log. Without a plan, every
+-- argument that names a key counts. On older servers any command can fail, since permissions cannot be checked first.
 local function uses_of(change, keys)
-  local planned, logged, uses = change.endangered and redis.acl_check_cmd, {}, {}
-  for _, key in ipairs(planned and look_up(change.endangered, keys) or keys) do
+  local planned, logged, uses = change.undo_keys and redis.acl_check_cmd, {}, {}
+  for _, key in ipairs(planned and distinct_values(change.undo_keys, keys) or keys) do
     logged[key] = key
   end
   local given = planned and change.uses
   for number = 1, next(logged) and (given and #given or #change.commands) or 0 do
-    local used = given and look_up(given[number][1], keys) or look_up(change.commands[number], logged)
-    uses[number] = {keys = used, written = given and look_up(given[number][2], keys) or used}
+    local used = given and distinct_values(given[number][1], keys) or distinct_values(change.commands[number], logged)
+    uses[number] = {keys = used, written = given and distinct_values(given[number][2], keys) or used}
   end
   return uses
 end
@@ -149,15 +148,15 @@ local function run(commands, uses, log, replies)
 end
 
 define('change', {}, function(keys, argv)
-  local after, answer = judge('change', keys, argv)
-  if answer then
-    return answer
+  local after, response = judge('change', keys, argv)
+  if response then
+    return response
   end
   local change, refused = read_change(argv[4], keys)
   if refused then
     return refused
   end
-  local blocked, reason = obstacle(change, keys)
+  local blocked, reason = precheck(change, keys)
   if blocked then
     return {'not-done', tostring(blocked), reason}
   end
@@ -165,7 +164,7 @@ define('change', {}, function(keys, argv)
   local finished, caught = pcall(run, change.commands, uses_of(change, keys), log, replies)
   if not finished then
     local err = message_of(caught)
-    if takes_no_writes(err) then
+    if rejects_writes(err) then
       return redis.error_reply(err)
     elseif next(replies) and (not pcall(roll_back, log, replies) or log.incomplete) then
       return redis.error_reply('HALFDONE the pipeline could not be rolled back after this error: ' .. err)

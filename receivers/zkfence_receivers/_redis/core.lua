@@ -36,7 +36,7 @@
 -- Globals are unavailable while the library is loading: use pairs, redis.call and so on only inside functions.
 
 local FORMAT = '2'
-local MAX_HEADS, MAX_KEPT = 1000, 1000
+local MAX_HEADS, MAX_CACHED_LENGTH = 1000, 1000
 local MAX_TOKEN, MAX_OP, MAX_DIGEST, MAX_REPLY = '9223372036854775807', 9007199254740991, 64, 256
 local MODES = {
   write = {},
@@ -103,7 +103,7 @@ end
 
 -- Returns the prefix of a sender's marks, or nil if the sender is invalid. The library caches recent senders, because
 -- validating one takes longer than the rest of a call.
-local heads, heads_kept = {}, 0
+local heads, cached_count = {}, 0
 local function head_of(sender)
   local head = heads[sender]
   if not head then
@@ -112,11 +112,11 @@ local function head_of(sender)
       return nil
     end
     head = FORMAT .. ' ' .. sender .. ' '
-    if heads_kept >= MAX_HEADS then
-      heads, heads_kept = {}, 0
+    if cached_count >= MAX_HEADS then
+      heads, cached_count = {}, 0
     end
-    if #sender <= MAX_KEPT then
-      heads[sender], heads_kept = head, heads_kept + 1
+    if #sender <= MAX_CACHED_LENGTH then
+      heads[sender], cached_count = head, cached_count + 1
     end
   end
   return head
@@ -157,14 +157,14 @@ local function parse(text)
   if not op then
     return nil, 'a field is missing'
   end
-  local mark, flaw = checked({
+  local mark, problem = checked({
     token = token, lock = lock, holder = holder, op = op, digest = digest == '-' and '' or digest,
     written = written == '-' and '' or written == '=' and token or written, reply = reply,
   })
   if mark and mark.text ~= text then
     return nil, 'it is not a mark'
   end
-  return mark, flaw
+  return mark, problem
 end
 
 -- Returns the mark as a table, nil if it is missing, or nil and an error message if it is corrupt.
@@ -248,14 +248,14 @@ local function admit(mark, request, data_present)
   return admit_writer(mark, request)
 end
 
-local function belong_together(keys)
+local function keys_match(keys)
   return keys[2] ~= nil and keys[2] == keys[1]:sub(1, -5) .. 'data' and keys[1]:sub(-5) == ':mark'
 end
 
 -- Returns the request as a table, or nil and an error response.
 local function read_request(action, keys, argv)
   local sender, number = argv[2], argv[3]
-  if not belong_together(keys) then
+  if not keys_match(keys) then
     return nil, {'invalid-request', 'the first two keys must be <prefix>:{<resource>}:mark and <prefix>:{<resource>}:data'}
   elseif not number then
     return nil, {'invalid-request', 'expected the arguments mode, sender, number and an optional payload'}
@@ -310,7 +310,7 @@ local function exists(key)
 end
 
 -- Returns the key of an unencoded mark that also applies to this call, if any, or nil and a reason to reject the call.
-local function check_spelling(key)
+local function check_name_encoding(key)
   local prefix, name = key:match('^([^{]*:{)(.+)}:mark$')
   if not name or name:find('^[A-Za-z0-9_~-][A-Za-z0-9_~.-]*$') then
     return nil
@@ -323,7 +323,7 @@ local function check_spelling(key)
       return nil, 'the resource name must be percent-encoded: use ' .. right .. 'mark and ' .. right
         .. 'data. If the keys of this call exist, move them first (zkfence docs redis-protocol)'
     end
-  -- if valid as an encoded name, it is another resource's
+  -- Skip a name that is also a valid encoded name, because that mark belongs to another resource.
   elseif exists(unencoded .. 'mark') and encode(decode(plain)) ~= plain then
     if exists(unencoded .. 'data') ~= false then
       return nil, 'another client stores this resource in ' .. unencoded .. 'data. Stop it, rename that key to ' .. right
@@ -333,8 +333,7 @@ local function check_spelling(key)
   end
 end
 
--- Merges `mark` with the mark in `key` so that every token either rejects stays rejected. Returns nil and why on
--- failure.
+-- Returns a mark that is at least as strict as both `mark` and the one in `key`, or nil and an error message.
 local function merged(mark, key)
   local other, corrupt = load(key)
   if not (mark and other) then
@@ -403,7 +402,7 @@ local function judge_in_full(action, keys, argv, unencoded)
   end
   local data_present = not mark and redis.call('EXISTS', keys[2]) == 1
   if request.mode.claimed and behind and not data_present then
-    -- the mark was retired, and another lock may have claimed it since
+    -- A token below the floor is stale: its mark was retired, and another lock may have claimed the resource since.
     if request.floor and older(request.token, request.floor) then
       return nil, {'stale-token', false, request.floor}
     end
@@ -411,8 +410,7 @@ local function judge_in_full(action, keys, argv, unencoded)
   end
   local verdict, after = admit(mark, request, data_present)
   if verdict == 'duplicate' then
-    -- Rewrite the unchanged mark. WAIT covers only the connection's last write, so this makes it cover the first
-    -- attempt too.
+    -- Rewrite the mark so that a following WAIT, which is per connection, also covers the first attempt.
     redis.pcall('SET', keys[1], mark.text)
   end
   if verdict == 'stale-token' and not mark then
@@ -445,13 +443,13 @@ local function next_mark(text, head, number)
 end
 
 local function judge(action, keys, argv)
-  local unencoded, misspelled = check_spelling(keys[1] or '')
-  if misspelled then
-    return nil, {'invalid-request', misspelled}
+  local unencoded, invalid_name = check_name_encoding(keys[1] or '')
+  if invalid_name then
+    return nil, {'invalid-request', invalid_name}
   elseif unencoded then
     return judge_in_full(action, keys, argv, unencoded)
   end
-  local head = CHANGES[action] and PLAIN_WRITES[argv[1]] and argv[3] and belong_together(keys) and head_of(argv[2])
+  local head = CHANGES[action] and PLAIN_WRITES[argv[1]] and argv[3] and keys_match(keys) and head_of(argv[2])
   local text = head and redis.pcall('GET', keys[1])
   local after = type(text) == 'string' and next_mark(text, head, argv[3])
   if after then
@@ -477,7 +475,7 @@ end
 
 -- Returns whether the error means that the server rejects all writes. It is raised at a script's first write, or before
 -- a function starts, so nothing has been changed.
-local function takes_no_writes(err)
+local function rejects_writes(err)
   for _, code in ipairs({'OOM', 'READONLY', 'MISCONF', 'NOREPLICAS'}) do
     if err:find(code .. ' ', 1, true) == 1 or err:find('^@user_script: ?%d+: %-' .. code .. ' ') then
       return true
@@ -489,7 +487,7 @@ end
 -- Returns the error for a change that was applied but whose mark could not be stored. Memory and key types were checked
 -- earlier, so the remaining cause is an ACL that allows the change but not SET.
 local function half_done(failed)
-  if takes_no_writes(failed.err) then
+  if rejects_writes(failed.err) then
     return failed
   end
   return redis.error_reply('HALFDONE the data was changed but the mark could not be updated: ' .. failed.err)

@@ -24,15 +24,15 @@ local function guarded(call, mark)
 end
 
 define('script', {}, function(keys, argv)
-  local after, answer = judge('change', keys, argv)
-  if answer then
-    answer[3] = answer[1] == 'duplicate' and cmsgpack.unpack(parse(answer[2]).reply:sub(2)) or answer[3]
-    return answer
+  local after, response = judge('change', keys, argv)
+  if response then
+    response[3] = response[1] == 'duplicate' and cmsgpack.unpack(parse(response[2]).reply:sub(2)) or response[3]
+    return response
   end
   -- Save the mark first: the script cannot be rolled back, so it must not start unless the request is recorded.
   local unsaved = save(keys[1], after)
   if unsaved then
-    return takes_no_writes(unsaved.err) and unsaved or {'not-done', '0', unsaved.err}
+    return rejects_writes(unsaved.err) and unsaved or {'not-done', '0', unsaved.err}
   end
   local input = cmsgpack.unpack(argv[4])
   local api = setmetatable({call = guarded(redis.call, keys[1]), pcall = guarded(redis.pcall, keys[1])}, {__index = redis})

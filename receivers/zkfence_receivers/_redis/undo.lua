@@ -190,8 +190,8 @@ end
 
 -- Logs the steps that reverse the command's effect on `key`. Raises if that is not possible.
 local function record(log, key, command, number)
-  local hint, only_a_value = '', INVERSES[command[1]] and not SEVERAL_KEYS[command[1]] and key ~= command[2]
-  if log.copied[key] or only_a_value then
+  local hint, is_value = '', INVERSES[command[1]] and not SEVERAL_KEYS[command[1]] and key ~= command[2]
+  if log.copied[key] or is_value then
     return
   end
   local large, memory = is_large(log, key)

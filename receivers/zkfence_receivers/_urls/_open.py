@@ -129,8 +129,7 @@ def _s3_client(options: dict[str, Any]) -> Any:
 
     endpoint, region = options.pop("endpoint_url", None), options.pop("region", None)
     try:
-        # boto3's default session is shared
-        return boto3.Session().client("s3", endpoint_url=endpoint, region_name=region)
+        return boto3.Session().client("s3", endpoint_url=endpoint, region_name=region)  # avoid the global session
     except BotoCoreError as error:
         raise ValueError(f"{type(error).__name__}: {error}") from error
 

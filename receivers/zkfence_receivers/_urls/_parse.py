@@ -110,14 +110,14 @@ class StoreUrl:
                 self.options[name] = _value(name, value)
                 continue
             with suppress(ImportError):  # a missing driver is reported when the store is opened
-                if name not in (theirs := _driver_options(self.kind)):
+                if name not in (driver_names := _driver_options(self.kind)):
                     # Do not echo the name if it could be part of a password with an unescaped ? or &.
                     risky = "@" in query or any("password" in each for each in for_driver) or not name.isidentifier()
-                    near = get_close_matches(name, [*own, *theirs], 1)
+                    near = get_close_matches(name, [*own, *driver_names], 1)
                     raise ValueError(
                         f"unknown option {f'number {number}' if risky else repr(name)} in the store URL"
                         f"{f' (did you mean {near[0]}?)' if near else ''}. Valid options: {', '.join(own)}"
-                        + (", and the driver's connection parameters" if theirs else "")
+                        + (", and the driver's connection parameters" if driver_names else "")
                     )
             for_driver[name] = pair
         return for_driver
@@ -169,12 +169,11 @@ def _check(text: str, kind: str) -> None:
     """Reject stray text, which would select a different store if it became part of a prefix or path."""
     if kind in ("file", "sqlite"):
         name, path = text.partition("?")[0].rpartition("/")[2], Path(_split(text, kind)[0])
-        meant = re.sub(r"\s[#;].*", "", path.name).strip()
+        intended = re.sub(r"\s[#;].*", "", path.name).strip()
         # Accept any name that exists, unless an earlier release may have created it by mistake next to the real store.
-        if not os.path.exists(path) or (meant != path.name and meant and os.path.exists(path.parent / meant)):  # noqa: PTH110
+        if not os.path.exists(path) or (intended != path.name and intended and os.path.exists(path.parent / intended)):  # noqa: PTH110
             check_text(name if "/" in text else re.sub(r"^(file|sqlite):", "", name), "the store URL", _ESCAPE)
-    # key=value strings may contain quotes; libpq validates them
-    elif kind != "postgres" or "://" in text.partition("=")[0]:
+    elif kind != "postgres" or "://" in text.partition("=")[0]:  # libpq validates key=value strings itself
         check_text(_PASSWORDS.sub("x", text), "the store URL", _ESCAPE)
 
 

@@ -80,8 +80,8 @@ def _hosts(address: str, port: int) -> tuple[str, list[tuple[str, int]]]:
     """Validate the URL. Return it with only its first host, and the list of all hosts."""
     try:
         parts = urlsplit(address)
-        user, at, places = parts.netloc.rpartition("@")
-        nodes = [urlsplit(f"//{place}") for place in places.split(",")]
+        user, at, netlocs = parts.netloc.rpartition("@")
+        nodes = [urlsplit(f"//{place}") for place in netlocs.split(",")]
         first = address.replace(parts.netloc, user + at + nodes[0].netloc, 1)
         database = "" if parts.scheme == "unix" else parts.path.strip("/")
         if parts.fragment or (database and not database.isdecimal()):  # redis-py would use database 0
@@ -108,11 +108,11 @@ def _master(
     user, path = options.pop("sentinel_username", None), options.pop("sentinel_password_file", None)
     password = secret_file(path, "sentinel_password_file") if path else secret("ZKFENCE_REDIS_SENTINEL_PASSWORD")
     password = password or (redis_password if user else None)
-    theirs = {name: value for name, value in settings.items() if name.startswith("ssl")}
-    theirs |= {"socket_timeout": _SENTINEL_TIMEOUT, "socket_connect_timeout": _SENTINEL_TIMEOUT, **timeouts}
-    theirs |= {"credential_provider": _Credentials(user, password)} if password else {"username": user}
-    theirs |= {"retry": Retry(NoBackoff(), 0)}
-    sentinel = _Sentinel(hosts, sentinel_kwargs=theirs)
+    sentinel_settings = {name: value for name, value in settings.items() if name.startswith("ssl")}
+    sentinel_settings |= {"socket_timeout": _SENTINEL_TIMEOUT, "socket_connect_timeout": _SENTINEL_TIMEOUT, **timeouts}
+    sentinel_settings |= {"credential_provider": _Credentials(user, password)} if password else {"username": user}
+    sentinel_settings |= {"retry": Retry(NoBackoff(), 0)}
+    sentinel = _Sentinel(hosts, sentinel_kwargs=sentinel_settings)
     for each in sentinel.sentinels:
         clients.enter_context(each)
     # The retry looks up the new master after a failover.

@@ -48,7 +48,7 @@ class ArgumentPattern:
         self._head_tests = [(i, _LETTERS[letter]) for i, letter in enumerate(head) if letter != "v"]
         self._group_tests = [(i, _LETTERS[letter]) for i, letter in enumerate(group) if letter != "v"]
 
-    def fits(self, arguments: Arguments) -> bool:
+    def matches(self, arguments: Arguments) -> bool:
         more = len(arguments) - self._head
         if more % self._group or not more if self._group else more:
             return False
@@ -96,7 +96,7 @@ class Command:
 
     def cannot_fail(self, arguments: Arguments) -> bool:
         """Return whether the command is certain to succeed, provided that its key has the right type."""
-        return any(pattern.fits(arguments) for pattern in self.patterns)
+        return any(pattern.matches(arguments) for pattern in self.patterns)
 
 
 def _first(arguments: Arguments) -> Sequence[bytes]:
@@ -136,7 +136,7 @@ def _count(arguments: Arguments) -> int:
     return int(arguments[0]) if arguments and INTEGER.fullmatch(arguments[0]) else 0
 
 
-def _of(
+def _row(
     kind: str | None, writes: Writes, words: str, keys: Keys = _first, after: str | None = None
 ) -> Iterable[tuple[str, Command]]:
     """Yield table entries for ``words``, a space-separated list of ``NAME`` or ``NAME:pattern|pattern``."""
@@ -149,64 +149,68 @@ def _of(
 COMMANDS: Final[dict[str, Command]] = dict(
     [
         # Commands for keys of any type.
-        *_of(None, "all", "DEL:[v] UNLINK:[v]", _every, NONE),
-        *_of(None, "none", "EXISTS:[v] TOUCH:[v]", _every),
-        *_of(None, "none", "TYPE:v TTL PTTL EXPIRETIME PEXPIRETIME"),
-        *_of(None, "first", "EXPIRE:vt PEXPIRE:vt EXPIREAT:vt PEXPIREAT:vt PERSIST:v"),
-        *_of(None, "all", "RENAME RENAMENX", _two, UNKNOWN),
-        *_of(None, "second", "COPY", _two, UNKNOWN),
+        *_row(None, "all", "DEL:[v] UNLINK:[v]", _every, NONE),
+        *_row(None, "none", "EXISTS:[v] TOUCH:[v]", _every),
+        *_row(None, "none", "TYPE:v TTL PTTL EXPIRETIME PEXPIRETIME"),
+        *_row(None, "first", "EXPIRE:vt PEXPIRE:vt EXPIREAT:vt PEXPIREAT:vt PERSIST:v"),
+        *_row(None, "all", "RENAME RENAMENX", _two, UNKNOWN),
+        *_row(None, "second", "COPY", _two, UNKNOWN),
         # Strings, bitmaps, HyperLogLogs.
-        *_of(
+        *_row(
             None,
             "first",
             "SET:vv|vvN|vvX|vvK|vvEp|vvEpN|vvEpX|vvPp|vvPpN|vvPpX SETEX:vpv PSETEX:vpv SETNX:vv",
             after=UNKNOWN,
         ),
-        *_of("string", "none", "GET:v STRLEN:v GETRANGE:vii SUBSTR:vii GETBIT BITCOUNT BITPOS BITFIELD_RO"),
-        *_of("string", "first", "APPEND SETRANGE GETSET:vv GETDEL GETEX INCR DECR INCRBY DECRBY INCRBYFLOAT"),
-        *_of("string", "first", "SETBIT BITFIELD PFADD"),
-        *_of(None, "none", "MGET:[v]", _every),
-        *_of(None, "all", "MSET:[vv] MSETNX:[vv]", _every_other, UNKNOWN),
-        *_of(None, "none", "LCS", _two),
-        *_of(None, "first", "BITOP", _from_second, UNKNOWN),
-        *_of(None, "all", "PFCOUNT", _every),  # may update the cached cardinality
-        *_of(None, "first", "PFMERGE", _every, UNKNOWN),
+        *_row("string", "none", "GET:v STRLEN:v GETRANGE:vii SUBSTR:vii GETBIT BITCOUNT BITPOS BITFIELD_RO"),
+        *_row("string", "first", "APPEND SETRANGE GETSET:vv GETDEL GETEX INCR DECR INCRBY DECRBY INCRBYFLOAT"),
+        *_row("string", "first", "SETBIT BITFIELD PFADD"),
+        *_row(None, "none", "MGET:[v]", _every),
+        *_row(None, "all", "MSET:[vv] MSETNX:[vv]", _every_other, UNKNOWN),
+        *_row(None, "none", "LCS", _two),
+        *_row(None, "first", "BITOP", _from_second, UNKNOWN),
+        *_row(None, "all", "PFCOUNT", _every),  # may update the cached cardinality
+        *_row(None, "first", "PFMERGE", _every, UNKNOWN),
         # Hashes.
-        *_of("hash", "none", "HGET:vv HMGET:v[v] HGETALL:v HEXISTS:vv HLEN:v HKEYS:v HVALS:v HSTRLEN:vv HRANDFIELD"),
-        *_of("hash", "none", "HTTL HPTTL HEXPIRETIME HPEXPIRETIME"),
-        *_of("hash", "first", "HSET:v[vv] HMSET:v[vv] HSETNX:vvv HDEL:v[v] HINCRBY HINCRBYFLOAT HGETDEL HGETEX HSETEX"),
-        *_of("hash", "first", "HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HPERSIST"),
+        *_row("hash", "none", "HGET:vv HMGET:v[v] HGETALL:v HEXISTS:vv HLEN:v HKEYS:v HVALS:v HSTRLEN:vv HRANDFIELD"),
+        *_row("hash", "none", "HTTL HPTTL HEXPIRETIME HPEXPIRETIME"),
+        *_row(
+            "hash", "first", "HSET:v[vv] HMSET:v[vv] HSETNX:vvv HDEL:v[v] HINCRBY HINCRBYFLOAT HGETDEL HGETEX HSETEX"
+        ),
+        *_row("hash", "first", "HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HPERSIST"),
         # Lists.
-        *_of("list", "none", "LLEN:v LRANGE:vii LINDEX:vi LPOS"),
-        *_of(
+        *_row("list", "none", "LLEN:v LRANGE:vii LINDEX:vi LPOS"),
+        *_row(
             "list",
             "first",
             "LPUSH:v[v] RPUSH:v[v] LPUSHX:v[v] RPUSHX:v[v] LPOP:v RPOP:v LREM:viv LTRIM:vii LSET LINSERT",
         ),
-        *_of(None, "all", "LMOVE RPOPLPUSH", _two, UNKNOWN),
-        *_of(None, "all", "LMPOP", _counted, UNKNOWN),
+        *_row(None, "all", "LMOVE RPOPLPUSH", _two, UNKNOWN),
+        *_row(None, "all", "LMPOP", _counted, UNKNOWN),
         # Sets.
-        *_of("set", "none", "SCARD:v SISMEMBER:vv SMISMEMBER:v[v] SMEMBERS:v SRANDMEMBER"),
-        *_of("set", "first", "SADD:v[v] SREM:v[v] SPOP"),
-        *_of(None, "all", "SMOVE", _two, UNKNOWN),
-        *_of(None, "none", "SDIFF SINTER SUNION", _every),
-        *_of(None, "first", "SDIFFSTORE SINTERSTORE SUNIONSTORE", _every, UNKNOWN),
-        *_of(None, "none", "SINTERCARD", _counted),
+        *_row("set", "none", "SCARD:v SISMEMBER:vv SMISMEMBER:v[v] SMEMBERS:v SRANDMEMBER"),
+        *_row("set", "first", "SADD:v[v] SREM:v[v] SPOP"),
+        *_row(None, "all", "SMOVE", _two, UNKNOWN),
+        *_row(None, "none", "SDIFF SINTER SUNION", _every),
+        *_row(None, "first", "SDIFFSTORE SINTERSTORE SUNIONSTORE", _every, UNKNOWN),
+        *_row(None, "none", "SINTERCARD", _counted),
         # Sorted sets and geospatial indexes.
-        *_of("zset", "none", "ZCARD:v ZSCORE:vv ZMSCORE:v[v] ZRANGE:vii ZREVRANGE:vii ZCOUNT ZLEXCOUNT ZRANK ZREVRANK"),
-        *_of("zset", "none", "ZRANGEBYSCORE ZREVRANGEBYSCORE ZRANGEBYLEX ZREVRANGEBYLEX ZRANDMEMBER"),
-        *_of("zset", "none", "GEODIST GEOHASH GEOPOS GEOSEARCH"),
-        *_of("zset", "first", "ZADD:v[fv] ZREM:v[v] ZINCRBY ZPOPMAX ZPOPMIN GEOADD"),
-        *_of("zset", "first", "ZREMRANGEBYLEX ZREMRANGEBYRANK:vii ZREMRANGEBYSCORE"),
-        *_of(None, "first", "ZRANGESTORE GEOSEARCHSTORE", _two, UNKNOWN),
-        *_of(None, "none", "ZDIFF ZINTER ZUNION ZINTERCARD", _counted),
-        *_of(None, "all", "ZMPOP", _counted, UNKNOWN),
-        *_of(None, "first", "ZDIFFSTORE ZINTERSTORE ZUNIONSTORE", _one_and_counted, UNKNOWN),
+        *_row(
+            "zset", "none", "ZCARD:v ZSCORE:vv ZMSCORE:v[v] ZRANGE:vii ZREVRANGE:vii ZCOUNT ZLEXCOUNT ZRANK ZREVRANK"
+        ),
+        *_row("zset", "none", "ZRANGEBYSCORE ZREVRANGEBYSCORE ZRANGEBYLEX ZREVRANGEBYLEX ZRANDMEMBER"),
+        *_row("zset", "none", "GEODIST GEOHASH GEOPOS GEOSEARCH"),
+        *_row("zset", "first", "ZADD:v[fv] ZREM:v[v] ZINCRBY ZPOPMAX ZPOPMIN GEOADD"),
+        *_row("zset", "first", "ZREMRANGEBYLEX ZREMRANGEBYRANK:vii ZREMRANGEBYSCORE"),
+        *_row(None, "first", "ZRANGESTORE GEOSEARCHSTORE", _two, UNKNOWN),
+        *_row(None, "none", "ZDIFF ZINTER ZUNION ZINTERCARD", _counted),
+        *_row(None, "all", "ZMPOP", _counted, UNKNOWN),
+        *_row(None, "first", "ZDIFFSTORE ZINTERSTORE ZUNIONSTORE", _one_and_counted, UNKNOWN),
         # Streams.
-        *_of("stream", "none", "XLEN:v XRANGE XREVRANGE XPENDING"),
-        *_of("stream", "first", "XADD XDEL XTRIM XACK XCLAIM XAUTOCLAIM"),
-        *_of("stream", "none", "XINFO", _second),
-        *_of("stream", "first", "XGROUP", _second),
+        *_row("stream", "none", "XLEN:v XRANGE XREVRANGE XPENDING"),
+        *_row("stream", "first", "XADD XDEL XTRIM XACK XCLAIM XAUTOCLAIM"),
+        *_row("stream", "none", "XINFO", _second),
+        *_row("stream", "first", "XGROUP", _second),
     ]
 )
 
@@ -216,10 +220,8 @@ _WIDE: Final = re.compile(rb"[uU](5[4-9]|6[0-9])|[iI](5[5-9]|6[0-9])")
 
 @dataclass(frozen=True, slots=True)
 class NamedCommand:
-    """A command resolved from its redis-py name, ``parser``, such as ``XGROUP CREATE``.
-
-    ``packed`` is the encoded first word of the name. The remaining ``words`` are sent as arguments.
-    """
+    """A command resolved from its redis-py name, ``parser``, such as ``XGROUP CREATE``. ``packed`` is the encoded
+    first word of that name, and the remaining ``words`` are sent as arguments."""
 
     command: Command
     parser: str
@@ -239,17 +241,17 @@ def find_command(name: str) -> NamedCommand | None:
     return NamedCommand(command, name.upper(), tuple(word.encode() for word in words), packed, _CHECKS.get(first))
 
 
-def _within_the_database(arguments: Arguments) -> str | None:
+def _check_same_database(arguments: Arguments) -> str | None:
     if any(argument.upper() == _DATABASE for argument in arguments[2:]):
         return "the DB option is not allowed, because the mark protects only its own database"
     return None
 
 
-def _narrow(arguments: Arguments) -> str | None:
+def _check_bit_width(arguments: Arguments) -> str | None:
     if any(map(_WIDE.fullmatch, arguments[1:])):
         return "Lua would round a result of more than 53 bits; use u53, i54 or a narrower type"
     return None
 
 
 # Additional argument checks that `COMMANDS` cannot express.
-_CHECKS: Final = {"COPY": _within_the_database, "BITFIELD": _narrow, "BITFIELD_RO": _narrow}
+_CHECKS: Final = {"COPY": _check_same_database, "BITFIELD": _check_bit_width, "BITFIELD_RO": _check_bit_width}

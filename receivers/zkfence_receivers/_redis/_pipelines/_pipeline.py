@@ -11,7 +11,7 @@ from ...words import ReceiverError, Stamp, Stamps
 from ...words._stamp import is_numbered
 from .._keys import AllowedKeys
 from .._protocol import Change
-from ._recorder import Encoder, Recorder, State
+from ._recorder import Encoder, PipelineState, Recorder
 from ._request import read_results, to_request
 
 DEFAULT_UNDO_LIMIT: Final = 1 << 20  # bytes
@@ -38,14 +38,14 @@ class PipelineBase(Recorder):
         return self._results
 
     def _begin(self) -> None:
-        if self._state is not State.NEW:
-            self._refuse("a pipeline cannot be reused; call handle.pipeline() again")
+        if self._state is not PipelineState.NEW:
+            self._reject("a pipeline cannot be reused; call handle.pipeline() again")
         self._stamps.check()
-        self._state = State.OPEN
+        self._state = PipelineState.OPEN
 
     def _end(self, failed: bool) -> bool:
         """Close the pipeline and return whether there are commands to send."""
-        self._state = State.OVER
+        self._state = PipelineState.CLOSED
         if failed:
             self._recorded.clear()
         elif not self._recorded:
@@ -57,17 +57,17 @@ class PipelineBase(Recorder):
         self._sent = to_request(self._recorded, self._allowed, self._undo_limit, stamp, unique=unique)
         return self._sent
 
-    def _sent_before(self) -> Change:
+    def _previous_request(self) -> Change:
         if self._sent is None:
-            self._refuse("cannot resend a pipeline that was never sent")
+            self._reject("cannot resend a pipeline that was never sent")
         if not is_numbered(self._sent.stamp):
-            self._refuse(
+            self._reject(
                 "a pipeline without a request number, such as a delegate's, cannot be resent because it could be "
                 "applied twice. Read the keys to find out whether it was applied"
             )
         return self._sent
 
-    def _take(self, reply: Reply) -> list[Any]:
+    def _store_results(self, reply: Reply) -> list[Any]:
         assert reply.data is not None
         if reply.duplicate:
             self._stamps._note_duplicate(self._allowed.resource)
@@ -99,7 +99,7 @@ class Pipeline(PipelineBase):
         if self._end(failed=kind is not None):
             self._stamps.check()  # check before locking, which could deadlock after a fork
             with self._stamps.turn:
-                self._take(self._perform(self._request(self._stamps.take())))
+                self._store_results(self._perform(self._request(self._stamps.take())))
 
     def resend(self) -> list[Any]:
         """Retry after `OutcomeUnknown` and return the results. The pipeline is applied at most once.
@@ -107,6 +107,6 @@ class Pipeline(PipelineBase):
         Raises `OutOfOrder` if a later request of the grant has been accepted, and `AlreadyApplied` if the first attempt
         succeeded but its results exceeded 256 bytes.
         """
-        request = self._sent_before()
+        request = self._previous_request()
         with self._stamps.turn:
-            return self._take(self._perform(request))
+            return self._store_results(self._perform(request))

@@ -38,10 +38,10 @@ class Pipeline(PipelineBase):
         if self._end(failed=kind is not None):
             self._stamps.check()  # check before locking, which could deadlock after a fork
             async with turn_of(self._stamps):
-                self._take(await self._perform(self._request(self._stamps.take())))
+                self._store_results(await self._perform(self._request(self._stamps.take())))
 
     async def resend(self) -> list[Any]:
         """Retry after `OutcomeUnknown` or a cancellation. Results and errors are those of the blocking pipeline."""
-        request = self._sent_before()
+        request = self._previous_request()
         async with turn_of(self._stamps):
-            return self._take(await self._perform(request))
+            return self._store_results(await self._perform(request))

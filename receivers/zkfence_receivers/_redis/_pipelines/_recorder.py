@@ -23,7 +23,7 @@ _NOT_ALLOWED: Final = (
 )
 
 # Hints for redis-py methods that are not commands, added to the AttributeError.
-_NOT_HERE: Final = {
+_ATTRIBUTE_HINTS: Final = {
     "execute": "it is sent when its `with` block exits; raise an exception to discard it",
     "multi": "it is already atomic",
     "transaction": "it is already atomic",
@@ -32,12 +32,12 @@ _NOT_HERE: Final = {
 }
 
 
-class State(Enum):
+class PipelineState(Enum):
     """The lifecycle of a pipeline's ``with`` block."""
 
     NEW = "new"
     OPEN = "open"
-    OVER = "over"
+    CLOSED = "over"
 
 
 @dataclass(slots=True)  # not frozen, which would dominate the cost of queueing a command
@@ -75,7 +75,7 @@ class Recorder(CoreCommands):
         self._allowed = allowed
         self._encoder = encoder
         self._recorded: list[RecordedCommand] = []
-        self._state = State.NEW
+        self._state = PipelineState.NEW
         self._event_dispatcher: Any = None  # redis-py expects this attribute on its clients
 
     def __len__(self) -> int:
@@ -87,43 +87,43 @@ class Recorder(CoreCommands):
     if not TYPE_CHECKING:  # let type checkers report missing attributes
 
         def __getattr__(self, name: str) -> NoReturn:
-            why = f": {_NOT_HERE[name]}" if name in _NOT_HERE else ""
+            why = f": {_ATTRIBUTE_HINTS[name]}" if name in _ATTRIBUTE_HINTS else ""
             raise AttributeError(f"a fenced pipeline has no {name!r}{why}")
 
     def execute_command(self, *args: Any, **options: Any) -> Self:
         """Queue a command by name and return the pipeline."""
-        if self._state is not State.OPEN:
-            self._refuse("a fenced pipeline accepts commands only inside its `with` block")
+        if self._state is not PipelineState.OPEN:
+            self._reject("a fenced pipeline accepts commands only inside its `with` block")
         found = find_command(str(args[0]))
         if found is None:
-            self._refuse(_NOT_ALLOWED.format(args[0]))
+            self._reject(_NOT_ALLOWED.format(args[0]))
         encode = self._encoder.encode
         arguments = [bytes(encode(value)) for value in args[1:]]
         if found.words:
             arguments = [*found.words, *arguments]
         command = found.command
         keys = command.keys(arguments)
-        why = self._objection(found, arguments, keys)
+        why = self._rejection_reason(found, arguments, keys)
         if why is not None:
-            self._refuse(f"{args[0]}: {why}")
+            self._reject(f"{args[0]}: {why}")
         written, cannot_fail = command.written(keys), command.cannot_fail(arguments)
         packed = pack_list([found.packed, *map(pack_text, arguments)])
         self._recorded.append(RecordedCommand(command, keys, written, cannot_fail, packed, found.parser, options))
         return self
 
-    def _objection(self, found: NamedCommand, arguments: Sequence[bytes], keys: Sequence[bytes]) -> str | None:
+    def _rejection_reason(self, found: NamedCommand, arguments: Sequence[bytes], keys: Sequence[bytes]) -> str | None:
         if not keys:
             return "the command requires a key"
         if len(arguments) > MOST_ARGUMENTS:
             return f"{len(arguments)} arguments exceed the limit of {MOST_ARGUMENTS}; split the command"
         for key in keys:
-            if why := self._allowed.objection(key):
+            if why := self._allowed.rejection_reason(key):
                 return why
         return found.check and found.check(arguments)
 
     def watch(self, *names: object) -> NoReturn:
         """Not supported: raises `ReceiverError`."""
-        self._refuse("WATCH is not supported; the pipeline is already rejected if a newer holder claimed the resource")
+        self._reject("WATCH is not supported; the pipeline is already rejected if a newer holder claimed the resource")
 
     def unwatch(self) -> NoReturn:
         self.watch()
@@ -131,7 +131,7 @@ class Recorder(CoreCommands):
     def get_encoder(self) -> Encoder:
         return self._encoder
 
-    def _refuse(self, why: str) -> NoReturn:
+    def _reject(self, why: str) -> NoReturn:
         resource = self._allowed.resource
         raise ReceiverError(resource, f"{resource!r}: {why}. Nothing was sent")
 

@@ -17,11 +17,11 @@ from ._commands import NONE
 from ._msgpack import Unpacked, pack_integer, pack_list, pack_text, unpack
 from ._recorder import Encoder, RecordedCommand
 
-_AS_BEFORE: Final = "as before"  # the type of a key that the pipeline has not changed yet
-_OWN: Final = 2  # the first two keys of the call are the mark and the data
+_UNCHANGED: Final = "as before"  # the type of a key that the pipeline has not changed yet
+_DATA: Final = 2  # position of the data key in the call, after the mark's
 _EXACT: Final = frozenset({"INCR", "INCRBY", "DECR", "DECRBY", "HINCRBY"})
 # Options that redis-py's pipelines remove before they parse a reply.
-_NO_OPTIONS: Final = frozenset({"keys", "NEVER_DECODE", "EMPTY_RESPONSE"})
+_IGNORED_OPTIONS: Final = frozenset({"keys", "NEVER_DECODE", "EMPTY_RESPONSE"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,15 +41,15 @@ def to_request(
     """Combine the commands into one request. change.lua documents the payload."""
     plan = _plan(recorded)
     keys = tuple(key for key in plan.keys if key != allowed.data)
-    numbers = {allowed.data: pack_integer(_OWN)} | {key: pack_integer(_OWN + i) for i, key in enumerate(keys, 1)}
+    numbers = {allowed.data: pack_integer(_DATA)} | {key: pack_integer(_DATA + i) for i, key in enumerate(keys, 1)}
     payload = pack_list(
         [
             pack_integer(undo_limit),
             pack_list([each.packed for each in recorded]),
             pack_list([_expectation(each, numbers) for each in plan.expectations]),
-            pack_list([numbers[key] for key in plan.endangered]),
-            pack_integer(plan.risky + 1),
-            *([_uses(recorded[: plan.risky + 1], numbers)] if plan.endangered else []),
+            pack_list([numbers[key] for key in plan.undo_keys]),
+            pack_integer(plan.last_fallible + 1),
+            *([_uses(recorded[: plan.last_fallible + 1], numbers)] if plan.undo_keys else []),
         ]
     )
     names = tuple(each.parser for each in recorded)
@@ -76,8 +76,8 @@ class Plan:
 
     keys: Sequence[bytes]
     expectations: Sequence[Expectation]
-    risky: int
-    endangered: Sequence[bytes]
+    last_fallible: int
+    undo_keys: Sequence[bytes]
 
 
 def _plan(pipeline: Sequence[RecordedCommand]) -> Plan:
@@ -85,15 +85,15 @@ def _plan(pipeline: Sequence[RecordedCommand]) -> Plan:
     types: dict[bytes, str] = {}  # each key's type, if the key exists
     keys: dict[bytes, None] = {}
     expectations: list[Expectation] = []
-    risky = 0
+    last_fallible = 0
     for number, recorded in enumerate(pipeline):
         cannot_fail, kind = recorded.cannot_fail, recorded.command.kind
         for key in recorded.keys:
             keys[key] = None
         if kind is not None:
             [key] = recorded.keys
-            before = types.get(key, _AS_BEFORE)
-            if before == _AS_BEFORE and cannot_fail:
+            before = types.get(key, _UNCHANGED)
+            if before == _UNCHANGED and cannot_fail:
                 expectations.append(Expectation(key, kind, number))
             elif before not in (kind, NONE):
                 cannot_fail = False
@@ -102,9 +102,9 @@ def _plan(pipeline: Sequence[RecordedCommand]) -> Plan:
             for key in recorded.written:
                 types[key] = recorded.command.after
         if not cannot_fail:
-            risky = number
-    endangered = dict.fromkeys(key for recorded in pipeline[:risky] for key in recorded.written)
-    return Plan(tuple(keys), expectations, risky, tuple(endangered))
+            last_fallible = number
+    undo_keys = dict.fromkeys(key for recorded in pipeline[:last_fallible] for key in recorded.written)
+    return Plan(tuple(keys), expectations, last_fallible, tuple(undo_keys))
 
 
 def _expectation(expectation: Expectation, numbers: Mapping[bytes, bytes]) -> bytes:
@@ -132,8 +132,8 @@ def _result(recorded: RecordedCommand, reply: Unpacked, encoder: Encoder) -> Any
     if parse is None:
         return decoded
     options = recorded.options
-    if not _NO_OPTIONS.isdisjoint(options):
-        options = {name: value for name, value in options.items() if name not in _NO_OPTIONS}
+    if not _IGNORED_OPTIONS.isdisjoint(options):
+        options = {name: value for name, value in options.items() if name not in _IGNORED_OPTIONS}
     try:
         return parse(decoded, **options)
     except Exception:  # the pipeline was applied, so return the raw reply instead of raising

@@ -15,7 +15,7 @@ commits on exit. This package contains everything that is specific to an ORM.
 from __future__ import annotations
 
 from ._block import AUTOCOMMIT, OWN_LEVEL, WRONG_DRIVER, Joined
-from ._entry import (
+from ._dispatch import (
     AsyncSession,
     DjangoConnection,
     Session,

@@ -52,8 +52,8 @@ class OrmBlock(ABC):
         self._guard = Guard(job.resource, strict=True)
         self._joined = Joined(None)
         self._fence: contextlib.AbstractContextManager[object] | None = None
-        self._leaving = False
-        self._verdict: BaseException | None = None  # replaces the block's error, for example with StaleToken
+        self._exiting = False
+        self._fence_error: BaseException | None = None  # replaces the block's error, for example with StaleToken
 
     @contextlib.contextmanager
     def run(self, fence: Fence) -> Iterator[None]:
@@ -68,7 +68,7 @@ class OrmBlock(ABC):
                 self._watch(listeners)
                 yield
                 self._check_not_ended()
-                self._leaving = True
+                self._exiting = True
                 self._commit()
         except BaseException as error:
             ended = self._guard.ended
@@ -76,8 +76,8 @@ class OrmBlock(ABC):
                 error.add_note(str(ended))
             self._abort_fence(error)
             self._discard()
-            if self._verdict is not None and isinstance(error, Exception):
-                raise self._verdict from self._verdict.__cause__
+            if self._fence_error is not None and isinstance(error, Exception):
+                raise self._fence_error from self._fence_error.__cause__
             raise
 
     @abstractmethod
@@ -114,7 +114,7 @@ class OrmBlock(ABC):
         except BaseException as error:
             self._guard.ended = error
             raise
-        if self._leaving:
+        if self._exiting:
             self._guard.stop()
         else:
             self._guard.ended = TransactionEnded(self.job.resource, committed=True)
@@ -128,8 +128,8 @@ class OrmBlock(ABC):
         error = error or self._guard.ended
         try:
             fence.__exit__(type(error), error, error.__traceback__)
-        except BaseException as verdict:
-            self._guard.ended = self._verdict = verdict
+        except BaseException as fence_error:
+            self._guard.ended = self._fence_error = fence_error
 
 
 def stale_object(resource: str, instance: object, key: object, fields: Iterable[str]) -> ReceiverError:

@@ -15,7 +15,7 @@ from django.db.backends.signals import connection_created
 from ...words import TransactionEnded
 from .._job import Job
 from ._block import Joined, OrmBlock
-from ._django_objects import Remember, SavedObjects, blocks
+from ._django_objects import SavedObjects, SnapshotHook, blocks
 from ._guard import NESTED, current_guard
 
 _TEST_PREFIX: Final = "test_"  # Django's test runner does not record that it has switched databases
@@ -108,13 +108,12 @@ class DjangoBlock(OrmBlock):
                 message=f"{resource!r}: the block was rolled back, because it called set_rollback(True), closed its "
                 "connection or continued after a database error. Wrap statements that may fail in atomic()",
             )
-        # Run the hooks here: Django would drop them after a lost response, and their errors would look like commit
-        # errors.
+        # Defer the hooks: Django drops them after a lost response, and their errors would look like commit errors.
         hooks, connection.run_on_commit = connection.run_on_commit, []
         with connection.wrap_database_errors:
             self._commit_fence()
         self._leave_atomic(None)
-        connection.run_on_commit = sorted(hooks, key=lambda hook: not isinstance(hook[1], Remember))
+        connection.run_on_commit = sorted(hooks, key=lambda hook: not isinstance(hook[1], SnapshotHook))
         connection.run_and_clear_commit_hooks()
 
     def _discard(self) -> None:

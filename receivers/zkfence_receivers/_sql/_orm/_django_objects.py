@@ -34,7 +34,7 @@ class _Frozen(bytes):
     """A pickled snapshot of a dict or list, unaffected by later in-place changes."""
 
 
-class _Loaded:
+class _Snapshot:
     """A snapshot of an instance's database values, all read at or after ``time`` (monotonic seconds)."""
 
     __slots__ = ("time", "values")
@@ -58,7 +58,7 @@ def _values(instance: Any) -> dict[str, Any]:
     return values
 
 
-def _loaded(instance: Any) -> _Loaded | None:
+def _loaded(instance: Any) -> _Snapshot | None:
     return getattr(instance._state, "zkfence", None) or None
 
 
@@ -70,21 +70,21 @@ def _fields(instance: Any, names: Collection[str] | None) -> list[Any]:
     ]
 
 
-def _remember(instance: Any, names: Collection[str] | None, now: _Loaded) -> None:
+def _record(instance: Any, names: Collection[str] | None, now: _Snapshot) -> None:
     if names is None:
         instance._state.zkfence = now
     elif before := _loaded(instance):
         updated = {
             each.attname: now.values[each.attname] for each in _fields(instance, names) if each.attname in now.values
         }
-        instance._state.zkfence = _Loaded(before.values | updated, before.time)
+        instance._state.zkfence = _Snapshot(before.values | updated, before.time)
 
 
 def _after_load(instance: Any, names: Collection[str] | None = None, **_: object) -> None:
-    _remember(instance, names, _Loaded(_values(instance), _queried_at.get() or time.monotonic()))
+    _record(instance, names, _Snapshot(_values(instance), _queried_at.get() or time.monotonic()))
 
 
-def _dated_by_query(plain_iter: Callable[[Any], Iterator[Any]]) -> Callable[[Any], Iterator[Any]]:
+def _with_query_time(plain_iter: Callable[[Any], Iterator[Any]]) -> Callable[[Any], Iterator[Any]]:
     """Timestamp instances with the start of their query, because ``iterator()`` may build them much later."""
 
     @functools.wraps(plain_iter)
@@ -119,7 +119,7 @@ def _block_on(alias: str) -> SavedObjects | None:
     return blocks.get(connections[alias]) if blocks else None
 
 
-class Remember(functools.partial[None]):
+class SnapshotHook(functools.partial[None]):
     """A commit hook that records saved values. It has to run before the user's hooks, which may raise or save."""
 
 
@@ -130,18 +130,20 @@ class SavedObjects:
         self._connection = connection
         self._job = job
         self._saved: dict[Any, set[Any]] = {}  # saved fields, keyed by instance state
-        self._outside: Any = None
+        self._second_connection: Any = None
 
     def close(self) -> None:
-        if self._outside is not None:
-            self._outside.close()
+        if self._second_connection is not None:
+            self._second_connection.close()
 
     def note_saved(self, instance: Any, names: Collection[str] | None) -> None:
         self._saved.setdefault(instance._state, set()).update(_fields(instance, names))
-        self.remember_on_commit(instance, names)
+        self.snapshot_on_commit(instance, names)
 
-    def remember_on_commit(self, instance: Any, names: Collection[str] | None) -> None:
-        self._connection.on_commit(Remember(_remember, instance, names, _Loaded(_values(instance), time.monotonic())))
+    def snapshot_on_commit(self, instance: Any, names: Collection[str] | None) -> None:
+        self._connection.on_commit(
+            SnapshotHook(_record, instance, names, _Snapshot(_values(instance), time.monotonic()))
+        )
 
     def check(self, instances: Sequence[Any], names: Collection[str] | None) -> None:
         """Raise `ReceiverError` if saving these fields would overwrite a value that changed since it was loaded."""
@@ -152,10 +154,9 @@ class SavedObjects:
             and (fields := set(_fields(each, names)) - self._saved.get(each._state, set()))
         }
         if old and (conflicts := self._conflicts(old, self._connection)):
-            # The block itself may have changed these rows with update(). Recheck on a second connection to exclude
-            # that.
-            self._outside = self._outside or self._connection.copy()
-            for instance, fields in self._conflicts(conflicts, self._outside).items():
+            # Recheck on a second connection, which does not see the block's own update() calls.
+            self._second_connection = self._second_connection or self._connection.copy()
+            for instance, fields in self._conflicts(conflicts, self._second_connection).items():
                 raise stale_object(self._job.resource, instance, instance.pk, (field.name for field in fields))
 
     def _predates_claim(self, instance: Any) -> bool:
@@ -227,7 +228,7 @@ def _observe_methods_without_signals() -> None:
         plain_refresh(self, using, fields, *args, **options)
         _after_load(self, fields)
         if self._state.db and (block := _block_on(self._state.db)):
-            block.remember_on_commit(self, fields)  # override the commit hook of an earlier save
+            block.snapshot_on_commit(self, fields)  # override the commit hook of an earlier save
 
     @functools.wraps(plain_bulk_update)
     def bulk_update(self: Any, objs: Any, fields: Any, *args: Any, **options: Any) -> Any:
@@ -260,7 +261,7 @@ def _observe_methods_without_signals() -> None:
         return parent
 
     for iterable in (ModelIterable, RawModelIterable):
-        iterable.__iter__ = _dated_by_query(iterable.__iter__)
+        iterable.__iter__ = _with_query_time(iterable.__iter__)
     ForwardOneToOneDescriptor.get_object = get_object
     models.Model.refresh_from_db = refresh_from_db
     models.QuerySet.bulk_update = bulk_update

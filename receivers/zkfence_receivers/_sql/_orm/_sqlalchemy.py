@@ -74,8 +74,7 @@ class ConnectionBlock(OrmBlock):
     def _watch(self, listeners: contextlib.ExitStack) -> None:
         _guards[self._given] = _guards[self._connection] = self._guard
         self._guard.connection = self._joined.connection
-        # A failed flush rolls back inside its exception handler. Pass that error on, since it may indicate a stale
-        # token.
+        # A failed flush rolls back while handling its error. Pass that error on, as it may indicate a stale token.
         _listen(listeners, self._connection, "rollback", lambda _: self._abort_fence(sys.exception()))
         if not self._joined.commits:
             return
@@ -87,7 +86,7 @@ class ConnectionBlock(OrmBlock):
             if self._guard.ended is not None:
                 proxy.rollback()  # SQLAlchemy sends no ROLLBACK after a failed commit
             self._commit_fence()
-            if self._leaving:
+            if self._exiting:
                 del proxy.commit  # hooks may use the connection again
             self._drop_lost_connection()
 
