@@ -118,7 +118,7 @@ class TransactionRunner:
     def _resolve(
         self, session: MySQLSession, block: TransactionBlock, lost: ConnectionLost | None, *, committing: bool = False
     ) -> None:
-        """Return if the receiver's COMMIT succeeded. Otherwise raise the error that describes the outcome.
+        """Raise the error that describes the transaction's outcome, unless the receiver's COMMIT succeeded.
 
         ``committing`` means that COMMIT was sent. Before that, only the user's SQL can have committed, which
         `CommitWatch` tracks.

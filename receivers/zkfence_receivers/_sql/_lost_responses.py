@@ -54,7 +54,7 @@ class RetryState:
         self.lost = lost
 
     def failed(self, error: ConnectionLost | Unreachable | ReceiverError) -> None:
-        """Record a failed attempt. Return if the request should be retried, and raise otherwise."""
+        """Record a failed attempt, and raise unless the request should be retried."""
         request = self._request
         self._attempts += 1
         if isinstance(error, ConnectionLost):
@@ -136,7 +136,7 @@ class TransactionBlock:
         by_user: bool,
         aborted: bool = False,
     ) -> None:
-        """Return if the receiver's COMMIT succeeded. Otherwise raise the error that describes the outcome.
+        """Raise the error that describes the transaction's outcome, unless the receiver's COMMIT succeeded.
 
         ``found`` are the marks after the transaction ended, and ``floors`` those of any missing marks, read afterwards.
         Pass ``by_user`` if the user's SQL may have ended the transaction, and ``aborted`` if it certainly rolled back.

@@ -26,7 +26,7 @@ _FORK_TIMEOUT: Final = 5.0  # seconds that a fork waits for other threads' reque
 class Connections:
     """A pool that opens connections on demand and lends each to one request at a time.
 
-    Every successful `take` or `take_private` must be paired with one `release`.
+    Every successful `take` or `take_private` must be paired with one `put_back`.
     """
 
     def __init__(self, database: Database) -> None:
