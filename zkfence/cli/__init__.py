@@ -21,23 +21,23 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from ._plain import write_plainly
+from ._plain import enable_ascii_fallback
 
 __all__ = ["main"]
 
-_EXTRA: Final = frozenset({"typer", "rich"})
+_EXTRA_PACKAGES: Final = frozenset({"typer", "rich"})
 
 
 def main() -> None:
     """Run the command line and exit with its status, or with 2 if the ``cli`` extra is not installed."""
-    write_plainly(sys.stdout)
+    enable_ascii_fallback(sys.stdout)
     _undo_locale_coercion()
     try:
         from ._app import app
 
         app()  # this imports the subcommand, which may need rich
     except ModuleNotFoundError as error:
-        if error.name is None or error.name.partition(".")[0] not in _EXTRA:
+        if error.name is None or error.name.partition(".")[0] not in _EXTRA_PACKAGES:
             raise
         if sys.argv[1:2] == ["docs"]:  # error messages refer to this command, so it must work without the extra
             from ._docs import show

@@ -12,13 +12,13 @@ import typer.core
 import typer.main
 
 from . import _docs
-from ._output import without_secrets
+from ._output import mask_secrets
 
 # Module and attribute of each command: a function, whose docstring is its help, or a `typer.Typer` group.
 _COMMANDS: Final = {
     "run": ("._run._command", "run"),
-    "put": ("._transfer", "put"),
-    "get": ("._transfer", "get"),
+    "put": ("._put_get", "put"),
+    "get": ("._put_get", "get"),
     "demo": ("._demo._command", "demo"),
     "check": ("._check._command", "check"),
     "locks": ("._locks", "locks"),
@@ -39,21 +39,21 @@ show_page.__doc__ = _docs.HELP
 
 
 @cache
-def _imported(name: str) -> Any:
+def _load_command(name: str) -> Any:
     module, attribute = _COMMANDS[name]
     imported = import_module(module, __package__)
     command = getattr(imported, attribute)
-    alone = typer.Typer(rich_markup_mode=None)
+    wrapper = typer.Typer(rich_markup_mode=None)
     if isinstance(command, typer.Typer):
-        alone.add_typer(command, name=name)
+        wrapper.add_typer(command, name=name)
     else:
-        alone.command(name, cls=getattr(imported, "Parser", None))(command)
-    return typer.main.get_group(alone).commands[name]
+        wrapper.command(name, cls=getattr(imported, "Parser", None))(command)
+    return typer.main.get_group(wrapper).commands[name]
 
 
-class _Imported(Mapping[str, Any]):
+class _LazyCommands(Mapping[str, Any]):
     def __getitem__(self, name: str) -> Any:
-        return _imported(name)
+        return _load_command(name)
 
     def __iter__(self) -> Iterator[str]:
         return iter(_COMMANDS)
@@ -65,14 +65,14 @@ class _Imported(Mapping[str, Any]):
 class _Group(typer.core.TyperGroup):
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
-        self.commands = _Imported()  # type: ignore[assignment]  # never mutated
+        self.commands = _LazyCommands()  # type: ignore[assignment]  # never mutated
 
     def invoke(self, ctx: Any) -> Any:
         try:
             return super().invoke(ctx)
         except Exception as error:
             if hasattr(error, "message"):  # a usage error; typer does not export their base class
-                error.message = without_secrets(error.message, ctx.meta[_ARGUMENTS])
+                error.message = mask_secrets(error.message, ctx.meta[_ARGUMENTS])
             raise
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -92,8 +92,8 @@ app: Final = typer.Typer(
 )
 
 
-def _show_version(wanted: bool) -> None:
-    if wanted:
+def _show_version(requested: bool) -> None:
+    if requested:
         typer.echo(f"zkfence {version('zkfence')}")
         raise typer.Exit
 

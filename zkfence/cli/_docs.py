@@ -14,13 +14,13 @@ Pages are rendered on a terminal, and printed as Markdown when piped: zkfence do
 """
 
 _PACKAGE: Final = Path(__file__).parents[1]
-_FOLDERS: Final = (_PACKAGE / "docs", _PACKAGE.with_name("docs"))  # in a wheel, and in a checkout
+_DIRECTORIES: Final = (_PACKAGE / "docs", _PACKAGE.with_name("docs"))  # in a wheel, and in a checkout
 _COMMENT: Final = re.compile(r"^<!--.*?-->\n+", re.MULTILINE | re.DOTALL)  # HTML comments hold test directives
 
 
 def show(name: str | None = None) -> int:
     """Print a page, or list the pages. Return the exit status, which is 2 for an unknown page."""
-    files = [path for folder in _FOLDERS for path in sorted(folder.glob("*.*"))]
+    files = [path for directory in _DIRECTORIES for path in sorted(directory.glob("*.*"))]
     if _PACKAGE.with_name("receivers").is_dir():  # a checkout; wheels have the changelog in docs/
         files += _PACKAGE.parent.glob("CHANGELOG.md")
     pages = {path.stem.lower(): path for path in files if path.suffix in (".md", ".yml")}
@@ -34,7 +34,7 @@ def show(name: str | None = None) -> int:
         sys.stderr.write(f"Unknown page {_printable(name)}. Available pages: {', '.join(pages)}\n")
         return 2
     text = _COMMENT.sub("", page.read_text(encoding="utf-8"))
-    if not (sys.stdout.isatty() and page.suffix == ".md" and _lay_out(text)):
+    if not (sys.stdout.isatty() and page.suffix == ".md" and _render_markdown(text)):
         sys.stdout.write(text)
     return 0
 
@@ -44,7 +44,7 @@ def _printable(name: str) -> str:
     return repr(name) if re.fullmatch(r"[\w./-]*", name) else "name"
 
 
-def _lay_out(page: str) -> bool:
+def _render_markdown(page: str) -> bool:
     try:
         from rich.console import Console
         from rich.markdown import Markdown

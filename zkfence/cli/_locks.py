@@ -30,27 +30,27 @@ from .._admin._locks import (
 )
 from .._config._settings import Config
 from .._contender import Contender
-from ._options import DryRun, Json, Yes, check_expected, read_duration, read_token
+from ._options import DryRun, Json, Yes, parse_duration, parse_token, require_expected
 from ._output import Output, confirm
 from ._progress import progress
 from ._table import Column, screen_size, table
 from ._zookeeper import with_config, zookeeper
 
-_NOBODY: Final = 3
-_REFUSED_IN_PART: Final = 3
-_PAUSE: Final = 2.0  # seconds
-_REST: Final = 4  # --watch sleeps this many times as long as a refresh takes, to limit the load
-_FRAME: Final = 5  # terminal lines that are not used for locks
-_SHOWN: Final = 5  # lock names in text output
+_EXIT_NOT_IN_USE: Final = 3
+_EXIT_PARTIAL: Final = 3
+_MIN_WATCH_INTERVAL: Final = 2.0  # seconds
+_WATCH_SLEEP_FACTOR: Final = 4  # --watch sleeps this many times as long as a refresh takes, to limit the load
+_RESERVED_LINES: Final = 5  # terminal lines that are not used for locks
+_MAX_SHOWN: Final = 5  # lock names in text output
 
 locks: Final = typer.Typer(no_args_is_help=True, help="Inspect, break and clean up locks.")
 
 
-def read_span(text: str) -> float:
+def _parse_idle(text: str) -> float:
     """Parse a duration that must have a unit, because ``--idle 30`` is more likely to mean days than seconds."""
     if not text.rstrip()[-1:].isalpha():
         raise typer.BadParameter("the duration needs a unit, as in 90s, 1h30m, 30d or 8w")
-    return read_duration(text)
+    return parse_duration(text)
 
 
 Lock = Annotated[str, typer.Argument(metavar="LOCK", help="Name of the lock.")]
@@ -63,7 +63,7 @@ Expect = Annotated[
     typer.Option(
         "--expect",
         metavar="TOKEN",
-        parser=read_token,
+        parser=parse_token,
         show_default=False,
         help="The holder's token, as printed by `locks show`.  [required]",
     ),
@@ -71,7 +71,7 @@ Expect = Annotated[
 Idle = Annotated[
     float,
     typer.Option(
-        "--idle", metavar="DURATION", parser=read_span, help="Minimum time since the last use, such as 12h or 30d."
+        "--idle", metavar="DURATION", parser=_parse_idle, help="Minimum time since the last use, such as 12h or 30d."
     ),
 ]
 
@@ -81,12 +81,7 @@ Idle = Annotated[
 
 @locks.command("list")
 @with_config
-def list_locks(
-    config: Config,
-    pattern: Pattern = "*",
-    watch: Watch = False,
-    as_json: Json = False,
-) -> None:
+def list_locks(config: Config, pattern: Pattern = "*", watch: Watch = False, as_json: Json = False) -> None:
     """List the locks in use, with their holders and waiter counts.
 
     Locks are sorted by number of waiters, then by hold time. On a terminal the list is truncated to fit the screen;
@@ -100,43 +95,39 @@ def list_locks(
         if watch:
             _watch(lambda: overview(client, pattern=pattern))
             return
-        with progress("reading locks") as told:
-            found = overview(client, pattern=pattern, on_progress=told)
-    Output(as_json).put(asdict(found) | {"in_use": [_lock_as_json(each) for each in found.in_use]})
+        with progress("reading locks") as callback:
+            found = overview(client, pattern=pattern, on_progress=callback)
+    Output(as_json).print_json(asdict(found) | {"in_use": [_lock_as_json(each) for each in found.in_use]})
     if not as_json:
-        typer.echo(_overview(found))
+        typer.echo(_format_overview(found))
 
 
-def _watch(look: Callable[[], Overview]) -> None:
+def _watch(fetch: Callable[[], Overview]) -> None:
     with suppress(KeyboardInterrupt), Live(auto_refresh=False) as screen:
         while True:
-            began = time.monotonic()
-            screen.update(Text(_overview(look()), no_wrap=True), refresh=True)
-            time.sleep(max(_PAUSE, _REST * (time.monotonic() - began)))
+            started = time.monotonic()
+            screen.update(Text(_format_overview(fetch()), no_wrap=True), refresh=True)
+            time.sleep(max(_MIN_WATCH_INTERVAL, _WATCH_SLEEP_FACTOR * (time.monotonic() - started)))
 
 
 @locks.command()
 @with_config
-def show(
-    lock: Lock,
-    config: Config,
-    as_json: Json = False,
-) -> None:
+def show(lock: Lock, config: Config, as_json: Json = False) -> None:
     """Show the holders and waiters of a lock, in queue order.
 
     Exit status: 0 on success; 1 on failure; 2 for invalid arguments; 3 if the lock is not in use.
     """
     output = Output(as_json)
     with zookeeper(config) as client:
-        line = line_of(client, lock)
-    output.put({"lock_name": lock, "contenders": [_as_json(each) for each in line]})
-    if not line:
-        output.tell(f"Lock {lock!r} in {config.namespace} has no holders or waiters.")
-        raise typer.Exit(_NOBODY)
+        queue = line_of(client, lock)
+    output.print_json({"lock_name": lock, "contenders": [_as_json(each) for each in queue]})
+    if not queue:
+        output.echo(f"Lock {lock!r} in {config.namespace} has no holders or waiters.")
+        raise typer.Exit(_EXIT_NOT_IN_USE)
     if as_json:
         return
     width, _ = screen_size()
-    typer.echo("\n".join(table(_HEADS_OF_LINE, [_row_of_line(each) for each in line], width)))
+    typer.echo("\n".join(table(_QUEUE_COLUMNS, [_queue_row(each) for each in queue], width)))
 
 
 # --- break and tidy ---------------------------------------------------------------------------------------------
@@ -160,32 +151,27 @@ def break_(
 
     Exit status: 0 on success; 1 on failure; 2 for invalid arguments.
     """
-    expect = check_expected(expect, f"`zkfence locks show {shlex.quote(lock)}` prints the holder's token")
+    expect = require_expected(expect, f"`zkfence locks show {shlex.quote(lock)}` prints the holder's token")
     output = Output(as_json)
     with zookeeper(config) as client:
-        line = line_of(client, lock)
-        holder = holder_with(line, lock, expect)
-        waiting = [each for each in line if not each.holds]
-        output.tell(f"lock     {lock!r} of {config.namespace}")
-        output.tell(f"holder   {holder.described}, for {_held_for(holder)}: will lose the lock")
-        output.tell(f"next     {waiting[0].described}" if waiting else "next     no waiters")
-        output.tell("A paused holder can still write until the next one claims the resource. Terminate it if you can.")
+        queue = line_of(client, lock)
+        holder = holder_with(queue, lock, expect)
+        waiting = [each for each in queue if not each.holds]
+        output.echo(f"lock     {lock!r} of {config.namespace}")
+        output.echo(f"holder   {holder.described}, for {_held_for(holder)}: will lose the lock")
+        output.echo(f"next     {waiting[0].described}" if waiting else "next     no waiters")
+        output.echo("A paused holder can still write until the next one claims the resource. Terminate it if you can.")
         if not dry_run:
             confirm(yes)
             break_lock(client, lock, expect)
-    output.put({"lock_name": lock, "holder": _as_json(holder), "waiting": len(waiting), "dry_run": dry_run})
-    output.tell("Dry run. No changes were made." if dry_run else "Done: the holder was removed.")
+    output.print_json({"lock_name": lock, "holder": _as_json(holder), "waiting": len(waiting), "dry_run": dry_run})
+    output.echo("Dry run. No changes were made." if dry_run else "Done: the holder was removed.")
 
 
 @locks.command("tidy")
 @with_config
 def tidy_(
-    idle: Idle,
-    config: Config,
-    pattern: Pattern = "*",
-    dry_run: DryRun = False,
-    yes: Yes = False,
-    as_json: Json = False,
+    idle: Idle, config: Config, pattern: Pattern = "*", dry_run: DryRun = False, yes: Yes = False, as_json: Json = False
 ) -> None:
     """Delete unused locks from ZooKeeper.
 
@@ -196,45 +182,45 @@ def tidy_(
     """
     output = Output(as_json)
     with zookeeper(config) as client:
-        with progress("reading locks") as told:
-            found = find_idle(client, idle, pattern=pattern, on_progress=told)
-        output.tell(f"names    {found.names:,} in {config.namespace}")
-        output.tell(f"idle     {len(found.lock_names):,}{_some(found.lock_names)}")
+        with progress("reading locks") as callback:
+            found = find_idle(client, idle, pattern=pattern, on_progress=callback)
+        output.echo(f"names    {found.names:,} in {config.namespace}")
+        output.echo(f"idle     {len(found.lock_names):,}{_format_examples(found.lock_names)}")
         if found.undated:
-            output.tell(f"unknown  {len(found.undated):,} with an unknown idle time, left for a later run")
+            output.echo(f"unknown  {len(found.undated):,} with an unknown idle time, left for a later run")
         if found.unreadable:
-            output.tell(f"denied   {len(found.unreadable):,}{_some(found.unreadable)}")
-            output.tell("         These are not readable with these credentials. Pass the workers' with --zk-auth.")
+            output.echo(f"denied   {len(found.unreadable):,}{_format_examples(found.unreadable)}")
+            output.echo("         These are not readable with these credentials. Pass the workers' with --zk-auth.")
         done = Tidied(0, {})
         if not dry_run:
             if found.lock_names:
                 confirm(yes)
-            with progress("removing locks") as told:
-                done = tidy(client, found, on_progress=told)
+            with progress("removing locks") as callback:
+                done = tidy(client, found, on_progress=callback)
     refused = {name: str(error) for name, error in done.refused.items()}
-    output.put(
+    output.print_json(
         {"names": found.names, "idle": found.lock_names, "undated": len(found.undated), "removed": done.removed,
          "refused": refused, "unreadable": found.unreadable, "dry_run": dry_run}
     )  # fmt: skip
-    output.tell("Dry run. No changes were made." if dry_run else f"Done, names removed: {done.removed:,}")
-    for name, why in islice(refused.items(), _SHOWN):
-        output.tell(f"  {name!r} was not removed: {why}")
-    if len(refused) > _SHOWN:
-        output.tell(f"  … and {len(refused) - _SHOWN:,} more (--json lists all)")
+    output.echo("Dry run. No changes were made." if dry_run else f"Done, names removed: {done.removed:,}")
+    for name, why in islice(refused.items(), _MAX_SHOWN):
+        output.echo(f"  {name!r} was not removed: {why}")
+    if len(refused) > _MAX_SHOWN:
+        output.echo(f"  … and {len(refused) - _MAX_SHOWN:,} more (--json lists all)")
     if refused or found.unreadable:
-        raise typer.Exit(_REFUSED_IN_PART)
+        raise typer.Exit(_EXIT_PARTIAL)
 
 
-def _some(names: Sequence[str]) -> str:
-    shown = ", ".join(map(repr, names[:_SHOWN]))
-    more = " … (--json lists all)" if len(names) > _SHOWN else ""
+def _format_examples(names: Sequence[str]) -> str:
+    shown = ", ".join(map(repr, names[:_MAX_SHOWN]))
+    more = " … (--json lists all)" if len(names) > _MAX_SHOWN else ""
     return f": {shown}{more}" if names else ""
 
 
 # --- formatting -------------------------------------------------------------------------------------------------
 
 
-_HEADS: Final = (
+_COLUMNS: Final = (
     Column("LOCK", least=30),
     Column("WAITING", is_number=True),
     Column("HELD FOR", is_number=True),
@@ -242,24 +228,24 @@ _HEADS: Final = (
     Column("PROCESS", least=20),
     Column("INFO", least=1),
 )
-_HEADS_OF_LINE: Final = (Column(""), _HEADS[3], Column("FOR", is_number=True), _HEADS[4], _HEADS[5])
+_QUEUE_COLUMNS: Final = (Column(""), _COLUMNS[3], Column("FOR", is_number=True), _COLUMNS[4], _COLUMNS[5])
 
 
-def _overview(found: Overview) -> str:
+def _format_overview(found: Overview) -> str:
     width, height = screen_size()
-    shown = found.in_use if height is None else found.in_use[: max(1, height - _FRAME)]
-    lines = table(_HEADS, [_row(lock) for lock in shown], width) if shown else []
-    said = [f"names: {found.names:,}, in use: {len(found.in_use):,}"]
+    shown = found.in_use if height is None else found.in_use[: max(1, height - _RESERVED_LINES)]
+    lines = table(_COLUMNS, [_lock_row(lock) for lock in shown], width) if shown else []
+    summary = [f"names: {found.names:,}, in use: {len(found.in_use):,}"]
     if len(shown) < len(found.in_use):
-        said.append(f"not shown: {len(found.in_use) - len(shown):,} (filter by pattern, or use a pipe)")
+        summary.append(f"not shown: {len(found.in_use) - len(shown):,} (filter by pattern, or use a pipe)")
     if found.denied:
-        said.append(f"not readable with these credentials: {found.denied:,} (--zk-auth)")
+        summary.append(f"not readable with these credentials: {found.denied:,} (--zk-auth)")
     if not found.names:
-        said.append("check that hosts, chroot and --namespace match the workers")
-    return "\n".join([*lines, "; ".join(said)])
+        summary.append("check that hosts, chroot and --namespace match the workers")
+    return "\n".join([*lines, "; ".join(summary)])
 
 
-def _row(lock: LockInUse) -> Sequence[str]:
+def _lock_row(lock: LockInUse) -> Sequence[str]:
     first = min(lock.holders, key=held_since, default=None)
     if first is None:
         return lock.lock_name, str(lock.waiting), "", "", "changing hands", ""
@@ -267,10 +253,10 @@ def _row(lock: LockInUse) -> Sequence[str]:
     return lock.lock_name, str(lock.waiting), _held_for(first), _token(first), _process(first) + more, first.info
 
 
-def _row_of_line(contender: Contender) -> Sequence[str]:
+def _queue_row(contender: Contender) -> Sequence[str]:
     state = ("holds" if contender.holds else "waits") + (", reads" if contender.mode == "read" else "")
-    span = _held_for(contender) if contender.holds else _span(time.time() - contender.since)
-    return state, _token(contender), span, _process(contender), contender.info
+    duration = _held_for(contender) if contender.holds else _format_duration(time.time() - contender.since)
+    return state, _token(contender), duration, _process(contender), contender.info
 
 
 def _token(contender: Contender) -> str:
@@ -283,10 +269,10 @@ def _process(contender: Contender) -> str:
 
 def _held_for(holder: Contender) -> str:
     """Format the hold time. If the holder has not recorded its grant time yet, show the age of its node as a bound."""
-    return ("<" if holder.held_since is None else "") + _span(time.time() - held_since(holder))
+    return ("<" if holder.held_since is None else "") + _format_duration(time.time() - held_since(holder))
 
 
-def _span(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     """Format a duration in its two largest units, such as ``2h 5m``."""
     minutes, hours, days = (int(seconds // size) for size in (60, 3600, 86400))
     if days > 0:

@@ -26,7 +26,7 @@ class WrapperCommand(typer.core.TyperCommand):
         return super().parse_args(ctx, args)
 
 
-def read_token(text: str) -> Token:
+def parse_token(text: str) -> Token:
     """Parse a token in ``epoch.sequence`` or decimal form."""
     try:
         match = _DOTTED.fullmatch(text)
@@ -40,7 +40,7 @@ def read_token(text: str) -> Token:
         ) from error
 
 
-def read_duration(text: str | float) -> float:
+def parse_duration(text: str | float) -> float:
     """Parse a duration option into seconds."""
     try:
         return seconds(text, "the value")
@@ -48,10 +48,10 @@ def read_duration(text: str | float) -> float:
         raise typer.BadParameter(str(error)) from error
 
 
-def check_expected(token: Token | None, source: str) -> Token:
+def require_expected(token: Token | None, hint: str) -> Token:
     """Return the ``--expect`` token, or raise a usage error with ``hint`` if it is missing."""
     if token is None:
-        raise typer.BadParameter(f"--expect is missing: {source}")
+        raise typer.BadParameter(f"--expect is missing: {hint}")
     return token
 
 
@@ -71,17 +71,17 @@ Expect = Annotated[
     typer.Option(
         "--expect",
         metavar="TOKEN",
-        parser=read_token,
+        parser=parse_token,
         show_default=False,
         help="The mark's current token, as printed by `show`.  [required]",
     ),
 ]
 To = Annotated[
     Token,
-    typer.Option("--to", metavar="TOKEN", parser=read_token, help="New token: that of the last trusted holder."),
+    typer.Option("--to", metavar="TOKEN", parser=parse_token, help="New token: that of the last trusted holder."),
 ]
 Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Reason, for the permanent audit record.")]
-GivenStamp = Annotated[
+StampJson = Annotated[
     str | None,
     typer.Option(
         "--stamp",
@@ -99,12 +99,12 @@ Lock = Annotated[
         help="Lock that guards the resource: <namespace id>/<lock name>. `zkfence namespace id` prints the id.",
     ),
 ]
-TokenOfLock = Annotated[
+InitialToken = Annotated[
     Token,
     typer.Option(
         "--token",
         metavar="TOKEN",
-        parser=read_token,
+        parser=parse_token,
         show_default="the lowest",
         help="With --lock: the mark's initial token. Grants with at least this token can claim.",
     ),

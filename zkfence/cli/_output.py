@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 
 import typer
 
-REFUSED = 1
+EXIT_FAILURE = 1
 
 
 class Output:
@@ -19,10 +19,10 @@ class Output:
     def __init__(self, as_json: bool) -> None:
         self._as_json = as_json
 
-    def tell(self, line: str) -> None:
+    def echo(self, line: str) -> None:
         typer.echo(line, err=self._as_json)
 
-    def put(self, fields: dict[str, Any]) -> None:
+    def print_json(self, fields: dict[str, Any]) -> None:
         if self._as_json:
             typer.echo(json.dumps(fields, indent=2, ensure_ascii=False))
 
@@ -30,15 +30,15 @@ class Output:
 def confirm(yes: bool) -> None:
     """Prompt for confirmation unless ``--yes`` was passed, and exit if the user declines."""
     if not yes and not typer.confirm("Continue?", err=True):
-        refuse("Aborted. No changes were made.")
+        fail("Aborted. No changes were made.")
 
 
-def refuse(reason: str) -> NoReturn:
+def fail(reason: str) -> NoReturn:
     typer.echo(reason, err=True)
-    raise typer.Exit(REFUSED)
+    raise typer.Exit(EXIT_FAILURE)
 
 
-def without_secrets(message: str, arguments: Iterable[str]) -> str:
+def mask_secrets(message: str, arguments: Iterable[str]) -> str:
     """Mask the passwords of store URLs in ``message``, which may quote a misplaced one from ``arguments``."""
     from zkfence_receivers._urls._parse import masked
 

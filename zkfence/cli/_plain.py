@@ -6,21 +6,21 @@ import codecs
 import io
 from typing import Final, TextIO
 
-_ERRORS: Final = "zkfence.plain"
-_PLAIN: Final = {"┌": "+", "└": "+", "│": "|", "─": "-", "▒": "#", "…": "...", "►": ">", "◄": "<"}
+_ERROR_HANDLER: Final = "zkfence.plain"
+_ASCII: Final = {"┌": "+", "└": "+", "│": "|", "─": "-", "▒": "#", "…": "...", "►": ">", "◄": "<"}
 
 
-def _plainly(error: UnicodeError) -> tuple[str, int]:
+def _replace_unencodable(error: UnicodeError) -> tuple[str, int]:
     """Replace unencodable characters with ASCII equivalents, or else with backslash escapes."""
     if not isinstance(error, UnicodeEncodeError):
         raise error
     text = error.object[error.start : error.end]
-    return "".join(_PLAIN.get(each) or each.encode("ascii", "backslashreplace").decode() for each in text), error.end
+    return "".join(_ASCII.get(each) or each.encode("ascii", "backslashreplace").decode() for each in text), error.end
 
 
-def write_plainly(*streams: TextIO) -> None:
+def enable_ascii_fallback(*streams: TextIO) -> None:
     """Make ``streams`` replace unencodable characters instead of raising UnicodeEncodeError."""
-    codecs.register_error(_ERRORS, _plainly)
+    codecs.register_error(_ERROR_HANDLER, _replace_unencodable)
     for stream in streams:
         if isinstance(stream, io.TextIOWrapper) and stream.errors == "strict":
-            stream.reconfigure(errors=_ERRORS)
+            stream.reconfigure(errors=_ERROR_HANDLER)

@@ -10,7 +10,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 
 @contextmanager
-def progress(what: str) -> Iterator[Callable[[int, int | None], None]]:
+def progress(description: str) -> Iterator[Callable[[int, int | None], None]]:
     """Yield a callback for the completed and the total count. It shows a bar only if stderr is a terminal.
 
     The bar disappears when the counts are equal, so that the command can print again.
@@ -19,9 +19,9 @@ def progress(what: str) -> Iterator[Callable[[int, int | None], None]]:
     if not console.is_interactive:
         yield lambda done, total: None
         return
-    columns = (TextColumn(what), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+    columns = (TextColumn(description), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
     with Progress(*columns, console=console, transient=True, redirect_stdout=False) as bar:
-        task = bar.add_task(what, total=None)
+        task = bar.add_task(description, total=None)
 
         def update(done: int, total: int | None) -> None:
             bar.update(task, completed=done, total=total)

@@ -9,8 +9,8 @@ import typer
 
 from zkfence_receivers._urls._open import receiver_class
 
-from ._output import refuse
-from ._stores import Store
+from ._output import fail
+from ._stores import StoreAdapter
 
 Table = Annotated[str, typer.Argument(metavar="TABLE", help="Name of one of your tables.")]
 Template = Annotated[
@@ -25,7 +25,7 @@ Audit = Annotated[bool, typer.Option("--audit", help="Record unfenced writes ins
 Sql = Annotated[bool, typer.Option("--sql", help="Print the SQL for a migration tool, without connecting.")]
 
 
-def protect(store: Store, table: Table, resource: Template, audit: Audit = False, sql: Sql = False) -> None:
+def protect(store: StoreAdapter, table: Table, resource: Template, audit: Audit = False, sql: Sql = False) -> None:
     """Make a PostgreSQL, MariaDB or MySQL database reject unfenced writes to a table, from any client.
 
     An earlier protection is replaced. Start with --audit to find the code that still writes without a fence. See
@@ -38,7 +38,7 @@ def protect(store: Store, table: Table, resource: Template, audit: Audit = False
         typer.echo(f"Unfenced writes to {table} are now {'recorded, but not rejected' if audit else 'rejected'}.")
 
 
-def unprotect(store: Store, table: Table, sql: Sql = False) -> None:
+def unprotect(store: StoreAdapter, table: Table, sql: Sql = False) -> None:
     """Remove a table's protection, if it has one. Marks are kept.
 
     Exit status: 0 on success, 1 if the change fails, 2 for invalid arguments.
@@ -48,7 +48,7 @@ def unprotect(store: Store, table: Table, sql: Sql = False) -> None:
         typer.echo(f"{table} now accepts unfenced writes.")
 
 
-def _apply(store: Store, method: str, table: str, sql: bool, **options: Any) -> None:
+def _apply(store: StoreAdapter, method: str, table: str, sql: bool, **options: Any) -> None:
     if not store.protects:
         raise typer.BadParameter("only tables in PostgreSQL, MariaDB and MySQL can be protected")
     try:
@@ -57,10 +57,10 @@ def _apply(store: Store, method: str, table: str, sql: bool, **options: Any) -> 
                 options["schema"] = store.url.options["schema"]
             typer.echo(getattr(receiver_class(store.kind), f"{method}_sql")(table, **options).rstrip())
             return
-        with store.open(as_it_is=True) as (receiver, _), warnings.catch_warnings(record=True) as caught:
+        with store.open(unchecked=True) as (receiver, _), warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("always", UserWarning)
             getattr(receiver, method)(table, **options)
     except ValueError as error:
-        refuse(str(error))
+        fail(str(error))
     for each in caught:
         typer.echo(f"WARNING: {each.message}", err=True)

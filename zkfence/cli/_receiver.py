@@ -19,25 +19,25 @@ from zkfence_receivers.words import Mark, Mode, Stamp, Token, ZkfenceError
 from zkfence_receivers.words._admit import floor_of
 
 from . import _options as options
-from ._output import REFUSED, Output, confirm, refuse
+from ._output import EXIT_FAILURE, Output, confirm, fail
 from ._protect import protect, unprotect
 from ._retire import retire
 from ._serve import serve
-from ._stores import STORES, AddressError, Store, store_at
-from ._sweep import SWEEPING, sweep
+from ._stores import STORES, AddressError, StoreAdapter, store_at
+from ._sweep import SWEEPABLE_KINDS, sweep
 
-_NOTHING: Final = 3
+_EXIT_INCONCLUSIVE: Final = 3  # no mark, or unverified settings
 _NO_DATA: Final = {"bytes": None, "instead": None}
-_LOWEST: Final = "1"
-_ONLY_FOR: Final = {
+_LOWEST_TOKEN: Final = "1"
+_SUPPORTED_KINDS: Final = {
     "protect": ("postgres", "mysql"),
     "unprotect": ("postgres", "mysql"),
     "retire": ("mysql", "postgres", "redis", "sqlite"),
-    "sweep": SWEEPING,
+    "sweep": SWEEPABLE_KINDS,
 }
 
 
-def show(store: Store, resource: options.Resource, as_json: options.Json = False) -> None:
+def show(store: StoreAdapter, resource: options.Resource, as_json: options.Json = False) -> None:
     """Show a resource's mark and the size of its data. Your own keys and tables are not counted.
 
     If marks were retired, the store's floors are shown too.
@@ -45,22 +45,22 @@ def show(store: Store, resource: options.Resource, as_json: options.Json = False
     Exit status: 0 on success, 1 if the store cannot be read, 2 for invalid arguments, 3 if the resource has no mark.
     """
     output = Output(as_json)
-    with store.open_to_read() as (receiver, where):
-        mark, data = receiver.mark(resource), _data(store, receiver, resource)
+    with store.open_read_only() as (receiver, where):
+        mark, data = receiver.mark(resource), _data_summary(store, receiver, resource)
         floors = receiver._floors()
-    fields = {"resource": resource, "mark": None if mark is None else _fields(mark), "data": data}
-    output.put(fields | ({"floors": {prefix: str(floor) for prefix, floor in floors.items()}} if floors else {}))
-    output.tell(f"resource  {resource!r} in {where}")
-    for line in _described(mark, may_be_retired=bool(floors)):
-        output.tell(line)
-    output.tell(f"data      {_text(data)}")
+    fields = {"resource": resource, "mark": None if mark is None else _mark_as_json(mark), "data": data}
+    output.print_json(fields | ({"floors": {prefix: str(floor) for prefix, floor in floors.items()}} if floors else {}))
+    output.echo(f"resource  {resource!r} in {where}")
+    for line in _format_mark(mark, may_be_retired=bool(floors)):
+        output.echo(line)
+    output.echo(f"data      {_format_data(data)}")
     for prefix, floor in sorted(floors.items()):
-        output.tell(f"floor     token {floor.dotted} ({floor}) for locks that start with {prefix}")
+        output.echo(f"floor     token {floor.dotted} ({floor}) for locks that start with {prefix}")
     if mark is None:
-        raise typer.Exit(_NOTHING)
+        raise typer.Exit(_EXIT_INCONCLUSIVE)
 
 
-def check(store: Store, as_json: options.Json = False) -> None:
+def check(store: StoreAdapter, as_json: options.Json = False) -> None:
     """Check that a store is durable and accepts claims.
 
     The check claims the reserved resource zkfence-health, so run it with the workers' URL and credentials. It also
@@ -74,32 +74,32 @@ def check(store: Store, as_json: options.Json = False) -> None:
     found = store.check()
     safe = not found.problems
     fields = asdict(found)
-    output.put({"where": fields.pop("where"), "safe": safe, "verified": safe and not found.unknown, **fields})
+    output.print_json({"where": fields.pop("where"), "safe": safe, "verified": safe and not found.unknown, **fields})
     width = max(map(len, found.facts), default=0)
-    output.tell(found.where)
+    output.echo(found.where)
     for name, fact in found.facts.items():
-        output.tell(f"  {name:<{width}}  {fact}")
+        output.echo(f"  {name:<{width}}  {fact}")
     kinds = {"UNSAFE": found.problems, "UNKNOWN": found.unknown, "WARNING": found.warnings, "HINT": found.hints}
     for word, texts in kinds.items():
         for text in texts:
-            output.tell(f"  {word}: {text}")
+            output.echo(f"  {word}: {text}")
     if not safe:
-        output.tell("Unhealthy: workers cannot use this store safely.")
-        raise typer.Exit(REFUSED)
+        output.echo("Unhealthy: workers cannot use this store safely.")
+        raise typer.Exit(EXIT_FAILURE)
     if found.unknown:
-        output.tell("The store accepts claims, but its durability could not be fully verified.")
-        raise typer.Exit(_NOTHING)
-    output.tell(
+        output.echo("The store accepts claims, but its durability could not be fully verified.")
+        raise typer.Exit(_EXIT_INCONCLUSIVE)
+    output.echo(
         "Healthy, but see the warnings." if found.warnings else "Healthy: the store is durable and accepts claims."
     )
 
 
 def adopt(
-    store: Store,
+    store: StoreAdapter,
     resource: options.Resource,
-    stamp: options.GivenStamp = None,
+    stamp: options.StampJson = None,
     lock: options.Lock = None,
-    token: options.TokenOfLock = _LOWEST,  # type: ignore[assignment]  # typer parses the default too
+    token: options.InitialToken = _LOWEST_TOKEN,  # type: ignore[assignment]  # typer parses the default too
     dry_run: options.DryRun = False,
     yes: options.Yes = False,
     as_json: options.Json = False,
@@ -112,35 +112,35 @@ def adopt(
     Exit status: 0 on success, 1 if the adoption is rejected or fails, 2 for invalid arguments.
     """
     output = Output(as_json)
-    using = _stamp(stamp, lock, Token(token))
+    using = _adoption_stamp(stamp, lock, Token(token))
     with store.preview() as (receiver, where):
-        mark, data = receiver.mark(resource), _data(store, receiver, resource)
+        mark, data = receiver.mark(resource), _data_summary(store, receiver, resource)
         if mark is not None:
-            refuse(f"{resource!r} already has a mark (token {mark.token.dotted}, lock {mark.lock!r}). Nothing changed.")
+            fail(f"{resource!r} already has a mark (token {mark.token.dotted}, lock {mark.lock!r}). Nothing changed.")
         if data == _NO_DATA:
-            refuse(f"{resource!r} has no data to adopt; workers can claim it directly. Nothing changed.")
+            fail(f"{resource!r} has no data to adopt; workers can claim it directly. Nothing changed.")
         if (floor := floor_of(receiver._floors(), using.lock)) is not None and using.token < floor:
-            refuse(
+            fail(
                 f"Marks of {using.lock!r} are retired, so tokens below {floor.dotted} are rejected. Acquire the lock, "
                 "and pass the grant's stamp as --stamp or call adopt(). Nothing changed."
             )
-        output.tell(f"resource  {resource!r} in {where}")
-        output.tell(f"data      {_text(data)} (unchanged)")
-        output.tell(f"lock      {using.lock}: from now on, only its grants are accepted. This cannot be changed later")
-        output.tell(f"token     {using.token.dotted}: older tokens are rejected")
+        output.echo(f"resource  {resource!r} in {where}")
+        output.echo(f"data      {_format_data(data)} (unchanged)")
+        output.echo(f"lock      {using.lock}: from now on, only its grants are accepted. This cannot be changed later")
+        output.echo(f"token     {using.token.dotted}: older tokens are rejected")
         if not dry_run:
-            output.tell("Make sure that no program still writes this data without zkfence: it would not be fenced.")
+            output.echo("Make sure that no program still writes this data without zkfence: it would not be fenced.")
             confirm(yes)
     if not dry_run:
-        store.make()  # the directory may hold data without being a store yet
-        with store.open(as_it_is=True) as (receiver, _):
+        store.initialize()  # the directory may hold data without being a store yet
+        with store.open(unchecked=True) as (receiver, _):
             receiver.adopt(resource, using)
-    output.put({"resource": resource, "lock": using.lock, "token": str(using.token), "dry_run": dry_run})
-    output.tell("Nothing changed (--dry-run)." if dry_run else "The resource was adopted.")
+    output.print_json({"resource": resource, "lock": using.lock, "token": str(using.token), "dry_run": dry_run})
+    output.echo("Nothing changed (--dry-run)." if dry_run else "The resource was adopted.")
 
 
 def reset_mark(
-    store: Store,
+    store: StoreAdapter,
     resource: options.Resource,
     *,
     expect: options.Expect = None,
@@ -155,29 +155,29 @@ def reset_mark(
     Exit status: 0 on success, 1 if the reset is rejected (for example, the mark differs from --expect), 2 for invalid
     arguments.
     """
-    expect = options.check_expected(expect, "`zkfence receiver show` prints the mark's current token")
+    expect = options.require_expected(expect, "`zkfence receiver show` prints the mark's current token")
     output = Output(as_json)
-    with store.open(as_it_is=True) as (receiver, where):
+    with store.open(unchecked=True) as (receiver, where):
         try:
             planned = Reset.of(resource, receiver.mark(resource), expect=expect, to=to, reason=reason)
         except ValueError as error:
-            refuse(str(error))
-        output.tell(f"resource  {resource!r} in {where}")
-        output.tell(f"lock      {planned.before.lock} (unchanged)")
-        output.tell(f"token     {planned.before.token.dotted}  ->  {planned.after.token.dotted}")
-        output.tell(f"record    by {planned.who}: {planned.reason}")
+            fail(str(error))
+        output.echo(f"resource  {resource!r} in {where}")
+        output.echo(f"lock      {planned.before.lock} (unchanged)")
+        output.echo(f"token     {planned.before.token.dotted}  ->  {planned.after.token.dotted}")
+        output.echo(f"record    by {planned.who}: {planned.reason}")
         if not dry_run:
-            output.tell("Grants above the new token will be accepted, including those that were rejected before.")
-            output.tell("Make sure that every worker that may hold one is stopped.")
+            output.echo("Grants above the new token will be accepted, including those that were rejected before.")
+            output.echo("Make sure that every worker that may hold one is stopped.")
             confirm(yes)
             receiver.reset_mark(resource, expect=expect, to=to, reason=reason)
-    output.put(json.loads(planned.to_json()) | {"dry_run": dry_run})
-    output.tell("Nothing changed (--dry-run)." if dry_run else "The mark was reset, and the reset was recorded.")
+    output.print_json(json.loads(planned.to_json()) | {"dry_run": dry_run})
+    output.echo("Nothing changed (--dry-run)." if dry_run else "The mark was reset, and the reset was recorded.")
 
 
-def _data(store: Store, receiver: Receiver, resource: str) -> dict[str, Any]:
+def _data_summary(store: StoreAdapter, receiver: Receiver, resource: str) -> dict[str, Any]:
     """Return the size of the resource's data as ``bytes``, or a description as ``instead`` if it has no plain size."""
-    instead = store.instead(resource)
+    instead = store.describe_data(resource)
     if instead is not None:
         return {"bytes": None, "instead": instead}
     try:
@@ -186,13 +186,13 @@ def _data(store: Store, receiver: Receiver, resource: str) -> dict[str, Any]:
         return {"bytes": None, "instead": str(error)}
 
 
-def _text(data: dict[str, Any]) -> str:
+def _format_data(data: dict[str, Any]) -> str:
     if data["instead"] is not None:
         return str(data["instead"])
     return "none" if data["bytes"] is None else f"{data['bytes']:,} bytes"
 
 
-def _stamp(text: str | None, lock: str | None, token: Token) -> Stamp:
+def _adoption_stamp(text: str | None, lock: str | None, token: Token) -> Stamp:
     if (text is None) == (lock is None):
         raise typer.BadParameter("pass exactly one of --stamp and --lock")
     if text is not None:
@@ -207,11 +207,11 @@ def _stamp(text: str | None, lock: str | None, token: Token) -> Stamp:
     return Stamp(token, lock, f"adopted by {getpass.getuser()}@{socket.gethostname()}", op=1)
 
 
-def _fields(mark: Mark) -> dict[str, Any]:
+def _mark_as_json(mark: Mark) -> dict[str, Any]:
     return {**json.loads(mark.to_json()), "dotted": mark.token.dotted}
 
 
-def _described(mark: Mark | None, *, may_be_retired: bool) -> Iterator[str]:
+def _format_mark(mark: Mark | None, *, may_be_retired: bool) -> Iterator[str]:
     if mark is None:
         yield f"mark      none (never claimed{', or retired' if may_be_retired else ''})"
         return
@@ -237,32 +237,32 @@ _COMMANDS: Final[dict[str, tuple[Callable[..., None], str]]] = {
 }
 
 
-def _with_store(command: Callable[..., None], named: Callable[..., Store]) -> Callable[..., None]:
+def _with_store(command: Callable[..., None], factory: Callable[..., StoreAdapter]) -> Callable[..., None]:
     """Replace the command's first parameter, a store, with the command-line parameters of ``factory``."""
-    own = inspect.signature(named, eval_str=True).parameters
+    store_parameters = inspect.signature(factory, eval_str=True).parameters
     _, *others = inspect.signature(command, eval_str=True).parameters.values()
 
     def run(**given: Any) -> None:
-        store = named(**{name: given.pop(name) for name in own})
+        store = factory(**{name: given.pop(name) for name in store_parameters})
         command(store, **given)
 
-    parameters = [each.replace(kind=inspect.Parameter.KEYWORD_ONLY) for each in (*own.values(), *others)]
+    parameters = [each.replace(kind=inspect.Parameter.KEYWORD_ONLY) for each in (*store_parameters.values(), *others)]
     run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]  # typer reads it
     return run
 
 
 @contextmanager
-def _refusing() -> Iterator[None]:
+def _exit_on_error() -> Iterator[None]:
     """Convert store errors and missing dependencies into a message and exit status 1."""
     try:
         yield
     except ZkfenceError as error:
-        refuse(f"{type(error).__name__}: {error}")
+        fail(f"{type(error).__name__}: {error}")
     except (AddressError, ImportError) as error:  # the ImportError names the extra to install
-        refuse(str(error))
+        fail(str(error))
 
 
-def _add_commands(group: typer.Typer, words: str, kind: type[Store] | None = None) -> None:
+def _add_commands(group: typer.Typer, words: str, kind: type[StoreAdapter] | None = None) -> None:
     """Add the store commands to ``group``, invoked as ``words``. Without ``kind``, the URL selects the store type."""
     for name, (command, rest) in _COMMANDS.items():
         summary, _, more = (inspect.getdoc(command) or "").partition("\n\n")
@@ -272,11 +272,11 @@ def _add_commands(group: typer.Typer, words: str, kind: type[Store] | None = Non
             if kind.adopts is None:
                 continue
             summary += f" The data is {kind.adopts}."
-        elif kind is not None and name in _ONLY_FOR and kind.kind not in _ONLY_FOR[name]:
+        elif kind is not None and name in _SUPPORTED_KINDS and kind.kind not in _SUPPORTED_KINDS[name]:
             continue
         address = STORES["postgres"].example if command in (protect, unprotect, retire) else "/srv/reports"
         example = f"{words} {name} {kind.example if kind else address} {rest}".rstrip()
-        run = _refusing()(_with_store(command, kind or store_at))
+        run = _exit_on_error()(_with_store(command, kind or store_at))
         group.command(name, help=f"{summary}\n\n{more}\n\n\b\nExample:\n  {example}")(run)
 
 
@@ -288,7 +288,7 @@ receiver: Final = typer.Typer(
 _add_commands(receiver, "zkfence receiver")
 for _name, _kind in STORES.items():
     _group = typer.Typer(no_args_is_help=True, help=_kind.summary)
-    for _own in _kind.commands:
-        _group.command()(_refusing()(_own))
+    for _command in _kind.commands:
+        _group.command()(_exit_on_error()(_command))
     _add_commands(_group, f"zkfence receiver {_name}", _kind)
     receiver.add_typer(_group, name=_name)

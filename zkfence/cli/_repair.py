@@ -11,13 +11,13 @@ from zkfence_receivers.words import Token
 
 from .._admin._repair import Remaining, Repair, plan, read_namespace_id, repair
 from .._config._settings import Config
-from ._options import DryRun, Json, Yes, read_duration, read_token
-from ._output import Output, confirm, refuse
+from ._options import DryRun, Json, Yes, parse_duration, parse_token
+from ._output import Output, confirm, fail
 from ._progress import progress
 from ._zookeeper import with_config, zookeeper
 
-_SHOWN: Final = 10  # locks in text output
-_REMAINING = 3
+_MAX_SHOWN: Final = 10  # locks in text output
+_EXIT_REMAINING = 3
 
 RAISE_HELP: Final = """\
 Raise the tokens of all locks above TOKEN.
@@ -45,10 +45,10 @@ namespace: Final = typer.Typer(no_args_is_help=True, help="Show the namespace id
 
 
 Above = Annotated[
-    Token, typer.Option("--above", metavar="TOKEN", parser=read_token, help="Highest token that any store has seen.")
+    Token, typer.Option("--above", metavar="TOKEN", parser=parse_token, help="Highest token that any store has seen.")
 ]
 Wait = Annotated[
-    float, typer.Option("--wait", parser=read_duration, metavar="DURATION", help="Total time to wait for held locks.")
+    float, typer.Option("--wait", parser=parse_duration, metavar="DURATION", help="Total time to wait for held locks.")
 ]
 Force = Annotated[bool, typer.Option("--force", help="Proceed even if the safety checks fail.")]
 Id = Annotated[str, typer.Option("--id", metavar="ID", help="Id of the lost namespace, from the WrongNamespace error.")]
@@ -65,7 +65,7 @@ def raise_epoch(
     force: Force = False,
     as_json: Json = False,
 ) -> None:
-    _Command(above, config, None, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
+    _RepairCommand(above, config, None, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
 
 
 @namespace.command("adopt", help=ADOPT_HELP)
@@ -80,7 +80,7 @@ def adopt_namespace(
     force: Force = False,
     as_json: Json = False,
 ) -> None:
-    _Command(above, config, namespace_id, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
+    _RepairCommand(above, config, namespace_id, as_json).run(wait=wait, dry_run=dry_run, yes=yes, force=force)
 
 
 @namespace.command("id")
@@ -90,73 +90,73 @@ def show_id(config: Config) -> None:
     with zookeeper(config) as client:
         found = read_namespace_id(client, config.namespace)
     if found is None:
-        refuse(f"Namespace {config.namespace} does not exist. Check --namespace, or acquire any lock to create it.")
+        fail(f"Namespace {config.namespace} does not exist. Check --namespace, or acquire any lock to create it.")
     typer.echo(found)
 
 
-class _Command:
+class _RepairCommand:
     """One repair: shows the plan, prompts for confirmation, applies the plan and reports the result."""
 
     def __init__(self, above: Token, config: Config, namespace_id: str | None, as_json: bool) -> None:
         self._above = above
         self._config = config
-        self._wishes: dict[str, Any] = {"namespace": config.namespace, "namespace_id": namespace_id}
+        self._namespace_options: dict[str, Any] = {"namespace": config.namespace, "namespace_id": namespace_id}
         self._output = Output(as_json)
-        self._tell = self._output.tell
+        self._echo = self._output.echo
 
     def run(self, *, wait: float, dry_run: bool, yes: bool, force: bool) -> None:
         with zookeeper(self._config) as client:
-            with progress("reading locks") as told:
-                planned = plan(client, self._above, on_progress=told, **self._wishes)
-            self._explain(planned)
+            with progress("reading locks") as callback:
+                planned = plan(client, self._above, on_progress=callback, **self._namespace_options)
+            self._show_plan(planned)
             if dry_run:
-                self._end(planned, dry_run=True)
+                self._finish(planned, dry_run=True)
             if planned.objections and not force:
-                refuse("This looks like a mistake. No changes were made. Pass --force to proceed anyway.")
+                fail("This looks like a mistake. No changes were made. Pass --force to proceed anyway.")
             confirm(yes)
-            with progress("raising locks") as told:
-                options = {"wait": wait, "force": force, **self._wishes}
-                done = repair(client, self._above, on_waiting=self._tell_waiting, on_progress=told, **options)
-        self._end(done, dry_run=False)
+            with progress("raising locks") as callback:
+                options = {"wait": wait, "force": force, **self._namespace_options}
+                done = repair(client, self._above, on_waiting=self._report_waiting, on_progress=callback, **options)
+        self._finish(done, dry_run=False)
 
-    def _explain(self, planned: Repair) -> None:
-        self._tell(f"ZooKeeper {self._config.hosts}, namespace {planned.namespace}")
+    def _show_plan(self, planned: Repair) -> None:
+        self._echo(f"ZooKeeper {self._config.hosts}, namespace {planned.namespace}")
         if planned.former_id is None:
-            self._tell(f"  id         the namespace will be created with id {planned.namespace_id}")
+            self._echo(f"  id         the namespace will be created with id {planned.namespace_id}")
         elif planned.former_id == planned.namespace_id:
-            self._tell(f"  id         {planned.namespace_id}")
+            self._echo(f"  id         {planned.namespace_id}")
         else:
-            self._tell(f"  id         {planned.former_id}  ->  {planned.namespace_id}")
-            self._tell("             The old ensemble must be permanently down and its workers stopped. Two running")
-            self._tell("             ensembles with the same id grant each lock twice.")
-            self._tell(f"             Resources first claimed under {planned.former_id} will reject new claims.")
-        self._tell(f"  last epoch {planned.former_epoch or 0}  ->  {planned.epoch}")
-        self._tell(f"  locks      {planned.locks}, of which {planned.retired} can be raised immediately,")
-        self._tell(f"             {len(planned.remaining)} in use, to be raised when they are free")
-        self._name(planned.remaining)
+            self._echo(f"  id         {planned.former_id}  ->  {planned.namespace_id}")
+            self._echo("             The old ensemble must be permanently down and its workers stopped. Two running")
+            self._echo("             ensembles with the same id grant each lock twice.")
+            self._echo(f"             Resources first claimed under {planned.former_id} will reject new claims.")
+        self._echo(f"  last epoch {planned.former_epoch or 0}  ->  {planned.epoch}")
+        self._echo(f"  locks      {planned.locks}, of which {planned.retired} can be raised immediately,")
+        self._echo(f"             {len(planned.remaining)} in use, to be raised when they are free")
+        self._list_remaining(planned.remaining)
         for objection in planned.objections:
-            self._tell(f"  MISTAKE?   {objection}")
+            self._echo(f"  MISTAKE?   {objection}")
 
-    def _tell_waiting(self, busy: Remaining) -> None:
-        self._tell(f"  waiting for lock {busy.lock_name!r}: {busy.why}")
+    def _report_waiting(self, busy: Remaining) -> None:
+        self._echo(f"  waiting for lock {busy.lock_name!r}: {busy.why}")
 
-    def _end(self, repair: Repair, *, dry_run: bool) -> NoReturn:
-        self._output.put(asdict(repair) | {"above": str(repair.above), "dry_run": dry_run})
+    def _finish(self, repair: Repair, *, dry_run: bool) -> NoReturn:
+        self._output.print_json(asdict(repair) | {"above": str(repair.above), "dry_run": dry_run})
         if dry_run:
-            self._tell("Dry run. No changes were made.")
+            self._echo("Dry run. No changes were made.")
             raise typer.Exit
         if not repair.remaining:
-            self._tell(f"Done: all new tokens are above {repair.above.dotted}; {repair.retired} locks were raised.")
+            self._echo(f"Done: all new tokens are above {repair.above.dotted}; {repair.retired} locks were raised.")
             raise typer.Exit
-        self._tell(
+        self._echo(
             f"{repair.retired} locks were raised, {len(repair.remaining)} remain below: their next tokens may be "
             "rejected. Run this again when they are free:"
         )
-        self._name(repair.remaining)
-        raise typer.Exit(_REMAINING)
+        self._list_remaining(repair.remaining)
+        raise typer.Exit(_EXIT_REMAINING)
 
-    def _name(self, remaining: tuple[Remaining, ...]) -> None:
-        for each in remaining[:_SHOWN]:
-            self._tell(f"             {each.lock_name!r}: {each.why} ({each.path})")
-        if len(remaining) > _SHOWN:
-            self._tell(f"             … and {len(remaining) - _SHOWN} more; --json lists all")
+    def _list_remaining(self, remaining: tuple[Remaining, ...]) -> None:
+        for each in remaining[:_MAX_SHOWN]:
+            self._echo(f"             {each.lock_name!r}: {each.why} ({each.path})")
+        if len(remaining) > _MAX_SHOWN:
+            self._echo(f"             … and {len(remaining) - _MAX_SHOWN} more; --json lists all")

@@ -14,7 +14,7 @@ from .._admin import _retire
 from .._config._settings import Config
 from ._options import DryRun, Json
 from ._output import Output
-from ._stores import Store
+from ._stores import StoreAdapter
 from ._zookeeper import with_config, zookeeper
 
 LockPrefix = Annotated[
@@ -31,7 +31,7 @@ AllUpgraded = Annotated[
 
 @with_config
 def retire(
-    store: Store,
+    store: StoreAdapter,
     lock_prefix: LockPrefix,
     config: Config,
     all_upgraded: AllUpgraded = False,
@@ -50,8 +50,8 @@ def retire(
         _retire.check_prefix(lock_prefix)
     except InvalidName as error:
         raise typer.BadParameter(str(error)) from error
-    as_it_is = store.kind != "redis"  # opening Redis creates no store, and an evicted floor would admit stale writes
-    with store.open_to_read() if dry_run else store.open(as_it_is=as_it_is) as (receiver, where):
+    unchecked = store.kind != "redis"  # opening Redis creates no store, and an evicted floor would admit stale writes
+    with store.open_read_only() if dry_run else store.open(unchecked=unchecked) as (receiver, where):
         receiver._check_retirement(all_upgraded=all_upgraded or dry_run)  # fail before connecting to ZooKeeper
         with zookeeper(config) as client, Console(stderr=True).status("listing locks") as status:
             done = _retire.retire(
@@ -64,15 +64,15 @@ def retire(
                 on_marks=lambda count: status.update(f"retiring marks: {count:,}"),
             )
     output = Output(as_json)
-    output.put(asdict(done) | {"floor": str(done.floor), "dry_run": dry_run})
-    output.tell(f"floor    {done.floor.dotted} for locks that start with {lock_prefix!r}, in {where}")
-    output.tell(f"marks    {done.retired:,} {'can be retired' if dry_run else 'retired'}")
+    output.print_json(asdict(done) | {"floor": str(done.floor), "dry_run": dry_run})
+    output.echo(f"floor    {done.floor.dotted} for locks that start with {lock_prefix!r}, in {where}")
+    output.echo(f"marks    {done.retired:,} {'can be retired' if dry_run else 'retired'}")
     if done.oldest_lock is not None:
         state = (
             "is in use. If it is never idle, keep its name outside the prefix"
             if done.oldest_lock_in_use
             else "is idle. Unless it is temporary, remove it with `zkfence locks tidy`"
         )
-        output.tell(f"oldest   lock {done.oldest_lock!r} holds the floor back and {state}")
+        output.echo(f"oldest   lock {done.oldest_lock!r} holds the floor back and {state}")
     if dry_run:
-        output.tell("Dry run. No changes were made.")
+        output.echo("Dry run. No changes were made.")

@@ -24,12 +24,12 @@ from zkfence_receivers._urls._open import GATEWAY_KEY, gateway_key
 from .._admin._locks import is_current
 from .._config._settings import Config
 from .._connect import open_client
-from ._metrics import serve_metrics
-from ._output import refuse
-from ._stores import Store
+from ._output import fail
+from ._serve_metrics import serve_metrics
+from ._stores import StoreAdapter
 from ._zookeeper import with_config
 
-_GRACE: Final = 20  # seconds for requests to finish after SIGTERM; Kubernetes allows 30
+_SHUTDOWN_TIMEOUT: Final = 20  # seconds for requests to finish after SIGTERM; Kubernetes allows 30
 
 Listen = Annotated[
     str,
@@ -57,15 +57,14 @@ MaxBytes = Annotated[
 CheckLease = Annotated[
     bool,
     typer.Option(
-        "--check-lease",
-        help="Before each claim and write, verify in ZooKeeper that the client still holds the lock.",
+        "--check-lease", help="Before each claim and write, verify in ZooKeeper that the client still holds the lock."
     ),
 ]
 
 
 @partial(with_config, only_if="check_lease")
 def serve(
-    store: Store,
+    store: StoreAdapter,
     config: Config | None,
     listen: Listen = "127.0.0.1:8700",
     tls: Tls = None,
@@ -97,14 +96,14 @@ def _serve(
     metrics: str | None,
     is_current: Callable[[Stamp], bool] | None,
 ) -> None:
-    host, port = _address(listen, "--listen")
-    counted_at = None if metrics is None else _address(metrics, "--metrics")
+    host, port = _parse_address(listen, "--listen")
+    metrics_address = None if metrics is None else _parse_address(metrics, "--metrics")
     try:
         key = gateway_key()
     except ValueError as error:
-        refuse(str(error))
-    if key is None and not _is_local(host):
-        refuse(
+        fail(str(error))
+    if key is None and not _is_loopback(host):
+        fail(
             f"{host} is not a loopback address, so any client on the network could write. Set a secret in "
             f"{GATEWAY_KEY}, or listen on 127.0.0.1."
         )
@@ -113,45 +112,45 @@ def _serve(
 
         from zkfence_receivers import gateway
 
-        from ._crowd import Crowd, files_allowed
+        from ._serve_connection_limit import ConnectionLimiter, raise_file_limit
     except ImportError as error:
-        refuse(str(error) if "zkfence[" in str(error) else "serve needs uvicorn: pip install 'zkfence[gateway]'")
+        fail(str(error) if "zkfence[" in str(error) else "serve needs uvicorn: pip install 'zkfence[gateway]'")
     if tls is not None:
         tls = local_path(tls)
         try:
             certificate = Renewable(partial(_tls_context, tls.absolute()))
         except OSError as error:  # includes ssl.SSLError
-            refuse(f"--tls: {tls} must be a PEM file with a certificate and its private key ({error})")
+            fail(f"--tls: {tls} must be a PEM file with a certificate and its private key ({error})")
     try:
         application = gateway(receiver, key=key, max_bytes=max_bytes, is_current=is_current)
     except ValueError as error:
-        refuse(f"{GATEWAY_KEY}: {error}")
+        fail(f"{GATEWAY_KEY}: {error}")
     receiver.mark("health")  # fail at startup if the store is missing or unusable
     with _listening(host, port) as listener:
         address = f"{listen.rpartition(':')[0]}:{listener.getsockname()[1]}"
         asyncio.constants.SSL_SHUTDOWN_TIMEOUT = 1.0  # idle clients ignore close_notify, and the default is 30 s
-        crowd = Crowd(files_allowed())
+        limiter = ConnectionLimiter(raise_file_limit())
         config = uvicorn.Config(
-            crowd.served(application),
+            limiter.wrap_application(application),
             ssl_certfile=tls,
             loop="asyncio",
             lifespan="off",
             log_level="warning",
-            timeout_graceful_shutdown=_GRACE,
-            backlog=crowd.at_once,
+            timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT,
+            backlog=limiter.backlog,
         )
         config.load()
         if config.ssl:  # OpenSSL calls the SNI callback in every handshake, even without a server name
             config.ssl.sni_callback = lambda connection, *_: setattr(connection, "context", certificate())
-        config.http_protocol_class = crowd.watched(config.http_protocol_class)
+        config.http_protocol_class = limiter.wrap_protocol(config.http_protocol_class)
         server = uvicorn.Server(config)
 
-        def end(*_: object) -> None:
+        def request_exit(*_: object) -> None:
             server.should_exit = True
 
-        for ending in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(ending, end)  # uvicorn replaces the handler, then re-raises the signal after its shutdown
-        metrics_url = None if counted_at is None else serve_metrics(*counted_at)
+        for signum in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(signum, request_exit)  # uvicorn takes over, and re-raises the signal after shutdown
+        metrics_url = None if metrics_address is None else serve_metrics(*metrics_address)
         typer.echo(f"serving {where} at {'http' if tls is None else 'https'}://{address}", err=True)
         if metrics_url is not None:
             typer.echo(f"metrics are at {metrics_url}", err=True)
@@ -169,23 +168,23 @@ def _listening(host: str, port: int) -> socket.socket:
     try:
         listener = socket.create_server((host, port), family=family)
     except OSError as error:
-        refuse(f"--listen: {error}")
+        fail(f"--listen: {error}")
     # Accepted sockets inherit TCP_NODELAY, which asyncio sets only for sockets that it creates. Without it, the second
     # segment of a response would wait 40 ms for the client's delayed ACK.
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return listener
 
 
-def _address(text: str, option: str) -> tuple[str, int]:
+def _parse_address(text: str, option: str) -> tuple[str, int]:
     host, _, port = text.rpartition(":")
     if not host or not port.isdecimal() or int(port) >= 2**16:
         raise typer.BadParameter(f"expected HOST:PORT, got {text!r}", param_hint=option)
     return host.removeprefix("[").removesuffix("]"), int(port)
 
 
-def _is_local(host: str) -> bool:
+def _is_loopback(host: str) -> bool:
     try:
         found = {info[4][0] for info in socket.getaddrinfo(host, None)}
     except OSError as error:
-        refuse(f"--listen: {host}: {error}")
+        fail(f"--listen: {host}: {error}")
     return all(ipaddress.ip_address(str(address).partition("%")[0]).is_loopback for address in found)

@@ -11,7 +11,7 @@ from rich.cells import cell_len, set_cell_size
 
 
 class Column(NamedTuple):
-    head: str
+    header: str
     is_number: bool = False
     least: int = 1000  # the column is never truncated below this many cells
 
@@ -20,12 +20,12 @@ def table(columns: Sequence[Column], rows: Sequence[Sequence[str]], width: int |
     """Return the lines of a table, header first. Columns are truncated to fit ``width``, starting with the last."""
     # Replace control characters, so that a lock's name or info cannot inject terminal escape sequences.
     plain = [["".join(each if each.isprintable() else " " for each in cell) for cell in row] for row in rows]
-    plain.insert(0, [column.head for column in columns])
+    plain.insert(0, [column.header for column in columns])
     widths = [max(map(cell_len, cells)) for cells in zip(*plain, strict=True)]
     excess = 0 if width is None else max(0, sum(widths) + 2 * len(widths) - 2 - width)
-    for place in reversed(range(len(columns))):
-        cut = min(excess, max(0, widths[place] - columns[place].least))
-        widths[place] -= cut
+    for index in reversed(range(len(columns))):
+        cut = min(excess, max(0, widths[index] - columns[index].least))
+        widths[index] -= cut
         excess -= cut
     return ["  ".join(map(_cell, columns, widths, row)).rstrip() for row in plain]
 

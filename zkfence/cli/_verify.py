@@ -17,12 +17,12 @@ from rich.text import Text
 from zkfence.verify import History, HistoryError, Nodes, Operation, Report, Violation, check, read_history
 from zkfence_receivers import Token
 
-from ._output import without_secrets
+from ._output import mask_secrets
 
-_SHOWN: Final = 10  # violations in text output
-_VIOLATED, _UNUSABLE = 1, 2
+_MAX_SHOWN: Final = 10  # violations in text output
+_EXIT_VIOLATIONS, _EXIT_INVALID = 1, 2
 _UNKNOWN: Final = "outcome unknown"
-_DETAIL: Final = 24  # characters shown of the data that a request added
+_MAX_DETAIL: Final = 24  # characters shown of the data that a request added
 
 Histories = Annotated[list[Path], typer.Argument(metavar="HISTORY", help="History files or directories.")]
 ZooKeeper = Annotated[
@@ -55,17 +55,17 @@ def verify(histories: Histories, zk_log: ZooKeeper = None, as_json: Json = False
             raise HistoryError("nothing was recorded, so there is nothing to check")
         report = check(history, Nodes.read(*zk_log) if zk_log else None)
     except (HistoryError, OSError) as error:
-        typer.echo(without_secrets(str(error), map(str, (*histories, *(zk_log or ())))), err=True)
-        raise typer.Exit(_UNUSABLE) from error
+        typer.echo(mask_secrets(str(error), map(str, (*histories, *(zk_log or ())))), err=True)
+        raise typer.Exit(_EXIT_INVALID) from error
     if as_json:
         typer.echo(json.dumps(_as_dict(history, report), indent=2))
     else:
         _show(history, report, zk_log or [])
-    _end(report)
+    _exit(report)
 
 
-def _end(report: Report) -> NoReturn:
-    raise typer.Exit(_VIOLATED if report.violations else 0)
+def _exit(report: Report) -> NoReturn:
+    raise typer.Exit(_EXIT_VIOLATIONS if report.violations else 0)
 
 
 def _show(history: History, report: Report, zk_log: Sequence[Path]) -> None:
@@ -93,13 +93,13 @@ def _show(history: History, report: Report, zk_log: Sequence[Path]) -> None:
 
 def show_violations(report: Report, violations: Sequence[Violation], console: Console) -> None:
     """Print the first of ``violations``, which belong to ``report``, each with a timeline of its evidence."""
-    for number, violation in enumerate(violations[:_SHOWN], 1):
+    for number, violation in enumerate(violations[:_MAX_SHOWN], 1):
         console.print()
         console.print(Text(f"{number}. {violation.invariant}: {violation.subject}", "bold red"))
         console.print(f"   {violation.explanation}", markup=False)
         console.print(picture(violation.evidence, report.origins(violation)))
-    if len(violations) > _SHOWN:
-        console.print(f"… and {len(violations) - _SHOWN} more; use --json to list all of them")
+    if len(violations) > _MAX_SHOWN:
+        console.print(f"… and {len(violations) - _MAX_SHOWN} more; use --json to list all of them")
 
 
 def _as_dict(history: History, report: Report) -> dict[str, object]:
@@ -134,10 +134,10 @@ def picture(evidence: Sequence[Operation], origins: Sequence[Operation] = ()) ->
     lanes = _lanes(operations)
     table = Table("ms", *(process for process, _ in lanes), box=SIMPLE_HEAD, padding=(0, 1), header_style="bold")
     table.columns[0].justify = "right"
-    faint = set(map(id, origins))
+    dimmed = set(map(id, origins))
     start = operations[0].invoked
     for event in _events(operations):
-        cells = [_cell(event, lane, faint) for _, lane in lanes]
+        cells = [_cell(event, lane, dimmed) for _, lane in lanes]
         table.add_row(f"{(event.time - start) / 1000:.3f}", *cells)
     return table
 
@@ -161,22 +161,22 @@ def _events(operations: Sequence[Operation]) -> list[_Event]:
     return sorted(events, key=lambda event: (event.time, event.ends))
 
 
-def _cell(event: _Event, lane: Sequence[Operation], faint: Collection[int]) -> Text:
+def _cell(event: _Event, lane: Sequence[Operation], dimmed: Collection[int]) -> Text:
     for operation in lane:
-        style = "dim" if id(operation) in faint else ""
+        style = "dim" if id(operation) in dimmed else ""
         if operation is event.operation:
-            return Text(f"└ {_ending(operation)}" if event.ends else f"┌ {_beginning(operation)}", style)
+            return Text(f"└ {_end_text(operation)}" if event.ends else f"┌ {_start_text(operation)}", style)
         if operation.invoked <= event.time < operation.completed:
             return Text("│", style)
     return Text()
 
 
-def _beginning(operation: Operation) -> str:
+def _start_text(operation: Operation) -> str:
     words = [operation.action]
     if operation.token and operation.action != "acquire":
         words.append(Token(operation.token).dotted)
     if operation.added:
-        words.append(repr(operation.added[:_DETAIL]))
+        words.append(repr(operation.added[:_MAX_DETAIL]))
     elif operation.value and operation.action != "read":
         words.append(operation.value)
     if operation.outcome == "info":
@@ -184,7 +184,7 @@ def _beginning(operation: Operation) -> str:
     return " ".join(words)
 
 
-def _ending(operation: Operation) -> str:
+def _end_text(operation: Operation) -> str:
     mark = operation.fields.get("mark")
     known = f", mark {Token(int(mark)).dotted}" if mark else ""
     if operation.outcome == "fail":

@@ -16,7 +16,7 @@ from zkfence_receivers.words import ZkfenceError
 
 from .._config._settings import VARIABLES, Config, load, parse
 from .._connect import Client, open_client
-from ._output import refuse
+from ._output import fail
 
 # Flag, metavar and help of each setting. Other secrets have no flag, because the process list would show them.
 _FLAGS: Final = {
@@ -81,4 +81,4 @@ def zookeeper(config: Config) -> Iterator[Client]:
         with open_client(config) as client:
             yield client
     except (ZkfenceError, KazooException, OSError, ValueError) as error:
-        refuse(f"{type(error).__name__}: {error}")
+        fail(f"{type(error).__name__}: {error}")

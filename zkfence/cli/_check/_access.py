@@ -24,7 +24,7 @@ _EXAMPLES: Final = 3
 _MAX_NODES: Final = 500  # so that a readiness probe stays cheap in a namespace of any size
 
 
-def judge_access(session: Session, layout: Layout, seconds: float, *, all_acls: bool) -> Finding:
+def check_access(session: Session, layout: Layout, seconds: float, *, all_acls: bool) -> Finding:
     """Check the ACLs of as much of the namespace as possible within ``seconds``."""
     scan = _Scan(layout, math.inf if all_acls else _MAX_NODES)
     with suppress(DeadlinePassed, SessionLost), Driver(session, session.now() + seconds) as driver:
@@ -81,7 +81,7 @@ class _Scan:
 
     def _compare(self, path: str, acl: Sequence[ACL]) -> None:
         if excess := [entry for entry in acl if entry.perms & ~permissions_of(entry.id, self._expected)]:
-            self._too_open.append(f"{path} ({_shown(excess)})")
+            self._too_open.append(f"{path} ({_format_acl(excess)})")
 
     def finding(self) -> Finding:
         namespace = self._layout.namespace
@@ -98,7 +98,7 @@ class _Scan:
                 "access",
                 Status.WARNING,
                 f"nodes more open than {namespace}: {count}, including {', '.join(self._too_open[:_EXAMPLES])}",
-                f"As an administrator, run `setAcl -R {namespace} {_shown(self._expected)}` in zkCli.sh (`getAcl "
+                f"As an administrator, run `setAcl -R {namespace} {_format_acl(self._expected)}` in zkCli.sh (`getAcl "
                 f"{namespace}` shows the hashes). If they reappear, pass that ACL to the workers with acl= or --acl",
             )
         if self._denied:
@@ -112,6 +112,6 @@ class _Scan:
         return Finding("access", Status.OK, f"this client may create locks, and no node is more open than {namespace}")
 
 
-def _shown(acl: Sequence[ACL]) -> str:
+def _format_acl(acl: Sequence[ACL]) -> str:
     """Format an ACL without its password hashes, which are unsalted."""
     return format_acl([ACL(entry.perms, masked(entry.id)) for entry in acl]).replace(":x:", ":HASH:")

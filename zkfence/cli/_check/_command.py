@@ -20,17 +20,17 @@ from zkfence_receivers.words import ZkfenceError
 
 from ..._config._settings import Config
 from ..._core._layout import Layout
-from .._options import Json, read_duration
-from .._output import REFUSED, Output
-from .._stores import AddressError, Findings, store_at
+from .._options import Json, parse_duration
+from .._output import EXIT_FAILURE, Output
+from .._stores import AddressError, StoreReport, store_at
 from .._zookeeper import with_config
-from ._finding import Finding, Status, begin
-from ._servers import judge_quorum, look_at_servers
-from ._worker import look_as_worker
+from ._finding import Finding, Status, in_thread
+from ._servers import check_quorum, check_servers
+from ._worker import check_as_worker
 
 _STYLES: Final = {Status.OK: "green", Status.UNKNOWN: "dim", Status.WARNING: "yellow", Status.WRONG: "bold red"}
-_DAY: Final = 86_400.0  # seconds
-_UNWRAPPED: Final = 100_000  # columns
+_MAX_TIMEOUT: Final = 86_400.0  # seconds
+_UNWRAPPED_WIDTH: Final = 100_000  # columns
 _NAME_WIDTH: Final = 18  # columns
 
 Address = Annotated[
@@ -38,7 +38,7 @@ Address = Annotated[
     typer.Argument(metavar="ADDRESS", show_default=False, help="URL or path of a store to check as well."),
 ]
 Timeout = Annotated[
-    float, typer.Option("--timeout", parser=read_duration, metavar="DURATION", help="Time limit for the whole check.")
+    float, typer.Option("--timeout", parser=parse_duration, metavar="DURATION", help="Time limit for the whole check.")
 ]
 AllAcls = Annotated[
     bool, typer.Option("--all-acls", help="Check the ACL of every node, even in a large namespace. Not for probes.")
@@ -61,50 +61,50 @@ def check(
       zkfence check --zk zk1:2181,zk2:2181,zk3:2181 /srv/reports
     """
     logging.basicConfig(level=logging.CRITICAL)  # the findings already cover what the client would log
-    if not 0.1 <= timeout <= _DAY:
+    if not 0.1 <= timeout <= _MAX_TIMEOUT:
         raise typer.BadParameter("--timeout must be between 0.1s and 1d")
     deadline = time.monotonic() + timeout
-    checking = None if address is None else _begin_check(address)
+    store_check = None if address is None else _start_store_check(address)
     found = []
     for finding in chain(
-        _of_zookeeper(config, deadline, all_acls=all_acls),
-        () if checking is None else _of_store(checking, deadline),
+        _zookeeper_findings(config, deadline, all_acls=all_acls),
+        () if store_check is None else _store_findings(store_check, deadline),
     ):
         found.append(finding)
         _show(finding, to_stderr=as_json)
     wrong = sum(finding.status is Status.WRONG for finding in found)
     output = Output(as_json)
-    output.put({"fit": not wrong, "findings": [asdict(finding) for finding in found]})
-    output.tell(f"Unhealthy: {wrong} of {len(found)} checks failed." if wrong else "Healthy.")
+    output.print_json({"fit": not wrong, "findings": [asdict(finding) for finding in found]})
+    output.echo(f"Unhealthy: {wrong} of {len(found)} checks failed." if wrong else "Healthy.")
     if wrong:
-        raise typer.Exit(REFUSED)
+        raise typer.Exit(EXIT_FAILURE)
 
 
-def _of_zookeeper(config: Config, deadline: float, *, all_acls: bool) -> Iterator[Finding]:
+def _zookeeper_findings(config: Config, deadline: float, *, all_acls: bool) -> Iterator[Finding]:
     addresses, chroot = collect_hosts(config.hosts)
     chroot = "".join(f"/{part}" for part in (chroot or "").split("/") if part)
-    servers = look_at_servers(addresses, _left(deadline) / 2, config)
+    servers = check_servers(addresses, _time_left(deadline) / 2, config)
     yield from (server.finding for server in servers)
-    quorum = judge_quorum(servers)
+    quorum = check_quorum(servers)
     yield quorum
     if quorum.status is not Status.WRONG:
         layout = Layout(chroot + config.namespace)
-        yield from look_as_worker(servers, layout, chroot, _left(deadline), config, all_acls=all_acls)
+        yield from check_as_worker(servers, layout, chroot, _time_left(deadline), config, all_acls=all_acls)
 
 
-def _begin_check(address: str) -> Future[Findings]:
+def _start_store_check(address: str) -> Future[StoreReport]:
     """Start the store check in the background. Raises typer.BadParameter for invalid store options."""
     try:
-        return begin(store_at(address).check)
+        return in_thread(store_at(address).check)
     except AddressError as error:
-        failed: Future[Findings] = Future()
+        failed: Future[StoreReport] = Future()
         failed.set_exception(error)
         return failed
 
 
-def _of_store(checking: Future[Findings], deadline: float) -> Iterator[Finding]:
+def _store_findings(store_check: Future[StoreReport], deadline: float) -> Iterator[Finding]:
     try:
-        found = checking.result(_left(deadline))
+        found = store_check.result(_time_left(deadline))
     except TimeoutError:
         yield Finding("store", Status.WRONG, "timed out", "Check that it is running, or increase --timeout")
     except (AddressError, ImportError, OSError) as error:
@@ -123,7 +123,7 @@ def _of_store(checking: Future[Findings], deadline: float) -> Iterator[Finding]:
             yield from (Finding("store", status, text) for text in texts)
 
 
-def _left(deadline: float) -> float:
+def _time_left(deadline: float) -> float:
     return max(deadline - time.monotonic(), 0.0)
 
 
@@ -131,7 +131,7 @@ def _show(finding: Finding, *, to_stderr: bool) -> None:
     """Print a finding, wrapped on a terminal and on a single line otherwise."""
     console = Console(stderr=to_stderr, highlight=False)
     if not console.file.isatty():
-        console.width = _UNWRAPPED
+        console.width = _UNWRAPPED_WIDTH
     row = Table.grid(padding=(0, 2))
     row.add_column(width=7, style=_STYLES[finding.status])
     row.add_column(width=_NAME_WIDTH)

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 T = TypeVar("T")
 
-FORBIDDEN: Final = "4lw.commands.whitelist does not include {}"
+NOT_WHITELISTED: Final = "4lw.commands.whitelist does not include {}"
 
 
 class Status(StrEnum):
@@ -31,7 +31,7 @@ class Finding:
     advice: str = ""
 
 
-def begin(task: Callable[[], T]) -> Future[T]:
+def in_thread(task: Callable[[], T]) -> Future[T]:
     """Run ``task`` in a daemon thread, so that a hung DNS lookup or store cannot block the exit."""
     future: Future[T] = Future()
 

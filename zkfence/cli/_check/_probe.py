@@ -20,10 +20,10 @@ class Probe:
     tls: ssl.SSLContext | None
     timeout: float
 
-    def ask(self, word: str) -> tuple[str, int]:
+    def query(self, command: str) -> tuple[str, int]:
         """Send a four-letter command, and return the response and the local port. The response may be empty."""
         try:
-            text, own_port = self._exchange(word)
+            text, local_port = self._exchange(command)
         except ssl.SSLCertVerificationError as error:
             found = f"TLS certificate verification failed: {error.verify_message.rstrip('.')}"
             raise Unhealthy(found, "Check --zk-ca, and use the host name that is in the certificate") from None
@@ -39,7 +39,7 @@ class Probe:
         if "not currently serving" in text or "Mode: read-only" in text:
             advice = "Start the other servers, and open the ports of the server.N lines in zoo.cfg between them"
             raise Unhealthy("is running but has no quorum", advice)
-        return text, own_port
+        return text, local_port
 
     def _check_mismatch(self) -> None:
         """Raise `Unhealthy` if the server and the client disagree about TLS.
@@ -58,18 +58,18 @@ class Probe:
         if text[:1].isalpha():  # not a TLS alert
             raise Unhealthy("does not use TLS on this port", "Use its secureClientPort, or pass --no-zk-tls")
 
-    def _exchange(self, word: str) -> tuple[str, int]:
+    def _exchange(self, command: str) -> tuple[str, int]:
         try:
             server = socket.create_connection((self.ip, self.port), self.timeout)
         except ConnectionRefusedError:
             raise Unhealthy("refuses connections", "Start ZooKeeper, or use the client port from zoo.cfg") from None
         except OSError as error:
             raise Unhealthy(f"is unreachable: {error}", "Check the host, the network and any firewall") from None
-        response, own_port = b"", server.getsockname()[1]
+        response, local_port = b"", server.getsockname()[1]
         with server, ExitStack() as stack, suppress(ConnectionError):
             if self.tls:
                 server = stack.enter_context(self.tls.wrap_socket(server, server_hostname=self.host))
-            server.sendall(word.encode())
+            server.sendall(command.encode())
             while chunk := server.recv(2**16):
                 response += chunk
-        return response.decode(errors="replace"), own_port
+        return response.decode(errors="replace"), local_port

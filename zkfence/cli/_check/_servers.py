@@ -19,47 +19,47 @@ from ..._client._hosts import host_and_port
 from ..._config._settings import Config
 from ..._connect import open_client
 from ..._errors import LockError
-from ._finding import FORBIDDEN, Finding, Status, begin
+from ._finding import NOT_WHITELISTED, Finding, Status, in_thread
 from ._probe import Probe, Unhealthy
 
-_TRIES: Final = 3  # round trips, of which the median is reported
-_SLOW: Final = 1.0  # seconds
-_OLDEST: Final = (3, 6)
+_SAMPLES: Final = 3  # round trips, of which the median is reported
+_SLOW_WRITE: Final = 1.0  # seconds
+_MIN_VERSION: Final = (3, 6)
 
 
 @dataclass(frozen=True, slots=True)
-class Server:
+class ServerState:
     """The state of one server address. ``settings`` are the zoo.cfg values that it reports, and ``connections`` is
     the number of connections from this host.
     """
 
     finding: Finding
     ip: str = ""
-    serves: bool = False
-    leads: bool = False
+    is_serving: bool = False
+    is_leader: bool = False
     settings: Mapping[str, str] = field(default_factory=dict)
     connections: int | None = None
 
 
-def look_at_servers(hosts: Sequence[tuple[str, int]], seconds: float, config: Config) -> list[Server]:
+def check_servers(hosts: Sequence[tuple[str, int]], seconds: float, config: Config) -> list[ServerState]:
     """Check all servers concurrently, for at most ``seconds``."""
     deadline = time.monotonic() + seconds
-    looks = {
-        host_and_port(host, port): begin(partial(_look_at, host, port, patience=seconds / 2, config=config))
+    futures = {
+        host_and_port(host, port): in_thread(partial(_check_host, host, port, timeout=seconds / 2, config=config))
         for host, port in hosts
     }
     servers = []
-    for name, look in looks.items():
+    for name, future in futures.items():
         try:
-            servers += look.result(max(deadline - time.monotonic(), 0))
+            servers += future.result(max(deadline - time.monotonic(), 0))
         except TimeoutError:
-            servers.append(Server(Finding(name, Status.WARNING, f"did not respond within {seconds:g} s")))
+            servers.append(ServerState(Finding(name, Status.WARNING, f"did not respond within {seconds:g} s")))
     return servers
 
 
-def judge_quorum(servers: Sequence[Server]) -> Finding:
-    serving = [server for server in servers if server.serves]
-    leaders = list(dict.fromkeys(server.finding.name for server in serving if server.leads))
+def check_quorum(servers: Sequence[ServerState]) -> Finding:
+    serving = [server for server in servers if server.is_serving]
+    leaders = list(dict.fromkeys(server.finding.name for server in serving if server.is_leader))
     if not serving:
         return Finding(
             "quorum",
@@ -78,68 +78,68 @@ def judge_quorum(servers: Sequence[Server]) -> Finding:
     return Finding("quorum", Status.OK, f"{len(serving)} of {len(servers)} servers are available{leader}")
 
 
-def _look_at(host: str, port: int, patience: float, config: Config) -> list[Server]:
+def _check_host(host: str, port: int, timeout: float, config: Config) -> list[ServerState]:
     """Check every address that ``host`` resolves to."""
     name = host_and_port(host, port)
     try:
         found = socket.getaddrinfo(host, port, 0, 0, socket.IPPROTO_TCP)
     except (OSError, UnicodeError) as error:
         advice = "Correct the connection string, or add the name to DNS"
-        return [Server(Finding(name, Status.WARNING, f"cannot resolve the host name ({error})", advice))]
-    looks = [
-        begin(partial(_look_at_address, name, Probe(host, str(ip), port, config.tls_context(), patience), config))
+        return [ServerState(Finding(name, Status.WARNING, f"cannot resolve the host name ({error})", advice))]
+    futures = [
+        in_thread(partial(_check_address, name, Probe(host, str(ip), port, config.tls_context(), timeout), config))
         for ip in dict.fromkeys(address[0] for *_, address in found)
     ]
-    servers = [look.result() for look in looks]
+    servers = [future.result() for future in futures]
     # Ignore an address family in which no address works: localhost has an IPv6 address, but servers often listen on
     # IPv4 only.
-    families = {":" in server.ip for server in servers if server.serves}
-    return [server for server in servers if server.serves or families <= {":" in server.ip}]
+    families = {":" in server.ip for server in servers if server.is_serving}
+    return [server for server in servers if server.is_serving or families <= {":" in server.ip}]
 
 
-def _look_at_address(name: str, probe: Probe, config: Config) -> Server:
+def _check_address(name: str, probe: Probe, config: Config) -> ServerState:
     ip = probe.ip
     address = "" if ip == probe.host else f"{ip}, "
     try:
-        said = _facts_in(probe.ask("srvr")[0], ": ")
-        mode = said.get("Mode", f"role unknown ({FORBIDDEN.format('srvr')})")
+        stats = _parse_fields(probe.query("srvr")[0], ": ")
+        mode = stats.get("Mode", f"role unknown ({NOT_WHITELISTED.format('srvr')})")
         try:
             with open_client(replace(config, hosts=name, connect_timeout=probe.timeout), ip) as zk:
-                reading, writing = _round_trip(lambda: zk.exists("/")), _round_trip(partial(_write_nothing, zk))
+                reading, writing = _round_trip(lambda: zk.exists("/")), _round_trip(partial(_noop_write, zk))
         except (LockError, KazooException) as error:
             raise Unhealthy(str(error), "") from error
-        settings = _facts_in(probe.ask("conf")[0], "=")
-        connections = _connections_in(*probe.ask("cons"))
-    except Unhealthy as unwell:
-        found, advice = unwell.args
-        return Server(Finding(name, Status.WARNING, f"{address}{found}", advice), ip)
-    release = re.search(r"\d+(\.\d+)+", said.get("Zookeeper version", ""))
+        settings = _parse_fields(probe.query("conf")[0], "=")
+        connections = _count_connections(*probe.query("cons"))
+    except Unhealthy as unhealthy:
+        found, advice = unhealthy.args
+        return ServerState(Finding(name, Status.WARNING, f"{address}{found}", advice), ip)
+    release = re.search(r"\d+(\.\d+)+", stats.get("Zookeeper version", ""))
     advice = ""
-    if release and tuple(map(int, release[0].split("."))) < _OLDEST:
+    if release and tuple(map(int, release[0].split("."))) < _MIN_VERSION:
         advice = "zkfence needs ZooKeeper 3.6 or later"
-    elif writing > _SLOW:
+    elif writing > _SLOW_WRITE:
         advice = "Writes are slow. Check the disk of its dataLogDir and the network between the servers"
     facts = f"{mode}, {f'ZooKeeper {release[0]}, ' if release else ''}reads in {_ms(reading)}, writes in {_ms(writing)}"
     finding = Finding(name, Status.WARNING if advice else Status.OK, f"{address}{facts}", advice)
-    return Server(finding, ip, True, mode in ("leader", "standalone"), settings, connections)
+    return ServerState(finding, ip, True, mode in ("leader", "standalone"), settings, connections)
 
 
-def _facts_in(answer: str, separator: str) -> dict[str, str]:
+def _parse_fields(response: str, separator: str) -> dict[str, str]:
     """Parse the response to a four-letter command. The result is empty if the command is not whitelisted."""
-    parts = (line.partition(separator) for line in answer.splitlines())
+    parts = (line.partition(separator) for line in response.splitlines())
     return {name: value for name, found, value in parts if found}
 
 
-def _connections_in(answer: str, own_port: int) -> int | None:
+def _count_connections(response: str, local_port: int) -> int | None:
     """Count this host's other connections in a ``cons`` response. The server may see another address (NAT), so the
     host is identified by the port of the probe's connection.
     """
-    clients = re.findall(r"^ */(.+):(\d+)\[", answer, re.MULTILINE)
-    own = next((ip for ip, port in clients if int(port) == own_port), None)
+    clients = re.findall(r"^ */(.+):(\d+)\[", response, re.MULTILINE)
+    own = next((ip for ip, port in clients if int(port) == local_port), None)
     return None if own is None else sum(ip == own for ip, _ in clients) - 1
 
 
-def _write_nothing(client: Client) -> None:
+def _noop_write(client: Client) -> None:
     """Commit a transaction that changes nothing, but still needs a quorum and a disk write."""
     transaction = client.transaction()
     transaction.check("/", -1)
@@ -148,11 +148,11 @@ def _write_nothing(client: Client) -> None:
 
 def _round_trip(request: Callable[[], object]) -> float:
     times = []
-    for _ in range(_TRIES):
-        begun = time.monotonic()
+    for _ in range(_SAMPLES):
+        started = time.monotonic()
         with suppress(NoAuthError):  # workers need no access to the root
             request()
-        times.append(time.monotonic() - begun)
+        times.append(time.monotonic() - started)
     return statistics.median(times)
 
 

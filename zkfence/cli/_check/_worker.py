@@ -25,24 +25,24 @@ from ..._session._driver import DeadlinePassed, Driver
 from ..._session._inherited_acl import with_acl
 from ..._session._lease import longest_tick
 from ..._session._session import Session
-from ._access import judge_access
-from ._finding import FORBIDDEN, Finding, Status
-from ._servers import Server
+from ._access import check_access
+from ._finding import NOT_WHITELISTED, Finding, Status
+from ._servers import ServerState
 
-_APART: Final = 1.0  # seconds
+_MAX_CLOCK_SKEW: Final = 1.0  # seconds
 _NO_ACCESS: Final = [ACL(0, Id("world", "anyone"))]
-_OUTAGES: Final = 3  # locks survive an outage if the session timeout is this many times longer
+_OUTAGE_FACTOR: Final = 3  # locks survive an outage if the session timeout is this many times longer
 _MANY_NAMES: Final = 100_000  # a tenth of a server's default heap, at 1 kB each
 _NO_VERSION: Final = 2**31 - 1  # a node version that never matches
 
 
-def look_as_worker(
-    servers: Sequence[Server], layout: Layout, chroot: str, seconds: float, config: Config, *, all_acls: bool
+def check_as_worker(
+    servers: Sequence[ServerState], layout: Layout, chroot: str, seconds: float, config: Config, *, all_acls: bool
 ) -> Iterator[Finding]:
     """Connect to the available ``servers`` and yield the findings. The paths of ``layout`` start with ``chroot``,
     which may not exist.
     """
-    serving = ",".join(dict.fromkeys(server.finding.name for server in servers if server.serves))
+    serving = ",".join(dict.fromkeys(server.finding.name for server in servers if server.is_serving))
     deadline = time.monotonic() + seconds
 
     def left() -> float:
@@ -50,15 +50,15 @@ def look_as_worker(
 
     try:
         with open_client(replace(config, hosts=serving, connect_timeout=left())) as client:
-            yield _judge_timeout(client, config.session_timeout, servers)
-            yield from _judge_tick(Session.of(client).session_timeout, servers)
-            yield from _judge_failover(Session.of(client).session_timeout, servers)
-            yield _judge_connections(servers)
+            yield _check_timeout(client, config.session_timeout, servers)
+            yield from _check_tick(Session.of(client).session_timeout, servers)
+            yield from _check_failover(Session.of(client).session_timeout, servers)
+            yield _check_connections(servers)
             session = Session.of(client)
             acl = session.inherited_acl(layout)
             with Driver(session, session.now() + left(), acl) as driver:
                 situation = driver.run(with_acl(acl, survey(layout)))
-                parent = driver.run(with_acl(acl, _try_to_lock(layout, chroot, is_there=situation is not None)))
+                parent = driver.run(with_acl(acl, _check_permissions(layout, chroot, exists=situation is not None)))
                 (locks,) = driver.run(read(Exists(layout.locks)))
             if situation is None:
                 yield Finding("namespace", Status.OK, f"{layout.namespace} will be created by the first lock")
@@ -68,10 +68,10 @@ def look_as_worker(
                 many = situation.issued >= EPOCHS // 2
                 yield Finding("namespace", Status.WARNING if many else Status.OK, found, advice if many else "")
                 if not isinstance(locks, Exception):
-                    yield _judge_names(locks.numChildren)
-                yield judge_access(session, layout, left() / 2, all_acls=all_acls)
+                    yield _check_names(locks.numChildren)
+                yield check_access(session, layout, left() / 2, all_acls=all_acls)
             yield _compare_clocks(client, parent, left)
-            yield _judge_versions(client)
+            yield _check_versions(client)
     except AccessDenied as error:
         yield Finding("namespace", Status.WRONG, str(error), "Check --zk-auth or ZKFENCE_ZK_SASL, and --acl")
     except LockError as error:
@@ -80,7 +80,7 @@ def look_as_worker(
         yield Finding("namespace", Status.WRONG, f"a ZooKeeper request failed: {type(error).__name__}")
 
 
-def _judge_names(count: int) -> Finding:
+def _check_names(count: int) -> Finding:
     if count < _MANY_NAMES:
         return Finding("names", Status.OK, f"lock names: {count:,}")
     return Finding(
@@ -92,7 +92,7 @@ def _judge_names(count: int) -> Finding:
     )
 
 
-def _judge_timeout(client: Client, wish: float, servers: Sequence[Server]) -> Finding:
+def _check_timeout(client: Client, requested: float, servers: Sequence[ServerState]) -> Finding:
     granted = client.negotiated_timeout
     settings = next((server.settings for server in servers if "tickTime" in server.settings), None)
     allowed = ""
@@ -101,17 +101,17 @@ def _judge_timeout(client: Client, wish: float, servers: Sequence[Server]) -> Fi
             int(settings[name]) / 1000 for name in ("minSessionTimeout", "maxSessionTimeout", "tickTime")
         )
         allowed = f"; the servers allow {least:g} to {most:g} s, with a tick of {tick:g} s"
-    if granted == wish:
-        return Finding("session", Status.OK, f"timeout {wish:g} s{allowed}")
+    if granted == requested:
+        return Finding("session", Status.OK, f"timeout {requested:g} s{allowed}")
     return Finding(
         "session",
         Status.WARNING,
-        f"timeout {granted:g} s instead of the requested {wish:g} s{allowed}",
+        f"timeout {granted:g} s instead of the requested {requested:g} s{allowed}",
         "Request a timeout that the servers allow, or change their minSessionTimeout and maxSessionTimeout (zoo.cfg)",
     )
 
 
-def _judge_tick(session_timeout: float, servers: Sequence[Server]) -> Iterator[Finding]:
+def _check_tick(session_timeout: float, servers: Sequence[ServerState]) -> Iterator[Finding]:
     """Yield a warning if the servers' tickTime is too long for the lease's assumptions."""
     ticks = [int(server.settings["tickTime"]) / 1000 for server in servers if "tickTime" in server.settings]
     limit = longest_tick(session_timeout)
@@ -125,25 +125,25 @@ def _judge_tick(session_timeout: float, servers: Sequence[Server]) -> Iterator[F
         )
 
 
-def _judge_failover(session_timeout: float, servers: Sequence[Server]) -> Iterator[Finding]:
+def _check_failover(session_timeout: float, servers: Sequence[ServerState]) -> Iterator[Finding]:
     """Compare the time to detect a hung leader with the session timeout, if any server reports its syncLimit."""
     settings = [server.settings for server in servers if "syncLimit" in server.settings]
     if not settings:
         return
     seconds = max(int(each["syncLimit"]) * int(each["tickTime"]) for each in settings) / 1000
     found = f"a hung leader is detected after {seconds:g} s (syncLimit * tickTime)"
-    if seconds * _OUTAGES <= session_timeout:
+    if seconds * _OUTAGE_FACTOR <= session_timeout:
         yield Finding("failover", Status.OK, found)
     else:
         yield Finding(
             "failover",
             Status.WARNING,
             f"{found}, so sessions of {session_timeout:g} s can lose all their locks",
-            f"Use a session timeout of at least {seconds * _OUTAGES:g} s, or lower these settings in zoo.cfg",
+            f"Use a session timeout of at least {seconds * _OUTAGE_FACTOR:g} s, or lower these settings in zoo.cfg",
         )
 
 
-def _judge_connections(servers: Sequence[Server]) -> Finding:
+def _check_connections(servers: Sequence[ServerState]) -> Finding:
     """Check this host's connection count on the server where it is closest to maxClientCnxns."""
     known = [
         (server.connections, int(server.settings["maxClientCnxns"]), server.finding.name)
@@ -151,7 +151,7 @@ def _judge_connections(servers: Sequence[Server]) -> Finding:
         if server.connections is not None and "maxClientCnxns" in server.settings
     ]
     if not known:
-        return Finding("connections", Status.UNKNOWN, f"unknown: {FORBIDDEN.format('conf and cons')}")
+        return Finding("connections", Status.UNKNOWN, f"unknown: {NOT_WHITELISTED.format('conf and cons')}")
     used, most, name = max(known, key=lambda each: each[0] / (each[1] or float("inf")))
     if not most:
         return Finding("connections", Status.OK, "no limit per host")
@@ -164,48 +164,48 @@ def _judge_connections(servers: Sequence[Server]) -> Finding:
     )
 
 
-def _try_to_lock(layout: Layout, chroot: str, *, is_there: bool) -> Steps[str]:
+def _check_permissions(layout: Layout, chroot: str, *, exists: bool) -> Steps[str]:
     """Check that a worker could create a lock, and return the deepest existing node on the namespace's path.
 
     Raises `AccessDenied` or `MissingChroot` otherwise. Nothing is changed: ZooKeeper checks the permissions of each
     operation in turn, and aborts the transaction at the last one, whose version cannot match.
     """
     name = f"zkfence-check-{uuid.uuid4().hex}"
-    if is_there:
+    if exists:
         parent, lock = layout.namespace, layout.lock(name)
     else:
         inside = (path for path in (*layout.ancestors, layout.namespace) if len(path) > len(chroot))
-        parent = yield from _lowest_of(chroot or "/", *inside)
-        lock = _inside(parent, name)
+        parent = yield from _last_existing(chroot or "/", *inside)
+        lock = _child_path(parent, name)
     # The ACL of new nodes must let this client use them too.
     use = Create(lock), Check(lock, -1), SetData(lock, b"", -1), Create(f"{lock}/1"), Delete(f"{lock}/1")
-    written = layout.epoch if is_there else parent if parent == layout.namespace else lock
+    written = layout.epoch if exists else parent if parent == layout.namespace else lock
     with suppress(BadVersion):
         yield from ask(Multi((*use, SetData(written, b"", _NO_VERSION))))
     return parent
 
 
-def _lowest_of(*paths: str) -> Steps[str]:
+def _last_existing(*paths: str) -> Steps[str]:
     """Return the last of ``paths`` that exists. Raises `MissingChroot` if none does."""
     found = yield from read(*map(Exists, paths))
-    there = [path for path, node in zip(paths, found, strict=True) if not isinstance(node, NoNode)]
-    if not there:
+    existing = [path for path, node in zip(paths, found, strict=True) if not isinstance(node, NoNode)]
+    if not existing:
         raise MissingChroot
-    return there[-1]
+    return existing[-1]
 
 
 def _compare_clocks(client: Client, parent: str, left: Callable[[], float]) -> Finding:
     """Compare the local clock with the creation time of a new ephemeral node."""
-    begun = time.time()
+    started = time.time()
     try:
         _, stat = client.create_async(
-            _inside(parent, f"zkfence-check-{uuid.uuid4().hex}"), acl=_NO_ACCESS, ephemeral=True, include_data=True
+            _child_path(parent, f"zkfence-check-{uuid.uuid4().hex}"), acl=_NO_ACCESS, ephemeral=True, include_data=True
         ).get(timeout=left())
     except NoAuthError:
         return Finding("clocks", Status.UNKNOWN, f"comparing them requires CREATE permission on {parent}")
-    trip = time.time() - begun
-    ahead = begun + trip / 2 - stat.ctime / 1000
-    if abs(ahead) <= _APART + trip / 2:
+    trip = time.time() - started
+    ahead = started + trip / 2 - stat.ctime / 1000
+    if abs(ahead) <= _MAX_CLOCK_SKEW + trip / 2:
         return Finding("clocks", Status.OK, "the local clock matches ZooKeeper's")
     return Finding(
         "clocks",
@@ -215,12 +215,12 @@ def _compare_clocks(client: Client, parent: str, left: Callable[[], float]) -> F
     )
 
 
-def _judge_versions(client: Client) -> Finding:
+def _check_versions(client: Client) -> Finding:
     found = f"zkfence {version('zkfence')}, kazoo {version('kazoo')}"
     if client._has_own_loop:
         return Finding("versions", Status.OK, found)
     return Finding("versions", Status.WARNING, found, "Locks are slower with this untested kazoo version")
 
 
-def _inside(parent: str, name: str) -> str:
+def _child_path(parent: str, name: str) -> str:
     return f"{parent.rstrip('/')}/{name}"

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from ._events import Heading, LateWrite, Outcome
-from ._scene import Scene
+from ._runner import ActRunner
 
 A1: Final = "A1: 40 crates arrived"
 A2: Final = "A2: 25 crates arrived"
@@ -18,72 +18,72 @@ B1: Final = "B1: 15 crates left"
 class Act:
     heading: Heading
     resource: str
-    play: Callable[[Scene], None]
+    steps: Callable[[ActRunner], None]
 
 
-def no_fence(scene: Scene) -> None:
-    a, b = scene.a, scene.b
-    scene.acquire(a)
-    scene.peek(a, A1)
-    scene.queue(b)
-    with scene.stopped(a):
-        scene.granted(b)
-        scene.peek(b, B1)
-        scene.put(b)
-        scene.wake(a, "put")
-    scene.release(b)
+def no_fence(runner: ActRunner) -> None:
+    a, b = runner.a, runner.b
+    runner.acquire(a)
+    runner.peek(a, A1)
+    runner.queue(b)
+    with runner.stopped(a):
+        runner.granted(b)
+        runner.peek(b, B1)
+        runner.put(b)
+        runner.wake(a, "put")
+    runner.release(b)
 
 
-def fenced(scene: Scene) -> None:
-    a, b = scene.a, scene.b
-    scene.acquire(a)
-    scene.claim(a)
-    scene.read(a, A1)
-    scene.stamp(a)
-    scene.queue(b)
-    with scene.stopped(a):
-        scene.granted(b)
-        scene.claim(b)
-        scene.read(b, B1)
-        scene.write(b)
-        scene.wake(a, "send")
-    scene.release(b)
+def fenced(runner: ActRunner) -> None:
+    a, b = runner.a, runner.b
+    runner.acquire(a)
+    runner.claim(a)
+    runner.read(a, A1)
+    runner.stamp(a)
+    runner.queue(b)
+    with runner.stopped(a):
+        runner.granted(b)
+        runner.claim(b)
+        runner.read(b, B1)
+        runner.write(b)
+        runner.wake(a, "send")
+    runner.release(b)
 
 
-def fencing_alone(scene: Scene) -> None:
-    a, b = scene.a, scene.b
-    scene.acquire(a)
-    scene.peek(a, A1)
-    scene.stamp(a)
-    scene.send(a)
-    scene.peek(a, A2)
-    scene.stamp(a)
-    scene.queue(b)
-    with scene.stopped(a):
-        scene.granted(b)
-        scene.peek(b, B1)
-        scene.wake(a, "send")  # the store has not seen B's token yet
-        scene.stamp(b)
-        scene.send(b)
-    scene.release(b)
+def fencing_alone(runner: ActRunner) -> None:
+    a, b = runner.a, runner.b
+    runner.acquire(a)
+    runner.peek(a, A1)
+    runner.stamp(a)
+    runner.send(a)
+    runner.peek(a, A2)
+    runner.stamp(a)
+    runner.queue(b)
+    with runner.stopped(a):
+        runner.granted(b)
+        runner.peek(b, B1)
+        runner.wake(a, "send")  # the store has not seen B's token yet
+        runner.stamp(b)
+        runner.send(b)
+    runner.release(b)
 
 
-def claim_first(scene: Scene) -> None:
-    a, b = scene.a, scene.b
-    scene.acquire(a)
-    scene.claim(a)
-    scene.read(a, A1)
-    scene.write(a)
-    scene.read(a, A2)
-    scene.stamp(a)
-    scene.queue(b)
-    with scene.stopped(a):
-        scene.granted(b)
-        scene.claim(b)
-        scene.read(b, B1)
-        scene.wake(a, "send")
-        scene.write(b)
-    scene.release(b)
+def claim_first(runner: ActRunner) -> None:
+    a, b = runner.a, runner.b
+    runner.acquire(a)
+    runner.claim(a)
+    runner.read(a, A1)
+    runner.write(a)
+    runner.read(a, A2)
+    runner.stamp(a)
+    runner.queue(b)
+    with runner.stopped(a):
+        runner.granted(b)
+        runner.claim(b)
+        runner.read(b, B1)
+        runner.wake(a, "send")
+        runner.write(b)
+    runner.release(b)
 
 
 ACTS: Final = (

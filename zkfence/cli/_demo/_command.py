@@ -16,14 +16,14 @@ from kazoo.exceptions import KazooException
 
 from zkfence_receivers.words import ZkfenceError
 
-from .._options import read_duration
+from .._options import parse_duration
 from ._acts import ACTS, Act
+from ._environment import DemoEnvironment, DemoOptions, open_environment
 from ._events import Clock, Event, Reporter, Verdict
 from ._interruption import Interrupted, Interruption
-from ._scene import Scene
-from ._screen import Screen
-from ._stage import DemoOptions, Stage, build_stage
+from ._runner import ActRunner
 from ._store import StoreKind
+from ._timeline import Timeline
 
 
 def demo(
@@ -41,7 +41,7 @@ def demo(
     ] = None,
     session_timeout: Annotated[
         float,
-        typer.Option(parser=read_duration, metavar="DURATION", help="Session timeout of the workers, from 1s to 60s."),
+        typer.Option(parser=parse_duration, metavar="DURATION", help="Session timeout of the workers, from 1s to 60s."),
     ] = 2.0,
     keep: Annotated[bool, typer.Option("--keep", help="Do not delete the reports directory.")] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
@@ -65,10 +65,10 @@ def demo(
         raise typer.BadParameter("--redis requires --receiver redis")
     if keep and receiver is not StoreKind.FILE:
         raise typer.BadParameter("--keep requires --receiver file")
-    folder = Path(tempfile.mkdtemp(prefix="zkfence-demo-reports-")) if keep else None
-    status = _run(DemoOptions(receiver, zk, redis, session_timeout, folder), as_json=as_json)
-    if folder is not None:
-        typer.echo(f"The reports are in {folder}", err=as_json)
+    directory = Path(tempfile.mkdtemp(prefix="zkfence-demo-reports-")) if keep else None
+    status = _run(DemoOptions(receiver, zk, redis, session_timeout, directory), as_json=as_json)
+    if directory is not None:
+        typer.echo(f"The reports are in {directory}", err=as_json)
     raise typer.Exit(status)
 
 
@@ -76,30 +76,30 @@ def _run(options: DemoOptions, *, as_json: bool) -> int:
     # Silence kazoo's log. The demo reports the relevant events itself.
     logging.getLogger().addHandler(logging.NullHandler())
     clock = Clock()
-    reporter = Reporter() if as_json else Screen(clock)
+    reporter = Reporter() if as_json else Timeline(clock)
     results: list[ActResult] = []
     problem = None
     try:
         with Interruption() as interruption:
-            _play_acts(results, options, interruption, reporter, clock)
+            _run_acts(results, options, interruption, reporter, clock)
     except Interrupted as interrupted:
-        reporter.trouble(f"{interrupted}: stopped and cleaned up.")
+        reporter.error(f"{interrupted}: stopped and cleaned up.")
         return interrupted.status
     except (ZkfenceError, KazooException, OSError, ImportError) as error:
         problem = str(error) or type(error).__name__
-        reporter.trouble(f"The demo could not complete: {problem}")
+        reporter.error(f"The demo could not complete: {problem}")
     if as_json:
         typer.echo(json.dumps(_as_dict(results, options, problem), indent=2))
     elif problem is None:
-        reporter.finale([(result.act.heading, result.verdict) for result in results])
+        reporter.summary([(result.act.heading, result.verdict) for result in results])
     if problem is not None:
         return 2
-    return 0 if _is_as_told(results) else 1
+    return 0 if _all_as_expected(results) else 1
 
 
-def _is_as_told(results: Sequence[ActResult]) -> bool:
+def _all_as_expected(results: Sequence[ActResult]) -> bool:
     """Return whether every act completed with the expected outcome."""
-    return len(results) == len(ACTS) and all(result.verdict.as_told for result in results)
+    return len(results) == len(ACTS) and all(result.verdict.as_expected for result in results)
 
 
 def _as_dict(results: Sequence[ActResult], options: DemoOptions, problem: str | None) -> dict[str, object]:
@@ -107,7 +107,7 @@ def _as_dict(results: Sequence[ActResult], options: DemoOptions, problem: str | 
         "version": version("zkfence"),
         "receiver": options.store,
         "session_timeout": options.session_timeout,
-        "ok": problem is None and _is_as_told(results),
+        "ok": problem is None and _all_as_expected(results),
         "error": problem,
         "acts": [result.to_dict() for result in results],
     }
@@ -132,25 +132,25 @@ class ActResult:
         }
 
 
-def _play_acts(
+def _run_acts(
     results: list[ActResult], options: DemoOptions, interruption: Interruption, reporter: Reporter, clock: Clock
 ) -> None:
     """Run all acts, appending to ``results`` so that partial results survive an error.
 
     Raises `DemoFailed`, `Interrupted` and the errors of `open_environment`, always after cleaning up.
     """
-    with build_stage(options, [act.resource for act in ACTS], interruption, reporter, clock) as stage:
+    with open_environment(options, [act.resource for act in ACTS], interruption, reporter, clock) as env:
         for act in ACTS:
             reporter.act(act.heading)
-            result = _play(act, stage, reporter)
+            result = _run_act(act, env, reporter)
             results.append(result)
             reporter.verdict(act.heading, result.verdict)
 
 
-def _play(act: Act, stage: Stage, reporter: Reporter) -> ActResult:
-    with stage.start_worker("A", act.resource) as a, stage.start_worker("B", act.resource) as b:
-        scene = Scene(stage, act.resource, (a, b), reporter)
-        scene.begin()
-        act.play(scene)
-        scene.end()
-    return ActResult(act, scene.verdict(act.heading.expected), scene.events)
+def _run_act(act: Act, env: DemoEnvironment, reporter: Reporter) -> ActResult:
+    with env.start_worker("A", act.resource) as a, env.start_worker("B", act.resource) as b:
+        runner = ActRunner(env, act.resource, (a, b), reporter)
+        runner.begin()
+        act.steps(runner)
+        runner.end()
+    return ActResult(act, runner.verdict(act.heading.expected), runner.events)

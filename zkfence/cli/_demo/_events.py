@@ -79,13 +79,13 @@ class Heading:
 
     number: str
     title: str
-    plot: str
-    moral: str
+    introduction: str
+    conclusion: str
     expected: Outcome
 
 
 @dataclass(frozen=True, slots=True)
-class Setting:
+class Setup:
     """The servers in use. ``zookeeper`` and ``store`` are descriptions for display; the timeout is in seconds."""
 
     zookeeper: str
@@ -128,18 +128,18 @@ class Verdict:
         return missing(self.acknowledged, self.report)
 
     @property
-    def smuggled(self) -> Lines:
+    def leaked(self) -> Lines:
         """The rejected lines that are in the report anyway."""
         return tuple(line for line in self.refused if line in self.report)
 
     @property
-    def as_told(self) -> bool:
+    def as_expected(self) -> bool:
         seen = (self.late_write, _labels(self.acknowledged), _labels(self.lost))
-        return seen == (self.expected.late_write, self.expected.acknowledged, self.expected.lost) and not self.smuggled
+        return seen == (self.expected.late_write, self.expected.acknowledged, self.expected.lost) and not self.leaked
 
     def to_dict(self) -> dict[str, object]:
         return {
-            "as_told": self.as_told,
+            "as_told": self.as_expected,
             "late_write": self.late_write,
             "acknowledged": self.acknowledged,
             "refused": self.refused,
@@ -155,7 +155,7 @@ class Reporter:
         """Return a context manager that shows a setup step while it runs."""
         return nullcontext()
 
-    def opening(self, setting: Setting) -> None: ...
+    def show_setup(self, setup: Setup) -> None: ...
 
     def act(self, heading: Heading) -> None: ...
 
@@ -167,11 +167,11 @@ class Reporter:
 
     def verdict(self, heading: Heading, verdict: Verdict) -> None: ...
 
-    def trouble(self, what: str) -> None:
+    def error(self, what: str) -> None:
         """Report an error to the user."""
         sys.stderr.write(f"{what}\n")
 
-    def finale(self, verdicts: Sequence[tuple[Heading, Verdict]]) -> None: ...
+    def summary(self, verdicts: Sequence[tuple[Heading, Verdict]]) -> None: ...
 
 
 class Clock:

@@ -12,8 +12,8 @@ from typing import Final, Self
 
 from zkfence_receivers.words import ZkfenceError
 
-_ENDINGS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-_AGAIN: Final = 1.0  # seconds until the exception is raised again, in case it was swallowed
+_TERMINATION_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_RERAISE_INTERVAL: Final = 1.0  # seconds until the exception is raised again, in case it was swallowed
 
 
 class DemoFailed(ZkfenceError):
@@ -29,9 +29,9 @@ class Interrupted(BaseException):
 
 
 class _State(Enum):
-    SHELTERED = auto()  # signals are recorded and raised later
-    WAITING = auto()  # signals raise an exception immediately
-    ENDING = auto()  # signals are ignored
+    DEFERRING = auto()  # signals are recorded and raised later
+    RAISING = auto()  # signals raise an exception immediately
+    IGNORING = auto()  # signals are ignored
 
 
 class Interruption:
@@ -42,28 +42,28 @@ class Interruption:
     """
 
     def __init__(self) -> None:
-        self._state = _State.SHELTERED
+        self._state = _State.DEFERRING
         self._received: int | None = None
 
     def __enter__(self) -> Self:
         # Signals that are already ignored (nohup, background jobs) stay ignored.
-        wanted = [signum for signum in _ENDINGS if signal.getsignal(signum) is not signal.SIG_IGN]
-        self._before = {signum: signal.signal(signum, self._receive) for signum in wanted}
-        self._before[signal.SIGALRM] = signal.signal(signal.SIGALRM, self._time_is_up)
+        wanted = [signum for signum in _TERMINATION_SIGNALS if signal.getsignal(signum) is not signal.SIG_IGN]
+        self._previous_handlers = {signum: signal.signal(signum, self._on_signal) for signum in wanted}
+        self._previous_handlers[signal.SIGALRM] = signal.signal(signal.SIGALRM, self._on_alarm)
         return self
 
     def __exit__(self, *exception: object) -> None:
-        for signum, handler in self._before.items():
+        for signum, handler in self._previous_handlers.items():
             signal.signal(signum, handler)
 
     @contextmanager
     def waiting(self, awaited: str, timeout: float) -> Iterator[None]:
         """Allow signals to interrupt the block. Raises `DemoFailed`, naming ``awaited``, after ``timeout`` seconds."""
         self._awaited, self._timeout = awaited, timeout
-        self._state = _State.WAITING  # set before check(), so that no signal is missed in between
+        self._state = _State.RAISING  # set before check(), so that no signal is missed in between
         try:
             self.check()
-            signal.setitimer(signal.ITIMER_REAL, timeout, _AGAIN)
+            signal.setitimer(signal.ITIMER_REAL, timeout, _RERAISE_INTERVAL)
             yield
             self.check()
         except Exception:
@@ -71,7 +71,7 @@ class Interruption:
             raise
         finally:
             signal.setitimer(signal.ITIMER_REAL, 0)
-            self._state = _State.SHELTERED if self._received is None else _State.ENDING
+            self._state = _State.DEFERRING if self._received is None else _State.IGNORING
 
     def check(self) -> None:
         """Raise `Interrupted` if a signal was received."""
@@ -81,21 +81,21 @@ class Interruption:
 
     def end(self) -> None:
         """Ignore further signals, so that they cannot interrupt the cleanup."""
-        self._state = _State.ENDING
+        self._state = _State.IGNORING
 
-    def _receive(self, signum: int, _: FrameType | None) -> None:
+    def _on_signal(self, signum: int, _: FrameType | None) -> None:
         match self._state:
-            case _State.SHELTERED if self._received is not None:
+            case _State.DEFERRING if self._received is not None:
                 os._exit(128 + signum)
-            case _State.SHELTERED:
+            case _State.DEFERRING:
                 self._received = signum
-            case _State.WAITING if self._received is None:
+            case _State.RAISING if self._received is None:
                 self._received = signum
-                signal.setitimer(signal.ITIMER_REAL, _AGAIN, _AGAIN)
+                signal.setitimer(signal.ITIMER_REAL, _RERAISE_INTERVAL, _RERAISE_INTERVAL)
                 raise Interrupted(signum)
 
-    def _time_is_up(self, _: int, __: FrameType | None) -> None:
-        if self._state is not _State.WAITING:
+    def _on_alarm(self, _: int, __: FrameType | None) -> None:
+        if self._state is not _State.RAISING:
             return
         if self._received is not None:
             raise Interrupted(self._received)

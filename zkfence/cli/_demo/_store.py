@@ -35,7 +35,7 @@ class StoreAddress:
 
 
 @dataclass(frozen=True, slots=True)
-class Assignment:
+class WorkerConfig:
     """A worker's name, lock and report, and the addresses of ZooKeeper and the store. Timeouts are in seconds."""
 
     name: str
@@ -57,10 +57,10 @@ class Assignment:
         return cls(**fields, store=StoreAddress(StoreKind(store["kind"]), store["place"], store["prefix"]))
 
 
-_ANSWER_TIMEOUT: Final = 5.0  # seconds
+_RESPONSE_TIMEOUT: Final = 5.0  # seconds
 
 
-class Store(ABC):
+class DemoStore(ABC):
     """A store with fenced access through ``receiver``, and unfenced access through `peek` and `put`."""
 
     receiver: Receiver
@@ -83,28 +83,28 @@ class Store(ABC):
     def close(self) -> None: ...
 
 
-class FileStore(Store):
+class DemoFileStore(DemoStore):
     """A directory, in which `FileReceiver` stores each resource as a plain file of the same name."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._receiver = FileReceiver(folder)
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._receiver = FileReceiver(directory)
         self.receiver = self._receiver
 
     def peek(self, resource: str) -> bytes | None:
         try:
-            return (self._folder / resource).read_bytes()
+            return (self._directory / resource).read_bytes()
         except FileNotFoundError:
             return None
 
     def put(self, resource: str, body: bytes) -> None:
-        (self._folder / resource).write_bytes(body)
+        (self._directory / resource).write_bytes(body)
 
     def close(self) -> None:
         self._receiver.close()
 
 
-class RedisStore(Store):
+class DemoRedisStore(DemoStore):
     """A Redis server, in which `RedisReceiver` stores a resource's data at ``<prefix>:{<resource>}:data``."""
 
     def __init__(self, client: redis.Redis, prefix: str) -> None:
@@ -120,16 +120,16 @@ class RedisStore(Store):
         self._receiver.check()
 
     def peek(self, resource: str) -> bytes | None:
-        with _translated(resource):
+        with _translate_errors(resource):
             body = self._client.get(self._key(resource, "data"))
         assert body is None or isinstance(body, bytes)
         return body
 
     def put(self, resource: str, body: bytes) -> None:
-        with _translated(resource):
+        with _translate_errors(resource):
             self._client.set(self._key(resource, "data"), body)
 
-    def forget(self, resources: Iterable[str]) -> None:
+    def delete_all(self, resources: Iterable[str]) -> None:
         """Delete the data and the marks. Deleting marks is safe only because the demo has finished."""
         self._client.delete(*(self._key(resource, part) for resource in resources for part in ("data", "mark")))
 
@@ -140,23 +140,23 @@ class RedisStore(Store):
         return f"{self._prefix}:{{{resource}}}:{part}"
 
 
-def open_store(address: StoreAddress) -> Store:
+def open_store(address: StoreAddress) -> DemoStore:
     """Open the store. Raises ImportError with installation advice if redis-py is needed but missing."""
     if address.kind is StoreKind.FILE:
-        return FileStore(Path(address.place))
+        return DemoFileStore(Path(address.place))
     try:
         import redis
     except ImportError as error:
         raise ImportError("the Redis store needs redis-py: pip install 'zkfence[redis]'") from error
     try:
-        client = redis.Redis.from_url(address.place, socket_timeout=_ANSWER_TIMEOUT)
+        client = redis.Redis.from_url(address.place, socket_timeout=_RESPONSE_TIMEOUT)
     except ValueError:  # its message may contain the password
         raise DemoFailed(f"{masked(address.place)} is not a Redis URL; expected redis://host:6379") from None
-    return RedisStore(client, address.prefix)
+    return DemoRedisStore(client, address.prefix)
 
 
 @contextmanager
-def _translated(resource: str) -> Iterator[None]:
+def _translate_errors(resource: str) -> Iterator[None]:
     """Convert redis-py errors to `StoreFailed`."""
     from redis import RedisError
 

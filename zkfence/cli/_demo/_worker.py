@@ -11,14 +11,14 @@ from typing import Any, Final, Self, TypeAlias
 
 from zkfence_receivers.testing._process import Workspace
 
-from . import _program
+from . import _worker_main
 from ._interruption import DemoFailed, Interruption
-from ._store import Assignment
+from ._store import WorkerConfig
 
-Answer: TypeAlias = "dict[str, Any]"
+Response: TypeAlias = "dict[str, Any]"
 
 STEP_TIMEOUT: Final = 30.0  # seconds per step, generous enough for slow machines
-_LEAVE_TIMEOUT: Final = 5.0
+_EXIT_TIMEOUT: Final = 5.0
 _LOG_TAIL: Final = 15  # lines
 
 # Write a pid file before exec, so that the workspace guard can kill the worker: a stopped process does not notice EOF
@@ -32,18 +32,18 @@ class Worker:
     Leaving the context manager kills the process in any state. If the demo is killed, the workspace guard does that.
     """
 
-    def __init__(self, assignment: Assignment, workspace: Workspace, interruption: Interruption) -> None:
-        self.name: Final = assignment.name
+    def __init__(self, config: WorkerConfig, workspace: Workspace, interruption: Interruption) -> None:
+        self.name: Final = config.name
         self._interruption = interruption
-        folder = workspace.path / f"{assignment.resource}-{assignment.name}"
-        folder.mkdir()
-        self._pid_file = folder / "pid"
-        self._log = folder / "log"
+        directory = workspace.path / f"{config.resource}-{config.name}"
+        directory.mkdir()
+        self._pid_file = directory / "pid"
+        self._log = directory / "log"
         # -P prevents imports from the user's working directory.
-        command = [sys.executable, "-P", "-m", _program.__name__]
+        argv = [sys.executable, "-P", "-m", _worker_main.__name__]
         with self._log.open("wb") as log:
             self._popen = subprocess.Popen(
-                ["/bin/sh", "-c", _REGISTER_AND_RUN, self._pid_file, *command],
+                ["/bin/sh", "-c", _REGISTER_AND_RUN, self._pid_file, *argv],
                 text=True,
                 encoding="utf-8",
                 stdin=subprocess.PIPE,
@@ -51,7 +51,7 @@ class Worker:
                 stderr=log,
                 start_new_session=True,
             )
-        self._write(assignment.to_json())
+        self._write(config.to_json())
 
     def __enter__(self) -> Self:
         return self
@@ -61,37 +61,37 @@ class Worker:
     ) -> None:
         if kind is None:
             with contextlib.suppress(subprocess.TimeoutExpired):
-                self._popen.wait(_LEAVE_TIMEOUT)
+                self._popen.wait(_EXIT_TIMEOUT)
         self.kill()
 
     @property
     def pid(self) -> int:
         return self._popen.pid
 
-    def tell(self, order: str, **details: object) -> None:
+    def submit(self, command: str, **details: object) -> None:
         """Send a command without waiting. A paused worker reads it when it resumes."""
-        self._write(json.dumps({"do": order, **details}))
+        self._write(json.dumps({"do": command, **details}))
 
-    def answer(self) -> Answer:
+    def receive(self) -> Response:
         """Wait for the next response. Raises `DemoFailed` if the worker fails, exits or times out."""
         assert self._popen.stdout is not None
         with self._interruption.waiting(f"a response from worker {self.name}", STEP_TIMEOUT):
             line = self._popen.stdout.readline()
         if not line:
-            raise self._has_ended()
-        answer: Answer = json.loads(line)
-        if "failed" in answer:
-            raise DemoFailed(f"worker {self.name} failed: {answer['failed']}")
-        return answer
+            raise self._exit_error()
+        response: Response = json.loads(line)
+        if "failed" in response:
+            raise DemoFailed(f"worker {self.name} failed: {response['failed']}")
+        return response
 
-    def ask(self, order: str, **details: object) -> Answer:
+    def call(self, command: str, **details: object) -> Response:
         """Send a command and return the response."""
-        self.tell(order, **details)
-        return self.answer()
+        self.submit(command, **details)
+        return self.receive()
 
     def stop(self) -> None:
         """Request a clean exit, which the end of the ``with`` block waits for."""
-        self.tell("leave")
+        self.submit("leave")
 
     def kill(self) -> None:
         """Kill the process with SIGKILL, even if it is paused, and reap it."""
@@ -109,11 +109,11 @@ class Worker:
             self._popen.stdin.write(f"{line}\n")
             self._popen.stdin.flush()
         except BrokenPipeError:
-            raise self._has_ended() from None
+            raise self._exit_error() from None
 
-    def _has_ended(self) -> DemoFailed:
+    def _exit_error(self) -> DemoFailed:
         with contextlib.suppress(subprocess.TimeoutExpired):
-            self._popen.wait(_LEAVE_TIMEOUT)
+            self._popen.wait(_EXIT_TIMEOUT)
         status = self._popen.returncode
         log = self._log.read_text(errors="replace").splitlines()[-_LOG_TAIL:]
         return DemoFailed("\n".join([f"worker {self.name} exited with status {status}; last lines of its log:", *log]))

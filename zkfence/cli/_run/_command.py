@@ -15,16 +15,16 @@ from typing import Annotated, Any, Final
 import typer
 
 from ..._config._settings import Config
-from .._options import WrapperCommand, read_duration
-from .._output import without_secrets
+from .._options import WrapperCommand, parse_duration
+from .._output import mask_secrets
 from .._zookeeper import with_config
-from ._front import FAILED, Front, Turn, tell
-from ._hold import Wish
-from ._keeper import LOST, Keeper
-from ._processes import NOT_STARTED
+from ._launcher import EXIT_FAILED, Launcher, RunState, print_error
+from ._lock import LockOptions
+from ._processes import EXIT_NOT_EXECUTABLE
+from ._supervisor import EXIT_LOST, Supervisor
 
-_NOT_FOUND: Final = 127
-_PAUSE: Final = 1.0  # seconds; a command that fails immediately must not cause a busy loop
+_EXIT_NOT_FOUND: Final = 127
+_RESTART_DELAY: Final = 1.0  # seconds; a command that fails immediately must not cause a busy loop
 
 LockName = Annotated[str, typer.Argument(metavar="LOCK", help="Name of the lock, such as report-7.")]
 Words = Annotated[list[str], typer.Argument(metavar="COMMAND", help="The command and its arguments, after --.")]
@@ -32,7 +32,7 @@ Timeout = Annotated[
     float | None,
     typer.Option(
         "--timeout",
-        parser=read_duration,
+        parser=parse_duration,
         metavar="DURATION",
         show_default="no limit",
         help="How long to wait for the lock before exiting with status 124.",
@@ -73,7 +73,7 @@ Restart = Annotated[
 ]
 HoldAtLeast = Annotated[
     float,
-    typer.Option(parser=read_duration, metavar="DURATION", help="Hold the lock this long even if the command exits."),
+    typer.Option(parser=parse_duration, metavar="DURATION", help="Hold the lock this long even if the command exits."),
 ]
 SignalMainOnly = Annotated[
     bool,
@@ -85,12 +85,12 @@ class Parser(WrapperCommand):
     """Detects a missing lock name, which would otherwise be taken from the command's first word."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        place = args.index("--") if "--" in args else len(args)
-        behind = args[place + 1 :]
-        if behind and not behind[0].startswith("-"):  # a lock name that starts with a dash has to follow `--`
-            found, *_ = self.make_parser(ctx).parse_args(args[:place])
+        separator = args.index("--") if "--" in args else len(args)
+        after = args[separator + 1 :]
+        if after and not after[0].startswith("-"):  # a lock name that starts with a dash has to follow `--`
+            found, *_ = self.make_parser(ctx).parse_args(args[:separator])
             if not isinstance(found["lock"], str):
-                raise typer.BadParameter(f"the lock's name is missing before `--`: LOCK -- {shlex.join(behind)}", ctx)
+                raise typer.BadParameter(f"the lock's name is missing before `--`: LOCK -- {shlex.join(after)}", ctx)
         return super().parse_args(ctx, args)
 
 
@@ -130,15 +130,15 @@ def run(
         raise typer.BadParameter("--resource requires --store")
     if shutil.which(words[0]) is None:
         known = Path(words[0]).exists()
-        why = f"{words[0]!r} cannot be executed" if known else f"command not found: {words[0]!r}{_shell_for(words[0])}"
-        tell(without_secrets(why, words[:1]))
-        raise typer.Exit(NOT_STARTED if known else _NOT_FOUND)
+        why = f"{words[0]!r} cannot be executed" if known else f"command not found: {words[0]!r}{_shell_hint(words[0])}"
+        print_error(mask_secrets(why, words[:1]))
+        raise typer.Exit(EXIT_NOT_EXECUTABLE if known else _EXIT_NOT_FOUND)
     try:
         headers = Path(tempfile.gettempdir(), f"zkfence-{uuid.uuid4().hex}.headers")
     except FileNotFoundError as error:
-        tell(f"cannot create the ZKFENCE_HEADERS file; set TMPDIR to a writable directory: {error}")
-        raise typer.Exit(FAILED) from None
-    wish = Wish(
+        print_error(f"cannot create the ZKFENCE_HEADERS file; set TMPDIR to a writable directory: {error}")
+        raise typer.Exit(EXIT_FAILED) from None
+    options = LockOptions(
         lock=lock,
         config=config,
         info=Path(words[0]).name if info is None else info,
@@ -152,7 +152,7 @@ def run(
         temporary=temporary,
     )
     try:
-        wish.check()
+        options.check()
     except ValueError as error:
         raise typer.BadParameter(str(error)) from error
     logging.basicConfig(format="zkfence: %(message)s", level=logging.ERROR)
@@ -160,7 +160,7 @@ def run(
     logging.getLogger("kazoo.client").setLevel(logging.WARNING)  # shows why a standby cannot connect
     logging.getLogger("zkfence.exposure").setLevel(logging.ERROR)  # cron would email this warning after every run
     warnings.filterwarnings("ignore", "the chroot does not exist")  # MissingChroot is raised later
-    status = _take_turns(words, wish, restart=restart)
+    status = _run_loop(words, options, restart=restart)
     if status == 128 + signal.SIGINT:  # a shell aborts its loop or script only if this process also dies of SIGINT
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
@@ -168,22 +168,26 @@ def run(
     raise typer.Exit(status)
 
 
-def _shell_for(word: str) -> str:
+def _shell_hint(word: str) -> str:
     """Return a hint to use ``sh -c`` if ``word`` looks like a whole command line."""
     return f". To run a shell command line, use sh -c {shlex.quote(word)}" if len(word.split()) > 1 else ""
 
 
-def _take_turns(words: list[str], wish: Wish, *, restart: bool) -> int:
-    front, pause = Front(), 0.0
+def _run_loop(words: list[str], options: LockOptions, *, restart: bool) -> int:
+    launcher, delay = Launcher(), 0.0
 
-    def keep(front_is_alive: int) -> int:
-        return Keeper(words, front, front_is_alive).run(wish, pause=pause)
+    def supervise(launcher_pipe: int) -> int:
+        return Supervisor(words, launcher, launcher_pipe).run(options, delay=delay)
 
     while True:
-        status = front.attend(keep, restart=restart)
-        wish.headers.unlink(missing_ok=True)  # left behind if the supervisor was killed; may contain the gateway key
-        if not restart or front.turn is Turn.MISCONFIGURED or front.shutdown.is_requested(lock_lost=status == LOST):
+        status = launcher.run_supervisor(supervise, restart=restart)
+        options.headers.unlink(missing_ok=True)  # left behind if the supervisor was killed; may contain the gateway key
+        if (
+            not restart
+            or launcher.state is RunState.MISCONFIGURED
+            or launcher.shutdown.is_requested(lock_lost=status == EXIT_LOST)
+        ):
             return status
-        what = f"exited with status {status}" if front.turn is Turn.STARTED else "the command was not started"
-        tell(f"{what}; waiting for the lock again")
-        pause = _PAUSE
+        what = f"exited with status {status}" if launcher.state is RunState.STARTED else "the command was not started"
+        print_error(f"{what}; waiting for the lock again")
+        delay = _RESTART_DELAY

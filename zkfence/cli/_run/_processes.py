@@ -15,10 +15,10 @@ from collections.abc import Iterable, Iterator, Set
 from pathlib import Path
 from typing import Final, NoReturn
 
-NOT_STARTED: Final = 126
+EXIT_NOT_EXECUTABLE: Final = 126
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
-_FIRST_ARGUMENT: Final = 45  # index of arg_start among the fields of /proc/self/stat after the name
+_ARG_START_FIELD: Final = 45  # index of arg_start among the fields of /proc/self/stat after the name
 
 
 def _prctl(option: int, value: int) -> None:
@@ -31,12 +31,12 @@ def adopt_orphans() -> None:
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
-def rename(name: str, title: str) -> None:
+def set_title(name: str, title: str) -> None:
     """Set the process name and title that ``ps``, ``killall`` and ``pkill -f`` see (Linux only)."""
     if sys.platform == "linux":
         Path("/proc/self/comm").write_text(name)
         fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
-        start, end = map(int, fields[_FIRST_ARGUMENT : _FIRST_ARGUMENT + 2])
+        start, end = map(int, fields[_ARG_START_FIELD : _ARG_START_FIELD + 2])
         ctypes.memmove(start, title.encode()[: end - start - 1].ljust(end - start, b"\0"), end - start)
 
 
@@ -50,7 +50,7 @@ def inherited_pipes() -> list[int]:
     return found
 
 
-def disconnect(pipes: Iterable[int]) -> None:
+def close_pipes(pipes: Iterable[int]) -> None:
     """Close this process's copies of ``pipes``, so that the peer sees EOF when the command closes its copies."""
     null = os.open(os.devnull, os.O_RDWR)
     for fd in pipes:
@@ -65,7 +65,7 @@ def reap() -> Iterator[tuple[int, int]]:
             yield found
 
 
-def descendants(but: Set[int] = frozenset()) -> set[int]:
+def descendants(exclude: Set[int] = frozenset()) -> set[int]:
     """Return the pids of all descendants, including zombies, except the subtrees of ``exclude``. The result is empty
     on systems without ``/proc``.
     """
@@ -76,7 +76,7 @@ def descendants(but: Set[int] = frozenset()) -> set[int]:
             children[int(parent)].add(int(entry.parent.name))
     found, unseen = set[int](), {os.getpid()}
     while unseen:
-        unseen = set[int]().union(*(children[pid] for pid in unseen)) - but
+        unseen = set[int]().union(*(children[pid] for pid in unseen)) - exclude
         found |= unseen
     return found
 
@@ -106,17 +106,17 @@ class Command:
 
     def __init__(self, words: list[str], mask: Iterable[int]) -> None:
         """Fork the process. ``mask`` is the signal mask for the command."""
-        go, self._go = os.pipe()
+        read_fd, self._write_fd = os.pipe()
         self.pid = os.fork()
         if self.pid == 0:
-            os.close(self._go)
-            _wait_and_become(words, go, mask)
-        os.close(go)
+            os.close(self._write_fd)
+            _wait_and_exec(words, read_fd, mask)
+        os.close(read_fd)
         with contextlib.suppress(PermissionError):  # the child has already called setpgid and exec
             os.setpgid(self.pid, self.pid)
 
     def start(self, environment: dict[str, str]) -> None:
-        with contextlib.suppress(BrokenPipeError), os.fdopen(self._go, "w") as pipe:  # the child was killed
+        with contextlib.suppress(BrokenPipeError), os.fdopen(self._write_fd, "w") as pipe:  # the child was killed
             json.dump(environment, pipe)
 
     def send(self, signum: int) -> None:
@@ -130,9 +130,9 @@ class Command:
             os.killpg(self.pid, signum)
             if sys.platform != "linux":
                 return True
-        everybody = descendants()
-        signal_each((pid for pid in everybody if _group_of(pid) != self.pid), signum)
-        return bool(everybody)
+        remaining = descendants()
+        signal_each((pid for pid in remaining if _group_of(pid) != self.pid), signum)
+        return bool(remaining)
 
 
 def _group_of(pid: int) -> int | None:
@@ -142,11 +142,11 @@ def _group_of(pid: int) -> int | None:
         return None
 
 
-def _wait_and_become(words: list[str], go: int, mask: Iterable[int]) -> NoReturn:
+def _wait_and_exec(words: list[str], read_fd: int, mask: Iterable[int]) -> NoReturn:
     try:
         os.setpgid(0, 0)
         _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-        with os.fdopen(go) as pipe:
+        with os.fdopen(read_fd) as pipe:
             environment = pipe.read()
         if not environment:  # the lock was not granted
             os._exit(0)
@@ -162,7 +162,7 @@ def _wait_and_become(words: list[str], go: int, mask: Iterable[int]) -> NoReturn
         sys.stderr.write(f"zkfence: {words[0]!r} could not be started: {error.strerror}\n")
         sys.stderr.flush()
     finally:
-        os._exit(NOT_STARTED)
+        os._exit(EXIT_NOT_EXECUTABLE)
 
 
 def _execute(words: list[str]) -> None:

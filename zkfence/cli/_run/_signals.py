@@ -25,7 +25,7 @@ class Shutdown:
         self.signals = HANDLED - SUSPENDING - _HARMLESS - ignored
         self._until = -math.inf
 
-    def note(self, signum: int) -> None:
+    def record(self, signum: int) -> None:
         if signum in self.signals:
             self._until = max(self._until, time.monotonic() + _SHUTDOWN_WINDOW.get(signum, _DEFAULT_WINDOW))
 

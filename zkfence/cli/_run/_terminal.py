@@ -9,7 +9,7 @@ from typing import Final
 
 from ._processes import Command
 
-_WANTS_IT: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
+_TTY_ACCESS_SIGNALS: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
 
 
 class Terminal:
@@ -19,48 +19,48 @@ class Terminal:
     need it too.
     """
 
-    def __init__(self, command: Command, front: int) -> None:
+    def __init__(self, command: Command, launcher: int) -> None:
         """``launcher`` is the launcher's process group, which the shell treats as the job."""
-        self._command, self._front = command, front
+        self._command, self._launcher = command, launcher
         self._wanted = False
         try:
             self._tty: int | None = os.open("/dev/tty", os.O_RDWR)
         except OSError:
             self._tty = None
 
-    def stopped(self, signum: int) -> bool:
+    def on_stopped(self, signum: int) -> bool:
         """Handle the command being stopped by ``signum``, and return whether it was resumed."""
-        if signum in _WANTS_IT and self._tty is not None:
+        if signum in _TTY_ACCESS_SIGNALS and self._tty is not None:
             self._wanted = True
             if self._give():
                 self._command.send(signal.SIGCONT)
                 return True
-            os.killpg(self._front, signum)  # the whole job is in the background, so stop it
+            os.killpg(self._launcher, signum)  # the whole job is in the background, so stop it
         elif self.take_back():
-            os.killpg(self._front, signal.SIGTSTP)
+            os.killpg(self._launcher, signal.SIGTSTP)
         return False
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         if self._wanted:
             self._give()
         self._command.send(signal.SIGCONT)
 
     def take_back(self) -> bool:
         """Give the terminal back to the launcher, and return whether the command had it."""
-        return self._hand_over(self._command.pid, self._front)
+        return self._hand_over(self._command.pid, self._launcher)
 
     def _give(self) -> bool:
-        return self._hand_over(self._front, self._command.pid)
+        return self._hand_over(self._launcher, self._command.pid)
 
     def is_foreground(self, group: int | None = None) -> bool:
         """Return whether keyboard signals go to ``group``, by default the launcher's."""
         with contextlib.suppress(OSError):  # the terminal was closed
-            return self._tty is not None and os.tcgetpgrp(self._tty) == (group or self._front)
+            return self._tty is not None and os.tcgetpgrp(self._tty) == (group or self._launcher)
         return False
 
-    def _hand_over(self, giver: int, taker: int) -> bool:
+    def _hand_over(self, owner: int, recipient: int) -> bool:
         with contextlib.suppress(OSError):
-            if self._tty is not None and self.is_foreground(giver):
-                os.tcsetpgrp(self._tty, taker)  # allowed in the background, because SIGTTOU is blocked
+            if self._tty is not None and self.is_foreground(owner):
+                os.tcsetpgrp(self._tty, recipient)  # allowed in the background, because SIGTTOU is blocked
                 return True
         return False

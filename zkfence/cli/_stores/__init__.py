@@ -20,11 +20,11 @@ from ._postgres import PostgresStore
 from ._redis import RedisStore
 from ._s3 import S3Store
 from ._sqlite import SqliteStore
-from ._store import AddressError, Findings, Opened, Store, address_errors
+from ._store import AddressError, OpenedStore, StoreAdapter, StoreReport, address_errors
 
-__all__ = ["STORES", "AddressError", "Findings", "Opened", "Store", "store_at"]
+__all__ = ["STORES", "AddressError", "OpenedStore", "StoreAdapter", "StoreReport", "store_at"]
 
-STORES: Final[dict[str, type[Store]]] = {
+STORES: Final[dict[str, type[StoreAdapter]]] = {
     store.kind: store
     for store in (RedisStore, FileStore, PostgresStore, MySQLStore, SqliteStore, S3Store, ObjectsStore)
 }
@@ -40,7 +40,7 @@ Address = Annotated[
 ]
 
 
-def store_at(address: Address) -> Store:
+def store_at(address: Address) -> StoreAdapter:
     """Return the adapter for the store at ``address``. Raises `AddressError` if the address is invalid."""
     with address_errors():
         return STORES.get(kind_of(address), GatewayStore)(address)

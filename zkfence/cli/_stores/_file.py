@@ -13,69 +13,69 @@ from zkfence_receivers import FileReceiver, MemoryReceiver
 from zkfence_receivers._mounts import mounted_in
 from zkfence_receivers.words import encode_component
 
-from ._store import AddressError, Findings, Opened, Store, absent, on_disk, trial_in
+from ._store import AddressError, OpenedStore, StoreAdapter, StoreReport, check_mount, not_found, scratch_dir
 
-_OURS: Final = ".zkfence"
+_METADATA_DIRECTORY: Final = ".zkfence"
 
-Folder = Annotated[
+Directory = Annotated[
     str, typer.Argument(metavar="DIRECTORY", help="Root directory of the store, as a path or a file: URL.")
 ]
 
 
-class FileStore(Store):
+class FileStore(StoreAdapter):
     kind = "file"
     summary = "FileReceiver: a directory of plain files."
     example = "/srv/reports"
     adopts = "the file with that name in the directory"
 
-    def __init__(self, folder: Folder) -> None:
-        super().__init__(folder)
-        self._folder = Path(self.url.address)
+    def __init__(self, directory: Directory) -> None:
+        super().__init__(directory)
+        self._directory = Path(self.url.address)
 
     @property
     def _is_new(self) -> bool:
         """Whether the directory exists but has never been opened by a receiver."""
-        return self._folder.is_dir() and not (self._folder / _OURS).is_dir()
+        return self._directory.is_dir() and not (self._directory / _METADATA_DIRECTORY).is_dir()
 
-    def open(self, *, as_it_is: bool = False) -> AbstractContextManager[Opened]:
-        if not self._folder.exists():
-            raise absent(self._folder)
-        if as_it_is and not (self._folder / _OURS).is_dir():
-            raise AddressError(f"{self._folder} is not a file store: it has no {_OURS} directory")
-        if not self._folder.is_dir():
-            raise AddressError(f"{self._folder} is not a directory")
-        return super().open(as_it_is=as_it_is)
+    def open(self, *, unchecked: bool = False) -> AbstractContextManager[OpenedStore]:
+        if not self._directory.exists():
+            raise not_found(self._directory)
+        if unchecked and not (self._directory / _METADATA_DIRECTORY).is_dir():
+            raise AddressError(f"{self._directory} is not a file store: it has no {_METADATA_DIRECTORY} directory")
+        if not self._directory.is_dir():
+            raise AddressError(f"{self._directory} is not a directory")
+        return super().open(unchecked=unchecked)
 
-    def make(self) -> None:
+    def initialize(self) -> None:
         with self.open():
             pass
 
-    def preview(self) -> AbstractContextManager[Opened]:
+    def preview(self) -> AbstractContextManager[OpenedStore]:
         if self._is_new:  # a new store has no marks, and `describe_data` reports its files
-            return nullcontext(Opened(MemoryReceiver(), str(self._folder)))
-        return self.open(as_it_is=True)
+            return nullcontext(OpenedStore(MemoryReceiver(), str(self._directory)))
+        return self.open(unchecked=True)
 
     @contextmanager
-    def _trial(self) -> Iterator[Opened]:
-        with trial_in(self._folder) if self._is_new else nullcontext(self._folder) as folder:
-            store = FileStore(str(folder))
+    def _open_for_test_claim(self) -> Iterator[OpenedStore]:
+        with scratch_dir(self._directory) if self._is_new else nullcontext(self._directory) as directory:
+            store = FileStore(str(directory))
             store.url.options = self.url.options | {"durability": "asserted"}  # `inspect` checks the file system
             with store.open() as opened:
                 yield opened
 
-    def inspect(self) -> Findings:
+    def inspect(self) -> StoreReport:
         """Check that a directory supports durable claims. A directory that is not a store yet is left unchanged."""
-        found = on_disk(self._folder, sqlite=False, asserted=self._asserted)
+        found = check_mount(self._directory, sqlite=False, asserted=self._asserted)
         if mounted := sorted(mounted_in(found.facts["folder"])):
             found.warnings.append(f"these entries are mount points and cannot be resources: {', '.join(mounted)}")
-        with self._trial() as (receiver, _):
+        with self._open_for_test_claim() as (receiver, _):
             assert isinstance(receiver, FileReceiver)
             xattr = receiver.keeping == "xattr"
         found.facts["records"] = "in extended attributes" if xattr else "in sidecar files (more fsync calls)"
         return found
 
-    def instead(self, resource: str) -> str | None:
-        path = self._folder / encode_component(resource)
+    def describe_data(self, resource: str) -> str | None:
+        path = self._directory / encode_component(resource)
         if path.is_dir():
             return f"a directory with {sum(each.is_file() for each in path.iterdir())} files"
         return f"{path.stat().st_size:,} bytes" if self._is_new and path.is_file() else None

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from ._store import Findings, Store
+from ._store import StoreAdapter, StoreReport
 
 
-class GatewayStore(Store):
+class GatewayStore(StoreAdapter):
     kind = "gateway"
 
-    def inspect(self) -> Findings:
+    def inspect(self) -> StoreReport:
         """Return an empty report, because the gateway checks its store's settings itself."""
-        return Findings(self.url.where, {})
+        return StoreReport(self.url.where, {})

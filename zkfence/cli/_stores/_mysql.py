@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from .._options import Asserted
-from ._store import Findings, Store
+from ._store import StoreAdapter, StoreReport
 
 Url = Annotated[
     str,
@@ -30,7 +30,7 @@ def migration(routines: Routines = False) -> None:
     typer.echo(MySQLReceiver.migration(routines=routines), nl=False)
 
 
-class MySQLStore(Store):
+class MySQLStore(StoreAdapter):
     kind = "mysql"
     summary = "MySQLReceiver: a MariaDB or MySQL database."
     example = "mysql://db.example/shop"
@@ -40,10 +40,10 @@ class MySQLStore(Store):
     def __init__(self, url: Url, asserted: Asserted = False) -> None:
         super().__init__(url, durability="asserted" if asserted else None)
 
-    def inspect(self) -> Findings:
+    def inspect(self) -> StoreReport:
         """Check that the server's settings are durable and that the user can claim."""
         from zkfence_receivers import MySQLReceiver
 
         with self.open() as (receiver, where):
             assert isinstance(receiver, MySQLReceiver)
-            return Findings(where, {"version": receiver.check()})
+            return StoreReport(where, {"version": receiver.check()})

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from ._s3 import BucketStore, Endpoint
-from ._store import Findings
+from ._store import StoreReport
 
 Url = Annotated[
     str,
@@ -27,9 +27,9 @@ class ObjectsStore(BucketStore):
     def __init__(self, url: Url, endpoint: Endpoint = None) -> None:  # overridden for the help text of `Url`
         super().__init__(url, endpoint)
 
-    def inspect(self) -> Findings:
+    def inspect(self) -> StoreReport:
         """Check that the service enforces conditional writes, including concurrent ones. The check writes and deletes
         temporary objects."""
         with self.open() as (_, where):
             unread = f"lifecycle rules are not checked: no rule may delete or archive {self._prefix}/.zkfence/"
-            return Findings(where, {"bucket": self._bucket}, hints=[unread])
+            return StoreReport(where, {"bucket": self._bucket}, hints=[unread])

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from .._options import Asserted
-from ._store import AddressError, Findings, Opened, Store, address_errors
+from ._store import AddressError, OpenedStore, StoreAdapter, StoreReport, address_errors
 
 if TYPE_CHECKING:
     import psycopg
 
-_PATIENCE: Final = 10  # seconds
+_CONNECT_TIMEOUT: Final = 10  # seconds
 _NO_TABLES: Final = "schema {} has no zkfence tables: run the SQL from `zkfence receiver postgres migration`"
 
 Url = Annotated[
@@ -46,7 +46,7 @@ def migration(schema: Schema = None) -> None:
     typer.echo(PostgresReceiver.migration(schema=schema or "zkfence"), nl=False)
 
 
-class PostgresStore(Store):
+class PostgresStore(StoreAdapter):
     kind = "postgres"
     summary = "PostgresReceiver: a PostgreSQL database."
     example = "postgresql://db.example/reports"
@@ -56,17 +56,19 @@ class PostgresStore(Store):
     def __init__(self, url: Url, schema: Schema = None, asserted: Asserted = False) -> None:
         super().__init__(url, schema=schema, durability="asserted" if asserted else None)
 
-    def open(self, *, as_it_is: bool = False) -> AbstractContextManager[Opened]:
-        with self._connected() as connection:
+    def open(self, *, unchecked: bool = False) -> AbstractContextManager[OpenedStore]:
+        with self._connect() as connection:
             self.url.where = _where(connection)  # the host and database may come from PG* variables
-        return super().open(as_it_is=as_it_is)
+        return super().open(unchecked=unchecked)
 
-    def inspect(self) -> Findings:
+    def inspect(self) -> StoreReport:
         """Check that the server's settings are durable and that the role can claim."""
         from zkfence_receivers import PostgresReceiver
 
-        with self._connected() as connection:
-            found = Findings(_where(connection), {"version": connection.info.parameter_status("server_version") or "?"})
+        with self._connect() as connection:
+            found = StoreReport(
+                _where(connection), {"version": connection.info.parameter_status("server_version") or "?"}
+            )
             if not self._asserted and PostgresReceiver(connection).check() == "unverified":
                 found.unknown.append("some of the server's durability settings cannot be read")
             schema = self.url.options.get("schema", "zkfence")
@@ -76,7 +78,7 @@ class PostgresStore(Store):
             return found
 
     @contextmanager
-    def _connected(self) -> Iterator[psycopg.Connection]:
+    def _connect(self) -> Iterator[psycopg.Connection]:
         from zkfence_receivers import PostgresReceiver  # noqa: F401  # its ImportError names the missing extra
 
         import psycopg  # isort: skip
@@ -85,7 +87,7 @@ class PostgresStore(Store):
         with address_errors():
             check_conninfo(self.url.address)
         try:
-            with psycopg.connect(self.url.address, connect_timeout=_PATIENCE, autocommit=True) as connection:
+            with psycopg.connect(self.url.address, connect_timeout=_CONNECT_TIMEOUT, autocommit=True) as connection:
                 yield connection
         except psycopg.Error as error:
             raise AddressError(f"{type(error).__name__}: {str(error).strip()}") from error

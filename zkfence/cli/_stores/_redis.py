@@ -10,7 +10,7 @@ import typer
 
 from .._options import Json
 from .._output import Output
-from ._store import AddressError, Findings, Store
+from ._store import AddressError, StoreAdapter, StoreReport
 
 if TYPE_CHECKING:
     import redis
@@ -51,15 +51,15 @@ def deploy(
         raise typer.BadParameter("pass the server's URL, or --print")
     output = Output(as_json)
     servers = {}
-    with _connected(RedisStore(url)) as client:
+    with _connect(RedisStore(url)) as client:
         for name, done in _admin.deploy(client):
             servers[name] = done.value
-            output.tell(f"{name}: library {_library.NAME}, revision {_library.REVISION}: {done}")
-    output.put({"library": _library.NAME, "revision": _library.REVISION, "servers": servers})
-    output.tell("To call the functions from another language, see `zkfence docs redis-protocol`.")
+            output.echo(f"{name}: library {_library.NAME}, revision {_library.REVISION}: {done}")
+    output.print_json({"library": _library.NAME, "revision": _library.REVISION, "servers": servers})
+    output.echo("To call the functions from another language, see `zkfence docs redis-protocol`.")
 
 
-class RedisStore(Store):
+class RedisStore(StoreAdapter):
     kind = "redis"
     summary = "RedisReceiver: Redis or Valkey, including Sentinel and clusters."
     example = "redis://redis.example:6379"
@@ -69,14 +69,14 @@ class RedisStore(Store):
     def __init__(self, url: Url, prefix: Prefix = None) -> None:
         super().__init__(url, prefix=prefix)
 
-    def inspect(self) -> Findings:
+    def inspect(self) -> StoreReport:
         """Check that the server, or every cluster master, has durable settings and that the user can claim."""
         from zkfence_receivers._redis import _admin
 
-        found = Findings(self.url.where, {})
-        with _connected(self) as client:
+        found = StoreReport(self.url.where, {})
+        with _connect(self) as client:
             for name, survey in _admin.survey(client):
-                found.facts[name] = _described(survey)
+                found.facts[name] = _format_survey(survey)
                 if not self._asserted:
                     found.problems.extend(f"{name}: {text}" for text in survey.findings.problems)
                     found.unknown.extend(f"{name}: cannot read {text}" for text in survey.findings.unknown)
@@ -87,7 +87,7 @@ class RedisStore(Store):
         return found
 
 
-def _described(survey: Survey) -> str:
+def _format_survey(survey: Survey) -> str:
     info = survey.info
     version = f"Valkey {info['valkey_version']}" if "valkey_version" in info else info.get("redis_version", "?")
     library = {None: "unavailable (scripts are used)", 0: "loaded on first use"}.get(
@@ -97,13 +97,13 @@ def _described(survey: Survey) -> str:
 
 
 @contextmanager
-def _connected(store: RedisStore) -> Iterator[redis.Redis | RedisCluster]:
+def _connect(store: RedisStore) -> Iterator[redis.Redis | RedisCluster]:
     from zkfence_receivers import RedisReceiver  # first, because its ImportError names the missing extra
     from zkfence_receivers._redis._errors import explain
 
     from redis.exceptions import RedisClusterException, RedisError  # isort: skip
 
-    with store.open(as_it_is=True) as (receiver, where):
+    with store.open(unchecked=True) as (receiver, where):
         assert isinstance(receiver, RedisReceiver)
         try:
             yield receiver._client

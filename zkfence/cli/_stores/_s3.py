@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from ._store import Findings, Store
+from ._store import StoreAdapter, StoreReport
 
 Url = Annotated[
     str,
@@ -22,7 +22,7 @@ Endpoint = Annotated[
 ]
 
 
-class BucketStore(Store):
+class BucketStore(StoreAdapter):
     adopts = "the object prefix/RESOURCE, which is copied"
 
     def __init__(self, url: Url, endpoint: Endpoint = None) -> None:
@@ -38,14 +38,16 @@ class S3Store(BucketStore):
     summary = "S3Receiver: a bucket in Amazon S3 or a compatible service."
     example = "s3://my-bucket/reports"
 
-    def inspect(self) -> Findings:
+    def inspect(self) -> StoreReport:
         """Check that the service enforces conditional writes, including concurrent ones, and that no lifecycle rule
         deletes marks. The check writes and deletes temporary objects."""
         from zkfence_receivers import S3Receiver, UnverifiedStore
 
-        with warnings.catch_warnings(record=True) as told:
+        with warnings.catch_warnings(record=True) as warned:
             warnings.simplefilter("always", UnverifiedStore)
             with self.open() as (receiver, where):
                 assert isinstance(receiver, S3Receiver)
                 facts = {"endpoint": receiver._client.meta.endpoint_url, "bucket": self._bucket}
-        return Findings(where, facts, unknown=[str(each.message) for each in told if each.category is UnverifiedStore])
+        return StoreReport(
+            where, facts, unknown=[str(each.message) for each in warned if each.category is UnverifiedStore]
+        )

@@ -9,10 +9,10 @@ from typing import Annotated, Final
 
 import typer
 
-from ._store import AddressError, Findings, Opened, Store, absent, on_disk, trial_in
+from ._store import AddressError, OpenedStore, StoreAdapter, StoreReport, check_mount, not_found, scratch_dir
 
-_SOUND: Final = ((3, 44, 6), (3, 50, 7), (3, 51, 3))  # first release of each branch without the WAL-reset bug
-_UNSOUND: Final = (
+_WAL_FIXES: Final = ((3, 44, 6), (3, 50, 7), (3, 51, 3))  # first release of each branch without the WAL-reset bug
+_WAL_BUG_HINT: Final = (
     "SQLite {} can damage a database in rare cases when several connections write to it: "
     "https://sqlite.org/wal.html#walresetbug. Use 3.51.3 or later (or 3.50.7, 3.44.6), unless your distribution has "
     "backported the fix"
@@ -28,7 +28,7 @@ def migration() -> None:
     typer.echo(SqliteReceiver.migration(), nl=False)
 
 
-class SqliteStore(Store):
+class SqliteStore(StoreAdapter):
     kind = "sqlite"
     summary = "SqliteReceiver: a database file."
     example = "/srv/reports.db"
@@ -38,39 +38,39 @@ class SqliteStore(Store):
         super().__init__(file)
         self._file = Path(self.url.address)
 
-    def open(self, *, as_it_is: bool = False) -> AbstractContextManager[Opened]:
+    def open(self, *, unchecked: bool = False) -> AbstractContextManager[OpenedStore]:
         if not self._file.exists():
-            raise absent(self._file)
+            raise not_found(self._file)
         if not self._file.is_file():
             raise AddressError(f"{self._file} is not a file")
-        return super().open(as_it_is=as_it_is)
+        return super().open(unchecked=unchecked)
 
     @contextmanager
-    def _trial(self) -> Iterator[Opened]:
+    def _open_for_test_claim(self) -> Iterator[OpenedStore]:
         from zkfence_receivers import SqliteReceiver
         from zkfence_receivers._sqlite._database import Database
 
         if self._is_new():
             Database(self._file, 0).check_place()
             with (
-                trial_in(self._file.parent) as folder,
-                SqliteReceiver(folder / "trial.db", **self.url.options) as trial,
+                scratch_dir(self._file.parent) as directory,
+                SqliteReceiver(directory / "trial.db", **self.url.options) as trial,
             ):
-                yield Opened(trial, self.url.where)
+                yield OpenedStore(trial, self.url.where)
         else:
             with self.open() as opened:
                 yield opened
 
-    def inspect(self) -> Findings:
+    def inspect(self) -> StoreReport:
         """Check that a database supports durable claims. A database without zkfence's tables is left unchanged."""
         import sqlite3
 
-        found = on_disk(self._file, sqlite=True, asserted=self._asserted)
+        found = check_mount(self._file, sqlite=True, asserted=self._asserted)
         found.facts["SQLite"] = sqlite3.sqlite_version
         if self._file.is_file() and self._file.stat().st_nlink > 1:
             found.warnings.append("it has several hard links. Writers that use different names lose each other's data")
-        if not _is_sound(sqlite3.sqlite_version_info):
-            found.hints.append(_UNSOUND.format(sqlite3.sqlite_version))
+        if not _has_wal_fix(sqlite3.sqlite_version_info):
+            found.hints.append(_WAL_BUG_HINT.format(sqlite3.sqlite_version))
         return found
 
     def _is_new(self) -> bool:
@@ -85,5 +85,5 @@ class SqliteStore(Store):
             return False
 
 
-def _is_sound(version: tuple[int, ...]) -> bool:
-    return version >= _SOUND[-1] or any(version[:2] == first[:2] and version >= first for first in _SOUND)
+def _has_wal_fix(version: tuple[int, ...]) -> bool:
+    return version >= _WAL_FIXES[-1] or any(version[:2] == first[:2] and version >= first for first in _WAL_FIXES)

@@ -30,7 +30,7 @@ def address_errors() -> Iterator[None]:
         raise AddressError(str(error)) from None
 
 
-class Opened(NamedTuple):
+class OpenedStore(NamedTuple):
     """An open receiver. ``where`` describes the store for display, without passwords."""
 
     receiver: Receiver
@@ -38,7 +38,7 @@ class Opened(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Findings:
+class StoreReport:
     """The result of `StoreAdapter.check`. ``problems`` make the store unsafe, ``unknown`` lists what could not be
     verified, ``warnings`` are data loss risks that depend on the clients, and ``hints`` are recommendations.
     """
@@ -51,7 +51,7 @@ class Findings:
     warnings: list[str] = field(default_factory=list)
 
 
-class Store(ABC):
+class StoreAdapter(ABC):
     """A store given on the command line. A subclass's constructor parameters become those of its commands: the address
     first, then options with defaults.
 
@@ -71,41 +71,41 @@ class Store(ABC):
             self.url = StoreUrl(address, self.kind, **flags)
         self._asserted = self.url.options.get("durability") == "asserted"
 
-    def open(self, *, as_it_is: bool = False) -> AbstractContextManager[Opened]:
+    def open(self, *, unchecked: bool = False) -> AbstractContextManager[OpenedStore]:
         """Open the store. Raises `AddressError`, `ImportError` if an extra is missing, and the receiver's errors.
 
         ``unchecked`` is for repairs: no store is created, and none is rejected for its settings.
         """
-        return self._open(as_it_is)
+        return self._open(unchecked)
 
     @contextmanager
-    def _open(self, as_it_is: bool) -> Iterator[Opened]:
+    def _open(self, unchecked: bool) -> Iterator[OpenedStore]:
         with address_errors():
-            receiver = open_url(self.url, verify=not as_it_is)
+            receiver = open_url(self.url, verify=not unchecked)
         with receiver:
-            if not as_it_is and hasattr(receiver, "check"):
+            if not unchecked and hasattr(receiver, "check"):
                 receiver.check()
-            yield Opened(receiver, self.url.where)
+            yield OpenedStore(receiver, self.url.where)
 
-    def open_to_read(self) -> AbstractContextManager[Opened]:
-        for_reading(self.url)
-        return self.open(as_it_is=True)
+    def open_read_only(self) -> AbstractContextManager[OpenedStore]:
+        make_read_only(self.url)
+        return self.open(unchecked=True)
 
-    def make(self) -> None:  # noqa: B027  # most stores need no initialization
+    def initialize(self) -> None:  # noqa: B027  # most stores need no initialization
         """Initialize a new store, if its receiver would do so when first opened."""
 
-    def preview(self) -> AbstractContextManager[Opened]:
+    def preview(self) -> AbstractContextManager[OpenedStore]:
         """Open the store as it would be after `initialize`, without initializing it."""
-        return self.open(as_it_is=True)
+        return self.open(unchecked=True)
 
-    def check(self) -> Findings:
+    def check(self) -> StoreReport:
         """Inspect the settings, then try a claim. Raises the same errors as `open`."""
         found = self.inspect()
         if self._asserted:
             found.unknown.append("the durability settings were not checked, because durability is asserted")
         if not found.problems:
             try:
-                with self._trial() as (receiver, _):
+                with self._open_for_test_claim() as (receiver, _):
                     check_health(receiver)
                     if self.protects:
                         _add_protected_tables(receiver, found)
@@ -114,19 +114,19 @@ class Store(ABC):
         return found
 
     @abstractmethod
-    def inspect(self) -> Findings:
+    def inspect(self) -> StoreReport:
         """Report on the store's settings. The docstring is the help of its ``check`` command."""
 
-    def _trial(self) -> AbstractContextManager[Opened]:
+    def _open_for_test_claim(self) -> AbstractContextManager[OpenedStore]:
         """Open the receiver for the test claim."""
-        return self.open(as_it_is=True)
+        return self.open(unchecked=True)
 
-    def instead(self, resource: str) -> str | None:
+    def describe_data(self, resource: str) -> str | None:
         """Describe the resource's data if the receiver cannot report its size, or return ``None``."""
         return None
 
 
-def _add_protected_tables(receiver: Any, found: Findings) -> None:
+def _add_protected_tables(receiver: Any, found: StoreReport) -> None:
     try:
         tables = receiver._protected_tables()
     except ReceiverError as error:
@@ -138,14 +138,14 @@ def _add_protected_tables(receiver: Any, found: Findings) -> None:
             found.problems.append(f"protected table {each.table}: {each.problem}")
 
 
-def for_reading(url: StoreUrl) -> StoreUrl:
+def make_read_only(url: StoreUrl) -> StoreUrl:
     """Make ``url`` read-only if opening it would otherwise create something."""
     if url.kind in ("file", "sqlite"):
         url.options["read_only"] = True
     return url
 
 
-def absent(path: Path) -> AddressError:
+def not_found(path: Path) -> AddressError:
     """Return the error for a store that does not exist."""
     parent = path.absolute().parent
     if not parent.is_dir():
@@ -154,20 +154,20 @@ def absent(path: Path) -> AddressError:
 
 
 @contextmanager
-def trial_in(folder: Path) -> Iterator[Path]:
+def scratch_dir(directory: Path) -> Iterator[Path]:
     """Yield a temporary subdirectory for testing the file system. Raises `AddressError` if it cannot be created."""
     try:
-        trial = TemporaryDirectory(prefix=".zkfence-check-", dir=folder)
+        trial = TemporaryDirectory(prefix=".zkfence-check-", dir=directory)
     except OSError as error:
-        raise AddressError(f"{folder} is not writable by this user: {error}") from error
+        raise AddressError(f"{directory} is not writable by this user: {error}") from error
     with trial as path:
         yield Path(path)
 
 
-def on_disk(path: Path, *, sqlite: bool, asserted: bool) -> Findings:
+def check_mount(path: Path, *, sqlite: bool, asserted: bool) -> StoreReport:
     """Check the file system that contains ``path``."""
     real = str(path.resolve())
-    found = Findings(str(path), {"file" if sqlite else "folder": real})
+    found = StoreReport(str(path), {"file" if sqlite else "folder": real})
     if kind := mount_of(real).kind:
         found.facts["file system"] = kind
     if not asserted and (hazard := hazard_at(real, sqlite=sqlite)):

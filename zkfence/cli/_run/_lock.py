@@ -21,12 +21,12 @@ from ..._connect import open_client
 
 _SLOT: Final = "{slot}"
 _HOLDERS: Final = "ZKFENCE_RUN_HOLDERS"  # the holders of all enclosing runs, for deadlock detection
-_USUAL: Final = 0.45  # fraction of the session timeout that a healthy session always has left
-_LOOK: Final = 0.05  # seconds
+_HEALTHY_LEASE: Final = 0.45  # fraction of the session timeout that a healthy session always has left
+_POLL_INTERVAL: Final = 0.05  # seconds
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
+class LockOptions:
     """The options of ``zkfence run``. ``headers`` is the file that contains the stamp while the lock is held."""
 
     lock: str
@@ -48,44 +48,44 @@ class Wish:
             StoreUrl(self.store)
 
 
-class Hold:
+class AcquiredLock:
     """A held lock, with its ZooKeeper connection.
 
     ``session_timeout`` is the negotiated timeout in seconds. ``environment`` has the variables for the command.
     """
 
-    def __init__(self, wish: Wish) -> None:
+    def __init__(self, options: LockOptions) -> None:
         """Connect, acquire the lock and claim the resource. Errors of these steps propagate."""
-        with ExitStack() as ends:
-            self._client = ends.enter_context(open_client(wish.config))
-            self.session_timeout = self._client.negotiated_timeout or wish.config.session_timeout
-            options: dict[str, Any] = {"info": wish.info, "acl": wish.config.acl, "temporary": wish.temporary}
+        with ExitStack() as stack:
+            self._client = stack.enter_context(open_client(options.config))
+            self.session_timeout = self._client.negotiated_timeout or options.config.session_timeout
+            kwargs: dict[str, Any] = {"info": options.info, "acl": options.config.acl, "temporary": options.temporary}
             lock = (
-                FencedLock(self._client, wish.lock, **options)
-                if wish.permits is None
-                else FencedSemaphore(self._client, wish.lock, permits=wish.permits, **options)
+                FencedLock(self._client, options.lock, **kwargs)
+                if options.permits is None
+                else FencedSemaphore(self._client, options.lock, permits=options.permits, **kwargs)
             )
-            self.grant = ends.enter_context(lock.acquire(timeout=wish.timeout))
+            self.grant = stack.enter_context(lock.acquire(timeout=options.timeout))
             self.acquired_at = time.monotonic()
             slot = "" if self.grant.slot is None else str(self.grant.slot)
-            resource = (wish.resource or wish.lock).replace(_SLOT, slot or _SLOT)
-            headers = {} if wish.store is None else self._claim(StoreUrl(wish.store), resource)
+            resource = (options.resource or options.lock).replace(_SLOT, slot or _SLOT)
+            headers = {} if options.store is None else self._claim(StoreUrl(options.store), resource)
             # Omit the op number, because the command may send several requests.
             stamp = replace(self.grant.stamp(resource), op=None)
             self.environment = {
                 "ZKFENCE_TOKEN": str(stamp.token),
                 "ZKFENCE_LOCK": stamp.lock,
                 "ZKFENCE_HOLDER": stamp.holder,
-                "ZKFENCE_SENDER": _sender(stamp),
+                "ZKFENCE_SENDER": _redis_sender(stamp),
                 "ZKFENCE_STAMP": stamp.to_json(),
                 "ZKFENCE_SLOT": slot,
                 "ZKFENCE_RESOURCE": resource,
-                "ZKFENCE_RUN_STORE": absolute(wish.store) if wish.store else "",
-                _HOLDERS: urlencode([*parse_qsl(os.environ.get(_HOLDERS, "")), (wish.lock, stamp.holder)]),
-                "ZKFENCE_HEADERS": ends.enter_context(_written(wish.headers, stamp, headers)),
+                "ZKFENCE_RUN_STORE": absolute(options.store) if options.store else "",
+                _HOLDERS: urlencode([*parse_qsl(os.environ.get(_HOLDERS, "")), (options.lock, stamp.holder)]),
+                "ZKFENCE_HEADERS": stack.enter_context(_headers_file(options.headers, stamp, headers)),
             }
             self._await_heartbeat()
-            self._ends = ends.pop_all()
+            self._stack = stack.pop_all()
 
     def _claim(self, store: StoreUrl, resource: str) -> dict[str, str]:
         """Claim the resource, and return the additional HTTP headers for the command."""
@@ -103,25 +103,25 @@ class Hold:
         """Wait for heartbeats to extend the lease, which is short after a slow connect. A command that started
         earlier could be terminated needlessly.
         """
-        latest = time.monotonic() + self.session_timeout * _USUAL
-        while 0 < self.grant.remaining() < self.session_timeout * _USUAL and time.monotonic() < latest:
-            time.sleep(_LOOK)
+        latest = time.monotonic() + self.session_timeout * _HEALTHY_LEASE
+        while 0 < self.grant.remaining() < self.session_timeout * _HEALTHY_LEASE and time.monotonic() < latest:
+            time.sleep(_POLL_INTERVAL)
 
-    def close(self, *, answered: bool) -> None:
+    def close(self, *, reachable: bool) -> None:
         """Release the lock. Unless ZooKeeper is ``reachable``, stop the client first, because a release would block."""
-        if not answered:
+        if not reachable:
             self._client.stop()
-        self._ends.close()
+        self._stack.close()
 
 
-def _sender(stamp: Stamp) -> str:
+def _redis_sender(stamp: Stamp) -> str:
     """Format the stamp as the sender argument of the Redis functions (``zkfence docs redis-protocol``)."""
     lengths = f"{len(stamp.lock.encode())} {len(stamp.holder.encode())}"
     return f"{stamp.token} {lengths} {stamp.lock} {stamp.holder}"
 
 
 @contextmanager
-def _written(path: Path, stamp: Stamp, more: dict[str, str]) -> Iterator[str]:
+def _headers_file(path: Path, stamp: Stamp, more: dict[str, str]) -> Iterator[str]:
     """Write the stamp's headers to a private file for ``curl -H @FILE``, and delete the file on exit."""
     try:
         with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:

@@ -21,9 +21,9 @@ from zkfence._connect import open_client
 from zkfence.testing import LocalEnsemble, LocalRedis
 from zkfence_receivers.testing._process import Workspace
 
-from ._events import Clock, Reporter, Setting
+from ._events import Clock, Reporter, Setup
 from ._interruption import DemoFailed, Interruption
-from ._store import Assignment, RedisStore, Store, StoreAddress, StoreKind, open_store
+from ._store import DemoRedisStore, DemoStore, StoreAddress, StoreKind, WorkerConfig, open_store
 from ._worker import Worker
 
 LOCK: Final = "reports"
@@ -41,11 +41,11 @@ class DemoOptions:
     zk: str | None
     redis: str | None
     session_timeout: float
-    folder: Path | None
+    directory: Path | None
 
 
 @dataclass(frozen=True, slots=True)
-class Stage:
+class DemoEnvironment:
     """The servers and settings that all acts share. ``zk`` is a client for observing the workers."""
 
     zk: KazooClient
@@ -53,7 +53,7 @@ class Stage:
     use_environment: bool
     namespace: str
     session_timeout: float
-    store: Store
+    store: DemoStore
     address: StoreAddress
     workspace: Workspace
     clock: Clock
@@ -61,16 +61,16 @@ class Stage:
 
     def start_worker(self, name: str, resource: str) -> Worker:
         """Start a worker process, to be used as a context manager. Its first response signals that it is ready."""
-        assignment = Assignment(
+        config = WorkerConfig(
             name, self.hosts, self.use_environment, self.session_timeout, self.namespace, LOCK, resource, self.address
         )
-        return Worker(assignment, self.workspace, self.interruption)
+        return Worker(config, self.workspace, self.interruption)
 
 
 @contextmanager
-def build_stage(
+def open_environment(
     options: DemoOptions, resources: Sequence[str], interruption: Interruption, reporter: Reporter, clock: Clock
-) -> Iterator[Stage]:
+) -> Iterator[DemoEnvironment]:
     """Start the servers that are needed. On exit, stop them and delete the demo's data from existing servers.
 
     Raises `LocalServerError`, `NotConnected`, ImportError, or a receiver's error if the store is unsuitable.
@@ -89,13 +89,13 @@ def build_stage(
                 address = _store_address(options, workspace, stack)
                 interruption.check()
                 store = stack.enter_context(open_store(address))
-                if isinstance(store, RedisStore):
+                if isinstance(store, DemoRedisStore):
                     with interruption.waiting("a response from Redis", _CONNECT_TIMEOUT):
                         store.check()
                     if options.redis is not None:
-                        stack.callback(_clean, reporter, f"{address.prefix}:*", lambda: store.forget(resources))
-            reporter.opening(_setting(options, hosts, address))
-            yield Stage(
+                        stack.callback(_clean, reporter, f"{address.prefix}:*", lambda: store.delete_all(resources))
+            reporter.show_setup(_describe_setup(options, hosts, address))
+            yield DemoEnvironment(
                 zk, hosts, existing, namespace, options.session_timeout, store, address, workspace, clock, interruption
             )
         finally:
@@ -114,7 +114,7 @@ def _store_address(options: DemoOptions, workspace: Workspace, stack: ExitStack)
     if options.store is StoreKind.REDIS:
         url = options.redis or stack.enter_context(LocalRedis()).url
         return StoreAddress(StoreKind.REDIS, url, f"zkfence-demo-{secrets.token_hex(4)}")
-    return StoreAddress(StoreKind.FILE, str(options.folder or workspace.path / "reports"))
+    return StoreAddress(StoreKind.FILE, str(options.directory or workspace.path / "reports"))
 
 
 def _clean(reporter: Reporter, what: str, clean: Callable[[], None]) -> None:
@@ -122,10 +122,10 @@ def _clean(reporter: Reporter, what: str, clean: Callable[[], None]) -> None:
     try:
         clean()
     except Exception as error:
-        reporter.trouble(f"{what} could not be removed ({type(error).__name__}: {error}); manual cleanup is required")
+        reporter.error(f"{what} could not be removed ({type(error).__name__}: {error}); manual cleanup is required")
 
 
-def _setting(options: DemoOptions, hosts: str, address: StoreAddress) -> Setting:
+def _describe_setup(options: DemoOptions, hosts: str, address: StoreAddress) -> Setup:
     ours = ", started for this demo"
     if address.kind is StoreKind.FILE:
         store = f"files in {address.place}"
@@ -133,7 +133,7 @@ def _setting(options: DemoOptions, hosts: str, address: StoreAddress) -> Setting
         server = urlsplit(address.place)
         place = f"{server.hostname}:{server.port or 6379}" if server.hostname else server.path
         store = f"Redis at {place}{'' if options.redis else ours}"
-    return Setting(f"{hosts}{'' if options.zk else ours}", store, address.kind, options.session_timeout)
+    return Setup(f"{hosts}{'' if options.zk else ours}", store, address.kind, options.session_timeout)
 
 
 def _remove_namespace(zk: KazooClient, path: str) -> None:
@@ -145,16 +145,16 @@ def _remove_namespace(zk: KazooClient, path: str) -> None:
 
 
 def _remove(zk: KazooClient, path: str, deadline: float) -> None:
-    def answer(result: IAsyncResult) -> object:
+    def wait(result: IAsyncResult) -> object:
         return result.get(timeout=max(0.0, deadline - time.monotonic()))
 
     while True:
         try:
-            children = answer(zk.get_children_async(path))
+            children = wait(zk.get_children_async(path))
             assert isinstance(children, list)
             for child in children:
                 _remove(zk, f"{path}/{child}", deadline)
-            answer(zk.delete_async(path))
+            wait(zk.delete_async(path))
         except NoNodeError:
             return
         except NotEmptyError:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from .._client._hosts import host_and_port
-from ._output import refuse
+from ._output import fail
 
 
 def serve_metrics(host: str, port: int) -> str:
@@ -15,10 +15,10 @@ def serve_metrics(host: str, port: int) -> str:
 
         from zkfence import telemetry
     except ImportError:
-        refuse("--metrics needs OpenTelemetry: pip install 'zkfence[metrics]'")
+        fail("--metrics needs OpenTelemetry: pip install 'zkfence[metrics]'")
     telemetry.start(meter_provider=MeterProvider([PrometheusMetricReader(scope_info_enabled=False)]))
     try:
         server, _ = start_http_server(port, host)
     except OSError as error:
-        refuse(f"--metrics: {error}")
+        fail(f"--metrics: {error}")
     return f"http://{host_and_port(host, server.server_port)}/metrics"

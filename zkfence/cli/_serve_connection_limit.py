@@ -19,21 +19,21 @@ from zkfence_receivers._http._wire import HEALTH
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
 
-_FILES: Final = 4096  # the open file limit to request, if the hard limit allows it
+_MIN_FILE_LIMIT: Final = 4096  # the open file limit to request, if the hard limit allows it
 
 
-def files_allowed() -> int:
+def raise_file_limit() -> int:
     """Raise the soft limit on open files if it is low, and return the usable number."""
-    now, most = getrlimit(RLIMIT_NOFILE)
-    enough = _FILES if most == RLIM_INFINITY else min(most, _FILES)
-    if now == RLIM_INFINITY:
-        return enough
-    if now < enough:
-        setrlimit(RLIMIT_NOFILE, (enough, most))
-    return max(now, enough)
+    soft, hard = getrlimit(RLIMIT_NOFILE)
+    wanted = _MIN_FILE_LIMIT if hard == RLIM_INFINITY else min(hard, _MIN_FILE_LIMIT)
+    if soft == RLIM_INFINITY:
+        return wanted
+    if soft < wanted:
+        setrlimit(RLIMIT_NOFILE, (wanted, hard))
+    return max(soft, wanted)
 
 
-class Crowd:
+class ConnectionLimiter:
     """Limits client connections to half of the ``files`` that the process may open, leaving the rest for the store.
 
     At the limit, a new connection evicts the least recently active one. If all connections have requests in progress,
@@ -43,53 +43,53 @@ class Crowd:
     """
 
     def __init__(self, files: int) -> None:
-        self.at_once = files // 8
+        self.backlog = files // 8
         self._files = files
-        self._most = files // 2
-        self._told = False
+        self._max_connections = files // 2
+        self._warned = False
         self._connections: dict[Any, None] = {}  # uvicorn's protocol objects, least recently active first
 
-    def watched(self, protocol: Any) -> type[asyncio.Protocol]:
+    def wrap_protocol(self, protocol: Any) -> type[asyncio.Protocol]:
         """Return a subclass of uvicorn's HTTP ``protocol`` that tracks its connection."""
-        crowd = self
+        limiter = self
 
-        class Watched(protocol):  # type: ignore[misc]  # the base class depends on the installed HTTP parser
+        class TrackedProtocol(protocol):  # type: ignore[misc]  # the base class depends on the installed HTTP parser
             def connection_made(self, transport: asyncio.Transport) -> None:
                 super().connection_made(transport)
-                crowd._make_room()
-                crowd._connections[self] = None
+                limiter._evict_if_full()
+                limiter._connections[self] = None
 
             def data_received(self, data: bytes) -> None:
-                if self in crowd._connections:
-                    del crowd._connections[self]
-                    crowd._connections[self] = None
+                if self in limiter._connections:
+                    del limiter._connections[self]
+                    limiter._connections[self] = None
                 super().data_received(data)
 
             def connection_lost(self, error: Exception | None) -> None:
-                crowd._connections.pop(self, None)
+                limiter._connections.pop(self, None)
                 super().connection_lost(error)
 
-        return Watched
+        return TrackedProtocol
 
-    def served(self, application: ASGIApp) -> ASGIApp:
+    def wrap_application(self, application: ASGIApp) -> ASGIApp:
         """Wrap ``application`` so that requests over the limit are rejected."""
 
         async def serve(scope: Scope, receive: Receive, send: Send) -> None:
-            if len(self._connections) > self._most and scope["path"] != HEALTH:
-                busy = StoreBusy("", f"the gateway is at its limit of {self._most} concurrent requests")
+            if len(self._connections) > self._max_connections and scope["path"] != HEALTH:
+                busy = StoreBusy("", f"the gateway is at its limit of {self._max_connections} concurrent requests")
                 await refusal(busy, Connection="close")(scope, receive, send)
             else:
                 await application(scope, receive, send)
 
         return serve
 
-    def _make_room(self) -> None:
-        if len(self._connections) < self._most:
+    def _evict_if_full(self) -> None:
+        if len(self._connections) < self._max_connections:
             return
-        if not self._told:
-            self._told = True
+        if not self._warned:
+            self._warned = True
             typer.echo(
-                f"{self._most} clients are connected, the maximum for a limit of {self._files} open files "
+                f"{self._max_connections} clients are connected, the maximum for a limit of {self._files} open files "
                 "(ulimit -n). New connections now replace idle ones. This message is logged only once",
                 err=True,
             )

@@ -14,15 +14,15 @@ from enum import IntEnum
 from typing import Final
 
 from ..._logging import flush_log, get_logger
-from ._processes import adopt_orphans, descendants, disconnect, inherited_pipes, reap, signal_each
+from ._processes import adopt_orphans, close_pipes, descendants, inherited_pipes, reap, signal_each
 from ._signals import HANDLED, SUSPENDING, Shutdown
 
-FAILED: Final = 125
+EXIT_FAILED: Final = 125
 _RESUME_DELAY: Final = 0.1  # seconds; a command that stops again immediately must not cause a busy loop
 _OUTPUT_TIMEOUT: Final = 1.0  # seconds
 
 
-class Turn(IntEnum):
+class RunState(IntEnum):
     """The progress of the current supervisor."""
 
     WAITING = 0
@@ -30,7 +30,7 @@ class Turn(IntEnum):
     MISCONFIGURED = 2  # a restart would fail in the same way
 
 
-class Front:
+class Launcher:
     """The launcher process. It blocks signals and receives them with ``sigwait``; supervisors inherit the mask."""
 
     def __init__(self) -> None:
@@ -41,59 +41,59 @@ class Front:
             if stream is None:  # closed: reserve the descriptor, or stray output could go to a socket
                 os.open(os.devnull, os.O_RDWR)
         self.pid = os.getpid()
-        self._command_runs = mmap.mmap(-1, 1)  # shared with the supervisor
-        self._turn = mmap.mmap(-1, 1)
-        self._others = descendants()  # inherited through exec, as in `sidecar & exec zkfence run …`
+        self._command_running = mmap.mmap(-1, 1)  # shared with the supervisor
+        self._state = mmap.mmap(-1, 1)
+        self._inherited = descendants()  # children from before an exec, as in `sidecar & exec zkfence run …`
         adopt_orphans()
 
     @property
-    def turn(self) -> Turn:
-        return Turn(self._turn[0])
+    def state(self) -> RunState:
+        return RunState(self._state[0])
 
-    @turn.setter
-    def turn(self, turn: Turn) -> None:
-        self._turn[0] = turn
+    @state.setter
+    def state(self, state: RunState) -> None:
+        self._state[0] = state
 
-    def attend(self, keep: Callable[[int], int], *, restart: bool) -> int:
+    def run_supervisor(self, supervise: Callable[[int], int], *, restart: bool) -> int:
         """Run ``supervise`` in a forked supervisor process, and return its exit status.
 
         ``supervise`` receives the read end of a pipe that reaches EOF when this process exits.
         """
         self.shutdown = Shutdown()
-        self._command_runs[0] = False
-        self.turn = Turn.WAITING
-        alive, lifeline = os.pipe()
-        keeper = os.fork()
-        if keeper == 0:
-            os.close(lifeline)
-            _leave_with(lambda: keep(alive))
-        os.close(alive)
+        self._command_running[0] = False
+        self.state = RunState.WAITING
+        read_end, write_end = os.pipe()
+        supervisor = os.fork()
+        if supervisor == 0:
+            os.close(write_end)
+            _run_and_exit(lambda: supervise(read_end))
+        os.close(read_end)
         if not restart:  # a restarted command needs the pipes
-            disconnect(self.pipes)
+            close_pipes(self.pipes)
         try:
-            return self._pass_signals_on(keeper)
+            return self._forward_signals(supervisor)
         finally:
-            os.close(lifeline)
+            os.close(write_end)
 
     def report(self, *, running: bool) -> None:
         """Notify the launcher that the command has started, stopped or resumed. Called in the supervisor."""
-        self._command_runs[0] = running
+        self._command_running[0] = running
         signal_each([self.pid], signal.SIGCHLD)
 
-    def _pass_signals_on(self, keeper: int) -> int:
+    def _forward_signals(self, supervisor: int) -> int:
         job_control: int = signal.SIGCONT  # the most recent job control signal
         while True:
             signum = signal.sigwait(HANDLED)
             if signum == signal.SIGCHLD:
                 for pid, status in reap():
-                    if pid == keeper and not os.WIFSTOPPED(status):
-                        return self._end_after(keeper, status)
+                    if pid == supervisor and not os.WIFSTOPPED(status):
+                        return self._clean_up_after(supervisor, status)
             else:
-                self.shutdown.note(signum)
-                os.kill(keeper, signum)
+                self.shutdown.record(signum)
+                os.kill(supervisor, signum)
             if signum in SUSPENDING or signum == signal.SIGCONT:
                 job_control = signum
-            if job_control in SUSPENDING and not self._command_runs[0]:  # the command may catch the signal
+            if job_control in SUSPENDING and not self._command_running[0]:  # the command may catch the signal
                 self._suspend(job_control)
                 job_control = signal.SIGCONT
 
@@ -107,17 +107,17 @@ class Front:
             time.sleep(_RESUME_DELAY)
             os.kill(self.pid, signal.SIGCONT)
 
-    def _end_after(self, keeper: int, status: int) -> int:
-        while left := descendants(but=self._others):  # kill survivors, because the lock may pass on at any time
+    def _clean_up_after(self, supervisor: int, status: int) -> int:
+        while left := descendants(exclude=self._inherited):  # kill survivors: the lock may be released any moment
             signal_each(left, signal.SIGKILL)
             list(reap())
         if os.WIFEXITED(status):
             return os.WEXITSTATUS(status)
-        tell(f"the process that held the lock (PID {keeper}) was killed, so the command was killed too")
-        return FAILED
+        print_error(f"the process that held the lock (PID {supervisor}) was killed, so the command was killed too")
+        return EXIT_FAILED
 
 
-def tell(what: str) -> None:
+def print_error(message: str) -> None:
     """Print a launcher message, or drop it if stderr stays full.
 
     The launcher must keep handling signals, and cannot use the logging thread because it forks.
@@ -126,16 +126,16 @@ def tell(what: str) -> None:
         if not select.select([], [sys.stderr], [], _OUTPUT_TIMEOUT)[1]:
             return
     with contextlib.suppress(OSError, AttributeError):  # stderr is closed, or is a broken pipe
-        sys.stderr.write(f"zkfence: {what}\n")
+        sys.stderr.write(f"zkfence: {message}\n")
 
 
-def _leave_with(status: Callable[[], int]) -> None:
+def _run_and_exit(main: Callable[[], int]) -> None:
     """Call ``main`` in a forked child and exit with its result, without running the parent's exit handlers."""
-    left = FAILED
+    status = EXIT_FAILED
     try:
-        left = status()
+        status = main()
     except BaseException:
         get_logger().exception("the process that holds the lock failed")
     finally:
         flush_log(_OUTPUT_TIMEOUT)
-        os._exit(left)
+        os._exit(status)

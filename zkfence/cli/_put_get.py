@@ -21,12 +21,12 @@ from zkfence_receivers._urls._parse import StoreUrl, kind_of
 from zkfence_receivers.words import Stamps
 
 from ._options import WrapperCommand
-from ._output import refuse
-from ._stores._store import for_reading
+from ._output import fail
+from ._stores._store import make_read_only
 
-_CHUNK: Final = 2**20
+_CHUNK_SIZE: Final = 2**20
 _RUN_STORE: Final = "ZKFENCE_RUN_STORE"
-_NO_DATA: Final = 3
+_EXIT_NO_DATA: Final = 3
 
 Parser = WrapperCommand  # `_app` uses this attribute as the command class
 
@@ -54,7 +54,7 @@ def put(
             "Instead of `COMMAND | zkfence put`, use `zkfence put -- COMMAND`"
         )
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # so that the upload is discarded
-    with _opened(os.environ[_RUN_STORE]) as store:
+    with _open_store(os.environ[_RUN_STORE]) as store:
         token, lock, holder, resource = (os.getenv(f"ZKFENCE_{n}", "") for n in ("TOKEN", "LOCK", "HOLDER", "RESOURCE"))
         # Do not claim again: that would hide that a restored store has lost the claim made by `zkfence run`.
         with Handle(store, resource, Stamps(Stamp(Token.parse(token), lock, holder))).open("wb") as target:
@@ -81,8 +81,8 @@ def get(
     resource has no data, and 1 for other failures.
     """
     if sys.stdout is None:  # its descriptor would be reused, perhaps for the connection to the store
-        refuse("standard output is closed")
-    with _opened(url, read_only=True) as store:
+        fail("standard output is closed")
+    with _open_store(url, read_only=True) as store:
         snapshot = store.snapshot(resource)
         if path and snapshot and snapshot.files == [snapshot.path] and kind_of(url) == "file":
             # Reopen the store writable, to link the version so that its path survives the next write. Only its owner
@@ -91,25 +91,25 @@ def get(
                 snapshot = owned.snapshot(resource)
         if snapshot is None:
             typer.echo(f"resource {resource!r} has no data", err=True)
-            raise typer.Exit(_NO_DATA)
+            raise typer.Exit(_EXIT_NO_DATA)
         if path:
-            typer.echo(snapshot.path or refuse("--path requires a file or object store"))
+            typer.echo(snapshot.path or fail("--path requires a file or object store"))
         elif snapshot.path and snapshot.files != [snapshot.path]:
-            refuse(f"{resource!r} is a dataset; use --path to get its directory")
+            fail(f"{resource!r} is a dataset; use --path to get its directory")
         else:
             with snapshot.open("rb") as source, os.fdopen(1, "wb", closefd=False) as target:
                 _copy(source, target, snapshot.size)
 
 
 @contextmanager
-def _opened(url: str, *, read_only: bool = False) -> Iterator[Receiver]:
+def _open_store(url: str, *, read_only: bool = False) -> Iterator[Receiver]:
     try:
-        with open_url(for_reading(StoreUrl(url))) if read_only else open_receiver(url) as store:
+        with open_url(make_read_only(StoreUrl(url))) if read_only else open_receiver(url) as store:
             yield store
     except BrokenPipeError:
         raise typer.Exit(128 + signal.SIGPIPE) from None
     except (ZkfenceError, OSError, ValueError, ImportError) as error:
-        refuse(f"{type(error).__name__}: {error}")
+        fail(f"{type(error).__name__}: {error}")
 
 
 def _copy_output(command: list[str], target: IO[bytes]) -> None:
@@ -132,6 +132,6 @@ def _copy(source: IO[bytes], target: IO[bytes], total: int | None) -> None:
     console = Console(stderr=True, quiet=not os.isatty(2) or target.isatty())
     with Progress(*columns, console=console, disable=console.quiet, redirect_stdout=False) as progress:
         task = progress.add_task("", total=total)
-        while chunk := source.read(_CHUNK):
+        while chunk := source.read(_CHUNK_SIZE):
             target.write(chunk)
             progress.advance(task, len(chunk))

@@ -19,13 +19,13 @@ from rich.text import Text
 
 from zkfence_receivers import Token
 
-from ._events import Clock, Event, EventKind, Heading, LateWrite, Lines, Reporter, Setting, Verdict, label_of
+from ._events import Clock, Event, EventKind, Heading, LateWrite, Lines, Reporter, Setup, Verdict, label_of
 from ._store import StoreKind
 
 _FRAMES_PER_SECOND: Final = 10
-_PACE: Final = 0.15  # seconds between rows on a terminal, only for readability
+_ROW_DELAY: Final = 0.15  # seconds between rows on a terminal, only for readability
 
-_MORAL: Final = (
+_CONCLUSION: Final = (
     "A lock cannot stop a paused worker from writing after its session expires. The store can: send the "
     "grant's token with every write, and claim before you read."
 )
@@ -33,15 +33,15 @@ _CODE: Final = """\
 with FencedLock(zk, "reports") as grant:
     report = store.claim("report-7", grant)  # now no older token can write
     report.write(extended(report.read()))"""
-_NOT_AS_TOLD: Final = "Unexpected result: there is a fault in the store, its receiver or this demo."
+_UNEXPECTED: Final = "Unexpected result: there is a fault in the store, its receiver or this demo."
 _NEXT: Final = "Next: follow the quick start in the README to fence your own store."
 
 _GOOD: Final = "bold green"
 _BAD: Final = "bold red"
 
 _TIME_WIDTH: Final = 5
-_WIDEST: Final = 27
-_NARROWEST: Final = 10
+_MAX_LANE_WIDTH: Final = 27
+_MIN_LANE_WIDTH: Final = 10
 _SHADE_WIDTH: Final = 8
 
 
@@ -57,7 +57,7 @@ class Lane(StrEnum):
 Cells: TypeAlias = Mapping[Lane, Text]
 
 
-class Screen(Reporter):
+class Timeline(Reporter):
     """A timeline with a lane for ZooKeeper, each worker and the store. Printed rows never change.
 
     On a terminal, an animated last row shows the current wait. Other output gets only plain lines.
@@ -67,7 +67,7 @@ class Screen(Reporter):
         self._clock = clock
         self._console = Console(highlight=False)
         # Test isatty() directly: CI logs force colour, but cannot show animations.
-        self._moves = self._console.file.isatty() and not self._console.is_dumb_terminal
+        self._is_animated = self._console.file.isatty() and not self._console.is_dumb_terminal
         self._ascii = self._console.options.ascii_only
         self._lanes = Lanes(self._console)
         self._store = ""
@@ -78,17 +78,17 @@ class Screen(Reporter):
 
     @contextmanager
     def preparing(self, what: str) -> Iterator[None]:
-        with self._moving(Spinner("line" if self._ascii else "dots", what)):
+        with self._animate(Spinner("line" if self._ascii else "dots", what)):
             yield
 
-    def opening(self, setting: Setting) -> None:
-        self._store = "files" if setting.kind is StoreKind.FILE else "Redis"
+    def show_setup(self, setup: Setup) -> None:
+        self._store = "files" if setup.kind is StoreKind.FILE else "Redis"
         table = Table.grid(padding=(0, 2))
         table.add_column(style="dim")
         for word, meaning in (
-            ("ZooKeeper", setting.zookeeper),
-            ("The store", setting.store),
-            ("Sessions", f"expire when a worker is unresponsive for {setting.session_timeout:g} s"),
+            ("ZooKeeper", setup.zookeeper),
+            ("The store", setup.store),
+            ("Sessions", f"expire when a worker is unresponsive for {setup.session_timeout:g} s"),
             ("1.2", "a fencing token: larger than that of every earlier holder of the lock"),
             ("mark", "the largest token that the store has seen"),
             ("[A1 B1]", "a report with one line of worker A and one of worker B"),
@@ -101,13 +101,13 @@ class Screen(Reporter):
     def act(self, heading: Heading) -> None:
         self._lost = ()
         names = {Lane.ZOOKEEPER: "ZooKeeper", Lane.A: "worker A", Lane.B: "worker B", Lane.STORE: self._store}
-        self._show("", self._rule(f"Act {heading.number}: {heading.title}"), heading.plot, "")
+        self._show("", self._rule(f"Act {heading.number}: {heading.title}"), heading.introduction, "")
         self._show(self._lanes.row("s", {lane: Text(name, f"bold {lane}") for lane, name in names.items()}))
 
     @contextmanager
     def waiting(self, **lanes: str) -> Iterator[None]:
         texts = {Lane[name.upper()]: text for name, text in lanes.items()}
-        with self._moving(_MovingRow(self._lanes, self._clock, texts, self._stopped)):
+        with self._animate(_LiveRow(self._lanes, self._clock, texts, self._stopped)):
             yield
 
     def event(self, event: Event) -> None:
@@ -119,18 +119,18 @@ class Screen(Reporter):
         if event.error is not None:
             self._show(Padding(Text(event.error, "green"), (0, 0, 0, 6)))
         self._lost = event.lost
-        if self._moves:
-            time.sleep(_PACE)
+        if self._is_animated:
+            time.sleep(_ROW_DELAY)
 
     def verdict(self, heading: Heading, verdict: Verdict) -> None:
         table = Table.grid(padding=(0, 2))
         table.add_row("The report holds", _listed(verdict.report))
-        for what, lines in (("Acknowledged but lost", verdict.lost), ("Rejected but stored", verdict.smuggled)):
+        for what, lines in (("Acknowledged but lost", verdict.lost), ("Rejected but stored", verdict.leaked)):
             if lines:
                 table.add_row(Text(what, _BAD), _listed(lines, _BAD))
         self._show("", table)
-        if verdict.as_told:
-            self._show(Text.assemble(("As expected. ", _GOOD), (heading.moral, "bold")))
+        if verdict.as_expected:
+            self._show(Text.assemble(("As expected. ", _GOOD), (heading.conclusion, "bold")))
         else:
             expected = verdict.expected
             acknowledged, lost = ", ".join(expected.acknowledged), ", ".join(expected.lost) or "nothing"
@@ -144,7 +144,7 @@ class Screen(Reporter):
 
     # --- after the last act -------------------------------------------------------------------------------------
 
-    def finale(self, verdicts: Sequence[tuple[Heading, Verdict]]) -> None:
+    def summary(self, verdicts: Sequence[tuple[Heading, Verdict]]) -> None:
         table = Table(box=ASCII2 if self._ascii else SIMPLE_HEAD, pad_edge=False)
         for column in ("Act", "A's late write", "Acknowledged but lost", "As expected"):
             table.add_column(column)
@@ -153,13 +153,13 @@ class Screen(Reporter):
                 f"{heading.number}: {heading.title}",
                 Text(verdict.late_write or "not sent", _GOOD if verdict.late_write is LateWrite.REFUSED else _BAD),
                 _listed(verdict.lost, _BAD) if verdict.lost else Text("nothing", _GOOD),
-                Text("yes", _GOOD) if verdict.as_told else Text("NO", _BAD),
+                Text("yes", _GOOD) if verdict.as_expected else Text("NO", _BAD),
             )
         self._show("", self._rule("Results, read from the store"), table)
-        if all(verdict.as_told for _, verdict in verdicts):
-            self._show(_MORAL, "", Padding(Text(_CODE, "bold"), (0, 0, 0, 4)), "", _NEXT)
+        if all(verdict.as_expected for _, verdict in verdicts):
+            self._show(_CONCLUSION, "", Padding(Text(_CODE, "bold"), (0, 0, 0, 4)), "", _NEXT)
         else:
-            self._show(Text(_NOT_AS_TOLD, _BAD))
+            self._show(Text(_UNEXPECTED, _BAD))
 
     # --- helpers ------------------------------------------------------------------------------------------------
 
@@ -170,15 +170,15 @@ class Screen(Reporter):
         self._console.print(*what, sep="\n")
 
     @contextmanager
-    def _moving(self, row: RenderableType) -> Iterator[None]:
-        if not self._moves:
+    def _animate(self, row: RenderableType) -> Iterator[None]:
+        if not self._is_animated:
             yield
             return
         with Live(row, console=self._console, refresh_per_second=_FRAMES_PER_SECOND, transient=True):
             yield
 
 
-class _MovingRow:
+class _LiveRow:
     """A timeline row with a running clock."""
 
     def __init__(self, lanes: Lanes, clock: Clock, texts: Mapping[Lane, str], stopped: Lane | None) -> None:
@@ -198,7 +198,7 @@ class Lanes:
         self._console = console
         self._border, shade = ("| ", ":") if console.options.ascii_only else ("│ ", "▒")
         room = (console.width - _TIME_WIDTH - 1) // len(Lane) - len(self._border)
-        self._width = max(_NARROWEST, min(_WIDEST, room))
+        self._width = max(_MIN_LANE_WIDTH, min(_MAX_LANE_WIDTH, room))
         self._shade = shade * _SHADE_WIDTH
 
     def row(self, time: str, cells: Cells, *, shaded: Lane | None = None) -> Text:
