@@ -1,4 +1,4 @@
-"""The progress bar of commands that work through all locks."""
+"""The progress bar of commands that work through many locks or marks."""
 
 from __future__ import annotations
 
@@ -10,21 +10,26 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 
 @contextmanager
-def progress(description: str) -> Iterator[Callable[[int, int | None], None]]:
+def progress(description: str) -> Iterator[Callable[..., None]]:
     """Yield a callback for the completed and the total count. It shows a bar only if stderr is a terminal.
 
-    The bar disappears when the counts are equal, so that the command can print again.
+    The bar disappears when the counts are equal, so that the command can print again. An optional third argument
+    starts a new bar with that description.
     """
     console = Console(stderr=True)
     if not console.is_interactive:
-        yield lambda done, total: None
+        yield lambda *_: None
         return
-    columns = (TextColumn(description), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+    columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
     with Progress(*columns, console=console, transient=True, redirect_stdout=False) as bar:
-        task = bar.add_task(description, total=None)
+        bar.add_task(description, total=None)
 
-        def update(done: int, total: int | None) -> None:
-            bar.update(task, completed=done, total=total)
+        def update(done: int, total: int | None, step: str = description) -> None:
+            if step != bar.tasks[0].description:
+                bar.remove_task(bar.task_ids[0])
+                bar.add_task(step, total=total)
+                bar.start()
+            bar.update(bar.task_ids[0], completed=done, total=total)
             if done == total:
                 bar.stop()
 

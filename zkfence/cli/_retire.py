@@ -6,7 +6,6 @@ from dataclasses import asdict
 from typing import Annotated
 
 import typer
-from rich.console import Console
 
 from zkfence_receivers.words import InvalidName
 
@@ -14,6 +13,7 @@ from .._admin import _retire
 from .._config._settings import Config
 from ._options import DryRun, Json
 from ._output import Output
+from ._progress import progress
 from ._stores import StoreAdapter
 from ._zookeeper import with_config, zookeeper
 
@@ -53,15 +53,15 @@ def retire(
     unchecked = store.kind != "redis"  # opening Redis creates no store, and an evicted floor would admit stale writes
     with store.open_read_only() if dry_run else store.open(unchecked=unchecked) as (receiver, where):
         receiver._check_retirement(all_upgraded=all_upgraded or dry_run)  # fail before connecting to ZooKeeper
-        with zookeeper(config) as client, Console(stderr=True).status("listing locks") as status:
+        with zookeeper(config) as client, progress("reading locks") as update:
             done = _retire.retire(
                 client,
                 receiver,
                 lock_prefix,
                 all_upgraded=all_upgraded,
                 dry_run=dry_run,
-                on_locks=lambda count, total: status.update(f"reading locks: {count:,} of {total:,}"),
-                on_marks=lambda count: status.update(f"retiring marks: {count:,}"),
+                on_locks=update,
+                on_marks=lambda count: update(count, None, "retiring marks"),
             )
     output = Output(as_json)
     output.print_json(asdict(done) | {"floor": str(done.floor), "dry_run": dry_run})
