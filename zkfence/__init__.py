@@ -103,7 +103,7 @@ __all__ = [
 
 # Names that need kazoo are imported lazily. Every pytest run loads zkfence's plugin, which must not slow it down or
 # import the ssl module before gevent can patch it.
-_ON_KAZOO = {
+_LAZY_EXPORTS = {
     "Client": "._connect",
     "FencedLock": "._locks._lock",
     "FencedLocks": "._locks._lock_set",
@@ -130,4 +130,4 @@ def __dir__() -> list[str]:
 def __getattr__(name: str) -> object:
     if name == "aio":
         return import_module(".aio", __name__)
-    return _exports.import_later(__name__, _ON_KAZOO, name)
+    return _exports.import_later(__name__, _LAZY_EXPORTS, name)

@@ -10,7 +10,7 @@ T = TypeVar("T")
 C = TypeVar("C", contravariant=True)
 
 
-class Leave(Protocol[C]):
+class ExitFunction(Protocol[C]):
     """The signature of the result's ``__aexit__`` method."""
 
     def __call__(
@@ -21,13 +21,13 @@ class Leave(Protocol[C]):
 class Pending(Coroutine[Any, Any, T], Generic[T]):
     """A coroutine whose result can be entered directly: ``async with lock.acquire(timeout=5.0) as grant``."""
 
-    __slots__ = ("__name__", "__qualname__", "_coroutine", "_leave", "_result")
+    __slots__ = ("__name__", "__qualname__", "_coroutine", "_exit", "_result")
 
-    def __init__(self, coroutine: Coroutine[Any, Any, T], leave: Leave[T]) -> None:
+    def __init__(self, coroutine: Coroutine[Any, Any, T], leave: ExitFunction[T]) -> None:
         self.__name__ = getattr(coroutine, "__name__", type(self).__name__)  # for the repr of its task
         self.__qualname__ = getattr(coroutine, "__qualname__", self.__name__)
         self._coroutine = coroutine
-        self._leave = leave
+        self._exit = leave
         self._result: T
 
     async def __aenter__(self) -> T:
@@ -37,7 +37,7 @@ class Pending(Coroutine[Any, Any, T], Generic[T]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._leave(self._result, kind, error, trace)
+        await self._exit(self._result, kind, error, trace)
 
     # The coroutine protocol, required by asyncio.create_task and TaskGroup.
 

@@ -35,18 +35,18 @@ __all__ = ["Client", "connect"]
 # reconnect, and a ten-second session could expire although the servers have recovered.
 _RECONNECT: Final = {"max_tries": -1, "delay": 0.1, "backoff": 1.3, "max_delay": 1.0}
 
-_CLOSED: Final = (
+_CLOSED_HINT: Final = (
     "A server closes the connection immediately if it is not serving yet, if its TLS settings do not match the "
     "client's, or if this host has reached its maxClientCnxns limit."
 )
-_OTHER_NAMES: Final = {  # KazooClient's argument names, and their equivalents in connect()
+_KAZOO_NAMES: Final = {  # KazooClient's argument names, and their equivalents in connect()
     "auth_data": "auth",
     "sasl_options": "sasl",
     "timeout": "session_timeout",
     "use_ssl": "tls",
     "verify_certs": "verify",
 }
-_KNOWN: Final = arguments_of(KazooClient.__init__) - _OTHER_NAMES.keys() - {"handler"}
+_KAZOO_OPTIONS: Final = arguments_of(KazooClient.__init__) - _KAZOO_NAMES.keys() - {"handler"}
 
 
 def connect(
@@ -98,8 +98,8 @@ def connect(
     `AccessDenied` if the servers reject the credentials.
     """
     for name in options:
-        if name in _OTHER_NAMES:
-            raise TypeError(f"connect() takes {_OTHER_NAMES[name]}= instead of {name}=")
+        if name in _KAZOO_NAMES:
+            raise TypeError(f"connect() takes {_KAZOO_NAMES[name]}= instead of {name}=")
     if "handler" in options:
         raise TypeError("connect() does not accept handler=: create a KazooClient to use a different handler")
     if acl is not None and "default_acl" in options:
@@ -125,7 +125,7 @@ def open_client(config: Config, ip: str = "", /, **options: Any) -> Client:
             config.hosts, config.session_timeout, tls=context, auth_data=config.auth, sasl_options=sasl, **options
         )
     except TypeError:
-        check_arguments("connect()", options, _KNOWN | arguments_of(connect))
+        check_arguments("connect()", options, _KAZOO_OPTIONS | arguments_of(connect))
         raise
     client._zkfence_namespace = config.namespace
     client._configure(CredentialReloader(config, config.auth), ip)
@@ -143,23 +143,23 @@ def open_client(config: Config, ip: str = "", /, **options: Any) -> Client:
             ) from error
         servers = config.hosts.partition("/")[0]
         raise NotConnected(
-            f"no ZooKeeper server responded at {servers} within {config.connect_timeout:g} s{_tries(failures)}"
+            f"no ZooKeeper server responded at {servers} within {config.connect_timeout:g} s{_failure_text(failures)}"
         ) from cause
     return client
 
 
-def _tries(failures: Mapping[str, Exception]) -> str:
+def _failure_text(failures: Mapping[str, Exception]) -> str:
     """Describe the last failure of each server, as a suffix for an error message."""
-    met, hints = [], []
+    attempts, hints = [], []
     for server, error in failures.items():
-        why: BaseException = error.__context__ if isinstance(error.__context__, OSError) else error
-        if isinstance(why, KazooTimeoutError | TimeoutError | Stopped):
-            met.append(f"{server} timed out")
+        reason: BaseException = error.__context__ if isinstance(error.__context__, OSError) else error
+        if isinstance(reason, KazooTimeoutError | TimeoutError | Stopped):
+            attempts.append(f"{server} timed out")
             hints.append("A server that times out may be hung, be behind a firewall, or require TLS.")
             continue
-        met.append(f"{server}: {why}")
+        attempts.append(f"{server}: {reason}")
         if isinstance(error, ConnectionDropped) and (
-            why is error or isinstance(why, ConnectionResetError | BrokenPipeError | SSLEOFError)
+            reason is error or isinstance(reason, ConnectionResetError | BrokenPipeError | SSLEOFError)
         ):
-            hints.append(_CLOSED)
-    return " ".join([f". Last attempt: {'; '.join(met)}.", *dict.fromkeys(hints)]) if met else ""
+            hints.append(_CLOSED_HINT)
+    return " ".join([f". Last attempt: {'; '.join(attempts)}.", *dict.fromkeys(hints)]) if attempts else ""

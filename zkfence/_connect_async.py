@@ -39,7 +39,7 @@ def connect(
     as for `zkfence.connect`. If the call is cancelled, any session that it has opened is closed.
     """
     make = partial(blocking.connect, hosts, session_timeout=session_timeout, connect_timeout=connect_timeout, **options)
-    return Pending(_connect(make), _end)
+    return Pending(_connect(make), _close)
 
 
 async def _connect(make: Callable[[], Client]) -> Client:
@@ -47,16 +47,16 @@ async def _connect(make: Callable[[], Client]) -> Client:
     try:
         return await asyncio.wrap_future(connecting)
     except BaseException:
-        connecting.add_done_callback(_end_unwanted)
+        connecting.add_done_callback(_close_abandoned)
         raise
 
 
-async def _end(client: Client, *_: object) -> None:
-    ending = _in_thread(partial(client.__exit__, None, None, None))
-    await asyncio.shield(asyncio.wrap_future(ending))
+async def _close(client: Client, *_: object) -> None:
+    closing = _in_thread(partial(client.__exit__, None, None, None))
+    await asyncio.shield(asyncio.wrap_future(closing))
 
 
-def _end_unwanted(connected: Future[Client]) -> None:
+def _close_abandoned(connected: Future[Client]) -> None:
     if not connected.cancelled() and connected.exception() is None:
         # Close the client in a new thread, because this callback may run in the event loop.
         threading.Thread(target=connected.result().__exit__, args=(None, None, None)).start()

@@ -23,7 +23,7 @@ L = TypeVar("L")
 
 _CAPACITY: Final = 10_000  # records below WARNING; twice as many in total, so that DEBUG cannot crowd out a lock loss
 _EXIT_TIMEOUT: Final = 5.0  # seconds
-_POLL: Final = 0.002  # seconds
+_POLL_INTERVAL: Final = 0.002  # seconds
 
 
 class BackgroundLogger(logging.Logger):
@@ -95,7 +95,7 @@ class _Backlog:
         while (self._records or self._draining.locked()) and time.monotonic() < min(
             started, self._busy_since
         ) + timeout:
-            time.sleep(_POLL)
+            time.sleep(_POLL_INTERVAL)
 
     def flush_at_exit(self) -> None:
         self._drain()  # on this thread: since Python 3.12, no thread can be started at exit

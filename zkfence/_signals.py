@@ -28,8 +28,8 @@ from ._session._session import Session
 _log: Final = get_logger()
 _GRACE_OF_SERVER: Final = 0.5  # seconds to wait for the server to confirm that a session is closed
 _CLOSING: Final = 1.0  # seconds for all sessions to be closed
-_UNWINDING: Final = 1.0  # seconds for the last `finally` blocks
-_PAUSE: Final = 0.01  # seconds before retrying an interrupt that had to be postponed
+_UNWIND_TIMEOUT: Final = 1.0  # seconds for the last `finally` blocks
+_RETRY_DELAY: Final = 0.01  # seconds before retrying an interrupt that had to be postponed
 _TICK: Final = 0.2  # seconds; see `_Task._tick`
 
 
@@ -76,7 +76,7 @@ class _State(Enum):
     LISTENING = auto()
     SIGNALLED = auto()  # a signal was received; the main thread is not interrupted yet
     UNWINDING = auto()  # the main thread was interrupted, or has left the block
-    HURRIED = auto()  # a second signal was received
+    FORCED = auto()  # a second signal was received
 
 
 class _Event(Enum):
@@ -84,7 +84,7 @@ class _Event(Enum):
 
     SIGNALLED = auto()
     POSTPONED = auto()  # the main thread could not be interrupted at its current line
-    HURRIED = auto()
+    FORCED = auto()
     LEFT = auto()  # the block exited and the process keeps running
 
 
@@ -97,10 +97,10 @@ class ExitOnSignals:
         self._interrupts = interrupt
         self._state = _State.LISTENING
         self._signal = signals[0]
-        self._hosted = False  # a framework handles the signal, and decides when the process exits
+        self._forwarded = False  # a framework handles the signal, and decides when the process exits
         self._interrupt_requested = False  # the next signal comes from the watchdog
         self._pid = os.getpid()
-        self._before: dict[signal.Signals, Any] = {}
+        self._previous: dict[signal.Signals, Any] = {}
         self._stopping = threading.Event()
         # SimpleQueue is safe in a signal handler. Event.set() could deadlock with the interrupted thread.
         self._events: SimpleQueue[_Event] = SimpleQueue()
@@ -115,7 +115,7 @@ class ExitOnSignals:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if self._must_end() and error is None:
+        if self._must_exit() and error is None:
             raise SystemExit(self._status)
 
     async def __aenter__(self) -> asyncio.Event:
@@ -132,7 +132,7 @@ class ExitOnSignals:
     ) -> None:
         assert self._task is not None
         self._task.close()
-        if self._must_end() and (error is None or self._task.was_cancelled(error)):
+        if self._must_exit() and (error is None or self._task.was_cancelled(error)):
             raise SystemExit(self._status)
 
     @property
@@ -146,27 +146,27 @@ class ExitOnSignals:
                 "there, and pass its event to the other threads"
             )
         for signum in self._signals:
-            self._before[signum] = signal.getsignal(signum)
-            if self._before[signum] is None:
+            self._previous[signum] = signal.getsignal(signum)
+            if self._previous[signum] is None:
                 raise RuntimeError(f"{signum.name} is handled by the program that Python is embedded in")
         try:
-            for signum, before in self._before.items():
-                if before is not signal.SIG_IGN:
+            for signum, previous in self._previous.items():
+                if previous is not signal.SIG_IGN:
                     signal.signal(signum, self._handle)
             self._closer = Closer()
             threading.Thread(target=self._watch, name="zkfence-keeper", daemon=True).start()
         except BaseException:  # for example for SIGKILL; __exit__ will not run, so restore the handlers here
-            for signum, before in self._before.items():
+            for signum, previous in self._previous.items():
                 if signal.getsignal(signum) == self._handle:
-                    signal.signal(signum, before)
+                    signal.signal(signum, previous)
             raise
 
-    def _must_end(self) -> bool:
+    def _must_exit(self) -> bool:
         """Handle the end of the block, and return whether the process must exit."""
-        if self._state is _State.LISTENING or self._hosted:
-            for signum, before in self._before.items():
-                signal.signal(signum, before)
-        if self._state is _State.LISTENING or self._hosted:  # check again, now that no more signals can arrive
+        if self._state is _State.LISTENING or self._forwarded:
+            for signum, previous in self._previous.items():
+                signal.signal(signum, previous)
+        if self._state is _State.LISTENING or self._forwarded:  # check again: no more signals can arrive
             self._events.put(_Event.LEFT)
             return False
         if self._state is _State.SIGNALLED:
@@ -178,24 +178,24 @@ class ExitOnSignals:
             self._closer.close_sessions(within=_CLOSING)
 
     def _handle(self, signum: int, frame: FrameType | None) -> None:
-        before = self._before[signal.Signals(signum)]
+        previous = self._previous[signal.Signals(signum)]
         if os.getpid() != self._pid:
-            _do_as_before(signum, before, frame)
+            _call_previous_handler(signum, previous, frame)
             return
         requested, self._interrupt_requested = self._interrupt_requested, False
-        if callable(before) and before is not signal.default_int_handler:
-            self._hosted = True
+        if callable(previous) and previous is not signal.default_int_handler:
+            self._forwarded = True
             self._note_signal(signum)
-            before(signum, frame)
+            previous(signum, frame)
         elif self._state is _State.LISTENING:
             self._note_signal(signum)
             if self._interrupts:
                 self._interrupt(frame)
         elif requested:
             self._interrupt(frame)
-        elif self._state is not _State.HURRIED:
-            self._state = _State.HURRIED
-            self._events.put(_Event.HURRIED)
+        elif self._state is not _State.FORCED:
+            self._state = _State.FORCED
+            self._events.put(_Event.FORCED)
         else:
             os._exit(self._status)
 
@@ -204,10 +204,10 @@ class ExitOnSignals:
             self._state = _State.SIGNALLED
             self._signal = signal.Signals(signum)
             self._events.put(_Event.SIGNALLED)
-            if not self._hosted:
+            if not self._forwarded:
                 atexit.register(self._close_at_exit)  # registered late, so it runs before kazoo stops its threads
             if self._task is not None:
-                self._task.tell()
+                self._task.notify()
 
     def _interrupt(self, frame: FrameType | None) -> None:
         """Raise SystemExit or cancel the task, now or shortly, unless the block is already exiting."""
@@ -230,7 +230,7 @@ class ExitOnSignals:
             return
         self._stopping.set()
         _log.info("%s: this process has %g s to finish its work", self._signal.name, self._grace)
-        end = self._await_end(time.monotonic() + self._grace)
+        end = self._wait_for_exit(time.monotonic() + self._grace)
         if end is _Event.LEFT:
             self._closer.cancel()
             return
@@ -238,15 +238,15 @@ class ExitOnSignals:
         _log.warning(
             "%s: %s while work was still in progress: closed all clients and released their locks",
             self._signal.name,
-            "a second signal arrived" if end is _Event.HURRIED else f"the grace period of {self._grace:g} s expired",
+            "a second signal arrived" if end is _Event.FORCED else f"the grace period of {self._grace:g} s expired",
         )
-        if self._hosted:
+        if self._forwarded:
             return
         self._request_interrupt()
-        time.sleep(_UNWINDING)
+        time.sleep(_UNWIND_TIMEOUT)
         os._exit(self._status)
 
-    def _await_end(self, deadline: float) -> _Event | None:
+    def _wait_for_exit(self, deadline: float) -> _Event | None:
         """Wait for a `FORCED` or `LEFT` event and return it, or return ``None`` at the deadline."""
         while True:
             try:
@@ -255,7 +255,7 @@ class ExitOnSignals:
                 return None
             if event is not _Event.POSTPONED:
                 return event
-            time.sleep(_PAUSE)
+            time.sleep(_RETRY_DELAY)
             self._request_interrupt()
 
     def _request_interrupt(self) -> None:
@@ -285,7 +285,7 @@ class _Task:
     def close(self) -> None:
         self._ticking.cancel()
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         self._soon(self.stopping.set)
 
     def cancel(self) -> None:
@@ -311,34 +311,34 @@ class Closer:
     """
 
     def __init__(self) -> None:
-        self._wanted = threading.Event()
+        self._requested = threading.Event()
         self._done = threading.Event()
         self._cancelled = False
         threading.Thread(target=self._run, name="zkfence-closer", daemon=True).start()
 
     def close_sessions(self, within: float) -> None:
         """Close the session of every client that was used for a lock, waiting at most ``within`` seconds."""
-        self._wanted.set()
+        self._requested.set()
         self._done.wait(within)
 
     def cancel(self) -> None:
         """Stop the thread without closing any client."""
         self._cancelled = True
-        self._wanted.set()
+        self._requested.set()
 
     def _run(self) -> None:
-        self._wanted.wait()
+        self._requested.wait()
         if self._cancelled:
             return
         # Start all non-blocking closes first, so that one unresponsive server does not delay the release of other
         # locks. Then stop each client, connected ones first.
         clients = [session.client for session in Session.all()]
         deadline = time.monotonic() + _GRACE_OF_SERVER
-        asked = [client for client in clients if isinstance(client, Client) and client.ask_to_end(_GRACE_OF_SERVER)]
+        closing = [client for client in clients if isinstance(client, Client) and client.ask_to_end(_GRACE_OF_SERVER)]
         for reference in _etcd.clients.valuerefs():
             if etcd := reference():
                 etcd._close(_GRACE_OF_SERVER)
-        for ending in asked:
+        for ending in closing:
             ending.await_end(deadline)
         for client in sorted(clients, key=lambda client: not client.connected):
             try:
@@ -360,10 +360,10 @@ def _is_swallowed(frame: FrameType | None) -> bool:
     return False
 
 
-def _do_as_before(signum: int, before: Any, frame: FrameType | None) -> None:
+def _call_previous_handler(signum: int, previous: Any, frame: FrameType | None) -> None:
     """Apply the previous signal handler. Used in forked children, which do not inherit the graceful shutdown."""
-    if callable(before):
-        before(signum, frame)
+    if callable(previous):
+        previous(signum, frame)
     else:
-        signal.signal(signum, before)
+        signal.signal(signum, previous)
         signal.raise_signal(signum)

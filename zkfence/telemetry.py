@@ -24,8 +24,8 @@ __all__ = ["start"]
 
 # Histogram buckets in seconds. Locks are held from milliseconds to hours; requests use OpenTelemetry's database
 # buckets.
-_OF_LOCKS: Final = (0.001, 0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
-_OF_REQUESTS: Final = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0)
+_LOCK_BUCKETS: Final = (0.001, 0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
+_REQUEST_BUCKETS: Final = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0)
 
 _Attributes = dict[str, str]
 _Callback = Callable[[metrics.CallbackOptions], Iterable[metrics.Observation]]
@@ -46,22 +46,22 @@ def start(
     spans = _Spans(trace.get_tracer("zkfence", tracer_provider=tracer_provider))
     counts = _Metrics(meter, group or (lambda _: ""))
 
-    def hear(event: events.Event) -> None:
-        counts.hear(event)
-        spans.hear(event)
+    def on_event(event: events.Event) -> None:
+        counts.on_event(event)
+        spans.on_event(event)
 
     class Listener(_listeners.Listener):
         def put(self, event: events.Event) -> None:
             counts.track(event)
             super().put(event)
 
-    stop_listening = _listeners.attach(Listener(hear))
+    stop_listening = _listeners.attach(Listener(on_event))
 
-    def end() -> None:
+    def stop() -> None:
         stop_listening()
         counts.forget()
 
-    return end
+    return stop
 
 
 class _Metrics:
@@ -73,19 +73,19 @@ class _Metrics:
             "zkfence.lock.wait.duration",
             "s",
             "Duration of completed acquisitions",
-            explicit_bucket_boundaries_advisory=_OF_LOCKS,
+            explicit_bucket_boundaries_advisory=_LOCK_BUCKETS,
         )
         self._holds = meter.create_histogram(
             "zkfence.lock.hold.duration",
             "s",
             "Duration of completed lock holds",
-            explicit_bucket_boundaries_advisory=_OF_LOCKS,
+            explicit_bucket_boundaries_advisory=_LOCK_BUCKETS,
         )
         self._requests = meter.create_histogram(
             "zkfence.request.duration",
             "s",
             "Duration of store requests",
-            explicit_bucket_boundaries_advisory=_OF_REQUESTS,
+            explicit_bucket_boundaries_advisory=_REQUEST_BUCKETS,
         )
         for name, kind, what in (
             ("zkfence.lock.wait.longest", events.Waiting, "Age of the oldest pending acquisition"),
@@ -103,24 +103,24 @@ class _Metrics:
         elif isinstance(event, events.LockEvent):
             self._open.pop(event.holder, None)
 
-    def hear(self, event: events.Event) -> None:
+    def on_event(self, event: events.Event) -> None:
         match event:
             case events.Granted():
-                self._waits.record(event.seconds, self._of(event))
+                self._waits.record(event.seconds, self._attributes(event))
             case events.GaveUp():
-                self._waits.record(event.seconds, self._of(event, event.error or "taken"))
+                self._waits.record(event.seconds, self._attributes(event, event.error or "taken"))
             case events.Released():
-                self._holds.record(event.seconds, self._of(event))
+                self._holds.record(event.seconds, self._attributes(event))
             case events.Lost():
-                self._holds.record(event.seconds, self._of(event, _errors.LockLost))
+                self._holds.record(event.seconds, self._attributes(event, _errors.LockLost))
             case events.Requested():
                 attributes = {"zkfence.store": event.store, "zkfence.action": str(event.action)}
-                self._requests.record(event.seconds, attributes | _failed(event.error))
+                self._requests.record(event.seconds, attributes | _error_attributes(event.error))
 
-    def _of(self, event: events.LockEvent, error: type[BaseException] | str | None = None) -> _Attributes:
-        return self._in(self._group(event.lock)) | _failed(error)
+    def _attributes(self, event: events.LockEvent, error: type[BaseException] | str | None = None) -> _Attributes:
+        return self._group_attributes(self._group(event.lock)) | _error_attributes(error)
 
-    def _in(self, group: str) -> _Attributes:
+    def _group_attributes(self, group: str) -> _Attributes:
         return {"zkfence.group": group} if group else {}
 
     def _longest(self, kind: type[events.LockEvent]) -> _Callback:
@@ -130,12 +130,11 @@ class _Metrics:
             for event in [each for each in self._open.copy().values() if isinstance(each, kind)]:
                 group = self._group(event.lock)
                 longest[group] = max(longest.get(group, 0.0), now - event.at)
-            return [metrics.Observation(seconds, self._in(group)) for group, seconds in longest.items()]
+            return [metrics.Observation(seconds, self._group_attributes(group)) for group, seconds in longest.items()]
 
         return observe
 
     def forget(self) -> None:
-        """Discard all tracked waiters and holders."""
         self._open.clear()
 
 
@@ -151,17 +150,17 @@ class _Spans:
     def __init__(self, tracer: trace.Tracer) -> None:
         self._tracer = tracer
 
-    def hear(self, event: events.Event) -> None:
+    def on_event(self, event: events.Event) -> None:
         match event:
             case events.Granted():
-                self._make("acquire", event, {"zkfence.lock": event.lock, "zkfence.token": event.token.dotted})
+                self._create_span("acquire", event, {"zkfence.lock": event.lock, "zkfence.token": event.token.dotted})
             case events.GaveUp():
-                self._make("acquire", event, {"zkfence.lock": event.lock}, event.error)
+                self._create_span("acquire", event, {"zkfence.lock": event.lock}, event.error)
             case events.Requested():
                 about = {"zkfence.resource": event.resource, "zkfence.store": event.store}
-                self._make(str(event.action), event, about | {"zkfence.token": event.token.dotted}, event.error)
+                self._create_span(str(event.action), event, about | {"zkfence.token": event.token.dotted}, event.error)
 
-    def _make(
+    def _create_span(
         self,
         name: str,
         event: events.Granted | events.GaveUp | events.Requested,
@@ -171,7 +170,7 @@ class _Spans:
         span = self._tracer.start_span(
             f"zkfence {name}",
             kind=trace.SpanKind.CLIENT,
-            attributes=attributes | _failed(error),
+            attributes=attributes | _error_attributes(error),
             start_time=int((event.at - event.seconds) * 1e9),
         )
         if error is not None:
@@ -179,7 +178,7 @@ class _Spans:
         span.end(int(event.at * 1e9))
 
 
-def _failed(error: type[BaseException] | str | None) -> dict[str, str]:
+def _error_attributes(error: type[BaseException] | str | None) -> dict[str, str]:
     if error is None:
         return {}
     return {"error.type": error if isinstance(error, str) else error.__name__}

@@ -26,7 +26,7 @@ from .._locks._lock import ask
 from .._session._session import Session
 from ._repair import Progress, audit, in_batches, name_of, no_progress
 
-_NOW: Final = 2**63 - 1  # higher than any zxid
+_MAX_ZXID: Final = 2**63 - 1  # higher than any zxid
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,16 +57,16 @@ def overview(
     """
     session, layout = _session_of(client), Layout(namespace_of(client, namespace))
     names = denied = 0
-    lines: dict[str, Sequence[Place]] = {}
+    queues: dict[str, Sequence[Place]] = {}
     for name, lock in _read_locks(session, layout, pattern, on_progress):
         names += 1
         denied += isinstance(lock, LockError)
-        if isinstance(lock, LockNodes) and (line := lock.line):
-            lines[name] = line
-    slots = {path for name, line in lines.items() for path in slots_of(layout, name, line)}
-    lines = {name: line for name, line in lines.items() if layout.lock(name) not in slots}
-    holders = ask(session, list_holders, layout, lines)
-    in_use = [LockInUse(name, holders[name], len(line) - len(holders[name])) for name, line in lines.items()]
+        if isinstance(lock, LockNodes) and (queue := lock.line):
+            queues[name] = queue
+    slots = {path for name, queue in queues.items() for path in slots_of(layout, name, queue)}
+    queues = {name: queue for name, queue in queues.items() if layout.lock(name) not in slots}
+    holders = ask(session, list_holders, layout, queues)
+    in_use = [LockInUse(name, holders[name], len(queue) - len(holders[name])) for name, queue in queues.items()]
     in_use.sort(key=lambda lock: (-lock.waiting, min((held_since(each) for each in lock.holders), default=time())))
     return Overview(names, denied, in_use)
 
@@ -126,9 +126,9 @@ def _name_in_use(session: Session, layout: Layout, lock_name: str) -> str:
     return ask(session, holding_name, layout, lock_name)
 
 
-def holder_with(line: Sequence[Contender], lock_name: str, expect: Token) -> Contender:
+def holder_with(queue: Sequence[Contender], lock_name: str, expect: Token) -> Contender:
     """Return the holder whose token is ``expect``. Raises `RepairRefused` if there is none."""
-    holders = [each for each in line if each.holds]
+    holders = [each for each in queue if each.holds]
     for each in holders:
         if each.token == expect:
             return each
@@ -194,7 +194,7 @@ def find_idle(
                 last_used.append(lock.last_used)
         elif isinstance(lock, LockError) and fnmatchcase(name, pattern):
             unreadable.append(name)
-    last, newest = (dates.last_before, dates.newest) if idle > 0 else (_NOW, _NOW)
+    last, newest = (dates.last_before, dates.newest) if idle > 0 else (_MAX_ZXID, _MAX_ZXID)
     unused = [name for name, used in zip(free, last_used, strict=True) if used <= last]
     undated = [name for name, used in zip(free, last_used, strict=True) if used > newest]
     _, oldest = min((each for each in zip(last_used, free, strict=True) if each[0] > newest), default=(0, None))
@@ -217,9 +217,9 @@ def tidy(client: KazooClient, found: IdleLocks, *, on_progress: Progress = no_pr
     try:
         for batch in in_batches(found.lock_names, on_progress):
             names = {layout.lock(name): name for name in batch}
-            told = ask(session, remove_idle, layout, list(names), found.last)
-            refused |= {names[path]: error for path, error in told.items() if error is not None}
-            removed += sum(error is None for error in told.values())
+            results = ask(session, remove_idle, layout, list(names), found.last)
+            refused |= {names[path]: error for path, error in results.items() if error is not None}
+            removed += sum(error is None for error in results.values())
     finally:
         if removed:
             audit("namespace %s, unused locks removed: %d", layout.namespace, removed)

@@ -41,7 +41,7 @@ from .._session._inherited_acl import AclSource, with_acl
 from .._session._session import Session
 
 _log: Final = logging.getLogger("zkfence")
-_LEAST_SHARE: Final = 0.2  # minimum wait for each busy lock, in seconds
+_MIN_WAIT: Final = 0.2  # minimum wait for each busy lock, in seconds
 
 T = TypeVar("T")
 
@@ -149,12 +149,12 @@ def repair(
         (busy if is_lock else remaining).append(each)
     deadline = session.now() + wait
     held: dict[str, Remaining] = {}
-    for place, each in enumerate(busy):
+    for index, each in enumerate(busy):
         on_waiting(each)
         left = deadline - session.now()
         found: Finding | Remaining = each
         if left > 0:
-            share = max(_LEAST_SHARE, left / (len(busy) - place))
+            share = max(_MIN_WAIT, left / (len(busy) - index))
             found = _retire_as_holder(session, layout, each, floor, session.now() + share)
         if isinstance(found, Remaining):
             held[encode_component(each.lock_name)] = found
@@ -198,7 +198,7 @@ def _report(
     locks: int,
     retired: int,
     remaining: Sequence[Remaining],
-    doubts: Sequence[str] = (),
+    concerns: Sequence[str] = (),
 ) -> Repair:
     return Repair(
         above,
@@ -210,7 +210,7 @@ def _report(
         locks,
         retired,
         tuple(remaining),
-        tuple(doubts),
+        tuple(concerns),
     )
 
 
@@ -252,7 +252,7 @@ def _retire(
     """Retire the given locks. An error in one lock is returned as `Remaining` and does not affect the others."""
 
     def steps(lock: str) -> Steps[Finding | Remaining]:
-        return (yield from _told(lock, (yield from retire(lock, floor, look_only=look_only))))
+        return (yield from _explain(lock, (yield from retire(lock, floor, look_only=look_only))))
 
     results = _run(session, lambda: pipeline([steps(lock) for lock in locks]))
     return [
@@ -291,27 +291,27 @@ def _retire_as_holder(
         raise
     if found is None:  # the lock's queue no longer exists
         return _retire(session, [lock], floor)[0]
-    return found if isinstance(found, Remaining) else _run(session, partial(_told, lock, found))
+    return found if isinstance(found, Remaining) else _run(session, partial(_explain, lock, found))
 
 
-def _told(lock: str, finding: Finding) -> Steps[Finding | Remaining]:
+def _explain(lock: str, finding: Finding) -> Steps[Finding | Remaining]:
     if finding.fate is not Fate.BUSY:
         return finding
     (node,) = yield from read(Get(finding.obstacle))
-    why = "it was in use a moment ago" if isinstance(node, NoNode) else _who(unwrap(node).data)
+    why = "it was in use a moment ago" if isinstance(node, NoNode) else _describe_contender(unwrap(node).data)
     return Remaining(name_of(lock), finding.obstacle, why)
 
 
-def _who(data: bytes) -> str:
+def _describe_contender(data: bytes) -> str:
     try:
         fields = json.loads(data)
         who = f"{fields['host']}, pid {fields['pid']}," if fields["host"] else fields["info"]
-        return f"{who} has been holding or waiting since {_when(fields['since'])}"
+        return f"{who} has been holding or waiting since {_format_time(fields['since'])}"
     except (ValueError, TypeError, KeyError, OverflowError, OSError):
         return "this node was not created by zkfence: find out what created it, then delete it"
 
 
-def _when(since: float) -> str:
+def _format_time(since: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(since))
 
 

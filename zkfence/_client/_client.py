@@ -37,12 +37,12 @@ from ._credentials import CredentialReloader
 from ._handler import Handler
 from ._hosts import read_hosts
 from ._result import Result
-from ._session_timeout import Negotiation, follow
+from ._session_timeout import Negotiation, track_negotiation
 
 _log: Final = get_logger()
 
 _GRACE: Final = 2.0  # seconds to wait for the server to confirm that the session is closed
-_MARGIN: Final = 1.0  # additional seconds to wait for the connection thread to exit
+_THREAD_EXIT_TIMEOUT: Final = 1.0  # additional seconds to wait for the connection thread to exit
 _GRACE_AT_EXIT: Final = 1.0  # seconds, shared by all clients, at process exit
 
 # For these requests, kazoo creates an internal result whose callback completes the user's result.
@@ -85,14 +85,14 @@ class Client(KazooClient):
         )
         self._sasl_options = self._connection.sasl_options
         self._negotiation = Negotiation(warn=True)
-        self._has_own_loop = not _warned_of(incompatibilities())
+        self._has_own_loop = not _warn_once(incompatibilities())
         self._make_connection()
 
     def _make_connection(self) -> None:
         retry = self._conn_retry.copy()
         kind = Connection if self._has_own_loop else StoppableConnection
         self._connection: StoppableConnection = kind(self, retry, self.logger, self._sasl_options)
-        follow(self, self._negotiation)
+        track_negotiation(self, self._negotiation)
 
     @property
     def _failures(self) -> dict[str, Exception]:
@@ -137,16 +137,16 @@ class Client(KazooClient):
             if not self.start_async().wait(timeout):
                 raise KazooTimeoutError("Connection time-out")
             with suppress(NoAuthError):  # newer servers require READ for exists(), and locks may not need the root
-                if self._first_answer(deadline) is None:
+                if self._first_response(deadline) is None:
                     warnings.warn("the chroot does not exist; create it before normal use", stacklevel=2)
         except BaseException:
-            self._end(grace=0)
+            self._shut_down(grace=0)
             self.close()
             raise
         finally:
             self._connection.start_timeout = math.inf
 
-    def _first_answer(self, deadline: float) -> object:
+    def _first_response(self, deadline: float) -> object:
         """Check that the servers accept this client, and return the stat of the root node.
 
         kazoo reports CONNECTED before it authenticates, and servers that require SASL only reject the first request.
@@ -174,20 +174,20 @@ class Client(KazooClient):
 
     def call_all(self, calls: Sequence[tuple[Any, Any]]) -> bool:
         """Queue several (request, result) pairs to be sent together. Return whether they were accepted."""
-        refusal = _REFUSALS.get(self._state)
-        if refusal is None:
+        make_error = _REFUSALS.get(self._state)
+        if make_error is None:
             try:
                 self._queue.extend(calls)
             finally:
                 if not self._send_now() and not self._wake_connection(len(calls)):
-                    _refuse(calls, _REFUSALS[KeeperState.CLOSED])
-            refusal = _REFUSALS.get(self._state)
-            if refusal is None:
+                    _fail_calls(calls, _REFUSALS[KeeperState.CLOSED])
+            make_error = _REFUSALS.get(self._state)
+            if make_error is None:
                 return True
             for call in calls:  # the state has just changed, and kazoo may already have failed the queued requests
                 with suppress(ValueError, IndexError):
                     self._queue.remove(call)  # so that it is not sent in the next session
-        _refuse(calls, refusal)
+        _fail_calls(calls, make_error)
         return False
 
     def _send_now(self) -> bool:
@@ -229,16 +229,16 @@ class Client(KazooClient):
         If the server does not respond, this returns after about two seconds, regardless of the session timeout. The
         locks then remain until the session expires.
         """
-        self._end(_GRACE)
+        self._shut_down(_GRACE)
 
     def close(self) -> None:
         """Free the resources of a stopped client, and wait up to a second for queued log records."""
         super().close()
         flush_log()  # a multiprocessing child exits without running atexit hooks
 
-    def _end(self, grace: float) -> None:
+    def _shut_down(self, grace: float) -> None:
         if self.ask_to_end(grace):
-            deadline = time.monotonic() + grace + _MARGIN
+            deadline = time.monotonic() + grace + _THREAD_EXIT_TIMEOUT
             self.handler.stop()
             self.await_end(deadline)
 
@@ -279,16 +279,16 @@ class Client(KazooClient):
         self._connection.credentials, self._connection.sasl_options = inherited.credentials, inherited.sasl_options
 
 
-def _refuse(calls: Sequence[tuple[Any, Any]], refusal: Callable[[], Exception]) -> None:
+def _fail_calls(calls: Sequence[tuple[Any, Any]], make_error: Callable[[], Exception]) -> None:
     for _, result in calls:
         if result is not None and not result.ready():  # the request from leave_server() has no result
-            result.set_exception(refusal())
+            result.set_exception(make_error())
 
 
 _warned = False
 
 
-def _warned_of(found: list[str]) -> bool:
+def _warn_once(found: list[str]) -> bool:
     global _warned
     if found and not _warned:
         _warned = True
@@ -296,12 +296,12 @@ def _warned_of(found: list[str]) -> bool:
     return bool(found)
 
 
-_HIDDEN: Final = "…"
-_HIDDEN_BYTES: Final = b"..."
+_REDACTED: Final = "…"
+_REDACTED_BYTES: Final = b"..."
 
 
 # kazoo logs these for every connection attempt, several times per second. `Outage` logs a summary instead.
-_OF_EACH_TRY: Final = (
+_PER_ATTEMPT_MESSAGES: Final = (
     "Connecting to %s(%s):%s, use_ssl: %r",
     "Connection dropped: %s",
     "Connection time-out: %s",
@@ -316,7 +316,7 @@ class RedactingLogger(logging.LoggerAdapter[logging.Logger]):
         super().__init__(logger, {})
 
     def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
-        level = logging.DEBUG if msg in _OF_EACH_TRY else level
+        level = logging.DEBUG if msg in _PER_ATTEMPT_MESSAGES else level
         if not self.isEnabledFor(level):
             return
         if "passwd" in str(msg):  # kazoo logs the session password in a separate record
@@ -327,31 +327,31 @@ class RedactingLogger(logging.LoggerAdapter[logging.Logger]):
 
 def _redacted(value: object) -> object:
     if isinstance(value, Auth):
-        return value._replace(auth=_HIDDEN)
+        return value._replace(auth=_REDACTED)
     if isinstance(value, Connect):
-        return value._replace(passwd=_HIDDEN_BYTES)
+        return value._replace(passwd=_REDACTED_BYTES)
     if isinstance(value, SASL):
-        return value._replace(challenge=_HIDDEN_BYTES)
+        return value._replace(challenge=_REDACTED_BYTES)
     return value
 
 
 _started: Final[WeakSet[Client]] = WeakSet()
 
 
-def _end_sessions() -> None:
+def _close_at_exit() -> None:
     """Close all open sessions at process exit, so that their locks do not remain until the session timeout."""
     deadline = time.monotonic() + _GRACE_AT_EXIT
-    ending = [client for client in list(_started) if client.ask_to_end(_GRACE_AT_EXIT)]
-    for client in ending:
+    closing = [client for client in list(_started) if client.ask_to_end(_GRACE_AT_EXIT)]
+    for client in closing:
         client.await_end(deadline)
 
 
-def _forget_sessions() -> None:
+def _reset_after_fork() -> None:
     """Detach all clients from the parent's sessions in a forked child."""
     for client in list(_started):
         client.forget()
     _started.clear()
 
 
-atexit.register(_end_sessions)
-os.register_at_fork(after_in_child=_forget_sessions)
+atexit.register(_close_at_exit)
+os.register_at_fork(after_in_child=_reset_after_fork)

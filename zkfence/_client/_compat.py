@@ -32,17 +32,17 @@ _LOOP_METHODS: Final[dict[str, tuple[str, ...]]] = {
     "_send_ping": ("connect_timeout",),
 }
 _CONSTANTS: Final = "AUTH_XID CLOSE_RESPONSE PING_XID WATCH_XID _CONNECTION_DROP _SESSION_EXPIRED"
-_OF_CONNECTION: Final = (
+_CONNECTION_ATTRIBUTES: Final = (
     "_connection_routine _read_sock _ro_mode _rw_server _socket _write_sock _xid ping_outstanding sasl_options"
 )
-_OF_CLIENT: Final = (
+_CLIENT_ATTRIBUTES: Final = (
     "_call _child_watchers _conn_retry _connection _data_watchers _live _pending _queue _reset_session _session_id "
     "_session_passwd _session_timeout _state _stopped _writer_stopped last_zxid"
 )
 
 
 def incompatibilities() -> list[str]:
-    """Return the reasons to use kazoo's loop instead of `Connection`."""
+    """Return the reasons to use kazoo's loop instead of `BatchingConnection`."""
     found = _changed(_LOOP_METHODS)
     version = str(kazoo.__version__)
     if not any(version == known or version.startswith(f"{known}.") for known in KNOWN_VERSIONS):
@@ -76,8 +76,8 @@ def check_kazoo() -> None:
     missing = _changed(_METHODS)
     for label, owner, names in (
         ("connection", connection, _CONSTANTS),
-        ("KazooClient", client, _OF_CLIENT),
-        ("ConnectionHandler", getattr(client, "_connection", None), _OF_CONNECTION),
+        ("KazooClient", client, _CLIENT_ATTRIBUTES),
+        ("ConnectionHandler", getattr(client, "_connection", None), _CONNECTION_ATTRIBUTES),
     ):
         missing += [f"{label}.{name}" for name in names.split() if not hasattr(owner, name)]
     if not missing and not _removes_fired_watches(client):

@@ -28,21 +28,21 @@ from kazoo.protocol.serialization import Auth, Create2, Delete, GetChildren2, Ge
 from .. import _clock
 from ._credentials import CredentialReloader
 from ._handler import WakeupSocketpair
-from ._outage import Outage, end_session
+from ._outage import Outage, abandon_session
 from ._server_search import SearchingConnection
 from ._socket import BufferedSocket, new_poller
 
 _REQUEST: Final = struct.Struct("!iii")  # length, xid, type
 _REPLY: Final = struct.Struct("!iqi")  # xid, zxid, err
-_WANTS_SASL: Final = SessionClosedRequireSaslError.code
-_LAST_XID: Final = 2**31 - 1
-_SIMPLE: Final = {Create2, Delete, GetChildren2, GetData}  # handled by the fast path in `_read_reply`
+_SASL_REQUIRED: Final = SessionClosedRequireSaslError.code
+_MAX_XID: Final = 2**31 - 1
+_FAST_PATH_TYPES: Final = {Create2, Delete, GetChildren2, GetData}  # handled by the fast path in `_read_reply`
 
 
 class StoppableConnection(SearchingConnection):
     """A kazoo connection that stops in bounded time, and abandons a session that the servers can no longer resume."""
 
-    _orphan = False
+    _close_on_exit = False
     credentials: CredentialReloader | None = None
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -71,7 +71,7 @@ class StoppableConnection(SearchingConnection):
         """Close the sockets. If the connection thread is still running, it closes them when it exits."""
         routine = self._connection_routine
         if routine is not None:
-            self._orphan = True  # set before is_alive(), so that at least one of the two threads closes
+            self._close_on_exit = True  # set before is_alive(), so that at least one of the two threads closes
             if routine.is_alive():
                 return
         super().close()
@@ -81,17 +81,17 @@ class StoppableConnection(SearchingConnection):
             super().zk_loop()
         finally:
             self._outage = Outage(self.client)  # the client may be restarted
-            if self._orphan:
+            if self._close_on_exit:
                 super().close()
 
     def forget(self) -> None:
         """Close the inherited file descriptors in a forked child, without sending anything."""
-        for thing in (self._socket, self._read_sock, self._write_sock):
-            if thing is not None:
-                thing.close()
+        for sock in (self._socket, self._read_sock, self._write_sock):
+            if sock is not None:
+                sock.close()
 
     def _connect(self, host: str, hostip: str, port: int) -> tuple[float, float]:
-        self._outage.begins()
+        self._outage.start()
         if self.credentials is not None and self._last is not None:  # the first attempt uses freshly loaded ones
             self.credentials.reload(self)
         try:
@@ -114,7 +114,7 @@ class StoppableConnection(SearchingConnection):
         except ConnectionDropped:
             was_refused = self._socket is not None and not self.client.connected
             if was_refused and self._outage.outlasts_session:
-                end_session(self, host, (hostip, port))
+                abandon_session(self, host, (hostip, port))
             raise
 
     def _failed(self, host: str, port: int, error: Exception) -> None:
@@ -138,7 +138,7 @@ class Connection(StoppableConnection):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._sending = threading.Lock()
-        self._is_served = False  # the I/O loop is running
+        self._is_looping = False  # the I/O loop is running
         self._sent_at: float | None = None  # time of a send that the ping timer has not recorded yet
         # Send times of pending requests and pings. Auth requests are excluded, because they do not renew the session.
         self._send_times: deque[float] = deque()
@@ -154,7 +154,7 @@ class Connection(StoppableConnection):
             return False
         try:
             sock = self._socket
-            if not self._is_served or not self._read_sock.sleeps or sock.is_tls:
+            if not self._is_looping or not self._read_sock.sleeps or sock.is_tls:
                 return False
             if self._enqueue(sock):
                 self._sent_at = self._sent_at or time.monotonic()
@@ -180,7 +180,7 @@ class Connection(StoppableConnection):
         """
         self._sent_at = None  # requests from the previous connection get no response on this one
         self._send_times.clear()
-        self._is_served = True
+        self._is_looping = True
         try:
             return self._loop(read_timeout)
         except (ConnectionDropped, OSError) as error:
@@ -188,7 +188,7 @@ class Connection(StoppableConnection):
             raise
         finally:
             with self._sending:  # wait for send_now() to finish before kazoo fails the pending requests
-                self._is_served = False
+                self._is_looping = False
 
     def _loop(self, read_timeout: float) -> object:
         client, sock, wakeup = self.client, self._socket, self._read_sock
@@ -236,10 +236,10 @@ class Connection(StoppableConnection):
 
     def _receive(self, sock: BufferedSocket, frames: Frames, timer: PingTimer) -> bool:
         """Read and handle the available input. Return whether the session was closed."""
-        while (piece := sock.receive()) is not None:
-            if not piece:
+        while (chunk := sock.receive()) is not None:
+            if not chunk:
                 raise ConnectionDropped("socket connection broken")
-            if self._handle_messages(*frames.find(piece)) == CLOSE_RESPONSE:
+            if self._handle_messages(*frames.find(chunk)) == CLOSE_RESPONSE:
                 return True
             timer.heard(time.monotonic(), owing=bool(self.client._pending) or self.ping_outstanding.is_set())
             if not sock.has_input:
@@ -261,7 +261,7 @@ class Connection(StoppableConnection):
         client = self.client
         queue, pending = client._queue, client._pending
         verbose = self.logger.isEnabledFor(logging.DEBUG)
-        anything = False
+        enqueued = False
         while queue and sock.has_room:
             request, result = queue[0]
             # Sentinel requests from kazoo's test harness. `Client.leave_server` also uses the second one.
@@ -278,24 +278,24 @@ class Connection(StoppableConnection):
             if request.type == Auth.type:
                 xid = AUTH_XID
             else:
-                xid = self._xid = self._xid % _LAST_XID + 1
+                xid = self._xid = self._xid % _MAX_XID + 1
                 self._send_times.append(_clock.now())
             if verbose:
                 self.logger.debug("Sending request(xid=%s): %s", xid, request)
             pending.append((request, result, xid))
             queue.popleft()
             sock.send(_REQUEST.pack(len(body) + 8, xid, request.type) + body)
-            anything = True
-        return anything
+            enqueued = True
+        return enqueued
 
-    def _handle_messages(self, data: bytes, beginnings: list[int]) -> object:
+    def _handle_messages(self, data: bytes, offsets: list[int]) -> object:
         """Handle the messages at the given offsets. Return CLOSE_RESPONSE as soon as the session is closed."""
         verbose = self.logger.isEnabledFor(logging.DEBUG)
-        for beginning in beginnings:
-            xid, zxid, err = _REPLY.unpack_from(data, beginning)
-            if err == _WANTS_SASL:  # the server also closes the session, so reconnecting would not help
+        for offset in offsets:
+            xid, zxid, err = _REPLY.unpack_from(data, offset)
+            if err == _SASL_REQUIRED:  # the server also closes the session, so reconnecting would not help
                 raise AuthFailedError("the server requires authentication")
-            body = beginning + _REPLY.size
+            body = offset + _REPLY.size
             if xid not in (WATCH_XID, AUTH_XID) and self._send_times:
                 self.on_response(self._send_times.popleft())
             if xid == WATCH_XID:
@@ -304,11 +304,11 @@ class Connection(StoppableConnection):
                 self.ping_outstanding.clear()
             elif xid == AUTH_XID:
                 self._read_auth(err)
-            elif self._read_answer(ReplyHeader(xid, zxid, err), data, body, verbose) == CLOSE_RESPONSE:
+            elif self._read_reply(ReplyHeader(xid, zxid, err), data, body, verbose) == CLOSE_RESPONSE:
                 return CLOSE_RESPONSE
         return None
 
-    def _read_answer(self, header: ReplyHeader, data: bytes, body: int, verbose: bool) -> object:
+    def _read_reply(self, header: ReplyHeader, data: bytes, body: int, verbose: bool) -> object:
         client = self.client
         pending = client._pending
         if not pending or pending[0][2] != header.xid:
@@ -317,16 +317,16 @@ class Connection(StoppableConnection):
             raise ConnectionDropped("invalid server response: it does not match the pending request")
         request, result, _ = pending[0]
         try:
-            if header.err or verbose or result is None or type(request) not in _SIMPLE:
+            if header.err or verbose or result is None or type(request) not in _FAST_PATH_TYPES:
                 return self._read_response(header, data, body)
             # Fast path: equivalent to kazoo's method for these requests, and three times as fast.
             pending.popleft()
             client.last_zxid = header.zxid or client.last_zxid
-            answer = request.deserialize(data, body)
+            response = request.deserialize(data, body)
             if getattr(request, "watcher", None) is not None:
                 watchers = client._child_watchers if type(request) is GetChildren2 else client._data_watchers
                 watchers[request.path].add(request.watcher)
-            result.set(answer)
+            result.set(response)
             return None
         except Exception as error:
             # For example, an error code that kazoo does not know. In kazoo's own loop, this would kill the client.
@@ -338,11 +338,11 @@ class Connection(StoppableConnection):
     def _read_auth(self, err: int) -> None:
         """Handle an authentication response, which can arrive before the responses to earlier requests."""
         pending = self.client._pending
-        place = next((place for place, (_, _, xid) in enumerate(pending) if xid == AUTH_XID), None)
-        if place is None:
+        index = next((index for index, (_, _, xid) in enumerate(pending) if xid == AUTH_XID), None)
+        if index is None:
             raise ConnectionDropped("invalid server response: unexpected authentication result")
-        _, result, _ = pending[place]
-        del pending[place]
+        _, result, _ = pending[index]
+        del pending[index]
         if err:
             result.set_exception(AuthFailedError())
             raise AuthFailedError  # makes kazoo close the client
@@ -362,72 +362,72 @@ class PingTimer:
     """
 
     def __init__(self, read_timeout: float, now: float, *, read_only: bool = False) -> None:
-        self._patience = read_timeout
-        self._owing_since: float | None = None
+        self._read_timeout = read_timeout
+        self._pending_since: float | None = None
         self._pinged = False
         self._sent_at = now
         # A read-only server grants no lease, and each ping delays reads with a search for a writable server.
-        self._pause = read_timeout / (2 if read_only else 4) * random.uniform(*_JITTER)  # noqa: S311
-        self._ping_at = self.due = now + self._pause
+        self._interval = read_timeout / (2 if read_only else 4) * random.uniform(*_JITTER)  # noqa: S311
+        self._ping_at = self.due = now + self._interval
         """``due`` is the latest time at which the timer must be checked again."""
 
     def gone(self, now: float) -> bool:
         """Return whether the server has timed out, provided that all input up to ``now`` has been read."""
-        if self._owing_since is None:
+        if self._pending_since is None:
             return False
-        return now >= self._owing_since + self._patience or (self._pinged and now >= self._ping_at)
+        return now >= self._pending_since + self._read_timeout or (self._pinged and now >= self._ping_at)
 
     def sent(self, now: float, *, ping: bool = False) -> None:
         """Record that a request or ping was sent. Either one keeps the session alive."""
         self._sent_at = now
         self._pinged = self._pinged or ping
-        self._ping_at = now + (self._patience / 2 if self._pinged else self._pause)
-        if self._owing_since is None:
-            self._owing_since = now
-        self.due = min(self._ping_at, self._owing_since + self._patience)
+        self._ping_at = now + (self._read_timeout / 2 if self._pinged else self._interval)
+        if self._pending_since is None:
+            self._pending_since = now
+        self.due = min(self._ping_at, self._pending_since + self._read_timeout)
 
     def heard(self, now: float, *, owing: bool) -> None:
-        """Record that data was received. ``pending`` is true if more responses are expected."""
+        """Record that data was received. ``has_pending`` is true if more responses are expected."""
         self._pinged = False
-        self._owing_since = now if owing else None
-        self.due = self._ping_at = self._sent_at + self._pause
+        self._pending_since = now if owing else None
+        self.due = self._ping_at = self._sent_at + self._interval
 
 
 _LENGTH: Final = struct.Struct("!i")
-_LEAST: Final = 16  # size of a reply header: xid, zxid, err
+_MIN_LENGTH: Final = 16  # size of a reply header: xid, zxid, err
 
 
 class Frames:
     """Splits a byte stream into messages, each prefixed with a four-byte length."""
 
     def __init__(self) -> None:
-        self._pieces: list[bytes] = []
+        self._chunks: list[bytes] = []
         self._size = 0  # total bytes buffered
-        self._enough = _LENGTH.size  # bytes required before parsing can continue
+        self._needed = _LENGTH.size  # bytes required before parsing can continue
 
-    def find(self, piece: bytes) -> tuple[bytes, list[int]]:
+    def find(self, chunk: bytes) -> tuple[bytes, list[int]]:
         """Add a chunk. Return the buffered data and the offsets of its complete messages, after their length prefixes.
 
         The chunks of a large message are joined only once. Raises ConnectionDropped for an invalid length.
         """
-        self._pieces.append(piece)
-        self._size += len(piece)
-        if self._size < self._enough:
+        self._chunks.append(chunk)
+        self._size += len(chunk)
+        if self._size < self._needed:
             return b"", []
-        data = piece if len(self._pieces) == 1 else b"".join(self._pieces)
-        beginnings = []
+        data = chunk if len(self._chunks) == 1 else b"".join(self._chunks)
+        offsets = []
         position, size = 0, self._size
-        self._enough = _LENGTH.size
+        self._needed = _LENGTH.size
         while size - position >= _LENGTH.size:
             (length,) = _LENGTH.unpack_from(data, position)
-            if length < _LEAST:
+            if length < _MIN_LENGTH:
                 raise ConnectionDropped(f"invalid server response: a message of {length} bytes")
-            beginning = position + _LENGTH.size
-            if size - beginning < length:
-                self._enough = _LENGTH.size + length
+            offset = position + _LENGTH.size
+            if size - offset < length:
+                self._needed = _LENGTH.size + length
                 break
-            beginnings.append(beginning)
-            position = beginning + length
-        self._pieces = [data[position:]] if position < size else []
+            offsets.append(offset)
+            position = offset + length
+        self._chunks = [data[position:]] if position < size else []
         self._size = size - position
-        return data, beginnings
+        return data, offsets

@@ -66,18 +66,18 @@ class Handler(SequentialThreadingHandler):
         self, rlist: Sequence[Any], wlist: Sequence[Any], xlist: Sequence[Any], timeout: float | None = None
     ) -> tuple[list[Any], list[Any], list[Any]]:
         """Like `select.select`, without a new epoll object per call. Raises OSError after the shutdown deadline."""
-        known = all(isinstance(thing, BufferedSocket | WakeupSocketpair) for thing in (*rlist, *wlist))
+        known = all(isinstance(item, BufferedSocket | WakeupSocketpair) for item in (*rlist, *wlist))
         if not known or xlist or not (rlist or wlist):
             readable, writable, exceptional = super().select(rlist, wlist, xlist, timeout)
             return readable, writable, exceptional
         if not rlist and all(sock.has_room for sock in wlist):  # fast path: kazoo calls this before each send
             return [], list(wlist), []
         deadline = math.inf if timeout is None else time.monotonic() + timeout
-        wakeups = [thing for thing in rlist if isinstance(thing, WakeupSocketpair)]
+        wakeups = [item for item in rlist if isinstance(item, WakeupSocketpair)]
         while True:
-            for thing in (*rlist, *wlist):
-                if isinstance(thing, BufferedSocket):
-                    thing.flush()
+            for item in (*rlist, *wlist):
+                if isinstance(item, BufferedSocket):
+                    item.flush()
             # Without a wakeup socket to interrupt the wait, check periodically whether the client was stopped.
             wait = deadline - time.monotonic() if wakeups else min(deadline - time.monotonic(), STOP_CHECK_INTERVAL)
             ready = self._poll(rlist, wlist, wakeups, max(self.shutdown.limit(min(wait, 3600.0)), 0))
@@ -88,9 +88,9 @@ class Handler(SequentialThreadingHandler):
         self, rlist: Sequence[Any], wlist: Sequence[Any], wakeups: Sequence[WakeupSocketpair], timeout: float
     ) -> tuple[list[Any], list[Any], list[Any]]:
         poller = new_poller()
-        for thing in {id(thing): thing for thing in (*rlist, *wlist)}.values():
-            poller.register(thing, thing.wants if isinstance(thing, BufferedSocket) else select.POLLIN)
-        has_input = any(thing.has_input for thing in rlist)
+        for item in {id(item): item for item in (*rlist, *wlist)}.values():
+            poller.register(item, item.wants if isinstance(item, BufferedSocket) else select.POLLIN)
+        has_input = any(item.has_input for item in rlist)
         may_sleep = [wakeup.begin_sleep() for wakeup in wakeups]  # a list, because all() would short-circuit
         events: dict[int, int] = {}
         try:
@@ -98,7 +98,7 @@ class Handler(SequentialThreadingHandler):
         finally:
             for wakeup in wakeups:
                 wakeup.end_sleep(woken=wakeup.fileno() in events)
-        readable = [thing for thing in rlist if thing.has_input or (thing not in wakeups and thing.fileno() in events)]
+        readable = [item for item in rlist if item.has_input or (item not in wakeups and item.fileno() in events)]
         return readable, [sock for sock in wlist if sock.has_room], []
 
     def dispatch_callback(self, callback: Callback) -> None:
@@ -119,9 +119,9 @@ class Handler(SequentialThreadingHandler):
     def stop(self) -> None:
         """Stop the callback threads. A callback that is already running may finish after this returns."""
         if self.running:
-            inside = threading.current_thread() in self._workers
+            in_worker = threading.current_thread() in self._workers
             stopping = self.spawn(super().stop)
-            if not inside:
+            if not in_worker:
                 stopping.join(_JOIN_TIMEOUT)
 
     def forget(self) -> None:
@@ -153,9 +153,9 @@ class WakeupSocketpair:
     """
 
     def __init__(self) -> None:
-        self._inside, self._outside = socket.socketpair()
-        self._inside.setblocking(False)
-        self._outside.setblocking(False)
+        self._reader, self._writer = socket.socketpair()
+        self._reader.setblocking(False)
+        self._writer.setblocking(False)
         self._wakeups: deque[int] = deque()
         self._asleep = False
 
@@ -174,7 +174,7 @@ class WakeupSocketpair:
         finally:
             if self._asleep:
                 try:  # noqa: SIM105  # suppress() is too slow for this hot path
-                    self._outside.send(_WAKEUP)
+                    self._writer.send(_WAKEUP)
                 except BlockingIOError:  # the buffer is full, so the thread will wake anyway
                     pass
         return len(data)
@@ -183,7 +183,6 @@ class WakeupSocketpair:
 
     @property
     def has_input(self) -> bool:
-        """Whether a wakeup is pending."""
         return bool(self._wakeups)
 
     def recv(self, size: int) -> bytes:
@@ -208,14 +207,14 @@ class WakeupSocketpair:
         self._asleep = False
         if woken:
             try:  # noqa: SIM105  # suppress() is too slow for this hot path
-                self._inside.recv(4096)
+                self._reader.recv(4096)
             except BlockingIOError:
                 pass
 
     def fileno(self) -> int:
-        return self._inside.fileno()
+        return self._reader.fileno()
 
     def close(self) -> None:
         """Close both sockets. kazoo calls this twice, once for each end."""
-        self._inside.close()
-        self._outside.close()
+        self._reader.close()
+        self._writer.close()

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from .._core._layout import UNUSABLE
 
-_FORM: Final = "expected host:port,host:port/chroot, with IPv6 addresses in brackets"
+_EXPECTED_FORMAT: Final = "expected host:port,host:port/chroot, with IPv6 addresses in brackets"
 
 
 def read_hosts(hosts: str) -> str:
@@ -20,14 +20,14 @@ def read_hosts(hosts: str) -> str:
         raise TypeError(f"hosts must be a string such as 'zk1:2181,zk2:2181', got {type(hosts).__name__}")
     named, slash, chroot = hosts.strip().removeprefix("zk://").partition("/")
     servers = [server.strip() for server in named.split(",") if server.strip()]
-    objection = _objection(servers, chroot)
-    if not objection:
+    problem = _find_problem(servers, chroot)
+    if not problem:
         return ",".join(servers) + slash + chroot
     if "@" in hosts:  # do not quote the string, since any part of it may be a password
         raise ValueError(
             'hosts= must not contain credentials: use auth=[("digest", "user:password")], sasl= or ZKFENCE_ZK_AUTH'
         )
-    raise ValueError(f"hosts={hosts!r}: {objection}; {_FORM}")
+    raise ValueError(f"hosts={hosts!r}: {problem}; {_EXPECTED_FORMAT}")
 
 
 def host_and_port(host: str, port: int) -> str:
@@ -35,25 +35,25 @@ def host_and_port(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def _objection(servers: Sequence[str], chroot: str) -> str:
+def _find_problem(servers: Sequence[str], chroot: str) -> str:
     """Return a description of the first problem, or an empty string if there is none."""
     if not servers:
         return "no server is given"
     for server in servers:
-        if objection := _objection_to(server):
-            return f"{server!r} {objection}"
+        if problem := _server_problem(server):
+            return f"{server!r} {problem}"
     if any(part in (".", "..") for part in chroot.split("/")):
         return "the chroot must not contain '.' or '..'"
     return "the chroot contains characters that ZooKeeper does not allow" if UNUSABLE.search(chroot) else ""
 
 
-def _objection_to(server: str) -> str:
+def _server_problem(server: str) -> str:
     try:
-        place = urlsplit(f"zk://{server}")
-        name, port = place.hostname or "", place.port
+        parts = urlsplit(f"zk://{server}")
+        name, port = parts.hostname or "", parts.port
         name.encode("idna")  # getaddrinfo() encodes it the same way
     except ValueError as error:
         return f"is not a valid address ({error})"
-    if not name or "@" in server or place.path or place.query or place.fragment or any(map(str.isspace, server)):
+    if not name or "@" in server or parts.path or parts.query or parts.fragment or any(map(str.isspace, server)):
         return "is not a valid address"
-    return "has an invalid port" if port == 0 or place.netloc.endswith(":") else ""
+    return "has an invalid port" if port == 0 or parts.netloc.endswith(":") else ""

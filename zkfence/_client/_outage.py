@@ -16,8 +16,8 @@ from .._logging import get_logger
 from ._session_timeout import session_timeout_of
 
 _log: Final = get_logger()
-_REMINDER: Final = 60.0  # seconds between log messages during an outage
-_UNREST: Final = 5.0  # seconds after a logged outage during which a new one is not logged
+_LOG_INTERVAL: Final = 60.0  # seconds between log messages during an outage
+_QUIET_PERIOD: Final = 5.0  # seconds after a logged outage during which a new one is not logged
 PATIENCE: Final = 4 / 3  # session timeouts without a connection, as in the Java client
 
 
@@ -27,37 +27,36 @@ class Outage:
     def __init__(self, client: KazooClient) -> None:
         self._client = client
         self._since: float | None = None
-        self._next_line = -math.inf
-        self._is_told = self._has_tls_error = False
+        self._next_log_at = -math.inf
+        self._is_logged = self._has_tls_error = False
 
     @property
     def seconds(self) -> float:
-        """The duration of the outage so far."""
         return 0.0 if self._since is None else time.monotonic() - self._since
 
-    def begins(self) -> None:
+    def start(self) -> None:
         """Record the start of an outage, unless one is already in progress."""
         if self._since is None:
             self._since = time.monotonic()
             if not self._client._session_id:  # at startup, the caller gets an exception instead
-                self._next_line = self._since + _REMINDER
+                self._next_log_at = self._since + _LOG_INTERVAL
 
-    def goes_on(self, why: str, *, is_tls_error: bool = False) -> None:
+    def goes_on(self, reason: str, *, is_tls_error: bool = False) -> None:
         """Record a lost connection or failed attempt. TLS errors are rarely transient, so the first is logged early."""
-        self.begins()
-        is_news = is_tls_error and not self._has_tls_error and bool(self._client._session_id)
+        self.start()
+        is_urgent = is_tls_error and not self._has_tls_error and bool(self._client._session_id)
         self._has_tls_error |= is_tls_error
-        if (is_news or time.monotonic() >= self._next_line) and not self._client._stopped.is_set():
-            self._next_line = time.monotonic() + _REMINDER
-            self._is_told = True
-            lasting = f" for {self.seconds:.0f} s" if self.seconds >= 1 else ""
-            self._client.logger.warning("no connection to ZooKeeper%s: %s", lasting, why)
+        if (is_urgent or time.monotonic() >= self._next_log_at) and not self._client._stopped.is_set():
+            self._next_log_at = time.monotonic() + _LOG_INTERVAL
+            self._is_logged = True
+            duration = f" for {self.seconds:.0f} s" if self.seconds >= 1 else ""
+            self._client.logger.warning("no connection to ZooKeeper%s: %s", duration, reason)
 
     def ends(self, server: str) -> None:
-        self._next_line = time.monotonic() + _UNREST if self._is_told else -math.inf
-        if self._is_told:
+        self._next_log_at = time.monotonic() + _QUIET_PERIOD if self._is_logged else -math.inf
+        if self._is_logged:
             self._client.logger.warning("reconnected to ZooKeeper after %.0f s: %s", self.seconds, server)
-        self._since, self._is_told, self._has_tls_error = None, False, False
+        self._since, self._is_logged, self._has_tls_error = None, False, False
 
     @property
     def outlasts_session(self) -> bool:
@@ -66,7 +65,7 @@ class Outage:
         return bool(client._session_id) and self.seconds > session_timeout_of(client, None).seconds * PATIENCE
 
 
-def end_session(connection: ConnectionHandler, host: str, address: tuple[str, int]) -> None:
+def abandon_session(connection: ConnectionHandler, host: str, address: tuple[str, int]) -> None:
     """Close the session of a client whose handshake this server has just rejected.
 
     A server rejects clients that have seen a newer zxid than its own. One server may just lag, but after a restore or
@@ -83,8 +82,8 @@ def end_session(connection: ConnectionHandler, host: str, address: tuple[str, in
         connection._socket = connection.handler.create_connection(address, timeout)
         connection._socket.setblocking(False)
     request = Connect(0, 0, client._session_timeout, client._session_id or 0, client._session_passwd, False)
-    answer, _ = connection._invoke(timeout, request)
-    if answer.time_out > 0:
+    response, _ = connection._invoke(timeout, request)
+    if response.time_out > 0:
         seen = client.last_zxid
         if connection.sasl_options is not None:  # a server that requires authentication rejects even a ping without it
             connection._authenticate_with_sasl(host, timeout)

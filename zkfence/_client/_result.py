@@ -58,13 +58,11 @@ class Result:
         return self._error
 
     def set(self, value: Any = None) -> None:
-        """Store the value and wake all waiters."""
         self.value = value
         self._error = None
         self._finish()
 
     def set_exception(self, exception: BaseException) -> None:
-        """Store the exception and wake all waiters."""
         self._error = exception
         self._finish()
 

@@ -20,12 +20,12 @@ from ._socket import Stopped
 
 _PATIENCE: Final = 3.0  # seconds; allows for a lost packet, which is retransmitted after one second
 _HOLDING_SHARE: Final = 1 / 12  # of the session timeout, so that three attempts fit into the last quarter of a lease
-_HOLDING_LEAST: Final = 0.5  # seconds
+_HOLDING_MIN_TIMEOUT: Final = 0.5  # seconds
 _HANDSHAKES: Final = 3  # a slow link gets this multiple of its last handshake time
-_LOOK: Final = 1.0  # seconds for which the search for a writable server may delay reads
+_PROBE_TIMEOUT: Final = 1.0  # seconds for which the search for a writable server may delay reads
 
 
-class Place(NamedTuple):
+class ServerAddress(NamedTuple):
     """One resolved address of a server in ``hosts``."""
 
     host: str
@@ -45,70 +45,70 @@ class SearchingConnection(ConnectionHandler):
     has_choice = False  # there is more than one address
     pinned_ip = ""  # used instead of DNS; TLS and Kerberos still see the host name
     _give_up_at = 0.0
-    _last: Place | None = None
-    _writer: Place | None = None
+    _last: ServerAddress | None = None
+    _writable: ServerAddress | None = None
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        self._share = math.inf
+        self._max_timeout = math.inf
         self._patience = _PATIENCE
         self._handshake = 0.0  # seconds that the last successful attempt took
-        self._silent: set[Place] = set()  # timed out since the last connection
+        self._silent: set[ServerAddress] = set()  # timed out since the last connection
         self.is_holding: Callable[[], bool] = lambda: False
-        self._known: dict[tuple[str, int], list[Place]] = {}
+        self._dns_cache: dict[tuple[str, int], list[ServerAddress]] = {}
         self.failures: Final[dict[str, Exception]] = {}  # last error per server since the last connection
 
-    def _expand_client_hosts(self) -> list[Place]:
+    def _expand_client_hosts(self) -> list[ServerAddress]:
         """Return the addresses for one round of connection attempts."""
-        places, unknown = self._look_up()
-        for host, port, error in unknown:
+        targets, unresolved = self._resolve()
+        for host, port, error in unresolved:
             if f"{host}:{port}" not in self.failures:
                 self.logger.warning("Cannot resolve %s: %s", host, error)
             self._failed(host, port, error)
         if self.client.randomize_hosts:
-            random.shuffle(places)
-        places.sort(key=lambda place: place == self._last)  # try the previous server last
-        self.has_choice = len(places) > 1
+            random.shuffle(targets)
+        targets.sort(key=lambda target: target == self._last)  # try the previous server last
+        self.has_choice = len(targets) > 1
         available = min(session_timeout_of(self.client, None).seconds, self.start_timeout)
-        self._share = available / max(len(places), 1)
-        self._patience = min(self._patience, self._share)
-        return places
+        self._max_timeout = available / max(len(targets), 1)
+        self._patience = min(self._patience, self._max_timeout)
+        return targets
 
-    def _look_up(self) -> tuple[list[Place], list[tuple[str, int, Exception]]]:
+    def _resolve(self) -> tuple[list[ServerAddress], list[tuple[str, int, Exception]]]:
         """Return all addresses, and the names that did not resolve. Container names, for example, can resolve later."""
-        places, unknown = list[Place](), list[tuple[str, int, Exception]]()
+        targets, unresolved = list[ServerAddress](), list[tuple[str, int, Exception]]()
         for host, port in self.client.hosts:
             try:
                 found = socket.getaddrinfo(self.pinned_ip or host, port, 0, 0, socket.IPPROTO_TCP)
             except (OSError, UnicodeError) as error:
-                unknown.append((host, port, error))
+                unresolved.append((host, port, error))
                 if isinstance(error, OSError) and error.errno == socket.EAI_AGAIN:  # DNS outage: use cached addresses
-                    places += self._known.get((host, port), [])
+                    targets += self._dns_cache.get((host, port), [])
             else:
-                self._known[host, port] = [Place(host, str(address[0]), int(address[1])) for *_, address in found]
-                places += self._known[host, port]
-        return places, unknown
+                self._dns_cache[host, port] = [ServerAddress(host, str(addr[0]), int(addr[1])) for *_, addr in found]
+                targets += self._dns_cache[host, port]
+        return targets, unresolved
 
     def _connect_attempt(self, host: str, hostip: str, port: int, retry: KazooRetry) -> object:
-        place, self._writer = self._writer or Place(host, hostip, port), None
+        target, self._writable = self._writable or ServerAddress(host, hostip, port), None
         self._rw_server = None  # otherwise kazoo would combine that server's port with this IP address
-        return super()._connect_attempt(*place, retry)
+        return super()._connect_attempt(*target, retry)
 
     def _connect(self, host: str, hostip: str, port: int) -> tuple[float, float]:
-        self._last = Place(host, hostip, port)
-        began, patience = time.monotonic(), self._attempt_timeout()
-        self._give_up_at = began + patience
-        self.handler.expect((hostip, port), host, patience)
+        self._last = ServerAddress(host, hostip, port)
+        started, attempt_timeout = time.monotonic(), self._attempt_timeout()
+        self._give_up_at = started + attempt_timeout
+        self.handler.expect((hostip, port), host, attempt_timeout)
         try:
             timeouts = super()._connect(host, hostip, port)
         except Exception as error:
             if time.monotonic() >= self._give_up_at:  # only a timeout justifies more time for the next attempt
-                self._patience = min(2 * self._patience, self._share)
+                self._patience = min(2 * self._patience, self._max_timeout)
                 self._silent.add(self._last)
             self._failed(host, port, error)
             raise
-        self._patience = min(_PATIENCE, self._share)
-        self._handshake = time.monotonic() - began
+        self._patience = min(_PATIENCE, self._max_timeout)
+        self._handshake = time.monotonic() - started
         self._silent.clear()
         self.failures.clear()
         return timeouts
@@ -121,7 +121,7 @@ class SearchingConnection(ConnectionHandler):
         if not (self.has_choice and self.is_holding()):
             return self._patience
         share = session_timeout_of(self.client, None).seconds * _HOLDING_SHARE
-        short = max(share, _HOLDING_LEAST, self._handshake * _HANDSHAKES)
+        short = max(share, _HOLDING_MIN_TIMEOUT, self._handshake * _HANDSHAKES)
         return min(self._patience, short * max(len(self._silent), 1))
 
     def _invoke(self, timeout: float, request: Any, xid: int | None = None) -> Any:
@@ -133,8 +133,8 @@ class SearchingConnection(ConnectionHandler):
         # A host can have several addresses, as localhost does. A refused connection must not hide a more useful error.
         server = f"{host}:{port}"
         # no error yet, or a DNS error
-        has_no_answer = isinstance(self.failures.get(server), OSError | UnicodeError | None)
-        if has_no_answer or not isinstance(error.__context__, Stopped | ConnectionRefusedError):
+        is_unresolved = isinstance(self.failures.get(server), OSError | UnicodeError | None)
+        if is_unresolved or not isinstance(error.__context__, Stopped | ConnectionRefusedError):
             self.failures[server] = error
 
     def _server_pinger(self) -> Iterator[tuple[str, int] | None]:
@@ -142,20 +142,20 @@ class SearchingConnection(ConnectionHandler):
         server.
         """
         while True:
-            look_until = time.monotonic() + _LOOK
-            for place in self._look_up()[0]:
-                if place != self._last and self._can_write(place):
-                    self._writer = place
-                    yield place.host, place.port
-                if time.monotonic() >= look_until:
+            probe_until = time.monotonic() + _PROBE_TIMEOUT
+            for target in self._resolve()[0]:
+                if target != self._last and self._can_write(target):
+                    self._writable = target
+                    yield target.host, target.port
+                if time.monotonic() >= probe_until:
                     yield None
-                    look_until = time.monotonic() + _LOOK
+                    probe_until = time.monotonic() + _PROBE_TIMEOUT
             yield None
 
-    def _can_write(self, place: Place) -> bool:
-        self.handler.expect((place.ip, place.port), place.host, _LOOK)
+    def _can_write(self, target: ServerAddress) -> bool:
+        self.handler.expect((target.ip, target.port), target.host, _PROBE_TIMEOUT)
         try:
-            with closing(self.handler.create_connection((place.ip, place.port), _LOOK)) as sock:
+            with closing(self.handler.create_connection((target.ip, target.port), _PROBE_TIMEOUT)) as sock:
                 sock.sendall(b"isro")
                 return sock.recv(16) == b"rw"
         except OSError:

@@ -27,39 +27,39 @@ class Negotiation:
         self.timeout: float | None = None
         self.requested_at = float("-inf")  # just before the last successful handshake was sent
         self._warn = warn
-        self._told: set[int] = set()
+        self._warned: set[int] = set()
 
-    def agreed(self, wish: int, answer: int) -> None:
+    def record(self, requested: int, granted: int) -> None:
         """Record the requested and the granted timeout, both in milliseconds."""
-        self.timeout = answer / 1000
-        if self._warn and answer != wish and answer not in self._told:
-            self._told.add(answer)
+        self.timeout = granted / 1000
+        if self._warn and granted != requested and granted not in self._warned:
+            self._warned.add(granted)
             _log.warning(
                 "ZooKeeper granted a session timeout of %g s instead of %g s, because of its minSessionTimeout and "
                 "maxSessionTimeout settings",
-                answer / 1000,
-                wish / 1000,
+                granted / 1000,
+                requested / 1000,
             )
 
 
 _negotiations: Final[WeakKeyDictionary[KazooClient, Negotiation]] = WeakKeyDictionary()
 
 
-def follow(client: KazooClient, negotiation: Negotiation) -> None:
+def track_negotiation(client: KazooClient, negotiation: Negotiation) -> None:
     """Update ``negotiation`` on every handshake of the client's current connection, before listeners are notified."""
     _negotiations[client] = negotiation
     connection = client._connection
     invoke: Callable[..., Any] = connection._invoke
 
-    def listening(timeout: float, request: object, xid: int | None = None) -> Any:
+    def recording_invoke(timeout: float, request: object, xid: int | None = None) -> Any:
         sent_at = now()
-        answer = invoke(timeout, request, xid)
-        if isinstance(request, Connect) and answer[0].time_out > 0:  # a timeout of 0 means that the session expired
+        response = invoke(timeout, request, xid)
+        if isinstance(request, Connect) and response[0].time_out > 0:  # a timeout of 0 means that the session expired
             negotiation.requested_at = sent_at
-            negotiation.agreed(request.time_out, answer[0].time_out)
-        return answer
+            negotiation.record(request.time_out, response[0].time_out)
+        return response
 
-    connection._invoke = listening  # type: ignore[method-assign]
+    connection._invoke = recording_invoke  # type: ignore[method-assign]
 
 
 def handshake_sent_at(client: KazooClient) -> float:
@@ -77,10 +77,10 @@ def negotiated_timeout_of(client: KazooClient) -> float | None:
     negotiation = _negotiations.get(client)
     if negotiation is None:
         negotiation = Negotiation()
-        follow(client, negotiation)
-        present = _from_loop(client._connection)
+        track_negotiation(client, negotiation)
+        current = _from_loop(client._connection)
         if negotiation.timeout is None:  # unless a concurrent handshake has just set it
-            negotiation.timeout = present
+            negotiation.timeout = current
     return negotiation.timeout
 
 
@@ -88,11 +88,11 @@ def _from_loop(connection: ConnectionHandler) -> float | None:
     """Read the timeout of an established connection from a local variable in kazoo's loop."""
     thread = getattr(connection._connection_routine, "ident", None)
     frame: FrameType | None = sys._current_frames().get(thread) if isinstance(thread, int) else None
-    inside = None
+    callee = None
     while frame is not None and frame.f_code is not ConnectionHandler._connect_attempt.__code__:
-        inside, frame = frame, frame.f_back
+        callee, frame = frame, frame.f_back
     # The variable is in seconds during calls from the loop, but briefly in milliseconds before the loop starts.
-    if frame is None or inside is None:
+    if frame is None or callee is None:
         return None
     read_timeout = frame.f_locals.get("read_timeout")
     if not isinstance(read_timeout, float):
@@ -109,7 +109,7 @@ class SessionTimeout(NamedTuple):
     is_verified: bool  # the servers granted this value; otherwise it was only requested
 
 
-def session_timeout_of(client: KazooClient, told: float | None) -> SessionTimeout:
+def session_timeout_of(client: KazooClient, declared: float | None) -> SessionTimeout:
     """Return the negotiated timeout if it is known, or else ``declared``, or else the requested timeout.
 
     ``declared`` is the value, in seconds, that the servers grant according to the user.
@@ -117,6 +117,6 @@ def session_timeout_of(client: KazooClient, told: float | None) -> SessionTimeou
     negotiated = negotiated_timeout_of(client)
     if negotiated is not None:
         return SessionTimeout(negotiated, is_verified=True)
-    if told is not None:
-        return SessionTimeout(told, is_verified=True)
+    if declared is not None:
+        return SessionTimeout(declared, is_verified=True)
     return SessionTimeout(float(client._session_timeout) / 1000, is_verified=False)

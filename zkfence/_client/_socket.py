@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 STOP_CHECK_INTERVAL: Final = 0.1  # seconds between checks for a stopped client during a wait
 _CHUNK: Final = 64 * 1024
-_BACKLOG: Final = 1024 * 1024  # size of the send buffer in bytes; further requests stay queued
+_SEND_BUFFER_SIZE: Final = 1024 * 1024  # size of the send buffer in bytes; further requests stay queued
 
 _EVENTS: Final = (select.POLLIN, select.POLLOUT)
 
@@ -85,13 +85,11 @@ class BufferedSocket:
 
     @property
     def has_output(self) -> bool:
-        """Whether the send buffer contains unsent data."""
         return bool(self._out)
 
     @property
     def has_room(self) -> bool:
-        """Whether the send buffer is below its size limit."""
-        return len(self._out) < _BACKLOG
+        return len(self._out) < _SEND_BUFFER_SIZE
 
     @property
     def wants(self) -> int:
@@ -137,8 +135,8 @@ class SelectPoller:
     def __init__(self) -> None:
         self._events: dict[int, int] = {}
 
-    def register(self, thing: Pollable, events: int) -> None:
-        self._events[thing.fileno()] = events
+    def register(self, sock: Pollable, events: int) -> None:
+        self._events[sock.fileno()] = events
 
     def poll(self, timeout: float) -> list[tuple[int, int]]:
         """Wait up to ``timeout`` milliseconds, and return the ready descriptors with their events."""
@@ -169,7 +167,6 @@ class ShutdownDeadline:
         self._at = time.monotonic() + grace
 
     def clear(self) -> None:
-        """Remove the deadline when the client restarts."""
         self._at = None
 
     def limit(self, seconds: float) -> float:
@@ -191,14 +188,14 @@ def connect_socket(
     """
     deadline = time.monotonic() + timeout
     failure: OSError | None = None
-    for family, kind, protocol, _, place in socket.getaddrinfo(*address, type=socket.SOCK_STREAM):
+    for family, kind, protocol, _, sockaddr in socket.getaddrinfo(*address, type=socket.SOCK_STREAM):
         sock = socket.socket(family, kind, protocol)
         try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             sock.setblocking(False)
-            _connect(sock, place, deadline, shutdown)
+            _connect(sock, sockaddr, deadline, shutdown)
             if tls is not None:
-                sock = _secure(sock, tls, name, deadline, shutdown)
+                sock = _start_tls(sock, tls, name, deadline, shutdown)
             return sock
         except OSError as error:
             sock.close()
@@ -211,8 +208,8 @@ def connect_socket(
     raise failure
 
 
-def _connect(sock: socket.socket, place: object, deadline: float, shutdown: ShutdownDeadline) -> None:
-    error = sock.connect_ex(place)  # type: ignore[arg-type]  # an address from getaddrinfo
+def _connect(sock: socket.socket, sockaddr: object, deadline: float, shutdown: ShutdownDeadline) -> None:
+    error = sock.connect_ex(sockaddr)  # type: ignore[arg-type]  # an address from getaddrinfo
     if error == errno.EINPROGRESS:
         _wait(sock, select.POLLOUT, deadline, shutdown)
         error = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
@@ -220,19 +217,19 @@ def _connect(sock: socket.socket, place: object, deadline: float, shutdown: Shut
         raise OSError(error, os.strerror(error))
 
 
-def _secure(
+def _start_tls(
     sock: socket.socket, tls: ssl.SSLContext, name: str, deadline: float, shutdown: ShutdownDeadline
 ) -> ssl.SSLSocket:
     secured = tls.wrap_socket(sock, server_hostname=name, do_handshake_on_connect=False)
     try:
-        _repeat(secured.do_handshake, secured, deadline, shutdown)
+        _retry_io(secured.do_handshake, secured, deadline, shutdown)
     except BaseException:
         secured.close()
         raise
     return secured
 
 
-def _repeat(step: Callable[[], None], sock: ssl.SSLSocket, deadline: float, shutdown: ShutdownDeadline) -> None:
+def _retry_io(step: Callable[[], None], sock: ssl.SSLSocket, deadline: float, shutdown: ShutdownDeadline) -> None:
     while True:
         try:
             step()

@@ -36,9 +36,9 @@ def tls_context(
     if ca is None:
         context.load_default_certs(ssl.Purpose.SERVER_AUTH)
     else:  # trust only this CA, not the system's
-        folder = ca.is_dir()
+        is_directory = ca.is_dir()
         try:
-            context.load_verify_locations(cafile=None if folder else ca, capath=ca if folder else None)
+            context.load_verify_locations(cafile=None if is_directory else ca, capath=ca if is_directory else None)
         except ssl.SSLError as error:
             raise ValueError(f"ca={fspath(ca)!r} contains no PEM certificates ({error.reason})") from None
     context.minimum_version = ssl.TLSVersion.TLSv1_2

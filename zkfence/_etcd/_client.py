@@ -29,9 +29,9 @@ from . import clients
 
 _log: Final = get_logger()
 _PORT: Final = 2379
-_SILENCE: Final = 5.0  # seconds without a response before failing over to the next server
-_PAUSE: Final = 0.2  # seconds, after all servers were tried
-_CLOSING: Final = 2.0  # seconds for close() to revoke leases
+_REQUEST_TIMEOUT: Final = 5.0  # seconds without a response before failing over to the next server
+_RETRY_DELAY: Final = 0.2  # seconds, after all servers were tried
+_CLOSE_TIMEOUT: Final = 2.0  # seconds for close() to revoke leases
 CLOSED: Final = "the EtcdClient is closed"
 
 # gRPC's status codes, which the gateway passes on.
@@ -71,7 +71,7 @@ class EtcdClient:
         tls: ssl.SSLContext | None = None,
     ) -> None:
         given = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        self._endpoints = [_parse(endpoint.strip(), tls is not None) for endpoint in given]
+        self._endpoints = [_parse_endpoint(endpoint.strip(), tls is not None) for endpoint in given]
         if not self._endpoints:
             raise ValueError("an EtcdClient needs the address of a server, such as 'etcd1:2379'")
         if not isinstance(tls, ssl.SSLContext | None):
@@ -81,7 +81,7 @@ class EtcdClient:
         self._tls = tls
         self._login = None if user is None else {"name": user, "password": password}
         self._token: str | None = None
-        self._turn = 0  # index of the server to try first, modulo their number
+        self._server_index = 0  # index of the server to try first, modulo their number
         self._owner = 0
         self._connect()
         clients[id(self)] = self
@@ -115,7 +115,7 @@ class EtcdClient:
 
         Grants that were not released are lost, and pending acquisitions raise `NotConnected`.
         """
-        self._close(_CLOSING)
+        self._close(_CLOSE_TIMEOUT)
 
     def _close(self, within: float) -> None:
         self._connect()
@@ -142,9 +142,9 @@ class EtcdClient:
             left = until - now()
             if left <= 0:
                 raise NotConnected(f"no etcd server responds ({self!r}): {failure}") from failure
-            turn, untried = self._turn, len(self._connections) - attempt % len(self._connections)
+            index, untried = self._server_index, len(self._connections) - attempt % len(self._connections)
             try:
-                return _interruptibly(self._ask_once, method, request, min(_SILENCE, left / untried))
+                return _interruptibly(self._request_once, method, request, min(_REQUEST_TIMEOUT, left / untried))
             except ClosedPoolError:
                 raise NotConnected(CLOSED) from None
             except HTTPError as error:
@@ -160,12 +160,12 @@ class EtcdClient:
                 else:
                     raise
                 failure = error
-            if self._turn == turn:  # unless another thread has already failed over
-                self._turn += 1
+            if self._server_index == index:  # unless another thread has already failed over
+                self._server_index += 1
             if attempt == len(self._connections):
                 _log.warning("no etcd server responds (%r): %s", self, failure)
             if untried == 1:
-                time.sleep(max(0.0, min(_PAUSE, until - now())))
+                time.sleep(max(0.0, min(_RETRY_DELAY, until - now())))
         raise AssertionError
 
     def await_deletion(self, key: str, revision: int, until: float) -> None:
@@ -177,24 +177,24 @@ class EtcdClient:
         request = {"create_request": {"key": key, "start_revision": str(revision), "filters": ["NOPUT"]}}
         with (
             contextlib.suppress(HTTPError, ValueError),  # a proxy's response may not be JSON
-            self._post("watch", request, until - now(), stream=True) as answer,
+            self._post("watch", request, until - now(), stream=True) as response,
         ):
-            for message in answer:
+            for message in response:
                 result = json.loads(message).get("result", {})
                 if result.get("events"):
                     return
                 if result.get("canceled"):  # compacted, or the login has expired: the stream would stay silent
                     break
-        time.sleep(max(0.0, min(_PAUSE, until - now())))
+        time.sleep(max(0.0, min(_RETRY_DELAY, until - now())))
 
-    def _ask_once(self, method: str, request: Mapping[str, object], timeout: float) -> Any:
+    def _request_once(self, method: str, request: Mapping[str, object], timeout: float) -> Any:
         if self._login is not None and self._token is None:
             self._token = self._log_in(self._login, timeout)
-        return _read(self._post(method, request, timeout))
+        return _parse_response(self._post(method, request, timeout))
 
     def _log_in(self, login: Mapping[str, object], timeout: float) -> str:
         try:
-            token: str = _read(self._post("auth/authenticate", login, timeout))["token"]
+            token: str = _parse_response(self._post("auth/authenticate", login, timeout))["token"]
         except EtcdFailed as error:
             if error.code == FAILED_PRECONDITION:  # authentication is not enabled yet
                 return ""
@@ -205,7 +205,7 @@ class EtcdClient:
         self, method: str, request: Mapping[str, object], timeout: float, *, stream: bool = False
     ) -> urllib3.BaseHTTPResponse:
         self._connect()
-        return self._connections[self._turn % len(self._connections)].request(
+        return self._connections[self._server_index % len(self._connections)].request(
             "POST",
             f"/v3/{method}",
             body=json.dumps(request),
@@ -239,20 +239,20 @@ def _interruptibly(call: Callable[..., Any], *arguments: object) -> Any:
     return outcome
 
 
-def _read(answer: urllib3.BaseHTTPResponse) -> Any:
+def _parse_response(response: urllib3.BaseHTTPResponse) -> Any:
     """Parse a response. Raises `EtcdFailed`, `AccessDenied`, or `HTTPError` for an error that should be retried."""
     try:
-        fields = json.loads(answer.data)
-        if answer.status == 200 and "error" not in fields:
+        fields = json.loads(response.data)
+        if response.status == 200 and "error" not in fields:
             return fields
         error = fields["error"] if isinstance(fields.get("error"), dict) else fields  # streams nest the error object
         code, message = error.get("grpc_code", error.get("code")), error["message"]
     except (ValueError, KeyError, TypeError, AttributeError):
-        if answer.status >= 500:  # an error page from a proxy
-            raise HTTPError(f"{answer.status} {answer.reason}") from None
-        text = answer.data[:200].decode(errors="replace").strip()
+        if response.status >= 500:  # an error page from a proxy
+            raise HTTPError(f"{response.status} {response.reason}") from None
+        text = response.data[:200].decode(errors="replace").strip()
         raise LockError(
-            f"unexpected response from etcd's JSON gateway: {answer.status} {text!r}. Check that this is the client "
+            f"unexpected response from etcd's JSON gateway: {response.status} {text!r}. Check that this is the client "
             "port of etcd 3.4 or later. A 3.4 configuration file must set `enable-grpc-gateway: true`"
         ) from None
     if message in _TRANSIENT_MESSAGES or (code in _TRANSIENT_CODES and not message.startswith("auth:")):
@@ -262,13 +262,13 @@ def _read(answer: urllib3.BaseHTTPResponse) -> Any:
     raise EtcdFailed(message, code)
 
 
-def _parse(endpoint: str, has_tls: bool) -> tuple[bool, str, int]:
+def _parse_endpoint(endpoint: str, has_tls: bool) -> tuple[bool, str, int]:
     """Parse an endpoint into (uses TLS, host, port)."""
     with contextlib.suppress(ValueError):  # invalid port
         scheme = "https" if has_tls else "http"
         parts = urlsplit(endpoint if "://" in endpoint else f"{scheme}://{endpoint}")
-        right = parts.scheme == "https" or (parts.scheme == "http" and not has_tls)
-        if right and parts.hostname and not (parts.path.strip("/") or parts.query or parts.username):
+        is_valid = parts.scheme == "https" or (parts.scheme == "http" and not has_tls)
+        if is_valid and parts.hostname and not (parts.path.strip("/") or parts.query or parts.username):
             return parts.scheme == "https", parts.hostname, parts.port or _PORT
     raise ValueError(
         "an etcd endpoint must be 'host:2379', 'http://host:2379' or, for TLS, 'https://host:2379' (pass credentials "

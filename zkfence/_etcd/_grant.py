@@ -20,24 +20,24 @@ from .._session._lock_events import LockEvents
 from ._client import CLOSED, FAILED_PRECONDITION, NOT_FOUND, EtcdClient, encode
 
 _log: Final = get_logger()
-_SURE_SHARE: Final = 0.95  # fraction of the TTL to rely on, allowing for clock drift and late thread wakeups
-_BEAT_SHARE: Final = 1 / 3
-_PATIENCE: Final = 5.0  # seconds; a lease that cannot be revoked will expire
+_SAFE_FRACTION: Final = 0.95  # fraction of the TTL to rely on, allowing for clock drift and late thread wakeups
+_RENEWAL_FRACTION: Final = 1 / 3
+_REQUEST_TIMEOUT: Final = 5.0  # seconds; a lease that cannot be revoked will expire
 
 
-class Lease:
+class EtcdLease:
     """The lease of one acquisition. etcd deletes the acquisition's ``key`` when the lease ends.
 
     The client chooses the lease ID, so the lease can be revoked even if the response to its creation was lost.
     """
 
-    def __init__(self, client: EtcdClient, ttl: int, folder: str) -> None:
+    def __init__(self, client: EtcdClient, ttl: int, prefix: str) -> None:
         number = secrets.randbelow(2**63 - 1) + 1
         self.id = str(number)
         self.holder = f"{number:016x}"
-        self.key = folder + self.holder
-        self.ends_at = self.beat_at = float("-inf")
-        self.interval = ttl * _BEAT_SHARE
+        self.key = prefix + self.holder
+        self.ends_at = self.renew_at = float("-inf")
+        self.interval = ttl * _RENEWAL_FRACTION
         self._client = client
         self._ttl = ttl
 
@@ -47,7 +47,7 @@ class Lease:
         self._client._connect()
         self._client._leases[self.id] = lambda _: None  # there is no holder to notify yet
         self._client.ask("lease/grant", {"ID": self.id, "TTL": str(self._ttl)}, until, unless=FAILED_PRECONDITION)
-        self._proved(sent_at)
+        self._extend(sent_at)
 
     def renew(self, until: float) -> bool:
         """Renew the lease, and return whether both the lease and the key still exist.
@@ -57,18 +57,18 @@ class Lease:
         """
         while True:  # retry immediately after an election, since the next heartbeat may be too late
             sent_at = now()
-            kept = self._client.ask("lease/keepalive", {"ID": self.id}, until)["result"]
+            renewed = self._client.ask("lease/keepalive", {"ID": self.id}, until)["result"]
             found = self._client.ask("kv/range", {"key": encode(self.key), "count_only": True}, until)
-            if int(kept.get("TTL", 0)) <= 0 or int(found.get("count", 0)) == 0:
+            if int(renewed.get("TTL", 0)) <= 0 or int(found.get("count", 0)) == 0:
                 return False
-            if kept["header"]["raft_term"] == found["header"]["raft_term"]:
-                self._proved(sent_at)
+            if renewed["header"]["raft_term"] == found["header"]["raft_term"]:
+                self._extend(sent_at)
                 return True
 
     def revoke(self) -> None:
         """Revoke the lease. If etcd does not respond, it expires."""
         try:
-            self._client.ask("lease/revoke", {"ID": self.id}, now() + _PATIENCE, unless=NOT_FOUND)
+            self._client.ask("lease/revoke", {"ID": self.id}, now() + _REQUEST_TIMEOUT, unless=NOT_FOUND)
         except LockError as error:
             _log.info("could not revoke an etcd lease, which will expire after %d s: %s", self._ttl, error)
         self._client._leases.pop(self.id, None)
@@ -77,10 +77,10 @@ class Lease:
         """Revoke the lease in a background thread. The process waits for that thread before it exits."""
         threading.Thread(target=self.revoke, name="zkfence-etcd-revoke").start()
 
-    def _proved(self, sent_at: float) -> None:
+    def _extend(self, sent_at: float) -> None:
         """Extend the local deadline, counting from the send time. etcd counts from the later time of receipt."""
-        self.ends_at = max(self.ends_at, sent_at + self._ttl * _SURE_SHARE)
-        self.beat_at = sent_at + self.interval
+        self.ends_at = max(self.ends_at, sent_at + self._ttl * _SAFE_FRACTION)
+        self.renew_at = sent_at + self.interval
 
 
 class EtcdGrant(BlockingGrant):
@@ -97,7 +97,7 @@ class EtcdGrant(BlockingGrant):
         client: EtcdClient,
         lock_name: str,
         stamp: Stamp,
-        lease: Lease,
+        lease: EtcdLease,
         events: LockEvents,
         *,
         raises_if_lost: bool = False,
@@ -109,9 +109,9 @@ class EtcdGrant(BlockingGrant):
         self._lease = lease
         self._events = events
         self._stamps: dict[str, Stamps] = {}
-        self._changing = threading.RLock()  # a signal handler may release, or close the client
+        self._state_lock = threading.RLock()  # a signal handler may release, or close the client
         self._lost = threading.Event()
-        self._over = threading.Event()  # lost or released
+        self._ended = threading.Event()  # lost or released
         self._is_released = False
         self._raises_if_lost = raises_if_lost
         self._callbacks: list[Callable[[EtcdGrant], object]] = []
@@ -121,7 +121,7 @@ class EtcdGrant(BlockingGrant):
         client._leases[lease.id] = self._lose
         if client._is_closed:  # closed since etcd's last response
             self._lose(CLOSED)
-        threading.Thread(target=self._keep, name="zkfence-etcd-lease", daemon=True).start()
+        threading.Thread(target=self._keep_alive, name="zkfence-etcd-lease", daemon=True).start()
 
     def __repr__(self) -> str:
         state = "released" if self._is_released else "lost" if self.lost.is_set() else "held"
@@ -152,7 +152,7 @@ class EtcdGrant(BlockingGrant):
 
     def on_lost(self, callback: Callable[[EtcdGrant], object]) -> None:
         """Call ``callback(grant)`` once, in a new thread, when the grant is lost. See `zkfence.Grant.on_lost`."""
-        with self._changing:
+        with self._state_lock:
             if not self._reason:
                 self._callbacks.append(callback)
                 return
@@ -191,7 +191,7 @@ class EtcdGrant(BlockingGrant):
         """Explain a rejected claim: return `TokenRegressed` if etcd confirms this grant, otherwise ``error``."""
         with contextlib.suppress(LockError):
             self.check()
-            if error.stamp.holder == self.holder and error.mark and self._lease.renew(now() + _PATIENCE):
+            if error.stamp.holder == self.holder and error.mark and self._lease.renew(now() + _REQUEST_TIMEOUT):
                 return TokenRegressed(error.resource, error.stamp, error.mark)
         return error
 
@@ -210,9 +210,9 @@ class EtcdGrant(BlockingGrant):
             return
         try:
             self._is_released = True
-            with self._changing:
-                was_held = not self._over.is_set()
-                self._over.set()
+            with self._state_lock:
+                was_held = not self._ended.is_set()
+                self._ended.set()
             self._client.held.pop(self._lease.key, None)
             if was_held:
                 self._events.released()
@@ -222,10 +222,10 @@ class EtcdGrant(BlockingGrant):
             raise
 
     def _loss(self, error: BaseException | None) -> LockLost | None:
-        is_wanted = self._raises_if_lost and error is None and os.getpid() == self._pid
-        if is_wanted and self.remaining():  # etcd does not notify a holder whose lease was revoked
-            self._renew(min(self._lease.ends_at, now() + _PATIENCE))
-        return LockLost(self.lock_name, self._reason) if is_wanted and self.lost.is_set() else None
+        should_raise = self._raises_if_lost and error is None and os.getpid() == self._pid
+        if should_raise and self.remaining():  # etcd does not notify a holder whose lease was revoked
+            self._renew(min(self._lease.ends_at, now() + _REQUEST_TIMEOUT))
+        return LockLost(self.lock_name, self._reason) if should_raise and self.lost.is_set() else None
 
     def _start(self, callback: Callable[[EtcdGrant], object]) -> None:
         try:
@@ -234,11 +234,11 @@ class EtcdGrant(BlockingGrant):
             _log.exception("could not start an on_lost callback of lock %r", self.lock_name)
 
     def _lose(self, reason: str = "etcd did not respond in time, and the lease may have expired") -> None:
-        with self._changing:
-            if self._over.is_set():
+        with self._state_lock:
+            if self._ended.is_set():
                 return
             self._reason = reason
-            self._over.set()
+            self._ended.set()
             self._lost.set()
         self._client.held.pop(self._lease.key, None)
         self._client._leases.pop(self._lease.id, None)
@@ -247,26 +247,26 @@ class EtcdGrant(BlockingGrant):
         _log.warning("lock %r, token %s is lost: %s", self.lock_name, self.token.dotted, reason)
         self._events.lost(reason)
 
-    def _keep(self) -> None:
+    def _keep_alive(self) -> None:
         """Renew the lease until the grant is released or lost, and report its expiry on time.
 
         Each renewal runs in a separate thread, so a hung request or DNS lookup delays neither.
         """
-        beat_at = self._lease.beat_at
-        while not self._over.wait(max(0.0, min(beat_at, self._lease.ends_at) - now())):
+        renew_at = self._lease.renew_at
+        while not self._ended.wait(max(0.0, min(renew_at, self._lease.ends_at) - now())):
             if now() >= self._lease.ends_at:
                 self._lose()
-            elif now() >= beat_at:
-                beat_at = now() + self._lease.interval
+            elif now() >= renew_at:
+                renew_at = now() + self._lease.interval
                 with contextlib.suppress(RuntimeError):  # no thread is available; the next heartbeat retries
                     until = self._lease.ends_at
                     threading.Thread(target=self._renew, args=(until,), name="zkfence-etcd-beat", daemon=True).start()
 
     def _renew(self, until: float) -> None:
         try:
-            is_there = self._lease.renew(until)
+            exists = self._lease.renew(until)
         except LockError as error:
             _log.info("the lease of lock %r could not be renewed: %s", self.lock_name, error)
         else:
-            if not is_there:
+            if not exists:
                 self._lose("its lease was revoked, or its key was deleted")

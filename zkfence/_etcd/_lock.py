@@ -22,13 +22,13 @@ from .._errors import LockError, LockTimeout, NoAnswer, NotConnected, WouldDeadl
 from .._session._lease import now
 from .._session._lock_events import LockEvents
 from ._client import NOT_FOUND, EtcdClient, encode
-from ._grant import EtcdGrant, Lease
+from ._grant import EtcdGrant, EtcdLease
 
 _HOST: Final = socket.gethostname()
-_MOMENT: Final = 1.0  # seconds
+_HOLDER_LOOKUP_TIMEOUT: Final = 1.0  # seconds
 
 
-class _Line(NamedTuple):
+class _Queue(NamedTuple):
     """A snapshot of the lock's queue, read in one transaction."""
 
     first: Contender
@@ -71,7 +71,7 @@ class EtcdLock:
         self._ttl = int(ttl)
         self._raises_if_lost = boolean(raise_if_lost, "raise_if_lost")
         self._namespace = namespace.rstrip("/")
-        self._folder = f"{self._namespace}/locks/{encode_component(name)}/"
+        self._prefix = f"{self._namespace}/locks/{encode_component(name)}/"
         self._info = str(info or "")
         self._entered: list[tuple[threading.Thread, EtcdGrant]] = []  # the grant of each `with` block, by thread
 
@@ -123,13 +123,13 @@ class EtcdLock:
         return [_read_contender(key, holds=number == 0) for number, key in enumerate(found)]
 
     def _acquire(self, timeout: float | None, *, wait: bool = True) -> EtcdGrant | None:
-        lease = Lease(self._client, self._ttl, self._folder)
+        lease = EtcdLease(self._client, self._ttl, self._prefix)
         events = LockEvents(self.name, lease.holder)
         try:
-            line = self._line_up(lease, timeout, wait=wait)
-            if line is not None:
-                events.granted(line.place)
-                stamp = Stamp(line.place, line.lock_id, lease.holder, Mode.WRITE, 1)
+            queue = self._wait_in_queue(lease, timeout, wait=wait)
+            if queue is not None:
+                events.granted(queue.place)
+                stamp = Stamp(queue.place, queue.lock_id, lease.holder, Mode.WRITE, 1)
                 return EtcdGrant(self._client, self.name, stamp, lease, events, raises_if_lost=self._raises_if_lost)
             lease.revoke()
         except BaseException as error:
@@ -139,81 +139,81 @@ class EtcdLock:
         events.gave_up(None)
         return None
 
-    def _line_up(self, lease: Lease, timeout: float | None, *, wait: bool) -> _Line | None:
+    def _wait_in_queue(self, lease: EtcdLease, timeout: float | None, *, wait: bool) -> _Queue | None:
         """Join the queue and wait until the lock is held. Return ``None`` if it is busy and ``wait`` is false."""
         until = float("inf") if timeout is None else now() + timeout
-        line = None
+        queue = None
         try:
             lease.begin(until)
             while True:
-                line = self._look(lease, until)
-                if line.place != line.first.token:
+                queue = self._enqueue(lease, until)
+                if queue.place != queue.first.token:
                     if not wait:
                         return None
-                    self._wait_behind(line, lease, until)
+                    self._wait_for_predecessor(queue, lease, until)
                 elif now() < lease.ends_at:
-                    return line
+                    return queue
                 else:
                     lease.renew(until)
         except NotConnected as error:
             if timeout is None or not wait or self._client._is_closed:
                 raise
-            if line is not None and now() < lease.beat_at + lease.interval:  # etcd responded recently
-                raise LockTimeout(self.name, timeout, self._holder_now(line)) from None
+            if queue is not None and now() < lease.renew_at + lease.interval:  # etcd responded recently
+                raise LockTimeout(self.name, timeout, self._current_holder(queue)) from None
             raise NoAnswer(self.name, timeout, servers="etcd") from error
 
-    def _look(self, lease: Lease, until: float) -> _Line:
+    def _enqueue(self, lease: EtcdLease, until: float) -> _Queue:
         """Create this contender's key if it is missing, and read the head of the queue, in one idempotent
         transaction.
         """
         own, identity = encode(lease.key), encode(f"{self._namespace}/id")
-        about = {"host": _HOST, "pid": os.getpid(), "info": self._info, "since": time.time()}
-        put = {"key": own, "value": encode(json.dumps(about)), "lease": lease.id}
+        details = {"host": _HOST, "pid": os.getpid(), "info": self._info, "since": time.time()}
+        put = {"key": own, "value": encode(json.dumps(details)), "lease": lease.id}
         name = {"key": identity, "value": encode(f"etcd-{secrets.token_hex(16)}")}  # stored only if absent
-        look = [
+        reads = [
             {"request_txn": {"compare": [_absent(identity)], "success": [{"request_put": name}]}},
             {"request_range": {"key": own}},
             {"request_range": self._keys("ASCEND", limit=1)},
             {"request_range": {"key": identity}},
         ]
-        request = {"compare": [_absent(own)], "success": [{"request_put": put}, *look], "failure": look}
-        while (answer := self._client.ask("kv/txn", request, until, unless=NOT_FOUND)) is None:
+        request = {"compare": [_absent(own)], "success": [{"request_put": put}, *reads], "failure": reads}
+        while (response := self._client.ask("kv/txn", request, until, unless=NOT_FOUND)) is None:
             lease.begin(until)  # the lease expired while waiting, so rejoin at the back of the queue
-        [mine], [first], [identified] = (each["response_range"]["kvs"] for each in answer["responses"][-3:])
+        [mine], [first], [identified] = (each["response_range"]["kvs"] for each in response["responses"][-3:])
         lock_id = f"{b64decode(identified['value']).decode()}/{self.name}"
-        return _Line(_read_contender(first, holds=True), Token(int(mine["create_revision"])), lock_id)
+        return _Queue(_read_contender(first, holds=True), Token(int(mine["create_revision"])), lock_id)
 
-    def _wait_behind(self, line: _Line, lease: Lease, until: float) -> None:
+    def _wait_for_predecessor(self, queue: _Queue, lease: EtcdLease, until: float) -> None:
         """Wait until the predecessor's key or this contender's key is deleted. Only one waiter watches each key.
 
         There may be hundreds of waiters, so each polls only as often as its lease must be renewed.
         """
-        if self._client.held.get(line.first.path) is threading.current_thread():
-            assert line.first.token is not None
+        if self._client.held.get(queue.first.path) is threading.current_thread():
+            assert queue.first.token is not None
             advice = "reuse its grant, or release it first"
-            raise WouldDeadlock(self.name, f"token {line.first.token.dotted}", advice)
-        older = {"max_create_revision": str(line.place - 1)}
-        answer = self._client.ask("kv/range", self._keys("DESCEND", limit=1) | older, until)
-        while answer.get("kvs"):
-            key, at_most = answer["kvs"][0]["key"], min(until, lease.beat_at)
-            self._client.await_deletion(key, int(answer["header"]["revision"]), at_most)
+            raise WouldDeadlock(self.name, f"token {queue.first.token.dotted}", advice)
+        older = {"max_create_revision": str(queue.place - 1)}
+        response = self._client.ask("kv/range", self._keys("DESCEND", limit=1) | older, until)
+        while response.get("kvs"):
+            key, at_most = response["kvs"][0]["key"], min(until, lease.renew_at)
+            self._client.await_deletion(key, int(response["header"]["revision"]), at_most)
             if now() < at_most or not lease.renew(until):
                 return
-            answer = self._client.ask("kv/range", {"key": key} | older, until)  # a watch can miss the deletion
+            response = self._client.ask("kv/range", {"key": key} | older, until)  # a watch can miss the deletion
 
-    def _holder_now(self, line: _Line) -> Contender:
+    def _current_holder(self, queue: _Queue) -> Contender:
         """Return the current holder for a timeout error. Fall back to the one in ``queue``, which may be outdated."""
         with contextlib.suppress(LockError):
-            found = self._client.ask("kv/range", self._keys("ASCEND", limit=1), now() + _MOMENT)
+            found = self._client.ask("kv/range", self._keys("ASCEND", limit=1), now() + _HOLDER_LOOKUP_TIMEOUT)
             for first in found.get("kvs", []):
-                if int(first["create_revision"]) < line.place:
+                if int(first["create_revision"]) < queue.place:
                     return _read_contender(first, holds=True)
-        return line.first
+        return queue.first
 
     def _keys(self, order: str, limit: int = 0) -> dict[str, object]:
         """Build a range request for the contenders' keys, sorted by create revision."""
-        end = self._folder[:-1] + "0"  # "0" follows "/" in ASCII
-        keys = {"key": encode(self._folder), "range_end": encode(end)}
+        end = self._prefix[:-1] + "0"  # "0" follows "/" in ASCII
+        keys = {"key": encode(self._prefix), "range_end": encode(end)}
         return {**keys, "sort_target": "CREATE", "sort_order": order, "limit": str(limit)}
 
 
@@ -223,18 +223,18 @@ def _absent(key: str) -> dict[str, object]:
 
 def _read_contender(key: Mapping[str, str], *, holds: bool) -> Contender:
     path = b64decode(key["key"]).decode()
-    about: dict[str, Any] = {"host": "", "pid": 0, "info": f"another program, with the key {path}", "since": 0.0}
+    details: dict[str, Any] = {"host": "", "pid": 0, "info": f"another program, with the key {path}", "since": 0.0}
     with contextlib.suppress(ValueError, TypeError):  # keys from `etcdctl lock`, for example, have no value
-        about |= json.loads(b64decode(key.get("value", "")))
+        details |= json.loads(b64decode(key.get("value", "")))
     return Contender(
         holds=holds,
         token=Token(int(key["create_revision"])),
         holder=path.rpartition("/")[2],
         mode=Mode.WRITE,
-        host=about["host"],
-        pid=about["pid"],
-        info=about["info"],
-        since=about["since"],
+        host=details["host"],
+        pid=details["pid"],
+        info=details["info"],
+        since=details["since"],
         session_id=int(key.get("lease", 0)),
         path=path,
     )

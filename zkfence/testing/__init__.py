@@ -62,7 +62,7 @@ __all__ = [
 ]
 
 # Imported lazily, because every pytest run loads this package through the plugin.
-_LATER: Final = {
+_LAZY_EXPORTS: Final = {
     "FindNode": "._zombie",
     "LocalEnsemble": "._ensemble",
     "LocalEtcd": "._etcd",
@@ -90,4 +90,4 @@ def __dir__() -> list[str]:
 
 
 def __getattr__(name: str) -> object:
-    return _exports.import_later(__name__, _LATER, name)
+    return _exports.import_later(__name__, _LAZY_EXPORTS, name)

@@ -112,7 +112,7 @@ class LocalEnsemble:
         if self._workspace is not None:
             raise ServerFailed("this ensemble was already started; use restart() to restart it")
         installation = find_installation(self._classpath)
-        with_free_ports(lambda: self._start_anew(installation))
+        with_free_ports(lambda: self._create_and_start(installation))
 
     def close(self) -> None:
         """Kill the servers and delete their data. Safe to call twice; `start` then creates a new ensemble."""
@@ -154,7 +154,7 @@ class LocalEnsemble:
         `LocalNode.wait_until_serving` to wait for it.
         """
         deadline = time.monotonic() + timeout
-        while not self._serves_a_client(max(0.0, deadline - time.monotonic())):
+        while not self._accepts_client(max(0.0, deadline - time.monotonic())):
             if time.monotonic() >= deadline:
                 raise ServerFailed(f"the ensemble accepted no client within {timeout:g} s", self._logs())
 
@@ -185,10 +185,10 @@ class LocalEnsemble:
         self.stop()
         self._start_nodes()
 
-    def _start_anew(self, installation: Installation) -> None:
+    def _create_and_start(self, installation: Installation) -> None:
         self._workspace = Workspace("zookeeper")
         try:
-            self._nodes = self._lay_out(self._workspace, installation)
+            self._nodes = self._create_nodes(self._workspace, installation)
             self._start_nodes()
         except BaseException:
             self.close()
@@ -202,7 +202,7 @@ class LocalEnsemble:
         for node in self.nodes:
             node.wait_until_serving(_START_TIMEOUT)
 
-    def _lay_out(self, workspace: Workspace, installation: Installation) -> list[LocalNode]:
+    def _create_nodes(self, workspace: Workspace, installation: Installation) -> list[LocalNode]:
         """Create a directory and a configuration file for each server."""
         ports = free_ports(3 * self._size)
         client_ports, peer_ports = ports[: self._size], ports[self._size :]
@@ -239,7 +239,7 @@ class LocalEnsemble:
         # A leader that was replaced while paused still reports itself as leader, but with an older epoch.
         return max(leaders, key=LocalNode.epoch, default=None)
 
-    def _serves_a_client(self, timeout: float) -> bool:
+    def _accepts_client(self, timeout: float) -> bool:
         """Try once to open a session. Skip unresponsive servers, since a paused one would stall the client."""
         serving = wait_until(lambda: [node.address for node in self.nodes if node.role() is not None], timeout)
         if not serving:
@@ -261,8 +261,8 @@ def started_client(session_timeout: float, connect_timeout: float, options: Mapp
     """Yield a started KazooClient, and close it on exit. See `LocalEnsemble.client`."""
     from kazoo.client import KazooClient
 
-    patience = {"max_tries": -1, "delay": 0.05, "max_delay": 0.5}
-    client = KazooClient(**{"timeout": session_timeout, "connection_retry": patience, **options})
+    retry = {"max_tries": -1, "delay": 0.05, "max_delay": 0.5}
+    client = KazooClient(**{"timeout": session_timeout, "connection_retry": retry, **options})
     client.start(timeout=connect_timeout)
     try:
         yield client

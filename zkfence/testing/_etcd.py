@@ -54,9 +54,9 @@ class LocalEtcd(LocalServer):
         return EtcdClient(self.endpoint, **options)
 
     def _find(self) -> str:
-        asked = self._executable or variable(EXECUTABLE_VARIABLE)
+        configured = self._executable or variable(EXECUTABLE_VARIABLE)
         advice = f"Install it (Debian, Ubuntu: `apt install etcd-server`), or set {EXECUTABLE_VARIABLE} to its path"
-        return find_binary("etcd", asked, [], advice)
+        return find_binary("etcd", configured, [], advice)
 
     def _prepare(self, binary: str) -> list[str]:
         client, peer = (f"http://{self.host}:{port}" for port in self._ports)

@@ -36,14 +36,14 @@ def find_installation(classpath: str | None = None) -> Installation:
     or the ``PATH``.
     """
     java = _find_java()
-    found, looked_for = _find_classpath(classpath)
+    found, reason = _find_classpath(classpath)
     if java is not None and found is not None:
         return Installation(java, found)
     missing = []
     if java is None:
         missing.append("  - no Java: `java` was not found in JAVA_HOME/bin or on the PATH")
     if found is None:
-        missing.append(f"  - no ZooKeeper: {looked_for}")
+        missing.append(f"  - no ZooKeeper: {reason}")
     raise ServerNotFound("\n".join(["This machine cannot run a ZooKeeper server.", *missing, _ADVICE]))
 
 
@@ -59,25 +59,25 @@ def _find_classpath(given: str | None) -> tuple[str | None, str]:
     if named := variable(CLASSPATH_VARIABLE):
         return _checked(named), f"no file matches {CLASSPATH_VARIABLE}={named!r}"
     if home := variable(HOME_VARIABLE):
-        return _of_release(Path(home)), f"{HOME_VARIABLE}={home!r} has no lib/zookeeper-*.jar"
+        return _release_classpath(Path(home)), f"{HOME_VARIABLE}={home!r} has no lib/zookeeper-*.jar"
     return (
-        _of_debian(),
+        _debian_classpath(),
         f"{CLASSPATH_VARIABLE} and {HOME_VARIABLE} are not set, and {DEBIAN_JARS / 'zookeeper.jar'} does not exist",
     )
 
 
 def _checked(classpath: str) -> str | None:
-    there = any(Path(entry.removesuffix("*")).exists() for entry in classpath.split(os.pathsep) if entry)
-    return classpath if there else None
+    found_any = any(Path(entry.removesuffix("*")).exists() for entry in classpath.split(os.pathsep) if entry)
+    return classpath if found_any else None
 
 
-def _of_release(home: Path) -> str | None:
+def _release_classpath(home: Path) -> str | None:
     if not any(jar for folder in (home / "lib", home) for jar in folder.glob("zookeeper*.jar")):
         return None
     return os.pathsep.join(map(str, [home / "conf", home / "lib" / "*", home / "*"]))  # conf has the logging settings
 
 
-def _of_debian() -> str | None:
+def _debian_classpath() -> str | None:
     jar = DEBIAN_JARS / "zookeeper.jar"
     if not jar.exists():
         return None

@@ -16,15 +16,15 @@ from zkfence_receivers.testing._server import LOOPBACK, free_ports
 
 from .._session._held_locks import HeldLocks
 from .._session._holding import Holding, State
-from .._session._session import Session as ClientSession
+from .._session._session import Session
 from ._ensemble import started_client
-from ._memory_server import Server, Session
+from ._memory_server import MemoryServer, MemorySession
 
 if TYPE_CHECKING:
     from kazoo.client import KazooClient
 
 
-_PATIENCE: Final = 10.0  # seconds to wait for a disconnected or slow client to notice an expiry
+_NOTIFY_TIMEOUT: Final = 10.0  # seconds to wait for a disconnected or slow client to notice an expiry
 
 
 class MemoryZooKeeper:
@@ -48,7 +48,7 @@ class MemoryZooKeeper:
 
     def __init__(self) -> None:
         self._port = 0
-        self._server = Server()
+        self._server = MemoryServer()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread
         self._stopped: asyncio.Event
@@ -105,13 +105,13 @@ class MemoryZooKeeper:
         """
         sessions = [self._session(client)] if client else [*self._server.sessions.values()]
         losses = [(holding, threading.Event()) for holding in _held_on({session.id for session in sessions})]
-        for holding, told in losses:
-            holding.when_lost(told.set)
+        for holding, notified in losses:
+            holding.when_lost(notified.set)
         for session in sessions:
             self._call(partial(self._server.expire, session))
-        until = time.monotonic() + _PATIENCE if self._loop else 0.0  # a stopped server cannot notify clients
-        for holding, told in losses:
-            while holding.state is not State.RELEASED and not told.wait(0.01) and time.monotonic() < until:
+        until = time.monotonic() + _NOTIFY_TIMEOUT if self._loop else 0.0  # a stopped server cannot notify clients
+        for holding, notified in losses:
+            while holding.state is not State.RELEASED and not notified.wait(0.01) and time.monotonic() < until:
                 pass
 
     @contextmanager
@@ -135,9 +135,9 @@ class MemoryZooKeeper:
         try:
             yield
         finally:
-            self._call(session.hang_up)
+            self._call(session.disconnect)
 
-    def _session(self, client: KazooClient) -> Session:
+    def _session(self, client: KazooClient) -> MemorySession:
         session = self._server.sessions.get(client.client_id[0]) if client.client_id else None
         if session is None:
             raise ValueError("the client has no session here: it is closed, expired or connected to another server")
@@ -167,5 +167,5 @@ class MemoryZooKeeper:
 
 def _held_on(session_ids: set[int]) -> list[Holding]:
     """Return the locks that this process holds in the given sessions."""
-    ours = [session for session in ClientSession.all() if session.session_id in session_ids]
+    ours = [session for session in Session.all() if session.session_id in session_ids]
     return [holding for session in ours for holding in HeldLocks.of(session).all()]

@@ -8,12 +8,12 @@ from typing import Any, Final, NamedTuple
 
 from kazoo.exceptions import RolledBackError, RuntimeInconsistency, UnimplementedError, ZookeeperError
 
-from ._memory_tree import Node, Transaction, Watch
+from ._memory_tree import MemoryNode, Transaction, Watch
 
 _INT: Final = struct.Struct("!i")
 _STAT: Final = struct.Struct("!qqqqiiiqiiq")
-_PART: Final = struct.Struct("!i?i")  # header of each operation in a multi request: type, done flag, error
-_END: Final = _PART.pack(-1, True, -1)
+_MULTI_HEADER: Final = struct.Struct("!i?i")  # header of each operation in a multi request: type, done flag, error
+_MULTI_END: Final = _MULTI_HEADER.pack(-1, True, -1)
 
 
 class Fields:
@@ -21,11 +21,11 @@ class Fields:
 
     def __init__(self, message: bytes) -> None:
         self._message = message
-        self._place = 0
+        self._offset = 0
 
     def unpack(self, form: struct.Struct) -> tuple[Any, ...]:
-        values = form.unpack_from(self._message, self._place)
-        self._place += form.size
+        values = form.unpack_from(self._message, self._offset)
+        self._offset += form.size
         return values
 
     def integer(self) -> int:
@@ -33,27 +33,27 @@ class Fields:
         return number
 
     def flag(self) -> bool:
-        self._place += 1
-        return self._message[self._place - 1] != 0
+        self._offset += 1
+        return self._message[self._offset - 1] != 0
 
     def buffer(self) -> bytes | None:
         length = self.integer()
         if length < 0:
             return None
-        self._place += length
-        if self._place > len(self._message):
+        self._offset += length
+        if self._offset > len(self._message):
             raise ValueError("a field is longer than its message")
-        return self._message[self._place - length : self._place]
+        return self._message[self._offset - length : self._offset]
 
     def text(self) -> str:
         return (self.buffer() or b"").decode()
 
     def acl(self) -> bytes:
         """Return an ACL as opaque bytes."""
-        beginning = self._place
+        start = self._offset
         for _ in range(self.integer()):
             self.integer(), self.buffer(), self.buffer()
-        return self._message[beginning : self._place]
+        return self._message[start : self._offset]
 
 
 def buffer(value: bytes | None) -> bytes:
@@ -64,7 +64,7 @@ def text(value: str) -> bytes:
     return buffer(value.encode())
 
 
-def _stat(node: Node) -> bytes:
+def _stat(node: MemoryNode) -> bytes:
     return _STAT.pack(
         node.czxid,
         node.mzxid,
@@ -87,7 +87,7 @@ def texts(values: Collection[str]) -> bytes:
 class Read(NamedTuple):
     """A read request type: its response encoder, and the kind of watch that it can set."""
 
-    answer: Callable[[Node], bytes]
+    encode_response: Callable[[MemoryNode], bytes]
     watches: Watch | None
 
 
@@ -104,13 +104,13 @@ READS: Final = {
 class _Write(NamedTuple):
     fields: tuple[Callable[[Fields], object], ...]
     change: Callable[..., Any]  # a method of Transaction
-    answer: Callable[[Any], bytes]
+    encode_response: Callable[[Any], bytes]
 
     def read(self, fields: Fields) -> list[object]:
         return [field(fields) for field in self.fields]
 
     def apply(self, transaction: Transaction, values: list[object]) -> bytes:
-        return self.answer(self.change(transaction, *values))
+        return self.encode_response(self.change(transaction, *values))
 
 
 _CREATE_FIELDS: Final = (Fields.text, Fields.buffer, Fields.acl, Fields.integer)
@@ -132,28 +132,28 @@ def write(kind: int, fields: Fields, transaction: Transaction) -> bytes:
     """Apply a write request of type ``kind`` to ``transaction`` and return the response. May raise ZookeeperError."""
     if kind == _MULTI:
         return _write_all(fields, transaction)
-    known = _known(kind)
-    return known.apply(transaction, known.read(fields))
+    write_type = _write_type(kind)
+    return write_type.apply(transaction, write_type.read(fields))
 
 
 def _write_all(fields: Fields, transaction: Transaction) -> bytes:
     parts = []
-    while not (header := fields.unpack(_PART))[1]:
-        known = _known(header[0])
-        parts.append((_CREATE2 if header[0] == _CREATE_CONTAINER else header[0], known, known.read(fields)))
-    answers: list[bytes] = []
+    while not (header := fields.unpack(_MULTI_HEADER))[1]:
+        write_type = _write_type(header[0])
+        parts.append((_CREATE2 if header[0] == _CREATE_CONTAINER else header[0], write_type, write_type.read(fields)))
+    results: list[bytes] = []
     try:
-        for kind, known, values in parts:
-            answers.append(_PART.pack(kind, False, 0) + known.apply(transaction, values))
+        for kind, write_type, values in parts:
+            results.append(_MULTI_HEADER.pack(kind, False, 0) + write_type.apply(transaction, values))
     except ZookeeperError as error:
         transaction.undo()
-        done = len(answers)
+        done = len(results)
         codes = [RolledBackError.code] * done + [error.code] + [RuntimeInconsistency.code] * (len(parts) - done - 1)
-        answers = [_PART.pack(-1, False, code) + _INT.pack(code) for code in codes]
-    return b"".join(answers) + _END
+        results = [_MULTI_HEADER.pack(-1, False, code) + _INT.pack(code) for code in codes]
+    return b"".join(results) + _MULTI_END
 
 
-def _known(kind: int) -> _Write:
+def _write_type(kind: int) -> _Write:
     if kind not in _WRITES:
         raise UnimplementedError(f"requests of type {kind}")
     return _WRITES[kind]

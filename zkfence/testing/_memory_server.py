@@ -14,7 +14,7 @@ from typing import Final
 from kazoo.exceptions import NoNodeError, UnimplementedError, ZookeeperError
 
 from ._memory_requests import EXISTS, READS, Fields, buffer, text, texts, write
-from ._memory_tree import Event, Node, Transaction, Watch, first_nodes
+from ._memory_tree import MemoryNode, Transaction, Watch, WatchEvent, initial_nodes
 
 _log: Final = logging.getLogger("zkfence.testing")
 
@@ -25,7 +25,7 @@ _GET_EPHEMERALS: Final = 103
 _CLOSE: Final = -11
 _EVENT_XID: Final = -1
 _CONTAINER_INTERVAL: Final = 0.2  # seconds
-_LONGEST_REQUEST: Final = 0xFFFFF  # ZooKeeper's jute.maxbuffer
+_MAX_REQUEST_SIZE: Final = 0xFFFFF  # ZooKeeper's jute.maxbuffer
 
 _CONNECT: Final = struct.Struct("!iqiq")  # protocol, last zxid, timeout in ms, session
 _CONNECTED: Final = struct.Struct("!iiq")  # protocol, timeout in ms, session
@@ -36,32 +36,32 @@ _STATE_CONNECTED: Final = 3
 
 
 @dataclass(eq=False, slots=True)
-class Session:
+class MemorySession:
     id: int
     password: bytes
     timeout: int  # in milliseconds
-    heard_at: float = 0.0  # on the event loop's clock
-    connection: Connection | None = None  # the most recent one, even if it is closed
+    last_seen: float = 0.0  # on the event loop's clock
+    connection: MemoryConnection | None = None  # the most recent one, even if it is closed
 
-    def hang_up(self) -> None:
+    def disconnect(self) -> None:
         if self.connection:
             self.connection.close()
 
 
-class Server:
+class MemoryServer:
     """The nodes and sessions of the server, which are preserved across a simulated outage."""
 
     def __init__(self) -> None:
-        self.nodes: dict[str, Node] = first_nodes()
-        self.sessions: dict[int, Session] = {}
-        self.connections: set[Connection] = set()
+        self.nodes: dict[str, MemoryNode] = initial_nodes()
+        self.sessions: dict[int, MemorySession] = {}
+        self.connections: set[MemoryConnection] = set()
         self.zxid = 0
         self._emptied: set[str] = set()  # paths of empty containers to remove
 
     async def serve(self, listener: socket.socket, stopped: asyncio.Event) -> None:
         for session in self.sessions.values():
             self._begin_timeout(session)
-        accepting = await asyncio.get_running_loop().create_server(lambda: Connection(self), sock=listener)
+        accepting = await asyncio.get_running_loop().create_server(lambda: MemoryConnection(self), sock=listener)
         self._remove_containers()
         await stopped.wait()
         _shut_down(listener)
@@ -70,31 +70,31 @@ class Server:
             connection.close()
         await asyncio.sleep(0)  # let the transports finish closing
 
-    def open_session(self, timeout: int) -> Session:
-        session = Session(secrets.randbits(55) + 1, secrets.token_bytes(16), timeout)
+    def open_session(self, timeout: int) -> MemorySession:
+        session = MemorySession(secrets.randbits(55) + 1, secrets.token_bytes(16), timeout)
         self.sessions[session.id] = session
         self._begin_timeout(session)
         return session
 
-    def resume_session(self, session_id: int, password: bytes | None) -> Session | None:
+    def resume_session(self, session_id: int, password: bytes | None) -> MemorySession | None:
         session = self.sessions.get(session_id)
         if session is None or session.password != password:
             return None
-        session.hang_up()
-        session.heard_at = asyncio.get_running_loop().time()
+        session.disconnect()
+        session.last_seen = asyncio.get_running_loop().time()
         return session
 
-    def expire(self, session: Session) -> None:
+    def expire(self, session: MemorySession) -> None:
         self.end_session(session)
-        session.hang_up()
+        session.disconnect()
 
-    def expire_unnoticed(self, session: Session) -> None:
+    def expire_unnoticed(self, session: MemorySession) -> None:
         """Expire a session without notifying its client until the next `MemorySession.disconnect`."""
         if session.connection:
-            session.connection.fall_silent()
+            session.connection.mute()
         self.end_session(session)
 
-    def end_session(self, session: Session) -> None:
+    def end_session(self, session: MemorySession) -> None:
         """Remove a session and delete its ephemeral nodes."""
         if self.sessions.pop(session.id, None) is None:
             return
@@ -103,14 +103,14 @@ class Server:
             transaction.delete(path, -1)
         self._commit(transaction)
 
-    def nodes_of(self, session: Session) -> list[str]:
+    def nodes_of(self, session: MemorySession) -> list[str]:
         return [path for path, node in self.nodes.items() if node.owner == session.id]
 
-    def write(self, kind: int, fields: Fields, session: Session) -> bytes:
+    def write(self, kind: int, fields: Fields, session: MemorySession) -> bytes:
         transaction = self._begin(session)
-        answer = write(kind, fields, transaction)
+        response = write(kind, fields, transaction)
         self._commit(transaction)
-        return answer
+        return response
 
     def _remove_containers(self) -> None:
         """Periodically remove empty containers. As in ZooKeeper, a parent emptied by this pass waits for the next."""
@@ -123,7 +123,7 @@ class Server:
                 self._commit(transaction)
         asyncio.get_running_loop().call_later(_CONTAINER_INTERVAL, self._remove_containers)
 
-    def _begin(self, session: Session) -> Transaction:
+    def _begin(self, session: MemorySession) -> Transaction:
         self.zxid += 1
         return Transaction(self.nodes, self.zxid, session.id)
 
@@ -139,30 +139,30 @@ class Server:
             fired = {(watch, path) for watch in event.fires}
             for connection in self.connections:
                 if not connection.watches.isdisjoint(fired):
-                    connection.tell(event, path)
+                    connection.send_event(event, path)
                     connection.watches -= fired  # watches fire only once
 
-    def _begin_timeout(self, session: Session) -> None:
-        session.heard_at = asyncio.get_running_loop().time()
+    def _begin_timeout(self, session: MemorySession) -> None:
+        session.last_seen = asyncio.get_running_loop().time()
         self._expire_if_silent(session)
 
-    def _expire_if_silent(self, session: Session) -> None:
+    def _expire_if_silent(self, session: MemorySession) -> None:
         loop = asyncio.get_running_loop()
-        left = session.heard_at + session.timeout / 1000 - loop.time()
+        left = session.last_seen + session.timeout / 1000 - loop.time()
         if left > 0:
             loop.call_later(left, self._expire_if_silent, session)
         else:
             self.expire(session)
 
 
-class Connection(asyncio.Protocol):
+class MemoryConnection(asyncio.Protocol):
     """One client's connection, and its watches."""
 
     _transport: asyncio.Transport
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: MemoryServer) -> None:
         self._server = server
-        self._session: Session | None = None
+        self._session: MemorySession | None = None
         self._unread = bytearray()
         self.watches: set[tuple[Watch, str]] = set()
 
@@ -181,23 +181,23 @@ class Connection(asyncio.Protocol):
         try:
             while len(self._unread) >= 4 and not self._transport.is_closing():
                 end = 4 + int.from_bytes(self._unread[:4], "big")
-                if end > _LONGEST_REQUEST:
+                if end > _MAX_REQUEST_SIZE:
                     raise ValueError(f"invalid request size: {end} bytes")
                 if len(self._unread) < end:
                     return
                 message = Fields(bytes(self._unread[4:end]))
                 del self._unread[:end]
-                self._take(message)
+                self._handle(message)
         except (struct.error, ValueError, IndexError) as error:
             _log.warning("MemoryZooKeeper closed a connection after a malformed request: %s", error)
             self.close()
 
     # --- called by the server ----------------------------------------------------------------------------------------
 
-    def tell(self, event: Event, path: str) -> None:
+    def send_event(self, event: WatchEvent, path: str) -> None:
         self._send(_EVENT_XID, 0, _EVENT.pack(event.number, _STATE_CONNECTED) + text(path))
 
-    def fall_silent(self) -> None:
+    def mute(self) -> None:
         """Stop reading requests and sending events, but keep the connection open."""
         self._transport.pause_reading()
         self.watches.clear()
@@ -208,19 +208,19 @@ class Connection(asyncio.Protocol):
 
     # --- messages -------------------------------------------------------------------------------------------------
 
-    def _take(self, message: Fields) -> None:
+    def _handle(self, message: Fields) -> None:
         if self._session is None:
             self._connect(message)
             return
-        self._session.heard_at = asyncio.get_running_loop().time()
+        self._session.last_seen = asyncio.get_running_loop().time()
         xid, kind = message.unpack(_REQUEST)
         try:
-            answer, code = self._answer(self._session, kind, message), 0
+            response, code = self._respond(self._session, kind, message), 0
         except ZookeeperError as error:
             if isinstance(error, UnimplementedError):
                 _log.warning("MemoryZooKeeper does not support %s; use LocalEnsemble for a real server", error)
-            answer, code = b"", error.code
-        self._send(xid, code, answer)
+            response, code = b"", error.code
+        self._send(xid, code, response)
         if kind == _CLOSE:
             self._transport.close()
 
@@ -235,7 +235,7 @@ class Connection(asyncio.Protocol):
         session.connection, self._session = self, session
         self._write(_CONNECTED.pack(0, session.timeout, session.id) + buffer(session.password) + b"\0")
 
-    def _answer(self, session: Session, kind: int, message: Fields) -> bytes:
+    def _respond(self, session: MemorySession, kind: int, message: Fields) -> bytes:
         if kind in READS:
             return self._read(kind, message)
         if kind in (_PING, _AUTH):
@@ -257,7 +257,7 @@ class Connection(asyncio.Protocol):
             self.watches.add((read.watches, path))
         if node is None:
             raise NoNodeError
-        return read.answer(node)
+        return read.encode_response(node)
 
     def _send(self, xid: int, code: int, body: bytes) -> None:
         self._write(_REPLY.pack(xid, self._server.zxid, code) + body)

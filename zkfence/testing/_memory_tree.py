@@ -29,7 +29,7 @@ class Watch(Enum):
     CHILDREN = auto()
 
 
-class Event(Enum):
+class WatchEvent(Enum):
     """A type of watch event, with ZooKeeper's number for it and the kinds of watches that it fires."""
 
     CREATED = 1, Watch.DATA
@@ -42,7 +42,7 @@ class Event(Enum):
         self.fires = fires
 
 
-class Node(NamedTuple):
+class MemoryNode(NamedTuple):
     data: bytes | None
     acl: bytes  # serialized, as sent by the client
     owner: int  # the session of an ephemeral node, otherwise 0
@@ -53,24 +53,23 @@ class Node(NamedTuple):
     pzxid: int
     version: int = 0
     aversion: int = 0
-    births: int = 0  # also the next sequence number
+    children_created: int = 0  # also the next sequence number
     children: frozenset[str] = frozenset()  # unordered as in ZooKeeper, so that tests cannot rely on an order
     is_container: bool = False
 
     @property
     def is_removable(self) -> bool:
         """Whether this is a container whose last child was deleted. ZooKeeper keeps one that never had a child."""
-        return self.is_container and self.births > 0 and not self.children
+        return self.is_container and self.children_created > 0 and not self.children
 
     @property
     def cversion(self) -> int:
         """The number of child creations and deletions."""
-        return 2 * self.births - len(self.children)
+        return 2 * self.children_created - len(self.children)
 
 
-def first_nodes() -> dict[str, Node]:
-    """Return the nodes of an empty ZooKeeper."""
-    empty = Node(b"", b"\0\0\0\0", 0, 0, 0, 0, 0, 0)
+def initial_nodes() -> dict[str, MemoryNode]:
+    empty = MemoryNode(b"", b"\0\0\0\0", 0, 0, 0, 0, 0, 0)
     return {
         "/": empty._replace(children=frozenset({"zookeeper"})),
         "/zookeeper": empty._replace(children=frozenset({"config", "quota"})),
@@ -82,31 +81,31 @@ def first_nodes() -> dict[str, Node]:
 class Transaction:
     """A set of pending changes to the tree. They take effect atomically when the server commits ``changes``."""
 
-    def __init__(self, nodes: Mapping[str, Node], zxid: int, session: int) -> None:
-        self.changes: dict[str, Node | None] = {}
-        self.events: list[tuple[Event, str]] = []
+    def __init__(self, nodes: Mapping[str, MemoryNode], zxid: int, session: int) -> None:
+        self.changes: dict[str, MemoryNode | None] = {}
+        self.events: list[tuple[WatchEvent, str]] = []
         self._nodes = nodes
         self._zxid = zxid
         self._session = session
         self._now = int(time.time() * 1000)
 
-    def create(self, path: str, data: bytes | None, acl: bytes, flags: int) -> tuple[str, Node]:
+    def create(self, path: str, data: bytes | None, acl: bytes, flags: int) -> tuple[str, MemoryNode]:
         parent_path = _parent(path)
         parent = self._node(parent_path)
         if flags & _SEQUENTIAL:
-            path += f"{parent.births:010d}"
+            path += f"{parent.children_created:010d}"
         _check_path(path)
         if self._find(path) is not None:
             raise NodeExistsError
         if parent.owner:
             raise NoChildrenForEphemeralsError
         owner = self._session if flags & _EPHEMERAL else 0
-        node = Node(data, acl, owner, self._zxid, self._now, self._zxid, self._now, self._zxid)
+        node = MemoryNode(data, acl, owner, self._zxid, self._now, self._zxid, self._now, self._zxid)
         self.changes[path] = node = node._replace(is_container=flags == _CONTAINER)
         self.changes[parent_path] = parent._replace(
-            children=parent.children | {_name(path)}, births=parent.births + 1, pzxid=self._zxid
+            children=parent.children | {_name(path)}, children_created=parent.children_created + 1, pzxid=self._zxid
         )
-        self.events += [(Event.CREATED, path), (Event.CHILDREN, parent_path)]
+        self.events += [(WatchEvent.CREATED, path), (WatchEvent.CHILDREN, parent_path)]
         return path, node
 
     def delete(self, path: str, version: int) -> None:
@@ -119,18 +118,18 @@ class Transaction:
         parent = self._node(parent_path)
         self.changes[path] = None
         self.changes[parent_path] = parent._replace(children=parent.children - {_name(path)}, pzxid=self._zxid)
-        self.events += [(Event.DELETED, path), (Event.CHILDREN, parent_path)]
+        self.events += [(WatchEvent.DELETED, path), (WatchEvent.CHILDREN, parent_path)]
 
-    def set_data(self, path: str, data: bytes | None, version: int) -> Node:
+    def set_data(self, path: str, data: bytes | None, version: int) -> MemoryNode:
         _check_path(path)
         node = self._node(path)
         _check_version(version, node.version)
         node = node._replace(data=data, version=node.version + 1, mzxid=self._zxid, mtime=self._now)
         self.changes[path] = node
-        self.events.append((Event.CHANGED, path))
+        self.events.append((WatchEvent.CHANGED, path))
         return node
 
-    def set_acl(self, path: str, acl: bytes, version: int) -> Node:
+    def set_acl(self, path: str, acl: bytes, version: int) -> MemoryNode:
         _check_path(path)
         node = self._node(path)
         _check_version(version, node.aversion)
@@ -145,10 +144,10 @@ class Transaction:
         _check_path(path)
         _check_version(version, self._node(path).version)
 
-    def _find(self, path: str) -> Node | None:
+    def _find(self, path: str) -> MemoryNode | None:
         return self.changes[path] if path in self.changes else self._nodes.get(path)
 
-    def _node(self, path: str) -> Node:
+    def _node(self, path: str) -> MemoryNode:
         node = self._find(path)
         if node is None:
             raise NoNodeError

@@ -63,7 +63,7 @@ class LocalNode:
         ``None`` if it is paused, down or without a quorum. A former leader can briefly report a stale role after a
         pause or partition; `LocalEnsemble.leader` returns the current leader.
         """
-        return _ROLES.get(self._says("srvr", "Mode: "))
+        return _ROLES.get(self._query_field("srvr", "Mode: "))
 
     def pause(self) -> None:
         """Send SIGSTOP and wait until the server is paused. Connections stay open but get no response."""
@@ -101,7 +101,7 @@ class LocalNode:
     def wait_until_up(self, timeout: float = 60.0) -> None:
         """Wait until the server responds, with or without a quorum. Raises `ServerFailed` if it exits or times out."""
         # Compare the working directory, because another server that took the port would also respond.
-        self._process.wait_until_ready(lambda _: self._says("envi", "user.dir=") == str(self.folder), timeout)
+        self._process.wait_until_ready(lambda _: self._query_field("envi", "user.dir=") == str(self.folder), timeout)
 
     def log_tail(self) -> str:
         """Return the last lines logged since the most recent start."""
@@ -109,22 +109,22 @@ class LocalNode:
 
     def epoch(self) -> int:
         """Return the latest leader epoch known to the server, or 0 if it does not respond."""
-        zxid = self._says("srvr", "Zxid: ")
+        zxid = self._query_field("srvr", "Zxid: ")
         return int(zxid, 16) >> 32 if zxid else 0
 
-    def _says(self, word: str, label: str) -> str:
+    def _query_field(self, word: str, label: str) -> str:
         """Send a four-letter word and return the value after ``label`` in the response, or an empty string."""
-        for line in self._ask(word).splitlines():
+        for line in self._send_command(word).splitlines():
             if line.startswith(label):
                 return line.removeprefix(label).strip()
         return ""
 
-    def _ask(self, word: str) -> str:
+    def _send_command(self, word: str) -> str:
         if self._process.state is not State.RUNNING:
             return ""
-        answer = b""
+        response = b""
         with contextlib.suppress(OSError), socket.create_connection((LOOPBACK, self._port), _PROBE_TIMEOUT) as server:
             server.sendall(word.encode())
             while chunk := server.recv(65536):
-                answer += chunk
-        return answer.decode(errors="replace")
+                response += chunk
+        return response.decode(errors="replace")

@@ -15,7 +15,7 @@ from zkfence_receivers.words import ZkfenceError
 if TYPE_CHECKING:
     from kazoo.client import KazooClient
 
-_EVERY: Final = 0.05  # seconds
+_POLL_INTERVAL: Final = 0.05  # seconds
 
 FindNode: TypeAlias = "Callable[[KazooClient, int], str | None]"
 """A function that returns the path of an ephemeral node of the process with a given pid, or ``None``."""
@@ -75,14 +75,14 @@ class Zombie:
         try:
             freeze(self.pid)
         except ProcessLookupError:
-            raise self._has_ended() from None
+            raise self._exited_error() from None
 
     def resume(self) -> None:
         """Resume the process if it is paused. Raises `ZombieError` if it has exited."""
         try:
             thaw(self.pid)
         except ProcessLookupError:
-            raise self._has_ended() from None
+            raise self._exited_error() from None
 
     def pause_past_session(
         self, zk: KazooClient, node: str | FindNode, *, timeout: float = 60.0, settle: float = 0.1
@@ -104,7 +104,7 @@ class Zombie:
         find: FindNode = (lambda zk, _: node if zk.exists(node) else None) if isinstance(node, str) else node
         try:
             path, session = self._pause_with_node(zk, find, settle, deadline)
-            if not wait_until(lambda: _is_over(zk, path, session), deadline - time.monotonic(), every=_EVERY):
+            if not wait_until(lambda: _expired(zk, path, session), deadline - time.monotonic(), every=_POLL_INTERVAL):
                 raise ZombieError(
                     f"{path} still exists after {timeout:g} s: its session {session:#x} has a longer timeout, or "
                     f"belongs to a process other than {self.pid}"
@@ -117,9 +117,9 @@ class Zombie:
     def _pause_with_node(self, zk: KazooClient, find: FindNode, settle: float, deadline: float) -> tuple[str, int]:
         """Pause the process while it owns a matching node. Return the node's path and session ID."""
         while (left := deadline - time.monotonic()) > 0:
-            path = wait_until(lambda: self._look_for(zk, find), left, every=_EVERY)
+            path = wait_until(lambda: self._find_node(zk, find), left, every=_POLL_INTERVAL)
             time.sleep(settle)
-            if path is None or self._look_for(zk, find) != path:
+            if path is None or self._find_node(zk, find) != path:
                 continue
             self.pause()
             owner = _owner(zk, path)
@@ -130,21 +130,21 @@ class Zombie:
             self.resume()
         raise ZombieError(f"timed out waiting for process {self.pid} to own a matching node for `settle` seconds")
 
-    def _look_for(self, zk: KazooClient, find: FindNode) -> str | None:
+    def _find_node(self, zk: KazooClient, find: FindNode) -> str | None:
         from kazoo.exceptions import ConnectionLoss
 
         if has_ended(self.pid):
-            raise self._has_ended()
+            raise self._exited_error()
         with contextlib.suppress(ConnectionLoss):  # the test may also be disrupting the servers; the caller retries
             zk.sync("/")
             return find(zk, self.pid)
         return None
 
-    def _has_ended(self) -> ZombieError:
+    def _exited_error(self) -> ZombieError:
         return ZombieError(f"process {self.pid} has exited")
 
 
-def _is_over(zk: KazooClient, path: str, session: int) -> bool:
+def _expired(zk: KazooClient, path: str, session: int) -> bool:
     from kazoo.exceptions import ConnectionLoss
 
     with contextlib.suppress(ConnectionLoss):

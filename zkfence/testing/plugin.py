@@ -49,7 +49,7 @@ def zkfence_ensemble() -> Iterator[LocalEnsemble]:
     """One ZooKeeper server for the whole test session."""
     from . import LocalEnsemble
 
-    yield from _served(LocalEnsemble(1))
+    yield from _run_server(LocalEnsemble(1))
 
 
 @pytest.fixture(scope="session")
@@ -57,7 +57,7 @@ def zkfence_ensemble3() -> Iterator[LocalEnsemble]:
     """A ZooKeeper ensemble of three servers for the whole test session."""
     from . import LocalEnsemble
 
-    yield from _served(LocalEnsemble(3))
+    yield from _run_server(LocalEnsemble(3))
 
 
 @pytest.fixture(scope="session")
@@ -65,7 +65,7 @@ def zkfence_etcd() -> Iterator[LocalEtcd]:
     """An etcd server for the whole test session."""
     from . import LocalEtcd
 
-    yield from _served(LocalEtcd())
+    yield from _run_server(LocalEtcd())
 
 
 @pytest.fixture(scope="session")
@@ -73,7 +73,7 @@ def zkfence_redis() -> Iterator[LocalRedis]:
     """A durable Redis server for the whole test session."""
     from . import LocalRedis
 
-    yield from _served(LocalRedis())
+    yield from _run_server(LocalRedis())
 
 
 @pytest.fixture(scope="session")
@@ -81,7 +81,7 @@ def zkfence_s3() -> Iterator[LocalS3]:
     """A SeaweedFS S3 server for the whole test session."""
     from . import LocalS3
 
-    yield from _served(LocalS3())
+    yield from _run_server(LocalS3())
 
 
 @pytest.fixture(scope="session")
@@ -89,7 +89,7 @@ def zkfence_moto() -> Iterator[LocalMoto]:
     """moto's S3 server for the whole test session."""
     from . import LocalMoto
 
-    yield from _served(LocalMoto())
+    yield from _run_server(LocalMoto())
 
 
 @pytest.fixture(scope="session")
@@ -97,7 +97,7 @@ def zkfence_postgres() -> Iterator[LocalPostgres]:
     """A durable PostgreSQL server for the whole test session."""
     from . import LocalPostgres
 
-    yield from _served(LocalPostgres())
+    yield from _run_server(LocalPostgres())
 
 
 @pytest.fixture(scope="session")
@@ -105,7 +105,7 @@ def zkfence_mariadb() -> Iterator[LocalMariaDB]:
     """A durable MariaDB server for the whole test session."""
     from . import LocalMariaDB
 
-    yield from _served(LocalMariaDB())
+    yield from _run_server(LocalMariaDB())
 
 
 @pytest.fixture
@@ -161,7 +161,7 @@ Server = TypeVar(
 )
 
 
-def _served(server: Server) -> Iterator[Server]:
+def _run_server(server: Server) -> Iterator[Server]:
     """Run ``server`` for a fixture. If it is not installed, fail or skip the test with installation instructions."""
     from zkfence_receivers._shared._settings_text import variable
 

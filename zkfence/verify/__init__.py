@@ -7,7 +7,7 @@ Source layout, for maintainers:
 - ``_recorder``: the recorder, with its proxies in ``_recorded_locks`` and ``_recorded_receivers``.
 - ``_history``: reads and writes history files.
 - ``_operation``: operations, invariants and violations.
-- ``_check``: the checker, with lock invariants in ``_grants`` and store invariants in ``_resource``.
+- ``_check``: the checker, which runs ``_lock_invariants`` and ``_store_invariants``.
 - ``_zookeeper_log``: parses ZooKeeper's transaction log.
 """
 

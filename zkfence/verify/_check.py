@@ -7,10 +7,10 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from operator import attrgetter
 
-from ._grants import GUARDED, Grants, check_queue, collect_grants, count_late, falling_tokens, trusted_too_long
 from ._history import History
+from ._lock_invariants import GUARDED, Grants, check_deadlines, check_order, check_queue, collect_grants, count_late
 from ._operation import Operation, Violation
-from ._resource import ACTIONS, ResourceCheck, check_appends, unminted
+from ._store_invariants import ACTIONS, ResourceCheck, check_appends, check_stamps_granted
 from ._zookeeper_log import Nodes
 
 
@@ -64,20 +64,20 @@ def _check(operations: list[Operation], nodes: Nodes | None) -> Report:
         if operation.action in GUARDED and operation.outcome == "ok":
             guarded[operation.lock].append(operation)
     for lock, by_token in grants.items():
-        of_lock = list(by_token.values())
-        found += falling_tokens(lock, of_lock)
+        lock_grants = list(by_token.values())
+        found += check_order(lock, lock_grants)
         if nodes is None:
-            late += count_late(of_lock)
+            late += count_late(lock_grants)
         else:
-            found += check_queue(lock, of_lock, guarded[lock], nodes)
-        found += trusted_too_long(lock, [*of_lock, *guarded[lock]])
-    found += unminted(operations, grants)
+            found += check_queue(lock, lock_grants, guarded[lock], nodes)
+        found += check_deadlines(lock, [*lock_grants, *guarded[lock]])
+    found += check_stamps_granted(operations, grants)
     by_resource: dict[str, list[Operation]] = defaultdict(list)
     for operation in operations:
         if operation.action in ACTIONS:
             by_resource[operation.resource].append(operation)
-    for resource, of_resource in by_resource.items():
-        found += ResourceCheck(resource, of_resource).run()
-        found += check_appends(resource, of_resource)
+    for resource, requests in by_resource.items():
+        found += ResourceCheck(resource, requests).run()
+        found += check_appends(resource, requests)
     counts = Counter(map(attrgetter("action", "outcome"), operations))
     return Report(found, counts, late, grants)

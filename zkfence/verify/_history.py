@@ -66,10 +66,10 @@ def read_history(*sources: str | os.PathLike[str]) -> History:
 def _files(sources: Iterable[str | os.PathLike[str]]) -> list[Path]:
     found: dict[Path, None] = {}
     for source in map(local_path, sources):
-        inside = sorted(source.glob(f"*{SUFFIX}")) if source.is_dir() else [source]
-        if not inside:
+        paths = sorted(source.glob(f"*{SUFFIX}")) if source.is_dir() else [source]
+        if not paths:
             raise HistoryError(f"{source} contains no *{SUFFIX} files")
-        found |= dict.fromkeys(inside)
+        found |= dict.fromkeys(paths)
     return list(found)
 
 
@@ -78,7 +78,7 @@ def _read_file(path: Path, history: History) -> object:
     with path.open("rb") as file:
         start = _start(path, file.readline())
         process = start["process"]
-        under_way: dict[int, Operation] = {}
+        in_progress: dict[int, Operation] = {}
         add = history.operations.append
         before = 1
         while lines := list(islice(file, _BATCH)):
@@ -92,10 +92,10 @@ def _read_file(path: Path, history: History) -> object:
                     if event is None:
                         continue
                     if event["event"] == "invoke":
-                        operation = under_way[event["id"]] = Operation(process, event)
+                        operation = in_progress[event["id"]] = Operation(process, event)
                         add(operation)
-                    elif event["id"] in under_way:
-                        under_way.pop(event["id"]).complete(event)
+                    elif event["id"] in in_progress:
+                        in_progress.pop(event["id"]).complete(event)
                     else:
                         raise ValueError(
                             f"{event['event']!r} event for operation {event['id']!r}, which is not in progress"
@@ -153,7 +153,7 @@ def _is_torn(line: bytes) -> bool:
     return False
 
 
-def moment(seconds: float) -> int:
+def to_micros(seconds: float) -> int:
     """Convert a time on zkfence's clock from seconds to microseconds, the unit of histories."""
     return int(seconds * 1e6)
 
@@ -183,11 +183,11 @@ class Journal:
     def begin(self, action: str, fields: dict[str, object]) -> int:
         """Record an invocation and return its id."""
         number = next(self._numbers)
-        self._write({"event": "invoke", "time": moment(_lease.now()), "id": number, "action": action, **fields})
+        self._write({"event": "invoke", "time": to_micros(_lease.now()), "id": number, "action": action, **fields})
         return number
 
     def end(self, number: int, outcome: Outcome, fields: dict[str, object]) -> None:
-        self._write({"event": outcome, "time": moment(_lease.now()), "id": number, **fields})
+        self._write({"event": outcome, "time": to_micros(_lease.now()), "id": number, **fields})
 
     def close(self) -> None:
         os.close(self._fd)

@@ -17,13 +17,13 @@ Outcome: TypeAlias = Literal["ok", "fail", "info"]
 """As in Jepsen: applied, definitely not applied, or unknown (it may be applied at any time, or never)."""
 
 
-_JUDGED: Final = frozenset(
+_CHECKED_ACTIONS: Final = frozenset(
     {"acquire", "release", "check", "stamp", "claim", "adopt", "read", "write", "delete", "change", "mark"}
 )
-_WHOLE: Final = frozenset({int})
+_INTEGER: Final = frozenset({int})
 _TEXT: Final = frozenset({str, NoneType})
 _TYPES: Final = {
-    **dict.fromkeys(("time", "id", "op", "deadline"), _WHOLE),
+    **dict.fromkeys(("time", "id", "op", "deadline"), _INTEGER),
     **dict.fromkeys(("resource", "lock", "holder", "value", "base", "added", "error", "node"), _TEXT),
 }
 
@@ -33,7 +33,7 @@ def _check_types(event: dict[str, Any]) -> None:
     for name, value in event.items():
         if name in _TYPES and type(value) not in _TYPES[name]:
             raise ValueError(
-                f"{name!r} must be {'an integer' if _TYPES[name] is _WHOLE else 'a string'}, got {value!r}"
+                f"{name!r} must be {'an integer' if _TYPES[name] is _INTEGER else 'a string'}, got {value!r}"
             )
 
 
@@ -81,10 +81,10 @@ class Operation:
         self.reads = get("mode") == "read"
         self.base: str | None = get("base")  # for an append, the value that it extends
         self.added: str | None = get("added")
-        self.fields: dict[str, Any] = _NONE  # the completion event, if it has additional fields
+        self.fields: dict[str, Any] = _NO_FIELDS  # the completion event, if it has additional fields
         numbers = type(self.id) is type(self.invoked) is type(self.op) is int
         texts = type(self.value) in _TEXT and type(self.base) in _TEXT and type(self.added) in _TEXT
-        if not (numbers and texts) and self.action in _JUDGED:
+        if not (numbers and texts) and self.action in _CHECKED_ACTIONS:
             _check_types(invocation)
 
     def complete(self, completion: dict[str, Any]) -> None:
@@ -96,9 +96,9 @@ class Operation:
             self.completed = completion["time"]
             if type(self.completed) is not int:
                 _check_types(completion)
-        if len(completion) == _BARE:
+        if len(completion) == _MINIMAL_FIELDS:
             return
-        if self.action in _JUDGED:  # validate now, while the line number is still known
+        if self.action in _CHECKED_ACTIONS:  # validate now, while the line number is still known
             _check_types(completion)
             _token(completion, "mark")
             _token(completion, "floor")
@@ -127,16 +127,16 @@ class Operation:
                 fields[name] = str(value) if name == "token" else value
         if self.reads:
             fields["mode"] = "read"
-        return fields | {name: value for name, value in self.fields.items() if name in _OF_COMPLETIONS}
+        return fields | {name: value for name, value in self.fields.items() if name in _COMPLETION_FIELDS}
 
     def __repr__(self) -> str:
         return f"<{self.process} {self.id}: {self.action} {self.resource or self.lock} {self.outcome}>"
 
 
-_NONE: Final[dict[str, Any]] = {}
+_NO_FIELDS: Final[dict[str, Any]] = {}
 _OUTCOMES: Final = ("ok", "fail", "info")
-_OF_COMPLETIONS: Final = ("mark", "floor", "deadline", "session", "node")
-_BARE: Final = 3  # number of fields in a minimal completion: event, time, id
+_COMPLETION_FIELDS: Final = ("mark", "floor", "deadline", "session", "node")
+_MINIMAL_FIELDS: Final = 3  # number of fields in a minimal completion: event, time, id
 
 
 class Invariant(StrEnum):

@@ -14,7 +14,7 @@ from zkfence_receivers.words import Mode, Refused, StaleToken, Stamp, Stamps
 from .._awaitable import Pending
 from .._locks._grant_base import GrantBase
 from .._session._holding import State
-from ._history import Invocation, Invoke, moment
+from ._history import Invocation, Invoke, to_micros
 
 T = TypeVar("T")
 
@@ -219,5 +219,5 @@ def _deadline(grant: Any) -> dict[str, object]:
     if isinstance(grant, GrantBase):
         deadline, is_held = grant._holding.session.deadline, grant._holding.state is State.HELD
     else:
-        deadline, is_held = grant._lease.ends_at, not grant._over.is_set()
-    return {"deadline": moment(max(deadline, 0.0))} if is_held else {}
+        deadline, is_held = grant._lease.ends_at, not grant._ended.is_set()
+    return {"deadline": to_micros(max(deadline, 0.0))} if is_held else {}

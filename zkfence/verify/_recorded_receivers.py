@@ -25,7 +25,7 @@ from zkfence_receivers.words._token import SEQUENCES_PER_EPOCH
 from ._history import Invocation, Invoke
 from ._operation import NOTHING
 
-_HOLDERS: Final = 64  # number of appending holders whose last data is cached
+_MAX_CACHED_HOLDERS: Final = 64  # number of appending holders whose last data is cached
 
 
 def value_of(data: bytes | None) -> str:
@@ -47,20 +47,20 @@ class _Requests:
         """Record the request that the block makes. Yields a callback that takes the reply."""
         invocation = self._invoke(request.action.value, **self._fields(request))
 
-        def answered(reply: Reply) -> None:
+        def record_reply(reply: Reply) -> None:
             if request.action is Action.READ:
                 self._remember(request, reply.data)
                 invocation.ok(value=value_of(reply.data))
             else:
                 invocation.ok()
 
-        with _told(invocation):
-            yield answered
+        with _record_errors(invocation):
+            yield record_reply
 
     @contextmanager
     def recorded_mark(self, resource: str) -> Iterator[Callable[..., None]]:
         invocation = self._invoke("mark", resource=self._prefix + resource)
-        with _told(invocation):
+        with _record_errors(invocation):
             yield lambda mark, **more: invocation.ok(mark=None if mark is None else str(mark.token), **more)
 
     def _fields(self, request: Request) -> dict[str, object]:
@@ -102,12 +102,12 @@ class _Requests:
             key = request.resource, request.stamp.token
             self._last.pop(key, None)
             self._last[key] = data
-            if len(self._last) > _HOLDERS:
+            if len(self._last) > _MAX_CACHED_HOLDERS:
                 self._last.pop(next(iter(self._last)), None)
 
 
 @contextmanager
-def _told(invocation: Invocation) -> Iterator[None]:
+def _record_errors(invocation: Invocation) -> Iterator[None]:
     """Record the outcome that an exception in the block implies, and re-raise it."""
     try:
         yield
@@ -146,16 +146,16 @@ class RecordedReceiver(Receiver):
         self._receiver.close()
 
     def perform(self, request: Request) -> Reply:
-        with self._requests.recorded(request) as answered:
+        with self._requests.recorded(request) as record_reply:
             reply = self._receiver.perform(request)
-            answered(reply)
+            record_reply(reply)
         return reply
 
     def mark(self, resource: str) -> Mark | None:
-        with self._requests.recorded_mark(resource) as answered:
+        with self._requests.recorded_mark(resource) as record_reply:
             mark = self._receiver.mark(resource)
             floors = self._receiver._floors() if mark is None else {}
-            answered(mark, **({"floor": str(max(floors.values()))} if floors else {}))
+            record_reply(mark, **({"floor": str(max(floors.values()))} if floors else {}))
         return mark
 
     def size(self, resource: str) -> int | None:
@@ -174,15 +174,15 @@ class RecordedAsyncReceiver(receivers_aio.Receiver):
         await self._receiver.aclose()
 
     async def perform(self, request: Request) -> Reply:
-        with self._requests.recorded(request) as answered:
+        with self._requests.recorded(request) as record_reply:
             reply = await self._receiver.perform(request)
-            answered(reply)
+            record_reply(reply)
         return reply
 
     async def mark(self, resource: str) -> Mark | None:
-        with self._requests.recorded_mark(resource) as answered:
+        with self._requests.recorded_mark(resource) as record_reply:
             mark = await self._receiver.mark(resource)
-            answered(mark)
+            record_reply(mark)
         return mark
 
     async def size(self, resource: str) -> int | None:

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from zkfence_receivers.words import MAX_OP
 
-from ._grants import Grants, dotted
+from ._lock_invariants import Grants, dotted
 from ._operation import FOREVER, NOTHING, Invariant, Operation, Violation, violation
 
 CHANGES: Final = frozenset({"write", "delete", "change"})
@@ -31,7 +31,7 @@ REFUSALS: Final = _STALE | {
 }  # fmt: skip
 
 
-class _Known(NamedTuple):
+class _ProvenState(NamedTuple):
     """The proven state of a resource at some time. A *number* combines a token and an op, and orders all requests."""
 
     mark: int = 0  # lower bound for the number of the store's mark
@@ -54,7 +54,7 @@ class ResourceCheck:
     def __init__(self, resource: str, operations: Sequence[Operation]) -> None:
         self._resource = resource
         self._operations = operations
-        self._known = _Known()
+        self._known = _ProvenState()
         self._initial: str | None = None  # the value before the first change, once it was read
         self._found: list[Violation] = []
 
@@ -77,12 +77,12 @@ class ResourceCheck:
                 states.append(known)
         return self._found
 
-    def _tell(self, invariant: Invariant, text: str, *evidence: Operation | None) -> None:
+    def _report(self, invariant: Invariant, text: str, *evidence: Operation | None) -> None:
         self._found.append(violation(invariant, self._resource, text, *evidence))
 
     # --- accepted requests --------------------------------------------------------------------------------------
 
-    def _accepted(self, request: Operation, before: _Known) -> None:
+    def _accepted(self, request: Operation, before: _ProvenState) -> None:
         if request.action == "mark":
             self._observed_mark(request, before)
         elif request.reads or request.action == "read":
@@ -97,20 +97,20 @@ class ResourceCheck:
             self._write_or_claim(request, before)
 
     def _accepted_late(self, request: Operation, newer: Operation) -> None:
-        text = f"a {request.action} with token {dotted(request.token)} was accepted after {_what(newer)}"
-        self._tell(Invariant.FENCED, text, newer, request)
+        text = f"a {request.action} with token {dotted(request.token)} was accepted after {_describe(newer)}"
+        self._report(Invariant.FENCED, text, newer, request)
 
-    def _write_or_claim(self, request: Operation, before: _Known) -> None:
+    def _write_or_claim(self, request: Operation, before: _ProvenState) -> None:
         number, last = _number(request), before.marked_by
         if last is not None and number < before.mark:
             if request.token < before.mark >> _OP_BITS:
                 self._accepted_late(request, last)
             elif request.op:
                 text = f"request {request.op} of token {dotted(request.token)} was accepted after request {last.op}"
-                self._tell(Invariant.ORDERED, text, last, request)
+                self._report(Invariant.ORDERED, text, last, request)
         elif last is not None and number == before.mark and request.op and request.value != last.value:
             text = f"two different requests {request.op} of token {dotted(request.token)} were accepted"
-            self._tell(Invariant.ORDERED, text, last, request)
+            self._report(Invariant.ORDERED, text, last, request)
         if request.action in CHANGES:
             self._raise_change(number, request)
         else:
@@ -119,35 +119,35 @@ class ResourceCheck:
     def _raise_mark(self, number: int, by: Operation) -> None:
         known = self._known
         if number > known.mark:
-            self._known = _Known(number, by, known.change, known.changed_by)
+            self._known = _ProvenState(number, by, known.change, known.changed_by)
 
     def _raise_change(self, number: int, by: Operation) -> None:
         known = self._known
         if number > known.mark:
-            self._known = _Known(number, by, number, by)
+            self._known = _ProvenState(number, by, number, by)
         elif number > known.change:
-            self._known = _Known(known.mark, known.marked_by, number, by)
+            self._known = _ProvenState(known.mark, known.marked_by, number, by)
 
     # --- marks --------------------------------------------------------------------------------------------------
 
-    def _observed_mark(self, observer: Operation, before: _Known) -> None:
+    def _observed_mark(self, observer: Operation, before: _ProvenState) -> None:
         """Check a mark that was returned by a query or reported in a rejection."""
         token = int(observer.fields.get("mark") or 0)
         is_retired = not token and before.mark >> _OP_BITS < _floor(observer)
         if token < before.mark >> _OP_BITS and not is_retired:
-            text = f"the mark was {dotted(token)}, after {_what(before.marked_by)}"
-            self._tell(Invariant.MARK_KEPT, text, before.marked_by, observer)
+            text = f"the mark was {dotted(token)}, after {_describe(before.marked_by)}"
+            self._report(Invariant.MARK_KEPT, text, before.marked_by, observer)
         self._raise_mark(token << _OP_BITS, observer)
 
     # --- rejected requests -------------------------------------------------------------------------------------------
 
-    def _failed(self, request: Operation, before: _Known) -> None:
+    def _failed(self, request: Operation, before: _ProvenState) -> None:
         if request.error == "MarkCorrupt":
-            self._tell(Invariant.MARK_KEPT, "the store reported a corrupt mark", before.marked_by, request)
+            self._report(Invariant.MARK_KEPT, "the store reported a corrupt mark", before.marked_by, request)
         elif request.error in REFUSALS:
             if not self._has_reason(request):
                 text = f"{request.error} for a {request.action} with token {dotted(request.token)}, without a reason"
-                self._tell(Invariant.REFUSED_WITH_REASON, text, request)
+                self._report(Invariant.REFUSED_WITH_REASON, text, request)
             if "mark" in request.fields:
                 self._observed_mark(request, before)
 
@@ -201,7 +201,7 @@ class ResourceCheck:
 
     # --- reads -------------------------------------------------------------------------------------------------------
 
-    def _read(self, read: Operation, before: _Known) -> None:
+    def _read(self, read: Operation, before: _ProvenState) -> None:
         """Check that a read returned the data of the last confirmed change, or of a later one that was in flight."""
         if before.changed_by is not None and read.value == before.changed_by.value:
             return  # the common case
@@ -216,10 +216,10 @@ class ResourceCheck:
             if before.change == 0 and self._initial in (None, read.value):
                 self._initial = read.value
             else:
-                self._misread(read, before, versions[first - 1][2] if first else None)
+                self._report_bad_read(read, before, versions[first - 1][2] if first else None)
         elif source.token > read.token:
-            text = f"a read with token {dotted(read.token)} was accepted, and found {_what(source)}"
-            self._tell(Invariant.FENCED, text, source, read)
+            text = f"a read with token {dotted(read.token)} was accepted, and found {_describe(source)}"
+            self._report(Invariant.FENCED, text, source, read)
         elif len(versions) == 1 and (before.change or self._initial not in (None, read.value)):
             self._raise_change(_number(source), source)  # the read proves that this change was applied
 
@@ -236,20 +236,20 @@ class ResourceCheck:
                     return None
                 highest = _number(each) if each.op else each.token << _OP_BITS | MAX_OP
                 versions[each.value].append((highest, index, each))
-        for of_value in versions.values():
-            of_value.sort()
+        for changes in versions.values():
+            changes.sort()
         return versions
 
-    def _misread(self, read: Operation, before: _Known, older: Operation | None) -> None:
+    def _report_bad_read(self, read: Operation, before: _ProvenState, older: Operation | None) -> None:
         last = before.changed_by
         if last is not None and (older is not None or read.value in (self._initial, NOTHING)):
-            text = f"a read found {_what(older) if older else 'the initial data'}, after {_what(last)}"
-            self._tell(Invariant.WRITE_KEPT, text, older, last, read)
+            text = f"a read found {_describe(older) if older else 'the initial data'}, after {_describe(last)}"
+            self._report(Invariant.WRITE_KEPT, text, older, last, read)
         elif failed := self._failures.get(read.value or NOTHING):
-            text = f"a read found {_what(failed)}, which was reported to its writer as failed ({failed.error})"
-            self._tell(Invariant.REFUSED_INVISIBLE, text, failed, read)
+            text = f"a read found {_describe(failed)}, which was reported to its writer as failed ({failed.error})"
+            self._report(Invariant.REFUSED_INVISIBLE, text, failed, read)
         else:
-            self._tell(Invariant.NOTHING_INVENTED, "a read found data that no client had written", read)
+            self._report(Invariant.NOTHING_INVENTED, "a read found data that no client had written", read)
 
     @cached_property
     def _failures(self) -> Mapping[str, Operation]:
@@ -262,7 +262,7 @@ def _highest_sent(requests: Iterable[Operation]) -> tuple[Sequence[int], Sequenc
     return [each.invoked for each in in_order], list(accumulate((each.token for each in in_order), max))
 
 
-def _what(operation: Operation | None) -> str:
+def _describe(operation: Operation | None) -> str:
     if operation is None:
         return "nothing"
     if operation.action == "mark" or (operation.error in REFUSALS and operation.fields):
@@ -270,19 +270,19 @@ def _what(operation: Operation | None) -> str:
     return f"a {operation.action} with token {dotted(operation.token)}"
 
 
-def unminted(operations: Sequence[Operation], grants: Grants) -> Iterator[Violation]:
+def check_stamps_granted(operations: Sequence[Operation], grants: Grants) -> Iterator[Violation]:
     """Yield a violation for each accepted stamp that matches no grant. Locks with no recorded grant are skipped."""
-    told: set[tuple[str, int]] = set()
+    reported: set[tuple[str, int]] = set()
     for request in operations:
-        of_lock = grants.get(request.lock)
-        if of_lock is None or request.outcome != "ok" or request.action not in ACTIONS:
+        lock_grants = grants.get(request.lock)
+        if lock_grants is None or request.outcome != "ok" or request.action not in ACTIONS:
             continue
-        grant = of_lock.get(request.token)
+        grant = lock_grants.get(request.token)
         if grant is not None and grant.holder == request.holder and grant.invoked <= request.completed:
             continue
-        if (request.resource, request.token) in told:
+        if (request.resource, request.token) in reported:
             continue
-        told.add((request.resource, request.token))
+        reported.add((request.resource, request.token))
         text = f"a {request.action} was accepted with token {dotted(request.token)}, which its holder was not granted"
         yield violation(Invariant.MINTED, request.resource, text, grant, request)
 

@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 from zkfence_receivers.words import Token
 
 from ._operation import Invariant, Operation, Violation, violation
-from ._zookeeper_log import ALWAYS, Node, Nodes
+from ._zookeeper_log import NEVER, LoggedNode, Nodes
 
 GUARDED: Final = frozenset({"check", "stamp"})  # these calls fail once the grant is known to be lost or released
 
@@ -26,20 +26,20 @@ def collect_grants(operations: Sequence[Operation]) -> tuple[Grants, list[Violat
     for operation in operations:
         if operation.action != "acquire" or operation.outcome != "ok":
             continue
-        of_lock = grants.setdefault(operation.lock, {})
-        first = of_lock.setdefault(operation.token, operation)
+        lock_grants = grants.setdefault(operation.lock, {})
+        first = lock_grants.setdefault(operation.token, operation)
         if first is operation:
             continue
         if operation.holder and (operation.holder, operation.process) == (first.holder, first.process):
             if operation.invoked < first.invoked:
-                of_lock[operation.token] = operation
+                lock_grants[operation.token] = operation
             continue
         text = f"token {dotted(operation.token)} was granted twice"
         found.append(violation(Invariant.TOKEN_UNIQUE, operation.lock, text, first, operation))
     return grants, found
 
 
-def falling_tokens(lock: str, grants: Sequence[Operation]) -> Iterator[Violation]:
+def check_order(lock: str, grants: Sequence[Operation]) -> Iterator[Violation]:
     """Yield a violation for each grant whose acquisition started after a higher token had been granted."""
     by_end = sorted(grants, key=attrgetter("completed"))
     ends = [grant.completed for grant in by_end]
@@ -70,7 +70,7 @@ def count_late(grants: Sequence[Operation]) -> int:
     return late
 
 
-def trusted_too_long(lock: str, calls: Sequence[Operation]) -> Iterator[Violation]:
+def check_deadlines(lock: str, calls: Sequence[Operation]) -> Iterator[Violation]:
     """Yield a violation for each acquisition or guarded call that started after the grant's deadline and succeeded."""
     for call in calls:
         late = call.invoked - call.fields.get("deadline", call.invoked)
@@ -93,7 +93,7 @@ def check_queue(
 
     ``guarded`` contains the successful ``check`` and ``stamp`` calls.
     """
-    owned: list[tuple[Operation, Node]] = []
+    owned: list[tuple[Operation, LoggedNode]] = []
     for grant in grants:
         path = grant.fields.get("node")
         if path is None or path.rpartition("/")[0] not in nodes.counters:
@@ -105,11 +105,13 @@ def check_queue(
         else:
             owned.append((grant, node))
     if owned:
-        found = list(_not_alone(lock, owned, nodes))
-        yield from found or _survivors(lock, owned, guarded)
+        found = list(_check_exclusion(lock, owned, nodes))
+        yield from found or _check_expiry(lock, owned, guarded)
 
 
-def _survivors(lock: str, owned: Sequence[tuple[Operation, Node]], guarded: Sequence[Operation]) -> Iterator[Violation]:
+def _check_expiry(
+    lock: str, owned: Sequence[tuple[Operation, LoggedNode]], guarded: Sequence[Operation]
+) -> Iterator[Violation]:
     """Yield a violation for each guarded call that succeeded after its session expired and a successor was granted.
 
     A holder must detect expiry by its own clock. Deleted nodes are exempt, since their holders are notified late.
@@ -117,7 +119,7 @@ def _survivors(lock: str, owned: Sequence[tuple[Operation, Node]], guarded: Sequ
     expired = {grant.token for grant, node in owned if node.expired}
     writers = sorted((grant for grant, _ in owned if not grant.reads), key=lambda grant: grant.token)
     tokens = [grant.token for grant in writers]
-    first_behind = list(accumulate(reversed(writers), _ended_first))[::-1]
+    first_behind = list(accumulate(reversed(writers), _completed_first))[::-1]
     for call in guarded:
         behind = bisect_right(tokens, call.token)
         if call.token not in expired or behind == len(tokens) or first_behind[behind].completed >= call.invoked:
@@ -127,14 +129,14 @@ def _survivors(lock: str, owned: Sequence[tuple[Operation, Node]], guarded: Sequ
         yield violation(Invariant.DEADLINE, lock, text, successor, call)
 
 
-def _not_alone(lock: str, owned: Sequence[tuple[Operation, Node]], nodes: Nodes) -> Iterator[Violation]:
-    line = sorted(nodes.by_lock[owned[0][1].path.rpartition("/")[0].rpartition("/")[0]], key=lambda node: node.token)
-    tokens = [node.token for node in line]
-    last_to_leave = list(accumulate(line, _later))
-    last_writer = list(accumulate((node if node.prefix == _WRITER else None for node in line), _later))
+def _check_exclusion(lock: str, owned: Sequence[tuple[Operation, LoggedNode]], nodes: Nodes) -> Iterator[Violation]:
+    queue = sorted(nodes.by_lock[owned[0][1].path.rpartition("/")[0].rpartition("/")[0]], key=lambda node: node.token)
+    tokens = [node.token for node in queue]
+    last_to_leave = list(accumulate(queue, _deleted_later))
+    last_writer = list(accumulate((node if node.prefix == _WRITER else None for node in queue), _deleted_later))
     by_creation = sorted(owned, key=lambda each: each[1].created)
     creations = [node.created for _, node in by_creation]
-    youngest = list(accumulate((grant for grant, _ in by_creation), _begun_later))
+    youngest = list(accumulate((grant for grant, _ in by_creation), _invoked_later))
     granted = {node.path: grant for grant, node in owned}
     for grant, node in owned:
         before = bisect_left(tokens, node.token) - 1
@@ -145,21 +147,21 @@ def _not_alone(lock: str, owned: Sequence[tuple[Operation, Node]], nodes: Nodes)
         witness = bisect_left(creations, blocker.deleted) - 1
         proof = youngest[witness] if witness >= 0 else None
         is_late = proof is not None and proof.invoked > grant.completed
-        if is_late or blocker.deleted >= node.deleted != ALWAYS:
+        if is_late or blocker.deleted >= node.deleted != NEVER:
             text = f"token {dotted(grant.token)} was granted while the node of {dotted(blocker.token)} still existed"
             evidence = granted.get(blocker.path), grant, proof if is_late else None
             yield violation(Invariant.ALONE, lock, text, *evidence)
 
 
-def _begun_later(one: Operation, other: Operation) -> Operation:
+def _invoked_later(one: Operation, other: Operation) -> Operation:
     return one if one.invoked > other.invoked else other
 
 
-def _ended_first(one: Operation, other: Operation) -> Operation:
+def _completed_first(one: Operation, other: Operation) -> Operation:
     return one if one.completed < other.completed else other
 
 
-def _later(one: Node | None, other: Node | None) -> Node | None:
+def _deleted_later(one: LoggedNode | None, other: LoggedNode | None) -> LoggedNode | None:
     if one is None or other is None:
         return one or other
     return one if one.deleted > other.deleted else other
