@@ -42,10 +42,8 @@ class Probe:
         return text, local_port
 
     def _check_mismatch(self) -> None:
-        """Raise `Unhealthy` if the server and the client disagree about TLS.
-
-        The other protocol is tried without credentials. A context that trusts no CA fails on any certificate.
-        """
+        """Raise `Unhealthy` if the server and the client disagree about TLS. The other protocol is tried without
+        credentials, and a context that trusts no CA fails on any certificate."""
         other = replace(
             self, tls=None if self.tls else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), timeout=self.timeout / 2
         )

@@ -91,8 +91,7 @@ def _check_host(host: str, port: int, timeout: float, config: Config) -> list[Se
         for ip in dict.fromkeys(address[0] for *_, address in found)
     ]
     servers = [future.result() for future in futures]
-    # Ignore an address family in which no address works: localhost has an IPv6 address, but servers often listen on
-    # IPv4 only.
+    # Skip an address family that does not work at all: localhost includes ::1, but many servers are IPv4-only.
     families = {":" in server.ip for server in servers if server.is_serving}
     return [server for server in servers if server.is_serving or families <= {":" in server.ip}]
 

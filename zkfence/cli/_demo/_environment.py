@@ -33,7 +33,7 @@ _REMOVAL_TIMEOUT: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class DemoOptions:
-    """The demo's options. ``zk`` and ``redis`` are existing servers, and ``folder`` is a directory that keeps the
+    """The demo's options. ``zk`` and ``redis`` are existing servers, and ``directory`` is where to keep the
     reports; ``None`` selects a temporary one. ``session_timeout`` is in seconds.
     """
 

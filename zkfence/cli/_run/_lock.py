@@ -100,9 +100,7 @@ class AcquiredLock:
         return {"Fencing-Claimed": "yes"} | ({"Authorization": f"Bearer {key()}"} if key else {})
 
     def _await_heartbeat(self) -> None:
-        """Wait for heartbeats to extend the lease, which is short after a slow connect. A command that started
-        earlier could be terminated needlessly.
-        """
+        """Wait for heartbeats to extend a lease that is short after a slow connect, or the command might be killed."""
         latest = time.monotonic() + self.session_timeout * _HEALTHY_LEASE
         while 0 < self.grant.remaining() < self.session_timeout * _HEALTHY_LEASE and time.monotonic() < latest:
             time.sleep(_POLL_INTERVAL)

@@ -66,9 +66,7 @@ def reap() -> Iterator[tuple[int, int]]:
 
 
 def descendants(exclude: Set[int] = frozenset()) -> set[int]:
-    """Return the pids of all descendants, including zombies, except the subtrees of ``exclude``. The result is empty
-    on systems without ``/proc``.
-    """
+    """Return the pids of all descendants, including zombies, except the subtrees of ``exclude``. Needs ``/proc``."""
     children = defaultdict(set)
     for entry in Path("/proc").glob("[0-9]*/stat"):
         with contextlib.suppress(OSError):  # the process has just exited
