@@ -114,12 +114,12 @@ class LocalNode:
 
     def _query_field(self, word: str, label: str) -> str:
         """Send a four-letter word and return the value after ``label`` in the response, or an empty string."""
-        for line in self._send_command(word).splitlines():
+        for line in self._ask(word).splitlines():
             if line.startswith(label):
                 return line.removeprefix(label).strip()
         return ""
 
-    def _send_command(self, word: str) -> str:
+    def _ask(self, word: str) -> str:
         if self._process.state is not State.RUNNING:
             return ""
         response = b""
