@@ -98,11 +98,11 @@ MUTANTS: Final = (
     Mutant(
         "rolls with the lock read before /epoch",
         {
-            _epochs.find_epoch: {
-                "reads = [Get(layout.epoch), Get(lock)]": "reads = [Get(lock), Get(layout.epoch)]",
-                "found_epoch, found_lock, *found =": "found_lock, found_epoch, *found =",
-                "dump(epoch=coming), lock_node.stat.version": "dump(epoch=coming), -1",
-            }
+            _epochs._EpochLookup._read: {
+                "Get(self._layout.epoch), Get(self._lock)": "Get(self._lock), Get(self._layout.epoch)",
+                "epoch_node, lock_node, *proof =": "lock_node, epoch_node, *proof =",
+            },
+            _epochs._EpochLookup._roll: {"lock_node.stat.version": "-1"},
         },
     ),
     Mutant(
@@ -144,10 +144,8 @@ MUTANTS: Final = (
     Mutant(
         "a lock that is made again begins with epoch 1",
         {
-            _epochs.find_epoch: {
-                "coming = max(issued, taken) + 1": "coming = max(issued, taken) + 1 if lock_node else 1",
-                "if current > issued": "if False",
-            }
+            _epochs._EpochLookup._create_lock: {"self._next_epoch(issued)": "1"},
+            _epochs._EpochLookup._use_or_roll: {"if facts.epoch > issued": "if False"},
         },
     ),
     Mutant(
@@ -297,7 +295,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "temporary: the counter path is created without a contender",
-        {_epochs._open_counter: {"attempt.temporary and not attempt.path": "False"}},
+        {_epochs._EpochLookup._open_counter: {"attempt.temporary and not attempt.path": "False"}},
     ),
     Mutant(
         "temporary: a lost opening is taken for a failed one",

@@ -3,23 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from contextlib import suppress
+from typing import Any, Final
 
 from .._errors import EpochExhausted, LockError, MissingChroot, NamespaceDamaged
 from .._logging import get_logger
 from ._attempt import Attempt
 from ._cache import LockFacts, Namespace, Prediction
 from ._first_contender import open_as_first
-from ._layout import (
-    EPOCHS,
-    PLACEHOLDER,
-    Layout,
-    counter_path,
-    dump,
-    load_epoch,
-    load_lock_epoch,
-    load_namespace_id,
-)
+from ._layout import EPOCHS, PLACEHOLDER, Layout, counter_path, dump, load_epoch, load_lock_epoch, load_namespace_id
 from ._operations import (
     Backoff,
     BadVersion,
@@ -49,6 +41,7 @@ from ._shared_epoch import may_share, reserve_name, share_epoch
 
 _log: Final = get_logger()
 _WARN_AT: Final = EPOCHS // 2
+_CONFLICTS: Final = (BadVersion, NodeExists, NoNode)  # a transaction lost a race with another client
 _BACKOFF_OFFSET: Final = (
     2  # start with a longer backoff: all new locks compete for /epoch, at two round trips per attempt
 )
@@ -111,86 +104,141 @@ def find_epoch(
     If ``attempt.marker`` is set afterwards, the caller must send `_shared_epoch.opening`. A temporary attempt may
     already be queued in the returned epoch. Raises `SessionLost`.
     """
-    layout, lock = attempt.layout, attempt.lock_path
-    tries = 0
-    taken = 0  # an epoch to skip, because a foreign node occupies its counter path
-    while True:
-        namespace = yield from find_namespace(layout, session, fresh_id)
+    return _EpochLookup(attempt, session, closed, missing).run(fresh_id)
+
+
+class _EpochLookup:
+    """The retry loop of `find_epoch`. A step returns ``None`` if it lost a race and the lock must be read again."""
+
+    def __init__(self, attempt: Attempt, session: SessionView, closed: int | None, missing: bool) -> None:
+        self._attempt = attempt
+        self._session = session
+        self._layout = attempt.layout
+        self._lock = attempt.lock_path
+        self._closed = closed
+        self._missing = missing
+        self._tries = 0
+        self._occupied = 0  # an epoch to skip, because a foreign node occupies its counter path
+
+    def run(self, fresh_id: Callable[[], str]) -> Steps[LockFacts]:
+        facts = None
+        while facts is None:
+            namespace = yield from find_namespace(self._layout, self._session, fresh_id)
+            epoch_node, lock_node, closed = yield from self._read()
+            if isinstance(epoch_node, NoNode):
+                yield from create_namespace(self._layout, dump(id=fresh_id()))
+                continue
+            issued = load_epoch(self._layout.epoch, unwrap(epoch_node).data)
+            namespace.issued = 0 if isinstance(lock_node, NoNode) else issued
+            with suppress(ConnectionLost):  # the next read shows whether the transaction was applied
+                if not isinstance(lock_node, NoNode):
+                    facts = yield from self._use_or_roll(namespace, epoch_node, issued, unwrap(lock_node), closed)
+                elif namespace.shared is not None and may_share(self._attempt):
+                    facts = yield from reserve_name(self._attempt, self._session, namespace)
+                else:
+                    facts = yield from self._create_lock(namespace, epoch_node, issued)
+        return facts
+
+    def _read(self) -> Steps[tuple[Any, Any, int | None]]:
+        """Read ``/epoch`` and the lock. Also return the closed epoch, if a third read confirms that it is closed."""
+        attempt = self._attempt
         # Read /epoch before the lock, so that a roll based on an outdated lock fails the version check on /epoch.
-        reads = [Get(layout.epoch), Get(lock)]
+        reads = [Get(self._layout.epoch), Get(self._lock)]
         if attempt.path:
             reads.append(Get(attempt.path))
-        elif missing and closed is not None:
-            reads.append(Get(counter_path(lock, closed)))
-        found_epoch, found_lock, *found = yield from read(*reads)
-        if attempt.path and (isinstance(found[0], NoNode) or unwrap(found[0]).stat.czxid != attempt.czxid):
+        elif self._missing and self._closed is not None:
+            reads.append(Get(counter_path(self._lock, self._closed)))
+        epoch_node, lock_node, *proof = yield from read(*reads)
+        if attempt.path and (isinstance(proof[0], NoNode) or unwrap(proof[0]).stat.czxid != attempt.czxid):
             attempt.gone()
-            closed = None  # without the attempt's node, there is no proof that the path is closed
-        if isinstance(found_epoch, NoNode):
-            yield from create_namespace(layout, dump(id=fresh_id()))
-            continue
-        epoch_node: Node = unwrap(found_epoch)
-        issued = load_epoch(layout.epoch, epoch_node.data)
-        namespace.issued = 0 if isinstance(found_lock, NoNode) else issued
-        changes: list[Create | Delete | SetData | Check] = []
-        lock_node: Node | None = None
-        if not isinstance(found_lock, NoNode):
-            lock_node = unwrap(found_lock)
-            assert lock_node is not None
-            facts = facts_of(namespace, lock, lock_node)
-            current = facts.epoch
-            if current > issued and lock_node.data != PLACEHOLDER:
-                yield from _check_issued(attempt, current)
-                continue
-            if attempt.temporary and not lock_node.stat.numChildren and (yield from _remove_childless(lock)):
-                continue
-            is_there_again = missing and found and not isinstance(found[0], NoNode)
-            if current != closed or (is_there_again and not attempt.path):
-                return facts
-            if attempt.path:
-                changes.append(Delete(attempt.path))
-        elif namespace.shared is not None and may_share(attempt):
-            if reserved := (yield from reserve_name(attempt, session, namespace)):
-                return reserved
-            continue
-        version = epoch_node.stat.version
-        if lock_node is None and session.epoch_versions.get(layout.epoch, 0) > version:
-            behind = yield from _predict_epoch(layout, session)
-            if behind is None:
-                continue
-            guard, issued, version = behind
-            changes.append(guard)
-        coming = max(issued, taken) + 1
-        if coming >= EPOCHS:
-            raise EpochExhausted(layout.namespace)
-        if coming >= _WARN_AT:
-            _log.warning("namespace %s has used %d of its %d epochs", layout.namespace, coming, EPOCHS)
-        for epoch in range(issued + 1, coming + 1):  # one write per epoch keeps the data and the version in step
-            changes.append(SetData(layout.epoch, str(epoch).encode(), version))
-            version += 1
-        if lock_node is None:
-            changes.append(Create(lock, dump(epoch=coming), container=attempt.temporary))
-        else:
-            changes.append(SetData(lock, dump(epoch=coming), lock_node.stat.version))
-        session.epoch_versions[layout.epoch] = version
+            self._closed = None  # without the attempt's node, there is no proof that the path is closed
+        is_recreated = not attempt.path and proof and not isinstance(proof[0], NoNode)
+        return epoch_node, lock_node, None if is_recreated else self._closed
+
+    def _use_or_roll(
+        self, namespace: Namespace, epoch_node: Node, issued: int, lock_node: Node, closed: int | None
+    ) -> Steps[LockFacts | None]:
+        """Return the epoch of an existing lock, after rolling the lock if that epoch is ``closed``."""
+        facts = facts_of(namespace, self._lock, lock_node)
+        if facts.epoch > issued and lock_node.data != PLACEHOLDER:
+            yield from _check_issued(self._attempt, facts.epoch)
+            return None
+        if self._attempt.temporary and not lock_node.stat.numChildren and (yield from _remove_childless(self._lock)):
+            return None
+        return facts if facts.epoch != closed else (yield from self._roll(namespace, epoch_node, issued, lock_node))
+
+    def _roll(self, namespace: Namespace, epoch_node: Node, issued: int, lock_node: Node) -> Steps[LockFacts | None]:
+        """Move the lock to a new epoch, deleting the attempt's node in the same transaction."""
+        epoch = self._next_epoch(issued)
+        deletion = [Delete(self._attempt.path)] if self._attempt.path else []
+        increments = self._increments(issued, epoch_node.stat.version, epoch)
+        update = SetData(self._lock, dump(epoch=epoch), lock_node.stat.version)
         try:
-            yield from _open_counter(attempt, session, coming, changes)
-        except (BadVersion, NodeExists, NoNode) as failure:  # a concurrent change by another client
-            session.epoch_versions.pop(layout.epoch, None)
-            if isinstance(failure, NodeExists) and lock_node is not None:
-                taken = coming  # the version of /epoch matched, so this epoch was never issued
-            if isinstance(failure, NoNode) and lock_node is None:
-                yield from _check_locks(layout, epoch_node)
-            if isinstance(failure, BadVersion) and lock_node is None and may_share(attempt):
-                yield from share_epoch(layout, lock, namespace)
+            yield from self._open_counter(epoch, (*deletion, *increments, update))
+        except _CONFLICTS as failure:
+            if isinstance(failure, NodeExists):
+                self._occupied = epoch  # the version of /epoch matched, so this epoch was never issued
+            yield from self._back_off()
+            return None
+        return LockFacts(namespace, epoch, prediction=Prediction.for_new_lock())
+
+    def _create_lock(self, namespace: Namespace, epoch_node: Node, issued: int) -> Steps[LockFacts | None]:
+        """Create the lock in a new epoch. After losing the race for ``/epoch``, switch to a shared epoch if allowed."""
+        guards, version = [], epoch_node.stat.version
+        if self._session.epoch_versions.get(self._layout.epoch, 0) > version:
+            if (prediction := (yield from _predict_epoch(self._layout, self._session))) is None:
+                return None
+            guard, issued, version = prediction
+            guards.append(guard)
+        epoch = self._next_epoch(issued)
+        create = Create(self._lock, dump(epoch=epoch), container=self._attempt.temporary)
+        try:
+            yield from self._open_counter(epoch, (*guards, *self._increments(issued, version, epoch), create))
+        except _CONFLICTS as failure:
+            if isinstance(failure, NoNode):
+                yield from _check_locks(self._layout, epoch_node)
+            if isinstance(failure, BadVersion) and may_share(self._attempt):
+                yield from share_epoch(self._layout, self._lock, namespace)
                 if namespace.shared is not None:
-                    continue
-            yield Backoff(_BACKOFF_OFFSET + tries)
-            tries += 1
-        except ConnectionLost:
-            continue  # the next read shows whether it was applied
-        else:
-            return LockFacts(namespace, coming, lock_node is None, prediction=Prediction.for_new_lock())
+                    return None
+            yield from self._back_off()
+            return None
+        return LockFacts(namespace, epoch, older_epochs_empty=True, prediction=Prediction.for_new_lock())
+
+    def _next_epoch(self, issued: int) -> int:
+        epoch = max(issued, self._occupied) + 1
+        if epoch >= EPOCHS:
+            raise EpochExhausted(self._layout.namespace)
+        if epoch >= _WARN_AT:
+            _log.warning("namespace %s has used %d of its %d epochs", self._layout.namespace, epoch, EPOCHS)
+        return epoch
+
+    def _increments(self, issued: int, version: int, epoch: int) -> Sequence[SetData]:
+        """Return the writes that raise ``/epoch`` to ``epoch``, one at a time so that its version stays in step."""
+        path = self._layout.epoch
+        writes = [SetData(path, str(issued + step + 1).encode(), version + step) for step in range(epoch - issued)]
+        self._session.epoch_versions[path] = version + len(writes)
+        return writes
+
+    def _open_counter(self, epoch: int, changes: Sequence[Create | Delete | SetData | Check]) -> Steps[None]:
+        """Create the counter path in one transaction with ``changes``, or raise the transaction's failure."""
+        attempt = self._attempt
+        try:
+            # The server never removes a container that has had no child. But an attempt tracks only one node, so a
+            # roll that deletes a closing node cannot also create the next one.
+            if attempt.temporary and not attempt.path:
+                yield from open_as_first(attempt, self._session, epoch, changes)
+                return
+            yield from ask(Multi((*changes, Create(counter_path(self._lock, epoch), container=attempt.temporary))))
+        except _CONFLICTS:
+            self._session.epoch_versions.pop(self._layout.epoch, None)
+            raise
+        if attempt.path:
+            attempt.gone()
+
+    def _back_off(self) -> Steps[None]:
+        yield Backoff(_BACKOFF_OFFSET + self._tries)
+        self._tries += 1
 
 
 def _remove_childless(lock: str) -> Steps[bool]:
@@ -202,20 +250,6 @@ def _remove_childless(lock: str) -> Steps[bool]:
     if isinstance(result, SessionLost):
         raise result
     return not isinstance(result, LockError)
-
-
-def _open_counter(
-    attempt: Attempt, session: SessionView, epoch: int, changes: Sequence[Create | Delete | SetData | Check]
-) -> Steps[None]:
-    """Create the counter path in one transaction with ``changes``, or raise its failure."""
-    # The server never removes a container that has had no child. But an attempt tracks only one node, so a roll that
-    # deletes a closing node cannot also create the next one.
-    if attempt.temporary and not attempt.path:
-        yield from open_as_first(attempt, session, epoch, changes)
-        return
-    yield from ask(Multi((*changes, Create(counter_path(attempt.lock_path, epoch), container=attempt.temporary))))
-    if attempt.path:
-        attempt.gone()
 
 
 def _check_locks(layout: Layout, epoch_node: Node) -> Steps[None]:
